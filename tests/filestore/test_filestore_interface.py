@@ -265,18 +265,22 @@ def test_what_an_ordinary_user_has_waiting_is_little(lonely, files, as_user):
 
 
 def test_a_daemon_that_hangs_is_given_no_more(lonely, files):
-    taken = threading.Semaphore(0)
+    content, taken, has_all = b"content" * 300, [], threading.Event()
 
-    def hang(*_):
-        taken.release()
+    def hang(_connection, _ident, arguments):
+        taken.append(arguments["data"])
+        if b"the last word" in arguments["data"]:
+            has_all.set()
         return SILENCE
 
     lonely.daemon.handlers["cpg_multicast"] = hang
-    change = {"steps": [{"do": "put", "path": "/a", "data": bytes(2000)}], "timeout_s": 0}
+    change = {"steps": [{"do": "put", "path": "/a", "data": content}], "timeout_s": 0}
     # The first one is on its way, and those behind it wait in the store, until their time is over.
     assert [answer_to(files, "files_change", change) for _ in range(3)] == ["open", "busy", "busy"]
-    assert taken.acquire(timeout=30)
-    assert not taken.acquire(blocking=False)
+    files.say("the last word")
+    assert has_all.wait(30)
+    # Beside changes a store says how far its disk is, whenever that has answered.
+    assert sum(message.count(content) for message in taken) == 1
 
 
 # What is more than a frame holds
