@@ -11,6 +11,7 @@ from construct import (
     Int32sl,
     Int32ul,
     Int64ul,
+    Optional,
     Padding,
     Rebuild,
     Struct,
@@ -146,6 +147,7 @@ VOTEQUORUM_NODEINFO = Struct(
     "votes" / Int32ul,
     "expected_votes" / Int32ul,
     "flags" / Int32ul,
+    "ring_seq" / Optional(Int64ul),
 )
 VOTEQUORUM_RECONFIGURE = Struct(
     *_header(VOTEQUORUM, 1), "nodeid" / Int32ul, "value" / Int32ul, "param" / Int8ub, Padding(7)

@@ -180,6 +180,17 @@ def test_wait_for_all_boot_waits_and_later_losses_do_not_matter() -> None:
     assert cluster.quorate() == [1, 2, 3]
 
 
+@pytest.mark.parametrize(("rings_ago", "quorate"), [(0, [1, 2]), (1, [])])
+def test_a_late_word_of_quorum_ends_the_waiting_of_all_or_of_none(rings_ago: int, quorate: list[int]) -> None:
+    cluster = VotingCluster(3, QuorumSettings(expected_votes=3, wait_for_all=True))
+    cluster.form([1])
+    cluster.form([1, 2])
+    rings = [event.ring for event in cluster[1].events.take() if isinstance(event, NodelistChanged)]
+    cluster[1].host.multicast(encode_nodeinfo(NodeInfo(1, 1, 3, NODE_QUORATE, rings[-1 - rings_ago].seq)))
+    cluster.settle()
+    assert cluster.quorate() == quorate
+
+
 def test_two_node_boot_and_survival() -> None:
     cluster = VotingCluster(2, QuorumSettings(expected_votes=2, two_node=True, wait_for_all=True))
     cluster.form([1])

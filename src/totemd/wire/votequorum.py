@@ -49,6 +49,7 @@ DEVICE_NAME_SIZE: Final = 255
 U32_MAX: Final = 0xFFFF_FFFF
 
 _NODEINFO: Final = Struct("<IIII")
+_NODEINFO_OF_RING: Final = Struct("<IIIIQ")
 _RECONFIGURE: Final = Struct("<IIB7x")
 _QDEVICE_REG: Final = Struct(f"<I{DEVICE_NAME_SIZE}s5x")
 _QDEVICE_RECONFIGURE: Final = Struct(f"<{DEVICE_NAME_SIZE}s{DEVICE_NAME_SIZE}s2x")
@@ -62,6 +63,8 @@ class NodeInfo:
     votes: int
     expected_votes: int
     flags: int
+    ring_seq: int = 0
+    """The ring that it speaks of; 0: not said. totemd's own, behind what corosync reads."""
 
 
 @record
@@ -91,14 +94,17 @@ class QdeviceReconfigure:
 
 def encode_nodeinfo(info: NodeInfo) -> bytes:
     """NODEINFO; counts that exceed 32 bits are sent as the highest number."""
-    body = _NODEINFO.pack(info.nodeid, min(info.votes, U32_MAX), min(info.expected_votes, U32_MAX), info.flags)
-    return _header(FUNCTION_NODEINFO, _NODEINFO) + body
+    fields = info.nodeid, min(info.votes, U32_MAX), min(info.expected_votes, U32_MAX), info.flags
+    if info.ring_seq:
+        return _header(FUNCTION_NODEINFO, _NODEINFO_OF_RING) + _NODEINFO_OF_RING.pack(*fields, info.ring_seq)
+    return _header(FUNCTION_NODEINFO, _NODEINFO) + _NODEINFO.pack(*fields)
 
 
 def decode_nodeinfo(message: bytes) -> NodeInfo:
     """Read NODEINFO; BadPacket if it is short."""
     _check(message, _NODEINFO, "nodeinfo")
-    return NodeInfo(*_NODEINFO.unpack_from(message, SERVICE_HEADER_SIZE))
+    body = _NODEINFO_OF_RING if len(message) == SERVICE_HEADER_SIZE + _NODEINFO_OF_RING.size else _NODEINFO
+    return NodeInfo(*body.unpack_from(message, SERVICE_HEADER_SIZE))
 
 
 def encode_reconfigure(change: Reconfigure) -> bytes:

@@ -122,7 +122,9 @@ def apply_nodeinfo(electorate: Electorate, sender: NodeId, info: NodeInfo) -> El
     if own or now != before or info.flags & NODE_FIRST:
         downscale = leaving and electorate.settings.allow_downscale and electorate.quorate
         electorate = recalculate(electorate, allow_decrease=follow or downscale, by_current_nodes=downscale)
-    if electorate.waiting_for_all and not own and not electorate.synchronizing and _needs_no_waiting(info.flags):
+    # Its sender too, if that has lost quorum since in this ring: else it would be the only one to go on waiting.
+    ends_waiting = _needs_no_waiting(info.flags) and (not own or info.ring_seq != 0)
+    if electorate.waiting_for_all and ends_waiting and not electorate.synchronizing:
         electorate = recalculate(_stop_waiting(electorate))
     return electorate
 

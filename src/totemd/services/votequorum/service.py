@@ -526,7 +526,7 @@ class VoteQuorum:
         """Multicast this node's NODEINFO, after the device's if asked; later if the queue is full now."""
         if device:
             self.send("device nodeinfo", self._device_nodeinfo)
-        self.send("nodeinfo", self._own_nodeinfo)
+        self.send("nodeinfo", lambda: self._own_nodeinfo(self._ring))
 
     def expects_as_configured(self) -> None:
         """What was forced here has ended."""
@@ -550,10 +550,11 @@ class VoteQuorum:
             raise BadPacket("votequorum nodeinfo for another node", f"{info.nodeid} from node {sender}")
         if self._listed is not None and info.nodeid != DEVICE_NODEID:
             # It may have been queued before a configuration came into force: its votes would be those of before.
-            votes = self._listed.get(info.nodeid, 0)
-            info = NodeInfo(info.nodeid, votes, info.expected_votes, info.flags)
+            info = replace(info, votes=self._listed.get(info.nodeid, 0))
         device_votes = self._electorate.device_votes
-        self._adopt(apply_nodeinfo(self._electorate, sender, info))
+        # One of an earlier ring has waited in a queue, and synchronization has told what is true since.
+        if info.ring_seq in (NO_RING.seq, self._ring.seq):
+            self._adopt(apply_nodeinfo(self._electorate, sender, info))
         if self._electorate.device_votes < device_votes and not self._host.sync_in_progress:
             self._expect_as_configured()
         own = self._electorate.own
@@ -647,9 +648,9 @@ class VoteQuorum:
             messages.append(encode_qdevice_reg(QdeviceReg(QDEVICE_REGISTER, self.device.name)))
         return messages
 
-    def _own_nodeinfo(self) -> bytes:
+    def _own_nodeinfo(self, ring: RingId = NO_RING) -> bytes:
         own = self._electorate.own
-        return encode_nodeinfo(NodeInfo(own.nodeid, own.votes, own.expected_votes, own.flags))
+        return encode_nodeinfo(NodeInfo(own.nodeid, own.votes, own.expected_votes, own.flags, ring.seq))
 
     def _device_nodeinfo(self) -> bytes:
         return encode_nodeinfo(NodeInfo(DEVICE_NODEID, self._electorate.own.device_votes, 0, 0))
