@@ -12,6 +12,7 @@ from totemd.node.status import status
 from totemd.sim.checkers import check_all
 from totemd.sim.history import Configured, Limits, QuorumChanged
 from totemd.totem.causes import Cause, CauseKind
+from totemd.wire.packets import PacketType
 
 pytestmark = pytest.mark.slow
 
@@ -64,6 +65,21 @@ def test_without_a_machine_that_is_off_the_others_go_on(count, seed):
     assert world.now - began < 2
     causes = {life.node.ring.core.cause.kind for nodeid, life in world.lives.items() if nodeid != victim}
     assert CauseKind.SILENT in causes
+
+
+def test_a_machine_may_go_off_soon_after_it_has_come_back():
+    """After restarts in a row its kernel may have had enough of questions."""
+    world = formed(3)
+    world.hosts[3].answers = lambda now: False
+    for stays_s in (1.5, 1.5, 0.2):
+        world.leave(3)
+        world.run(1.5)
+        world.start(3)
+        assert world.run(10, world.whole)
+        world.run(stays_s)
+    world.hosts[3].is_on = False
+    world.crash(3)
+    assert world.run(2, lambda: go_on_without(world, 3))
 
 
 def test_a_machine_without_a_daemon_says_so():
@@ -133,7 +149,7 @@ def test_a_machine_that_goes_off_while_a_ring_forms_is_not_waited_for_long(count
     world = formed(count)
     form_anew(world, 1)
     victim = count - 1
-    for _ in range(1000):
+    for _ in range(10_000):
         if world.lives[victim].node.ring.state.value == state:
             break
         world.run(0.0002)
@@ -199,11 +215,11 @@ def test_who_cannot_receive_and_hangs_looks_for_nobody():
     world.run(2)
     transmit, ring = world.transmit, world.lives[3].node.ring
 
-    def without_multicasts(host, target, data, *, unicast):
-        if target != 3 or unicast:
+    def without_messages(host, target, data, *, unicast):
+        if target != 3 or (unicast and data[3] != PacketType.MCAST):
             transmit(host, target, data, unicast=unicast)
 
-    world.transmit = without_multicasts
+    world.transmit = without_messages
     world.send(1, 100, count=5)
     assert world.run(8, lambda: ring.core.failures_to_receive)
     world.run(ring.core.consensus_deadline - world.lives[3].host.clock(world.now) - 0.01)

@@ -37,13 +37,15 @@ def enter_gather(core: Core, cause: Cause) -> None:
 
     Who reads of the new membership is told the first cause since the last one.
     """
-    if core.state is State.OPERATIONAL:
+    heard_s = HEARD_S + 2 * join_interval_s(core)
+    if core.state in (State.COMMIT, State.RECOVERY):
+        core.suspicion.attempt_counts_until = core.now + heard_s
+    elif core.state is State.OPERATIONAL:
         core.cause = cause
         core.stats.continuous_gather = 0
         # Others need as long to agree without this node, at least; or to find that it is silent, which it was not yet.
         agreed_s = ALONE_SHARE * core.parameters.consensus_timeout_s
         silent_at = core.alone_since + core.late_s + core.suspicion.silence_s
-        heard_s = HEARD_S + 2 * join_interval_s(core)
         core.alone_deadline = min(core.now + agreed_s, max(core.now + heard_s, silent_at))
         core.suspicion.remember_signs(core.memb)
         core.suspicion.begin(core.now)

@@ -16,8 +16,8 @@ from totemd.totem.effects import AskMachines
 from totemd.totem.gather import enter_gather
 from totemd.wire.packets import NOT_HEARD, Alive, Sign, encode_alive
 
-SETTLED_S: Final = 1.0
-"""How long after its installation a ring has gone over to its ordinary life."""
+NEWCOMERS_S: Final = 0.1
+"""How soon the machines of new members are asked: until they answer, their silence says nothing."""
 
 SAY_S: Final = 0.1
 """How often a member says that it is there while the token is late."""
@@ -59,8 +59,9 @@ def begin_ring(core: Core) -> None:
     if len(silences) > 1 and all(silences):
         core.late_s = late_after_s(len(silences))
         core.suspicion.silence_s = max(silences)
-        core.suspicion.learn_deadline = core.now + SETTLED_S
+        core.suspicion.learn_deadline = core.now + NEWCOMERS_S
         core.suspicion.times_learnt = 0
+        core.suspicion.answered.intersection_update(core.trans)
 
 
 def learn(core: Core) -> None:
@@ -68,18 +69,18 @@ def learn(core: Core) -> None:
     suspicion = core.suspicion
     suspicion.learn_deadline = inf
     if core.state is State.OPERATIONAL and core.late_s != inf:
-        asked = _others(core)
-        if not suspicion.times_learnt:
-            suspicion.answering, suspicion.answered = suspicion.answered, set()
-        else:
-            asked = tuple(nodeid for nodeid in asked if nodeid not in suspicion.answered)
+        if core.now >= suspicion.learn_anew_at:
+            suspicion.learn_anew_at = core.now + LEARN_S
+            suspicion.times_learnt, suspicion.answered = 0, set()
+        asked = tuple(nodeid for nodeid in _others(core) if nodeid not in suspicion.answered)
         if asked and suspicion.times_learnt < LEARN_TIMES:
             suspicion.times_learnt += 1
             suspicion.learn_deadline = core.now + LEARN_AGAIN_S
             core.emit(AskMachines(asked))
         else:
-            suspicion.times_learnt = 0
-            suspicion.learn_deadline = core.now + LEARN_S
+            # Only now: a kernel that was asked much of late leaves some questions unanswered.
+            suspicion.answering.difference_update(asked)
+            suspicion.learn_deadline = suspicion.learn_anew_at
 
 
 def machine_answered(core: Core, nodeid: NodeId, *, has_daemon: bool) -> None:
@@ -219,13 +220,16 @@ def look_in_gather(core: Core) -> None:
     if core.state in (State.OPERATIONAL, State.LEFT):
         return
     core.alone_deadline = core.now + ALONE_AGAIN_S
+    # Those of a ring that is tried wait for the token as long as this node does; whoever is not among them may be in a
+    # ring. Those that gather instead may have given this node up.
+    may_be_alone = core.suspicion.silence_s > 0 and core.now - core.token_seen_at > core.suspicion.silence_s
+    reached: list[NodeId] = [] if may_be_alone else list(core.new_memb)
     if core.state is State.GATHER:
-        core.reach([nodeid for nodeid in core.memb if nodeid not in core.failed and _is_reached(core, nodeid)])
-    else:
-        # These wait for the token as long as this node does; whoever is not among them may be in a ring. Those that
-        # gather instead may have given this node up.
-        may_be_alone = core.suspicion.silence_s > 0 and core.now - core.token_seen_at > core.suspicion.silence_s
-        core.reach(() if may_be_alone else core.new_memb)
+        if core.now >= core.suspicion.attempt_counts_until:
+            reached = []
+        reached += [nodeid for nodeid in core.memb if _is_reached(core, nodeid)]
+        reached = [nodeid for nodeid in reached if nodeid not in core.failed]
+    core.reach(reached)
 
 
 def _is_reached(core: Core, nodeid: NodeId) -> bool:

@@ -14,10 +14,12 @@ class Suspicion:
         "answering",
         "ask_machines_at",
         "asked_at",
+        "attempt_counts_until",
         "begun_at",
         "complete_at",
         "former_signs",
         "heard",
+        "learn_anew_at",
         "learn_deadline",
         "reports",
         "said",
@@ -36,6 +38,8 @@ class Suspicion:
         self.answered: set[NodeId] = set()
         """Those that have since."""
         self.learn_deadline = inf
+        self.learn_anew_at = -inf
+        """When those are asked again that have answered."""
         self.times_learnt = 0
         """How often they have been asked this time."""
         self.silence_s = 0.0
@@ -52,6 +56,8 @@ class Suspicion:
         """Since when everybody owes an answer, as far as this node knows."""
         self.begun_at = now
         """The same, however often this node has stood still since."""
+        self.attempt_counts_until = -inf
+        """Until when the members of a ring that was tried in vain need not have been heard anew."""
         self.complete_at = inf
         """Since when nobody is silent."""
         self.token_seen_at = -inf
