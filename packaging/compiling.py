@@ -36,7 +36,7 @@ HOT: Final = (
     "services/cpg/*.py",
     "ipc/{arguments,backlog,frames,ports,services}.py",
     "qb/{api,codec,cpg,cpg_messages,handling,ring,session,sessions}.py",
-    "shell/{driver,emitter,inlet,knet_transport,outlet,segments,short_way,stalls,transport}.py",
+    "shell/{batching,driver,emitter,inlet,knet_transport,outlet,segments,short_way,stalls,transport}.py",
     "shell/qb_{connection,datagrams,door,memory}.py",
     "node/{alike,arrival,envelope,gate,held_effects,host,keys,knet_links,networks,node,sealing,timers,upcalls}.py",
     "node/whispers.py",

@@ -45,7 +45,9 @@ class Bare:
         self.stall_lines: list[str] = []
         self.stalls = Stalls(self.stall_lines.append)
         me, nobody = cast(Any, self), cast(Any, NoClients())
-        self.driver = Driver(me, me, nobody, me, self.epoll, self.stalls, trio.current_time, busy_poll_s=0.0)
+        self.driver = Driver(
+            me, me, nobody, me, self.epoll, self.stalls, trio.current_time, busy_poll_s=0.0, waited_s=float
+        )
         self.loop = Loop(self.driver, self.epoll)
 
     def flush(self) -> None:

@@ -99,6 +99,19 @@ def silent(transport: Transport) -> bool:
     return transport.receive(lacks_some) == ([], True)
 
 
+def test_messages_that_wake_nobody_come_with_the_token(ends: Ends, port: int) -> None:
+    first, second, _ = (ends.open(configuration) for configuration in configurations(port, "udp"))
+    first.broadcast(b"to all")
+    assert ends.wait(second)
+    assert second.wake_for_messages(False)
+    assert not ends._epolls[second].poll(0)
+    first.unicast(2, b"token")
+    assert [data for data, _ in ends.receive(second, 2)] == [b"token", b"to all"]
+    second.wake_for_messages(True)
+    first.broadcast(b"to all")
+    assert ends.wait(second)
+
+
 @pytest.mark.parametrize("kind", ["udp", "udpu"])
 def test_multicast_reaches_all_others_and_unicast_one(ends: Ends, port: int, kind: str) -> None:
     first, second, third = (ends.open(configuration) for configuration in configurations(port, kind))

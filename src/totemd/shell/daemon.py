@@ -285,6 +285,7 @@ class Daemon:
             self._stalls,
             trio.lowlevel.current_clock().current_time,
             busy_poll_s=self._configuration.system.busy_poll_us / 1e6,
+            waited_s=self._pressure.processor_waited_s,
         )
         self._loop = Loop(self._driver, self._epoll)
         self._set_stall_bound()

@@ -11,11 +11,13 @@ from typing import TYPE_CHECKING, Final
 
 from totemd.node import Node
 from totemd.node.envelope import Datagram, Sender
+from totemd.shell.batching import Batching
 from totemd.shell.clients import Clients
 from totemd.shell.qb_door import QbDoor
 from totemd.shell.short_way import Ready, ShortWay, library
 from totemd.shell.stalls import Stalls
 from totemd.shell.transport import BATCH_MAX, Transport
+from totemd.totem.resting import is_busy
 
 if TYPE_CHECKING:
     from totemd.shell.knet_transport import KnetTransport
@@ -49,9 +51,11 @@ class Driver:
         clock: Callable[[], float],
         *,
         busy_poll_s: float,
+        waited_s: Callable[[], float],
     ) -> None:
         """`epoll` has the transport's and the clients' descriptors. `clock` is that of the node's inputs.
-        `busy_poll_s`: for how long after any of them the processor is kept, asking the kernel for the next."""
+        `busy_poll_s`: for how long after any of them the processor is kept, asking the kernel for the next.
+        `waited_s` tells how long this process has waited for a processor in all."""
         self._node = node
         self._transport = transport
         self._clients = clients
@@ -81,6 +85,7 @@ class Driver:
         self._short_way: ShortWay | None = None
         if take is not None and isinstance(transport, Transport) and not busy_poll_s:
             self._short_way = ShortWay(take, node, transport, epoll, TOGETHER_S)
+        self._batching = Batching(waited_s, transport.wake_for_messages) if isinstance(transport, Transport) else None
         self._left_at = inf
         self.trio_wanted = False
         """Set when a task becomes runnable."""
@@ -99,10 +104,11 @@ class Driver:
             stalls.add(now - self._left_at, "was busy with other than the ring, or not scheduled,")
         trios_turn = now + timeout
         while True:
+            read_at = self._read_batch(now)
             if self.deadline_stale:
                 self.deadline_stale = False
                 self._deadline = node.next_deadline()
-            until = self._deadline if self._deadline < trios_turn else trios_turn
+            until = now if self.trio_wanted else min(min(self._deadline, trios_turn), read_at)
             if until <= now or now < self._spin_until or qb.busy or clients.busy:
                 ready = poll(0, EVENTS_MAX)
                 now = clock()
@@ -161,6 +167,18 @@ class Driver:
             self._qb.flush()
             self._clients.flush()
         self.deadline_stale = True
+
+    def _read_batch(self, now: float) -> float:
+        """Read the messages that have not woken the daemon, if it is time; when it is next."""
+        batching = self._batching
+        if batching is None:
+            return inf
+        if batching.read_at <= now:
+            self._receive(None, now, tokens=False, data=True)
+        batching.look(now, busy=is_busy(self._node.ring.core))
+        if batching.read_at != inf:
+            self._row = 0
+        return batching.read_at
 
     def _wait(self, timeout: float) -> Ready:
         """Sleep like the epoll, and take more lone messages meanwhile, if no more is to be done for them."""
@@ -234,6 +252,8 @@ class Driver:
 
     def _receive(self, token: Datagram | None, now: float, *, tokens: bool, data: bool) -> None:
         datagrams, exhausted = self._transport.receive(self._node.has_all_up_to, token, tokens=tokens, data=data)
+        if exhausted and self._batching is not None:
+            self._batching.all_read(now)
         self._take(datagrams, exhausted, now)
 
     def _take(self, datagrams: list[Datagram], exhausted: bool, now: float) -> None:

@@ -53,6 +53,11 @@ class Pressure:
         waited_ns, turns = self._turns
         return (waited_ns - waited_before_ns) / (turns - turns_before) / 1e9 if turns > turns_before else 0.0
 
+    def processor_waited_s(self) -> float:
+        """Since the daemon's start."""
+        waits = self._processor_waits()
+        return 0.0 if waits is None else waits[0] / 1e9
+
     def during(self, length_s: float) -> dict[str, float]:
         """Per cent of a time of that length, which ends now."""
         before, self._before = self._before, self._waited_s(self._processor_waits())

@@ -52,6 +52,8 @@ _LESS_THAN: Final = 2 << 24
 """FUTEX_OP: add, and wake no more if the word was less than 0 before (which it never is)."""
 _STEP_MAX: Final = 2047
 """Largest number that fits into FUTEX_OP's field."""
+_STEP_KEPT: Final = 16
+"""Calls for steps up to this are made once: to make one takes as long as to deliver several messages."""
 _READ_WRITE: Final = 3
 _SHARED: Final = 1
 
@@ -97,7 +99,7 @@ class SharedFile:
 class SharedSemaphore:
     """The semaphore in a ring's header."""
 
-    __slots__ = ("_add_one", "_file", "_page", "_take_one")
+    __slots__ = ("_add_one", "_file", "_page", "_steps", "_take_one")
 
     def __init__(self, descriptor: int) -> None:
         """`descriptor`: of the header, which is long enough. MachineError if it cannot be mapped."""
@@ -110,6 +112,7 @@ class SharedSemaphore:
         # Made here, for this is in every message's way.
         self._add_one = self._adding(1)
         self._take_one = self._adding(-1)
+        self._steps: dict[int, Callable[[], int]] = {}
 
     def _adding(self, step: int) -> Callable[[], int]:
         """A system call that adds `step` to the count, and wakes who waits for it."""
@@ -127,20 +130,24 @@ class SharedSemaphore:
 
     def post(self, count: int) -> None:
         if count != 1:
-            self._change(count, 1, self._add_one)
+            self._change(count, 1)
         elif self._add_one() < 0:
             raise _gone()
 
     def take(self, count: int) -> None:
         if count != 1:
-            self._change(count, -1, self._take_one)
+            self._change(count, -1)
         elif self._take_one() < 0:
             raise _gone()
 
-    def _change(self, count: int, sign: int, one: Callable[[], int]) -> None:
+    def _change(self, count: int, sign: int) -> None:
         while count:
             step = min(count, _STEP_MAX)
-            change = one if step == 1 else self._adding(sign * step)
+            change = self._steps.get(sign * step)
+            if change is None:
+                change = self._adding(sign * step)
+                if step <= _STEP_KEPT:
+                    self._steps[sign * step] = change
             if change() < 0:
                 raise _gone()
             count -= step
@@ -158,6 +165,7 @@ class SharedSemaphore:
             _LIBC.munmap(self._page, PAGE_SIZE)
             self._page = None
             self._add_one = self._take_one = _no_semaphore
+            self._steps.clear()
 
 
 def _no_semaphore() -> int:

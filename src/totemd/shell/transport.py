@@ -117,6 +117,13 @@ class Transport:
             if descriptor >= 0:
                 self._epoll.register(descriptor, select.EPOLLIN)
 
+    def wake_for_messages(self, wake: bool) -> bool:
+        """Whether the epoll becomes readable by multicasts. False: it always does, for tokens come the same way."""
+        if self.token_descriptor < 0:
+            return False
+        self._epoll.modify(self.data_descriptor, select.EPOLLIN if wake else 0)
+        return True
+
     def link_changed(self) -> None:
         """What the kernel has refused to send together it may take now."""
         self._outlet.link_changed()

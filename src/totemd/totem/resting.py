@@ -25,7 +25,11 @@ RESTING_SEQ_MAX: Final = 0x70000000 - 2 * SEQUENCE_WINDOW
 """Near the end of the numbers the token only rotates: a visit then renews the ring."""
 
 BUSY_LAPS: Final = 4
-"""The token goes on rotating until so many rotations in a row had one sender at most."""
+"""The token goes on rotating until so many rotations in a row were not worth it."""
+
+VISITS_PER_LOAN: Final = 4
+"""To ask for the token and get it costs about as much as so many visits: a rotation pays if it has more packets than
+that would have sent, of several senders."""
 
 
 def in_force(core: Core) -> bool:
@@ -39,6 +43,11 @@ def in_force(core: Core) -> bool:
     )
 
 
+def is_busy(core: Core) -> bool:
+    """Whether the token could rest, but rotates: several members send."""
+    return not core.direct.called and in_force(core)
+
+
 def note_visit(core: Core, target: int) -> int:
     """The rotating token is here, has been used, and says `target`; gives what it says from here on."""
     if core.state is not State.OPERATIONAL:
@@ -48,7 +57,8 @@ def note_visit(core: Core, target: int) -> int:
     direct.loan_out = direct.holding = direct.lent = False
     core.wanted = bool(core.current_queue())
     if core.ring.rep == core.me:
-        direct.busy_laps = BUSY_LAPS if len(direct.senders) > 1 else max(0, direct.busy_laps - 1)
+        was_busy = len(direct.senders) > 1 and core.passed_seq - direct.lap_base > len(core.memb) // VISITS_PER_LOAN
+        direct.busy_laps = BUSY_LAPS if was_busy else max(0, direct.busy_laps - 1)
         if in_force(core) and not direct.busy_laps:
             return DIRECT_LAP
         return 0 if target == DIRECT_LAP else target
