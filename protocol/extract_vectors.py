@@ -270,6 +270,7 @@ def _direct_token() -> Iterator[Vector]:
         ("token_loan", "given back for a rotation", {**back, "age_us": 8000, "lap": 1}),
         ("token_loan", "given back, several nodes want to send", {**back, "age_us": 8000, "lap": 2}),
         ("token_taken", "the answer to a copy", taken),
+        ("gap", "of two packets", {"header": head(totem.GAP_TYPE, 3), "ring": ring, "first": 78, "packets": 2}),
         ("alive", "node 2 is silent", alive),
         ("beat", "of three members", beat),
         ("whisper", "of a process", whisper),

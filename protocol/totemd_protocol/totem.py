@@ -31,7 +31,7 @@ VERSION = 3
 HEADER_SIZE = 13
 
 ORF_TOKEN_TYPE, MCAST_TYPE, MERGE_DETECT_TYPE, JOIN_TYPE, COMMIT_TOKEN_TYPE, HOLD_CANCEL_TYPE = range(6)
-TOKEN_ASK_TYPE, TOKEN_LOAN_TYPE, TOKEN_TAKEN_TYPE, ALIVE_TYPE, BEAT_TYPE, WHISPER_TYPE = range(64, 70)
+TOKEN_ASK_TYPE, TOKEN_LOAN_TYPE, TOKEN_TAKEN_TYPE, ALIVE_TYPE, BEAT_TYPE, WHISPER_TYPE, GAP_TYPE = range(64, 71)
 
 ENCAPSULATED = 1
 NOT_ENCAPSULATED = 2
@@ -172,6 +172,8 @@ TOKEN_LOAN = Struct(
 
 TOKEN_TAKEN = Struct("header" / header(TOKEN_TAKEN_TYPE), "ring" / RING_ID, "token_seq" / Int32ul)
 
+GAP = Struct("header" / header(GAP_TYPE), "ring" / RING_ID, "first" / Int32ul, "packets" / Int8ub)
+
 ALIVE = Struct(
     "header" / header(ALIVE_TYPE),
     "ring" / RING_ID,
@@ -212,5 +214,6 @@ PACKETS: dict[int, tuple[str, Construct]] = {
     ALIVE_TYPE: ("alive", ALIVE),
     BEAT_TYPE: ("beat", BEAT),
     WHISPER_TYPE: ("whisper", WHISPER),
+    GAP_TYPE: ("gap", GAP),
 }
 """By the type byte of the header."""

@@ -72,6 +72,7 @@ _ENCODERS: Final[dict[type, Callable[..., bytes]]] = {
     packets.HoldCancel: packets.encode_hold_cancel,
     packets.TokenAsk: packets.encode_token_ask,
     packets.TokenLoan: packets.encode_token_loan,
+    packets.Gap: packets.encode_gap,
     packets.TokenTaken: packets.encode_token_taken,
     packets.Alive: packets.encode_alive,
     packets.Beat: packets.encode_beat,

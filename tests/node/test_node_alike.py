@@ -101,7 +101,7 @@ def passed_in_c(monkeypatch):
 
 
 def test_the_library_passes_the_token_on_as_the_node_does(formed_world, passed_in_c):
-    for seed in range(2):
+    for seed in range(3):
         converse(formed_world(3, seed=seed), seed)
     assert len(passed_in_c) > 100
 

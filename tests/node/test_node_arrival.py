@@ -13,6 +13,7 @@ RANKS = {
     PacketType.MERGE_DETECT: 0,
     PacketType.HOLD_CANCEL: 0,
     PacketType.TOKEN_TAKEN: 0,
+    PacketType.GAP: 0,
     PacketType.ALIVE: 0,
     PacketType.BEAT: 0,
     PacketType.WHISPER: 0,

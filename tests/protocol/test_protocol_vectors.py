@@ -31,6 +31,7 @@ PACKETS = frozenset({"orf_token", "mcast", "merge_detect", "join", "commit_token
     "token_ask",
     "token_loan",
     "token_taken",
+    "gap",
     "alive",
     "beat",
     "whisper",
@@ -272,6 +273,11 @@ CODECS: dict[str, Codec] = {
         packets.decode_packet,
         packets.encode_token_taken,
         lambda f, _: packets.TokenTaken(f["header"]["nodeid"], _ring(f["ring"]), f["token_seq"]),
+    ),
+    "gap": Codec(
+        packets.decode_packet,
+        packets.encode_gap,
+        lambda f, _: packets.Gap(f["header"]["nodeid"], _ring(f["ring"]), f["first"], f["packets"]),
     ),
     "alive": Codec(
         packets.decode_packet,

@@ -12,10 +12,13 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from totemd.ids import NodeId, RingId
+from totemd.totem import gaps
 from totemd.totem.direct import PACKETS_MAX, packets_max
 from totemd.totem.effects import Broadcast, Unicast
 from totemd.totem.resting import QUIET_S
 from totemd.wire.packets import (
+    FEATURE_GAPS,
+    Gap,
     HoldCancel,
     Lap,
     Mcast,
@@ -274,6 +277,76 @@ def test_a_gap_makes_the_token_rotate(ring: Ring3) -> None:
     assert ring.heard(3) == [b"a", b"b"]
 
 
+def lose_for_node_3(ring: Ring3, *payloads: bytes) -> None:
+    """Of node 1, in a ring whose members answer gaps."""
+    for nodeid in (1, 2):
+        ring.core(3).direct.features[nodeid] |= FEATURE_GAPS
+    ring.cluster.drop = lambda source, target, data: target == 3 and data[3] == 1
+    for payload in payloads:
+        ring.send(1, payload)
+        # The network reorders.
+        ring.cluster.run(RTT_S / 2)
+    ring.cluster.drop = lambda source, target, data: False
+    ring.packets.clear()
+
+
+def test_a_gap_is_mended_by_the_sender_alone(ring: Ring3) -> None:
+    lose_for_node_3(ring, b"a", b"b")
+    ring.send(1, b"c")
+    ring.cluster.run(2 * RTT_S)
+    assert ring.heard(3) == [b"a", b"b", b"c"]
+    assert ring.counts() == {"Mcast": 3, "Gap": 1}
+    assert ring.sent(Mcast) == [(1, None), (1, 3), (1, 3)]
+
+
+def test_a_last_message_is_asked_of_who_brings_the_token(ring: Ring3) -> None:
+    lose_for_node_3(ring, b"a")
+    ring.cluster.run(QUIET_S + 3 * RTT_S)
+    assert ring.heard(3) == [b"a"]
+    assert ring.sent(Mcast) == [(2, 3)]
+
+
+def test_a_gap_without_an_answer_makes_the_token_rotate(ring: Ring3) -> None:
+    lose_for_node_3(ring, b"a")
+    ring.cluster.drop = lambda source, target, data: data[3] == 70
+    for _ in range(20):
+        # So often that the token's rest does not end by itself.
+        ring.send(1, b"b")
+        ring.cluster.run(RTT_S)
+    assert (3, None) in ring.sent(HoldCancel)
+    assert ring.heard(3)[:2] == [b"a", b"b"]
+
+
+def test_a_large_gap_is_left_to_the_token(ring: Ring3) -> None:
+    lose_for_node_3(ring, *[b"a"] * (gaps.PACKETS_MAX + 1))
+    ring.send(1, b"b")
+    ring.cluster.run(0.1)
+    assert not ring.sent(Gap)
+    assert ring.heard(3) == ring.heard(1)
+
+
+def test_only_members_of_this_ring_get_messages_and_only_so_many(ring: Ring3) -> None:
+    core = ring.core(1)
+    first = core.high + 1
+    lose_for_node_3(ring, *[b"a"] * 100)
+    ring.hear(1, Gap(4, core.ring, first, 1))
+    ring.hear(1, Gap(3, RingId(1, core.ring.seq - 4), first, 1))
+    assert not ring.packets
+    ring.hear(1, Gap(3, core.ring, first, 100))
+    assert ring.sent(Mcast) == [(1, 3)] * gaps.PACKETS_MAX
+
+
+@pytest.mark.parametrize(("packets", "busy"), [(1, False), (3, True)])
+def test_a_large_ring_is_busy_only_where_a_rotation_pays(make_cluster: Any, packets: int, busy: bool) -> None:
+    ring = Ring3(make_cluster, nodes=12)
+    for nodeid in (2, 3):
+        ring.core(nodeid).queue.extend([(b"a", False, False)] * packets)
+    ring.hear(1, HoldCancel(2, ring.core(1).ring))
+    ring.cluster.run(0.1)
+    assert len(ring.heard(12)) == 2 * packets
+    assert any(isinstance(packet, OrfToken) and not packet.target for _, _, packet in ring.packets) == busy
+
+
 def test_one_that_does_not_know_how_makes_the_ring_an_ordinary_one(make_cluster: Any) -> None:
     ring = Ring3(make_cluster, off=(3,))
     for nodeid in (1, 2, 3):
@@ -379,6 +452,7 @@ def test_whatever_a_member_claims_the_ring_goes_on_or_is_made_anew(make_cluster:
             TokenAsk(sender, core.ring, third, token_seq, data.draw(st.integers(0, 255))),
             TokenLoan(sender, core.ring, token_seq, seq, base, abs(data.draw(numbers)), Lap(third - 1)),
             TokenTaken(sender, core.ring, token_seq),
+            Gap(sender, core.ring, seq, data.draw(st.integers(0, 255))),
         )
         if sender != target:
             ring.hear(target, data.draw(st.sampled_from(claims)))

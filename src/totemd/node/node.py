@@ -68,7 +68,7 @@ from totemd.totem.ring import Ring
 from totemd.wire.cfg import TOLD_RELOAD
 from totemd.wire.cpg import CpgFunction
 from totemd.wire.groups import SERVICE_GROUP, SYNC_GROUP
-from totemd.wire.packets import FEATURE_AT_ONCE, Join
+from totemd.wire.packets import FEATURE_AT_ONCE, FEATURE_GAPS, Join
 from totemd.wire.service import decode_service_header
 
 if TYPE_CHECKING:
@@ -171,7 +171,7 @@ class Node:
             lambda level, text: self.log(level, "SYNC", text),
             self._can_at_once,
         )
-        self.ring.core.announced |= FEATURE_AT_ONCE
+        self.ring.core.announced |= FEATURE_AT_ONCE | FEATURE_GAPS
         self._make_sessions(own_uid)
         self.settings = LiveSettings(self)
         self._reloads.publish(configuration)

@@ -33,6 +33,7 @@ from totemd.wire.packets import (
     Beat,
     CommitEntry,
     CommitToken,
+    Gap,
     Join,
     Mcast,
     MergeDetect,
@@ -79,6 +80,8 @@ def packet_line(packet: Packet) -> str:
         return f"loan ring={ring_text(packet.ring)} {numbers} lap={packet.lap.name.lower()}"
     if isinstance(packet, TokenTaken):
         return f"taken ring={ring_text(packet.ring)} visit={packet.token_seq}"
+    if isinstance(packet, Gap):
+        return f"gap ring={ring_text(packet.ring)} first={packet.first} count={packet.count}"
     if isinstance(packet, Alive):
         seen = " ".join("-" if age_ms == NOT_HEARD else f"{age_ms}ms" for age_ms, _ in packet.seen)
         return f"alive ring={ring_text(packet.ring)} token={packet.token_age_ms}ms seen=[{seen}]"

@@ -11,7 +11,7 @@ from random import Random
 from traceback import extract_tb
 from typing import Any, Final
 
-from totemd.config import load
+from totemd.config.load import load
 from totemd.config.model import Configuration
 from totemd.errors import ConfigError, ServiceError
 from totemd.ids import NodeId

@@ -11,6 +11,7 @@ from typing import Final
 
 from totemd.ids import NodeId
 from totemd.limits import SEQUENCE_WINDOW
+from totemd.totem import gaps
 from totemd.totem.core import Core, State
 from totemd.totem.delivery import deliver
 from totemd.totem.flow import visit_packets, window_packets
@@ -161,7 +162,9 @@ def request_lap(core: Core) -> None:
 
 
 def note_gap(core: Core) -> None:
-    """A message is missing here: without a rotation nobody would know."""
+    """A message is missing here: without a rotation nobody would know, but for a member that was just asked."""
+    if core.now < core.direct.gap_awaited_until:
+        return
     if core.direct.holding or core.parked:
         request_lap(core)
     else:
@@ -237,6 +240,7 @@ def handle_loan(core: Core, loan: TokenLoan) -> None:
         direct.base = loan.base
         direct.rest_end = core.now + core.rest_s - loan.age_us / US_PER_S
     direct.seq = loan.seq
+    gaps.ask(core, loan.sender, loan.seq)
     if direct.lap_due is Lap.NONE and (direct.cancelled or core.aru < loan.seq):
         direct.lap_due = Lap.ONE
     core.wanted = True

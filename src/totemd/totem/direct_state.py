@@ -25,6 +25,8 @@ class Direct:
         "favourite",
         "fcc",
         "features",
+        "gap_awaited_until",
+        "gap_high",
         "given_seq",
         "given_to",
         "given_token_seq",
@@ -95,6 +97,10 @@ class Direct:
         """Who has the resting token, as far as is known here."""
         self.ask_deadline = inf
         self.asks_sent = 0
+        # What is missing here
+        self.gap_high = 0
+        """The last message that a member was asked for."""
+        self.gap_awaited_until = -inf
         # What was given away last
         self.loan_out = False
         """Whether nothing shows yet that it arrived."""

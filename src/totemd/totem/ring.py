@@ -11,7 +11,7 @@ from math import inf
 from totemd.config.model import TotemParameters
 from totemd.errors import BadPacket
 from totemd.ids import NodeId, RingId
-from totemd.totem import apart, commit, delivery, direct, gather, missing, recovery, stored_number, suspicion
+from totemd.totem import apart, commit, delivery, direct, gaps, gather, missing, recovery, stored_number, suspicion
 from totemd.totem.api import Upper
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import RING_SEQ_MARGIN, Core, Random, State
@@ -26,6 +26,7 @@ from totemd.wire.packets import (
     GUARANTEE_SAFE,
     Alive,
     CommitToken,
+    Gap,
     HoldCancel,
     Join,
     Mcast,
@@ -384,6 +385,8 @@ class Ring:
             direct.handle_ask(core, packet)
         elif isinstance(packet, TokenTaken):
             direct.handle_taken(core, packet)
+        elif isinstance(packet, Gap):
+            gaps.handle_gap(core, packet)
         elif isinstance(packet, Alive):
             suspicion.handle_alive(core, packet)
         elif isinstance(packet, MergeDetect):
@@ -415,6 +418,7 @@ class Ring:
         if core.ring.rep == core.me:
             core.direct.senders.add(message.system_from)
         if message.seq > core.high:
+            gaps.ask(core, message.system_from, message.seq - 1)
             core.high = message.seq
             direct.note_message(core, message.system_from, message.seq)
         delivery.advance_aru(core)

@@ -8,7 +8,7 @@ from typing import Final
 
 from totemd.ids import RingId
 from totemd.limits import RETRANSMIT_ENTRIES_MAX, SEQUENCE_WINDOW
-from totemd.totem import delivery
+from totemd.totem import delivery, gaps
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import Core, State
 from totemd.totem.flow import allowance, visit_packets, window_packets
@@ -65,6 +65,7 @@ def handle_token(core: Core, token: OrfToken) -> None:
             restore_old_ring(core)
         enter_gather(core, Cause(CauseKind.MESSAGES_MISSING))
         return
+    gaps.ask(core, token.sender, token.seq)
     _request_retransmits(core, window, rtr_list, token.seq)
     if core.parameters.cancel_token_hold_on_retransmit and (rtr_list or served):
         core.held = False

@@ -42,6 +42,7 @@ class PacketType(IntEnum):
     ALIVE = 67
     BEAT = 68
     WHISPER = 69
+    GAP = 70
 
 
 ENCAPSULATED: Final = 1
@@ -62,6 +63,7 @@ _FEATURES: Final = Struct("<IHH")
 _ASK: Final = Struct("<HbbbIIIQIIB")
 _LOAN: Final = Struct("<HbbbIIIQIIIIB")
 _TAKEN: Final = Struct("<HbbbIIIQI")
+_GAP: Final = Struct("<HbbbIIIQIB")
 _ALIVE: Final = Struct("<HbbbIIIQHBH")
 _SIGN: Final = Struct("<HB")
 _BEAT: Final = Struct("<HbbbIIIQIIH")
@@ -84,6 +86,8 @@ FEATURE_BEATS: Final = 32
 """The sender knows what a beat is, and a whisper."""
 FEATURE_AT_ONCE: Final = 64
 """The sender can synchronize all services at once."""
+FEATURE_GAPS: Final = 128
+"""The sender answers who tells it of a gap."""
 
 _SILENCE_SHIFT: Final = 8
 _SILENCE_GRAIN_S: Final = 0.25
@@ -257,6 +261,16 @@ class TokenTaken:
     token_seq: int
 
 
+@record
+class Gap:
+    """Its sender lacks `count` messages from the number `first` on."""
+
+    sender: NodeId
+    ring: RingId
+    first: int
+    count: int
+
+
 class Sign(IntEnum):
     """What a member's machine says when its daemon is asked after."""
 
@@ -327,6 +341,7 @@ Packet: TypeAlias = (
     | TokenAsk
     | TokenLoan
     | TokenTaken
+    | Gap
     | Alive
     | Beat
     | Whisper
@@ -592,6 +607,18 @@ def encode_token_taken(taken: TokenTaken) -> bytes:
     return _TAKEN.pack(MAGIC, VERSION, PacketType.TOKEN_TAKEN, 0, taken.sender, 0, ring.rep, ring.seq, taken.token_seq)
 
 
+def _decode_gap(data: bytes) -> Gap:
+    if len(data) < _GAP.size:
+        raise BadPacket("gap truncated", f"{len(data)} bytes")
+    (_, _, _, _, sender, _, rep, seq, first, count) = _GAP.unpack_from(data)
+    return Gap(sender, RingId(rep, seq), first, count)
+
+
+def encode_gap(gap: Gap) -> bytes:
+    """The datagram that asks one member for messages."""
+    return _GAP.pack(MAGIC, VERSION, PacketType.GAP, 0, gap.sender, 0, gap.ring.rep, gap.ring.seq, gap.first, gap.count)
+
+
 def _decode_alive(data: bytes) -> Alive:
     if len(data) < _ALIVE.size:
         raise BadPacket("alive truncated", f"{len(data)} bytes")
@@ -662,6 +689,7 @@ _DECODERS: Final[dict[int, Callable[[bytes], Packet]]] = {
     PacketType.TOKEN_ASK: _decode_ask,
     PacketType.TOKEN_LOAN: _decode_loan,
     PacketType.TOKEN_TAKEN: _decode_taken,
+    PacketType.GAP: _decode_gap,
     PacketType.ALIVE: _decode_alive,
     PacketType.BEAT: _decode_beat,
     PacketType.WHISPER: _decode_whisper,

@@ -1,0 +1,51 @@
+"""Who lacks a few messages asks one member for them (protocol/, chapter "The direct token").
+
+That takes a packet there and back. The token's requests take several rotations and wake all members; they remain for
+whatever is not mended here.
+"""
+
+from typing import Final
+
+from totemd.ids import NodeId
+from totemd.totem.core import Core, State
+from totemd.totem.flow import BURST_PACKETS
+from totemd.totem.resting import in_force
+from totemd.wire.packets import FEATURE_GAPS, Gap, encode_gap
+
+PACKETS_MAX: Final = BURST_PACKETS
+"""Of a gap that is mended so: as many may get lost together. Who lacks more cannot keep up, and the token's flow
+control has to know."""
+
+ANSWER_S: Final = 0.005
+"""How long the answer is waited for before the token is made to rotate."""
+
+
+def ask(core: Core, nodeid: NodeId, up_to: int) -> None:
+    """That member has shown that there are messages up to here, beyond the highest one that has come. Each is asked for
+    once."""
+    direct = core.direct
+    first = max(core.high, direct.gap_high) + 1
+    count = up_to + 1 - first
+    if (
+        not 0 < count <= PACKETS_MAX
+        or nodeid == core.me
+        or nodeid not in core.memb
+        or not direct.features.get(nodeid, 0) & FEATURE_GAPS
+        or not in_force(core)
+    ):
+        return
+    if core.aru + 1 == first:
+        # Else an older gap is open, and must not be waited for any longer because of this one.
+        direct.gap_awaited_until = core.now + ANSWER_S
+    direct.gap_high = up_to
+    core.stats.retransmits_requested += count
+    core.unicast(nodeid, encode_gap(Gap(core.me, core.ring, first, count)))
+
+
+def handle_gap(core: Core, gap: Gap) -> None:
+    """Send a member what it lacks, as far as it is here."""
+    if gap.ring != core.ring or core.state is not State.OPERATIONAL or gap.sender not in core.memb:
+        return
+    for _, message in core.window.held(gap.first - 1, gap.first - 1 + min(gap.count, PACKETS_MAX)):
+        core.stats.mcast_retx += 1
+        core.unicast(gap.sender, message.raw)
