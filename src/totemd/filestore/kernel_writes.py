@@ -6,7 +6,7 @@ import platform
 from struct import Struct
 from typing import Final
 
-_CALLS: Final = {"x86_64": (206, 207, 208, 209), "aarch64": (0, 1, 3, 2)}
+_CALLS: Final = {"x86_64": (206, 207, 208, 209), "aarch64": (0, 1, 4, 2)}
 """The numbers of io_setup, io_destroy, io_getevents and io_submit."""
 
 _PWRITE: Final = 1
