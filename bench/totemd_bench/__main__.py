@@ -74,7 +74,8 @@ away, packets are lost; 1 % of them always.
 
 Rates a second are those of all senders together. Latency runs from before the client's multicast to the delivery, at
 the sender itself and on the node that is the last to deliver. "1 MB" is {BIG} bytes in one cpg_mcast_joined. Loss is
-of the multicasts, at each receiver. Leave, join and kill are of one node. Processor time is that of the daemons alone.
+of the multicasts, at each receiver; in the cell lossy of tokens and all else, too, while the nodes send in turns.
+Leave, join and kill are of one node. Processor time is that of the daemons alone.
 
 A figure is the median of its rounds; every round is in the JSON. A round whose client fails, or whose nodes do not
 deliver the same messages in the same order, counts as failed. Interrupted, it shows what it has.
@@ -106,6 +107,7 @@ def _parser() -> argparse.ArgumentParser:
     how.add_argument("--rounds", type=int, help=f"rounds of each cell (default {plain.rounds})")
     how.add_argument("--once", type=_names, metavar="WORK,CELL", help="these in the first round alone")
     how.add_argument("--seconds", type=float, help=f"of sending in each cell (default {plain.seconds:g})")
+    how.add_argument("--samples", type=int, help=f"a cell with a rate goes on for so many (default {plain.samples})")
     how.add_argument("--idle", type=float, dest="idle_s", help=f"seconds of the idle cell (default {plain.idle_s:g})")
     how.add_argument("--failures", type=int, help=f"of each kind in a round (default {plain.failures})")
     how.add_argument("--cut", type=float, dest="cut_s", help=f"seconds that a link is cut (default {plain.cut_s:g})")
@@ -114,7 +116,7 @@ def _parser() -> argparse.ArgumentParser:
         type=float,
         dest="disturbed_s",
         metavar="S",
-        help=f"seconds that healthy nodes are disturbed (default {plain.disturbed_s:g})",
+        help=f"seconds that healthy nodes are disturbed, and of lossy (default {plain.disturbed_s:g})",
     )
     how.add_argument("--tries", type=int, help=f"cold starts of totemd (default {plain.tries})")
     how.add_argument(

@@ -1,4 +1,4 @@
-"""The cell in which nobody fails: nodes stand still, or are cut off, for a moment; none of them may be given up."""
+"""Cells in which nobody fails: nodes stand still, or are cut off, for a moment; none of them may be given up."""
 
 import os
 import random
@@ -44,6 +44,17 @@ def disturb(node: Node, disturbance: Disturbance) -> None:
     finally:
         for action in reversed(end):
             action()
+
+
+def lossy(ring: Ring, load: Callable[[], Figures]) -> Figures:
+    """Messages are sent while packets of all kinds get lost, the token too."""
+    try:
+        for node in ring.nodes:
+            lose(node, LOSS_PERCENT)
+        return load()
+    finally:
+        for node in ring.nodes:
+            heal(node)
 
 
 def disturbed(ring: Ring, options: Options) -> Figures:

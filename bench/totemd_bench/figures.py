@@ -29,6 +29,7 @@ KINDS: Final[Mapping[str, Kind]] = {
     "far_p50": Kind("p50 at the farthest", "us"),
     "far_p99": Kind("p99 at the farthest", "us"),
     "far_p999": Kind("p99.9 at the farthest", "us"),
+    "far_max": Kind("longest at the farthest", "us"),
     "rate": Kind("messages", "1/s", lower_is_better=False),
     "throughput": Kind("throughput", "MB/s", lower_is_better=False),
     "cpu_per_message": Kind("processor time per delivered message", "us"),
@@ -85,7 +86,7 @@ def latency_figures(records: Sequence["array[int]"], nodes_of_senders: Sequence[
     delivered = [record[2::3] for record in records]
     own = sorted(delivered[nodes_of_senders[s]][i] - sent[i] for i, s in enumerate(senders))
     far = sorted(max(times) - at for at, times in zip(sent, zip(*delivered, strict=True), strict=True))
-    found: Figures = {}
+    found: Figures = {"far_max": far[-1] / 1000} if far else {}
     for prefix, latencies in (("own", own), ("far", far)):
         for name, share in SHARES.items():
             value = percentile(latencies, share)
@@ -157,6 +158,7 @@ OVER_ALL: Final[Mapping[str, Overall]] = {
     ),
     "detected_max": Overall("detected", Kind("until all others are in a ring, longest", "s"), max),
     "stood_max": Overall("stood", Kind("longest time that messages stood still", "s"), max),
+    "waited_max": Overall("far_max", KINDS["far_max"], max),
     "evictions": Overall("evicted", KINDS["evicted"], sum),
     "rings_for_nothing": Overall("for_nothing", KINDS["for_nothing"], sum),
     "all_disturbances": Overall("disturbances", KINDS["disturbances"], sum),

@@ -72,9 +72,9 @@ class Cell:
     beside: str = ""
     """The cell of the other engine that it is compared with; empty: the same."""
 
-    def seconds(self, wanted: float) -> float:
+    def seconds(self, wanted: float, samples: int = SAMPLES_MIN) -> float:
         """How long messages are sent: longer than wanted where too few would come for a 99th percentile."""
-        return max(wanted, SAMPLES_MIN / self.rate_per_s) if self.rate_per_s else wanted
+        return max(wanted, samples / self.rate_per_s) if self.rate_per_s else wanted
 
     @property
     def loads(self) -> bool:
@@ -83,6 +83,8 @@ class Cell:
 
 
 CUT_NETWORK: Final = "cut-network"
+
+LOSSY: Final = "lossy"
 
 DETECT: Final = "detect"
 """Work that has failures noticed."""
@@ -125,6 +127,7 @@ CELLS: Final = {
         Cell("cut-pair", DETECT, "two nodes do not hear each other", cuts=True),
         Cell(CUT_NETWORK, DETECT, "one of two networks cut, 1000 messages/s", cuts=True),
         Cell("disturbed", DETECT, "healthy nodes disturbed", disturbs=True),
+        Cell(LOSSY, DETECT, "64 B at 10/s, 1 % of all packets lost", 64, 10, everyone=True, disturbs=True),
         Cell("file-100", FILES, "100 B written by one", writers=1, file_bytes=100),
         Cell("file-32", FILES, "100 B written by each of 32", writers=32, file_bytes=100),
         Cell("file-500k", FILES, "500 kB written by one", writers=1, file_bytes=500_000),
@@ -202,6 +205,8 @@ class Options:
     """Works and cells with a single round."""
     seconds: float = 3.0
     """Of sending in a cell."""
+    samples: int = SAMPLES_MIN
+    """Messages of a cell with a rate, at least."""
     idle_s: float = 30.0
     failures: int = 5
     """Of each kind in a round."""
@@ -389,12 +394,12 @@ def expected_step_s(options: Options, nodes: int, step: Step) -> float:
         return options.idle_s + 1.0
     if cell.work == FILES:
         return options.seconds * (1 + cell.loads) + 4.0
-    if cell.loads:
-        return cell.seconds(options.seconds) + 0.35 + 0.03 * nodes
-    if cell.cuts:
-        return options.cut_s + token_s(options, nodes) + 3.0
     if cell.disturbs:
         return options.disturbed_s + token_s(options, nodes)
+    if cell.loads:
+        return cell.seconds(options.seconds, options.samples) + 0.35 + 0.03 * nodes
+    if cell.cuts:
+        return options.cut_s + token_s(options, nodes) + 3.0
     if cell.work == DETECT:
         return 2.2 * token_s(options, nodes) + 4.0 + 0.1 * nodes
     if cell.name == "kill":

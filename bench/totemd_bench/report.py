@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd_bench.figures import KINDS, OVER_ALL, kind_of, medians, ratio
-from totemd_bench.plan import BASELINE, DETECT, ETCD, FILES, LIBCPG, cell_named, choose
+from totemd_bench.plan import BASELINE, DETECT, ETCD, FILES, LIBCPG, LOSSY, cell_named, choose
 from totemd_bench.suite import Key, Results
 
 FORMED: Final = "formed"
@@ -33,6 +33,7 @@ SHOWN: Final = {
     ),
     "cut": ("working", "stood_max", "rings", "healed", "all_ended"),
     "disturbed": ("all_disturbances", "all_cost_a_member", "all_cost_quorum", "rings_for_nothing"),
+    LOSSY: ("far_p50", "far_p99", "waited_max"),
     "files": ("write_p50", "write_p99", "writes"),
     "meanwhile": ("far_p50", "far_p99", "slowed"),
     "start": (FORMED, "from_start", "from_first_packet", "from_last_packet", "start_cpu"),
@@ -77,12 +78,17 @@ class Target:
 
 
 PACED: Final = ("latency-100", "latency-1000")
+DELAYS: Final = ("own_p50", "own_p99", "far_p50", "far_p99")
 
 TARGETS: Final = (
-    Target(PACED, ("own_p50", "far_p50"), 1.0),
-    Target(PACED, ("own_p99", "far_p99"), 1.2),
-    Target(("rate-64",), ("rate",), 1.0, at_most=False),
-    Target(("rate-16k",), ("throughput",), 2.0, at_most=False, nodes_from=2, nodes_to=32),
+    Target(PACED, DELAYS, 1.0, nodes_from=2),
+    Target([f"{how}-{cell}" for how in ("all", "loss") for cell in PACED], DELAYS, 1.2),
+    Target(("latency-1000",), ("cpu_per_message",), 25.0, relative=False, nodes_from=32, nodes_to=32),
+    Target(("rate-64",), ("rate",), 1.5, at_most=False),
+    Target(("all-rate-64",), ("rate",), 1.0, at_most=False),
+    Target(("rate-16k", "all-rate-16k"), ("throughput",), 2.0, at_most=False, nodes_from=2, nodes_to=32),
+    Target(("rate-1m",), ("throughput",), 1.5, at_most=False),
+    Target(("join",), ("duration",), 1.0),
     Target(("start",), (FORMED,), 1.0, at_most=False, relative=False),
     Target(("start",), ("from_last_packet",), 3.0, relative=False, nodes_from=32, nodes_to=32, every_round=True),
     Target(("start",), ("start_cpu",), 0.35, relative=False),
@@ -149,6 +155,8 @@ def figures_of(cell_name: str) -> Sequence[str]:
     cell = cell_named(cell_name)
     if cell.work == FILES:
         return SHOWN["meanwhile" if cell.loads else FILES]
+    if cell.name == LOSSY:
+        return SHOWN[LOSSY]
     if cell.rate_per_s:
         return LATENCIES
     if cell.loads:

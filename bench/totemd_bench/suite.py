@@ -17,6 +17,7 @@ from totemd_bench.plan import (
     DETECT,
     ETCD,
     FILES,
+    LOSSY,
     Options,
     Step,
     Task,
@@ -152,6 +153,8 @@ class Suite:
             return changes.kill(ring, options)
         if cell.name == CUT_NETWORK:
             return failures.cut_network(ring, options)
+        if cell.name == LOSSY:
+            return disturbances.lossy(ring, LoadRun(ring, step, options.disturbed_s, str(self.serial())).run)
         if cell.disturbs:
             return disturbances.disturbed(ring, options)
         if cell.cuts:
@@ -163,7 +166,7 @@ class Suite:
             return files.written(ring, cell, options.seconds)
 
         def load() -> Figures:
-            return LoadRun(ring, step, cell.seconds(options.seconds), str(self.serial())).run()
+            return LoadRun(ring, step, cell.seconds(options.seconds, options.samples), str(self.serial())).run()
 
         if cell.work == FILES:
             return files.delivered_meanwhile(ring, cell, load)

@@ -104,6 +104,7 @@ def test_the_token_timeout_grows_with_the_nodes_as_corosyncs_does(nodes: int, se
 def test_a_cell_lasts_long_enough_for_a_99th_percentile() -> None:
     assert CELLS["latency-100"].seconds(0.5) * 100 >= 128
     assert CELLS["latency-100"].seconds(3.0) == 3.0
+    assert CELLS["latency-100"].seconds(3.0, 2000) == 20.0
     assert CELLS["rate-64"].seconds(0.5) == 0.5
 
 

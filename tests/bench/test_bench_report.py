@@ -28,11 +28,11 @@ def rates(nodes: int, ours: list[Outcome], theirs: list[Outcome]) -> dict[tuple[
 
 def test_a_relative_target_is_judged_by_the_ratio_of_medians() -> None:
     theirs: list[Outcome] = [{"rate": 100.0}, {"rate": 400.0}, {"rate": 120.0}]
-    run = results(rates(2, [{"rate": 121.0}], theirs) | rates(3, [{"rate": 119.0}], theirs))
+    run = results(rates(2, [{"rate": 181.0}], theirs) | rates(3, [{"rate": 179.0}], theirs))
     found = row(run, "rate-64", "rate")
     assert [entry.met for entry in found.entries] == [True, False]
     assert found.verdict == "missed at 3"
-    assert "119 : 120 = 0.99 (!)" in report.table([found])
+    assert "179 : 120 = 1.49 (!)" in report.table([found])
 
 
 def test_files_are_compared_with_etcd_also_where_they_are_written_by_a_mount() -> None:

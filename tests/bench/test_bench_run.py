@@ -54,6 +54,7 @@ def test_failures_and_files_are_measured() -> None:
         failures=1,
         seconds=0.5,
         cut_s=1.0,
+        disturbed_s=5.0,
         token_ms=1000,
         real_time=False,
         client_priority=0,
