@@ -936,11 +936,19 @@ def documented() -> dict[str, tuple[str, set[str], int]]:
     return {name: (package, set(by.split(", ")), int(seeds)) for package, name, by, seeds in cells}
 
 
+def find(mutation: Mutation) -> tuple[int, set[str]] | None:
+    """As `hunt`, but the seed of the chapter's table is tried first."""
+    _, properties, seeds = documented().get(mutation.name, ("", set(), 0))
+    if seeds and (by := properties & broken(mutation, seeds - 1)) and not broken(mutation, seeds - 1, fault=False):
+        return seeds - 1, by
+    return hunt(mutation)
+
+
 def write_table() -> None:
-    """Hunt for all mutations and put the result into the chapter."""
+    """Find all mutations and put the result into the chapter."""
     text = CHAPTER.read_text()
     before, _, rest = text.partition(_HEAD)
-    found = {mutation.name: hunt(mutation) for mutation in MUTATIONS}
+    found = {mutation.name: find(mutation) for mutation in MUTATIONS}
     CHAPTER.write_text(before + table(found) + "\n" + rest.partition("\n\n")[2])
 
 

@@ -11,7 +11,7 @@ from collections import Counter
 
 import pytest
 
-from mutations import MUTATIONS, Mutation, broken, documented, hunt
+from mutations import MUTATIONS, Mutation, documented, find
 from totemd.sim.checkers import ALL
 
 ROWS = documented()
@@ -19,11 +19,9 @@ ROWS = documented()
 
 @pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: mutation.name)
 def test_a_planted_fault_is_found(mutation: Mutation) -> None:
-    _, properties, seeds = ROWS[mutation.name]
+    _, _, seeds = ROWS[mutation.name]
     assert seeds <= mutation.seeds
-    if properties & broken(mutation, seeds - 1) and not broken(mutation, seeds - 1, fault=False):
-        return
-    assert hunt(mutation) is not None
+    assert find(mutation) is not None
 
 
 def test_the_table_has_each_fault_once() -> None:
