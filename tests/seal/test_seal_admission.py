@@ -96,6 +96,24 @@ def test_who_is_refused_does_not_hear_the_ring_either() -> None:
     assert hears(second, first, air)
 
 
+def test_a_refusal_ends_though_the_word_of_that_gets_lost() -> None:
+    air = Air()
+    first, second = air.node(1, judge=refuse(2)), air.node(2)
+    air.wait(1.0)
+    assert not hears(second, first, air)
+    first.judge = accept_all
+    first.seal.recheck()
+    first.receive(second.seal.seal(b"join"), air.now)
+    for sender in (first, second):
+        # Challenge and response.
+        for target, data in sender.take():
+            air.deliver(sender, target, data)
+    assert first.seal.admitted(2)
+    assert len(first.take()) == 1
+    air.wait(0.2)
+    assert hears(second, first, air)
+
+
 def test_a_refusal_is_forgotten_when_it_is_not_repeated() -> None:
     air = Air()
     first, second = air.node(1, judge=refuse(2)), air.node(2)

@@ -30,6 +30,8 @@ NONCES_ANSWERED: Final = 4
 SHUNNED_S: Final = 5.0
 """How long after a refusal the packets of who refuses us do not count here either: a ring that only one side hears
 would never settle. Who changes its mind says so."""
+RULING_S: Final = 0.1
+"""How long that goes on when it has asked anew and no ruling comes: the word that admits us is said only once."""
 
 
 class Environment(Protocol):
@@ -142,6 +144,8 @@ class Handshake:
             return
         if challenge.nonce not in dealings.answered:
             dealings.answered = [*dealings.answered[1 - NONCES_ANSWERED :], challenge.nonce]
+            if session is not None and session is peer.full:
+                peer.shunned_until_s = min(peer.shunned_until_s, now + RULING_S)
         response = Response(challenge.nonce, self._credentials())
         self._environment.send_message(header.sender, response, header.key_ident)
 
