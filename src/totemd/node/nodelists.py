@@ -243,6 +243,9 @@ class Nodelists:
             self._look_whether_agreed()
             return
         self._ring_nodes = _stated_nodes(self.in_force.nodes)
+        if self._quorate():
+            # The ring that others had quorum in is over. Its list would prevail as soon as this one loses quorum.
+            self._forget([each for each, (said, _) in self._stated.items() if said.quorate and each not in members])
         self._refresh_statement()
         files = [self._files[member] for member in members if member in self._files]
         if self._differ() or any(nodelist.nodes != self._own.nodes for nodelist in files):
