@@ -12,7 +12,7 @@ from totemd.node.status import status
 from totemd.sim.checkers import check_all
 from totemd.sim.history import Configured, Limits, QuorumChanged
 from totemd.totem.causes import Cause, CauseKind
-from totemd.wire.packets import PacketType
+from totemd.wire.packets import NOT_HEARD, Alive, PacketType
 
 pytestmark = pytest.mark.slow
 
@@ -116,6 +116,46 @@ def test_a_short_silence_costs_nothing(silence_ms, how):
         world.run(SLOW_S + 3)
         assert rings(world, began) == set()
         assert not any(isinstance(event, QuorumChanged) and event.time > began for event in world.history)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_short_silence_just_after_a_long_wait_costs_nobody_quorum(seed):
+    world = formed(5, seed)
+    began = world.now
+    world.hosts[2].busy_until = world.now + 2
+    world.run(2.1)
+    world.hosts[3].stand(0.5, world.now)
+    world.run(3)
+    assert {event.node for event in world.history if isinstance(event, QuorumChanged) and event.time > began} <= {2}
+
+
+def test_a_lost_token_is_found_soon_though_a_rotation_was_long():
+    world = formed(5)
+    core = world.lives[1].node.ring.core
+    core.lap_s = 1.0
+    transmit, lost = world.transmit, []
+
+    def lose_one(host, target, data, *, unicast):
+        if lost or target != 3 or data[3] != PacketType.ORF_TOKEN:
+            transmit(host, target, data, unicast=unicast)
+        else:
+            lost.append(data)
+
+    world.transmit = lose_one
+    world.run(2)
+    assert lost
+    assert not any(life.node.ring.stats.alive_tx for life in world.living)
+
+
+def test_who_is_back_is_told_at_once_that_it_is_heard():
+    world = formed(3)
+    cut_off(world, 2)
+    world.run(0.7)
+    life = world.lives[1]
+    ring, said = life.node.ring, life.node.ring.stats.alive_tx
+    for _ in range(2):
+        life.call(lambda: ring.receive(Alive(2, ring.ring, 700, False, ((NOT_HEARD, 0),) * 3), world.now))
+    assert ring.stats.alive_tx == said + 1
 
 
 def test_silence_behind_a_packet_filter_says_nothing():

@@ -9,7 +9,7 @@ from typing import Final
 
 from totemd.ids import NodeId
 from totemd.limits import SEQUENCE_WINDOW
-from totemd.totem.core import Core, State
+from totemd.totem.core import LATE_S, Core, State
 from totemd.totem.sequence import MASK, precedes
 from totemd.wire.packets import DIRECT_LAP, PLAIN_TOKEN_SIZE, Lap, pack_plain_token, token_target, unpack_plain_token
 
@@ -77,7 +77,7 @@ def pass_on(core: Core, data: bytes, seq: int, aru: int, *, asks_nothing: bool =
     if core.ring.rep == core.me:
         core.end_lap()
         stays = _stays(core, seq, aru)
-        if core.held or (stays and asks_nothing):
+        if (core.held or (stays and asks_nothing)) and not _was_held_up(core):
             _keep(core, data, seq, aru)
             return
         _start_lap(core, data, seq)
@@ -86,6 +86,12 @@ def pass_on(core: Core, data: bytes, seq: int, aru: int, *, asks_nothing: bool =
     core.send_token(core.successor(core.new_memb), data)
     if core.heartbeat_timeout_s is not None:
         core.heartbeat_deadline = core.now + core.heartbeat_timeout_s
+
+
+def _was_held_up(core: Core) -> bool:
+    """Whether members may have had the token much later than they should. Their time without quorum comes nearer by as
+    much until the next visit ([LATE-9]), so that follows at once."""
+    return core.late_s != inf and core.now - core.alone_since > LATE_S
 
 
 def _stays(core: Core, seq: int, aru: int) -> bool:

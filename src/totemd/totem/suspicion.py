@@ -152,13 +152,15 @@ def handle_alive(core: Core, alive: Alive) -> None:
     ):
         return
     now = core.now
+    # It has little time left to learn that it is heard, before it has to give up quorum.
+    is_back = core.suspecting and alive.sender not in suspicion.heard and now - suspicion.begun_at > _say_s(core)
     suspicion.heard[alive.sender] = now
     suspicion.reports[alive.sender] = alive.seen
     suspicion.token_seen_at = max(suspicion.token_seen_at, now - alive.token_age_ms / 1000)
     for nodeid, (age_ms, _) in zip(core.memb, alive.seen, strict=True):
         if age_ms != NOT_HEARD and nodeid != core.me:
             suspicion.heard[nodeid] = max(suspicion.heard.get(nodeid, -inf), now - age_ms / 1000)
-    if alive.asks and now - suspicion.said_at >= 0.9 * _say_s(core):
+    if is_back or (alive.asks and now - suspicion.said_at >= 0.9 * _say_s(core)):
         _say(core, asks=False)
 
 
