@@ -186,6 +186,20 @@ def test_older_versions_are_kept_for_a_time(tmp_path, monkeypatch):
     database.close()
 
 
+def test_older_versions_do_not_fill_a_small_disk(tmp_path, monkeypatch):
+    small = module.shutil.disk_usage(tmp_path)._replace(total=2_000_000)
+    monkeypatch.setattr(module.shutil, "disk_usage", lambda _: small)
+    database = Database(tmp_path / "files.sqlite")
+    database.load(COPY)
+    state = begin(database)
+    for number in range(1, 41):
+        _, stored = state.apply(b"12345678", number, 0, Change((Put("a", bytes([number]) * 100_000),)))
+        database.write(together([Store(stored)], state.digest()), 0)
+    assert database.path.stat().st_size < small.total / 2
+    assert len(database.old_versions("/a", 100)) >= 3
+    database.close()
+
+
 def test_a_version_in_between_is_kept_though_the_disk_was_slow(tmp_path):
     database = Database(tmp_path / "files.sqlite")
     database.load(COPY)

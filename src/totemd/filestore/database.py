@@ -5,6 +5,7 @@ Contents lie apart from what has them, by their digest: so a change writes a con
 where it is, for who wants an older version back.
 """
 
+import shutil
 import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -30,6 +31,9 @@ OLD_S: Final = 14 * 86400
 
 OLD_BYTES_MAX: Final = 512 * 1024 * 1024
 """Of their contents, and OLD_COST_BYTES for each."""
+
+OLD_DISK_SHARE: Final = 0.25
+"""Of a small disk. All copies grow alike: older versions would fill their disks together, and end all changes."""
 
 _OLD_BYTES: Final = f"SELECT coalesce(sum(bytes + {OLD_COST_BYTES}), 0) FROM old"
 
@@ -102,6 +106,7 @@ class Database:
             may_be_new = not path.exists() or path.stat().st_size <= _PAGE_BYTES
             self._connection = sqlite3.connect(path, check_same_thread=False, isolation_level=None, timeout=1.0)
             path.chmod(0o600)
+            self._disk_bytes = shutil.disk_usage(path).total
             run = self._connection.execute
             # No second store may use it, nor a program that looks into it: copies of it are made by the store.
             run("PRAGMA locking_mode = EXCLUSIVE")
@@ -127,6 +132,11 @@ class Database:
         return MachineError(
             f"{self.path}: {error}. The other copies have all files: with this one moved away the node gets a new one"
         )
+
+    @property
+    def _old_bytes_max(self) -> int:
+        # Some file systems tell no size.
+        return min(OLD_BYTES_MAX, int(OLD_DISK_SHARE * self._disk_bytes) or OLD_BYTES_MAX)
 
     def _number(self, query: str, values: tuple[object, ...] = ()) -> int:
         return int(self._connection.execute(query, values).fetchone()[0])
@@ -198,7 +208,7 @@ class Database:
                 self._set_fact("version", str(new.version).encode())
             if new.digest:
                 self._set_fact("digest", new.digest)
-            if self._old_bytes > OLD_BYTES_MAX:
+            if self._old_bytes > self._old_bytes_max:
                 self._prune(now_ns)
 
     def _write_changes(self, new: Unwritten) -> None:
@@ -241,12 +251,12 @@ class Database:
         run("DELETE FROM old WHERE until_ns < ?", (now_ns - OLD_S * 10**9,))
         self._old_bytes = self._number(_OLD_BYTES)
         last = 0
-        if self._old_bytes > OLD_BYTES_MAX * 3 // 4:
+        if self._old_bytes > self._old_bytes_max * 3 // 4:
             # In one pass, however many there are: changes wait for it.
             for number, size in run("SELECT number, bytes FROM old ORDER BY number"):
                 last = number
                 self._old_bytes -= size + OLD_COST_BYTES
-                if self._old_bytes <= OLD_BYTES_MAX * 3 // 4:
+                if self._old_bytes <= self._old_bytes_max * 3 // 4:
                     break
         run("DELETE FROM old WHERE number <= ?", (last,))
         run(

@@ -167,7 +167,7 @@ def _add_older(commands: Commands) -> None:
         "list older versions of a file, or of what lay in a directory",
         "List older versions of a file, or of what lay in a directory, the latest first. For root.",
         f"""\
-Each node keeps its own, for 14 days and up to 512 MiB: one that was away has not got all.
+Each node keeps its own, for 14 days and up to 512 MiB or a quarter of its disk: one that was away has not got all.
 
 {EXIT}""",
     )
