@@ -5,7 +5,7 @@ import pytest
 from totemd.client import blocking
 from totemd_lab.clients import connect, deliveries, wait_members
 from totemd_lab.configuration import RingSettings
-from totemd_lab.faults import drop_multicasts, heal
+from totemd_lab.faults import drop_messages, heal
 from totemd_lab.ring import LabMaker
 from totemd_lab.upstream import again_when_a_real_node_aborts
 
@@ -33,7 +33,7 @@ def test_safe_waits_for_the_slowest_member(make_lab: LabMaker, kinds: str) -> No
             wait_members(group, 2)
         here.multicast(b"everyone hears this", safe=True)
         assert texts(here, 1, 5.0) == texts(there, 1, 5.0) == [b"everyone hears this"]
-        drop_multicasts(deaf, 100)
+        drop_messages(deaf)
         here.multicast(b"agreed")
         here.multicast(b"safe", safe=True)
         for group in (here, there):

@@ -22,6 +22,11 @@ def drop_multicasts(node: Node, percent: int) -> None:
     _install(node, f"ip daddr 224.0.0.0/4 meta l4proto udp {_chance(percent)}counter drop")
 
 
+def drop_messages(node: Node) -> None:
+    """Let no message of an open ring get to the node, nor one that is sent again to it alone; tokens do."""
+    _install(node, "meta l4proto udp @th,88,8 1 counter drop")
+
+
 def lose_multicasts_on(node: Node, interface: str) -> None:
     """Let no UDP multicast get to the node by that interface."""
     _install(node, f'iifname "{interface}" ip daddr 224.0.0.0/4 meta l4proto udp counter drop')
