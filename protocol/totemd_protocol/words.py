@@ -15,6 +15,7 @@ _NUMBERS: dict[tuple[str, str], dict[int, str]] = {
         2: "votes of a node",
         3: "cancel wait_for_all",
         4: "forced",
+        5: "window over",
     },
     ("votequorum_qdevice_reg", "operation"): {0: "unregister", 1: "register"},
 }

@@ -30,7 +30,9 @@ from totemd.services.votequorum.events import (
 )
 from totemd.services.votequorum.service import VoteQuorum, decode_ev_tracking, encode_ev_tracking
 from totemd.wire.votequorum import (
+    FUNCTION_RECONFIGURE,
     NODE_QUORATE,
+    RECONFIGURE_WINDOW_OVER,
     NodeInfo,
     QdeviceReg,
     Reconfigure,
@@ -284,6 +286,26 @@ def test_last_man_standing_window() -> None:
     cluster.form([1, 2])
     cluster.fire(WINDOW)
     assert cluster.quorate() == []
+
+
+def test_a_member_that_saw_nobody_leave_is_told_that_the_window_is_over() -> None:
+    cluster = VotingCluster(8, QuorumSettings(expected_votes=8, last_man_standing=True))
+    cluster.form(range(1, 8))
+    cluster.form([1, 2, 3, 4, 5])
+    cluster.form([1, 2, 3, 4, 5, 8])
+    assert WINDOW not in cluster[8].host.timers
+    cluster.fire(WINDOW)
+    assert {cluster[nodeid].votes.get_info().quorum for nodeid in (1, 2, 3, 4, 5, 8)} == {4}
+
+
+def test_the_end_of_a_window_says_nothing_in_the_next_ring() -> None:
+    cluster = VotingCluster(8, QuorumSettings(expected_votes=8, last_man_standing=True))
+    cluster.form(range(1, 9))
+    cluster.form(range(1, 8))
+    late = encode_reconfigure(Reconfigure(2, cluster[1].quorum.membership.ring.seq, RECONFIGURE_WINDOW_OVER))
+    cluster.form(range(1, 6))
+    cluster[1].votes.receive(FUNCTION_RECONFIGURE, 2, late)
+    assert cluster[1].votes.get_info().quorum == 5
 
 
 def test_window_that_ends_during_synchronization_waits_for_its_end() -> None:

@@ -38,6 +38,8 @@ RECONFIGURE_NODE_VOTES: Final = 2
 RECONFIGURE_CANCEL_WAIT_FOR_ALL: Final = 3
 RECONFIGURE_FORCED: Final = 4
 """totemd's own, which corosync ignores: `nodeid` votes (0: the sender's) are expected by force for `value` seconds."""
+RECONFIGURE_WINDOW_OVER: Final = 5
+"""Likewise: the sender's last_man_standing_window has ended in the ring whose number's lower 32 bits are `value`."""
 
 # Operations of QDEVICE_REG.
 QDEVICE_UNREGISTER: Final = 0

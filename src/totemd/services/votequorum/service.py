@@ -50,6 +50,7 @@ from totemd.wire.votequorum import (
     RECONFIGURE_EXPECTED_VOTES,
     RECONFIGURE_FORCED,
     RECONFIGURE_NODE_VOTES,
+    RECONFIGURE_WINDOW_OVER,
     U32_MAX,
     NodeInfo,
     QdeviceReg,
@@ -468,7 +469,7 @@ class VoteQuorum:
         self._adopt(activate_configuration(self._electorate))
         if self._window_is_over:
             self._window_is_over = False
-            self._adopt(window_expired(self._electorate))
+            self._end_window()
         self._keys_changed()
         self.forced.activated()
         self.nodelists_changed()
@@ -568,6 +569,11 @@ class VoteQuorum:
         if change.param == RECONFIGURE_EXPECTED_VOTES and self.forced.repeats(sender, change.value):
             # Others may have been set in between, and hold.
             return
+        if change.param == RECONFIGURE_WINDOW_OVER:
+            # Of an earlier ring it says nothing of those who have left since.
+            if change.value == self._ring.seq & U32_MAX and not self._electorate.synchronizing:
+                self._adopt(window_expired(self._electorate))
+            return
         expected = self._electorate.own.expected_votes
         self._adopt(apply_reconfigure(self._electorate, change))
         if change.param == RECONFIGURE_EXPECTED_VOTES and self._electorate.own.expected_votes == expected:
@@ -618,7 +624,15 @@ class VoteQuorum:
         if self._host.sync_in_progress:
             self._window_is_over = True  # the electorate is complete again at activation
         else:
-            self._adopt(window_expired(self._electorate))
+            self._end_window()
+
+    def _end_window(self) -> None:
+        """Members that have not seen anybody leave have no window of their own, and are told."""
+        expected = self._electorate.own.expected_votes
+        self._adopt(window_expired(self._electorate))
+        if self._electorate.own.expected_votes < expected and len(self._electorate.members) > 1:
+            over = Reconfigure(self._host.nodeid, self._ring.seq & U32_MAX, RECONFIGURE_WINDOW_OVER)
+            self.send("window", lambda: encode_reconfigure(over))
 
     def _persist(self) -> None:
         self._host.persist(EV_TRACKING_FILE, encode_ev_tracking(self._electorate.tracked_expected))
