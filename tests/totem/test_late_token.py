@@ -131,9 +131,14 @@ def test_a_short_silence_just_after_a_long_wait_costs_nobody_quorum(seed):
 
 def test_a_lost_token_is_found_soon_though_a_rotation_was_long():
     world = formed(5)
-    core = world.lives[1].node.ring.core
-    core.lap_s = 1.0
+    stats = world.lives[1].node.ring.stats
+    laps = stats.laps
+    assert world.run(1, lambda: stats.laps > laps)
+    # The representative stands still while the token is on its way, and finds it when it goes on.
+    world.hosts[1].busy_until = world.now + 2
+    world.run(3)
     transmit, lost = world.transmit, []
+    said = [life.node.ring.stats.alive_tx for life in world.living]
 
     def lose_one(host, target, data, *, unicast):
         if lost or target != 3 or data[3] != PacketType.ORF_TOKEN:
@@ -144,7 +149,7 @@ def test_a_lost_token_is_found_soon_though_a_rotation_was_long():
     world.transmit = lose_one
     world.run(2)
     assert lost
-    assert not any(life.node.ring.stats.alive_tx for life in world.living)
+    assert [life.node.ring.stats.alive_tx for life in world.living] == said
 
 
 def test_who_is_back_is_told_at_once_that_it_is_heard():

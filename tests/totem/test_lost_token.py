@@ -5,6 +5,7 @@ import pytest
 from node_world import World
 from totemd.sim.history import Accepted, Delivered
 from totemd.sim.schedule import NetworkPath
+from totemd.totem.core import State
 from totemd.wire.packets import PacketType
 
 NODES = 5
@@ -96,6 +97,21 @@ def test_a_lost_token_is_found_as_soon_after_a_member_has_stood_still():
         assert world.loser == 0
     assert world.now - begin < 3
     assert max(waits(world)) < 0.3
+
+
+def test_the_first_token_of_a_ring_is_found_soon_after_the_representative_has_stood_still():
+    world = formed()
+    ring = world.lives[1].node.ring
+    laps = ring.stats.laps
+    assert world.run(20, lambda: ring.stats.laps > laps)
+    # The token waits for it, after a rotation of seconds.
+    world.hosts[1].busy_until = world.now + 3
+    world.run(3.1)
+    world.leave(NODES)
+    assert world.run(1, lambda: ring.state is State.COMMIT)
+    world.loser = 1
+    assert world.run(0.2, lambda: world.loser == 0 and len(ring.members) == NODES - 1)
+    assert ring.stats.recovery_token_lost == 0
 
 
 def test_messages_wait_little_where_packets_are_lost():

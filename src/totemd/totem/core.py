@@ -57,14 +57,10 @@ LATE_PER_MEMBER_S: Final = 0.001
 LAP_ANSWER_S: Final = 0.025
 """How long the representative waits at least for a token that goes round."""
 LAP_PATIENCE: Final = 2
-"""And how many times as long as the longest rotation of late."""
-LAP_FADES: Final = 0.95
-"""What is left of that after each further rotation."""
-QUIET_LAP_S: Final = 0.05
-"""How long at most between two rests, unless all rotations are slow: a member that stood still has made one long, and
-the next lost packet would make the token late everywhere."""
-QUICK_LAP_GROWS: Final = 1.5
-"""With each rotation that is slower than the quickest of late."""
+"""And how many times as long as it expects a rotation to take."""
+LAP_GROWS: Final = 2
+"""That is the last one's time, but at most so much more than before: a node that stood still has made one rotation
+long, and says nothing of the next."""
 
 Outgoing: TypeAlias = tuple[bytes, bool, bool]
 """A packet to be sent, whether it is SAFE, and whether the next one continues its message."""
@@ -243,10 +239,8 @@ class Core:
         """When this representative last had the token of its ring go round."""
         self.searches = 0
         """How often it has been sent again since."""
-        self.lap_s = 0.0
-        """The longest rotation of late."""
-        self.quick_lap_s = inf
-        """And the quickest."""
+        self.lap_s = LAP_ANSWER_S / LAP_PATIENCE
+        """How long the next rotation is expected to take."""
         self.found_at = -inf
         """When the token came back for which this representative had looked, until a copy of it comes, too."""
         self.late_s = inf
@@ -387,12 +381,9 @@ class Core:
     def end_lap(self) -> None:
         """The token is back."""
         self.found_at = self.now if self.searches else -inf
-        if self.lap_begun_at == inf:
-            return
-        took_s = self.now - self.lap_begun_at
-        self.quick_lap_s = max(LAP_ANSWER_S / LAP_PATIENCE, min(took_s, self.quick_lap_s * QUICK_LAP_GROWS))
-        if not self.searches:
-            self.lap_s = max(took_s, self.lap_s * LAP_FADES)
+        # One that was looked for may have got lost, and its time would say nothing of the next.
+        if self.lap_begun_at != inf and not self.searches:
+            self.lap_s = max(LAP_ANSWER_S / LAP_PATIENCE, min(self.now - self.lap_begun_at, self.lap_s * LAP_GROWS))
 
     def receive_copy(self) -> None:
         """The token that this representative took last has come once more. If that is soon after it was looked for, it
@@ -401,15 +392,12 @@ class Core:
         retransmit_s = self.parameters.token_retransmit_timeout_s
         if self.now - self.found_at < retransmit_s / 2:
             self.found_at = -inf
-            self.lap_s = min(max(self.lap_s, LAP_ANSWER_S / LAP_PATIENCE) * 2, retransmit_s)
+            self.lap_s = min(self.lap_s * LAP_GROWS, retransmit_s)
 
     @property
     def lap_answer_s(self) -> float:
         """How long the representative waits for the token before it sends it again."""
-        answer_s = min(max(LAP_ANSWER_S, LAP_PATIENCE * self.lap_s), self.parameters.token_retransmit_timeout_s)
-        if self.late_s != inf and self.direct.called:
-            return min(answer_s, max(QUIET_LAP_S, LAP_PATIENCE * self.quick_lap_s))
-        return answer_s
+        return min(LAP_PATIENCE * self.lap_s, self.parameters.token_retransmit_timeout_s)
 
     @property
     def loan_answer_s(self) -> float:
