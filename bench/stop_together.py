@@ -17,8 +17,8 @@ from pathlib import Path
 HERE = Path(__file__).parent
 sys.path[:0] = [str(HERE), str(HERE.parent / "tests" / "lab")]
 
-from totemd_bench.plan import Engine, Options  # noqa: E402, Options
-from totemd_bench.stage import Programs, Ring, RingError, Stage, settings_for  # noqa: E402
+from totemd_bench.plan import Engine, Options  # noqa: E402
+from totemd_bench.stage import Programs, Ring, RingError, Stage, installed, settings_for  # noqa: E402
 from totemd_bench.watch import Watchers  # noqa: E402
 from totemd_lab.nodes import CorosyncNode  # noqa: E402
 
@@ -109,7 +109,8 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="stop-together") as directory:
         programs = Programs(Path(directory, "programs"), client_priority=0)
         for kind in kinds:
-            engine = Engine(kind, "" if kind == "real" else arguments.python, "aes256" if kind == "sealed" else "")
+            python = "" if kind == "real" else arguments.python
+            engine = installed(Engine(kind, python, "aes256" if kind == "sealed" else ""))
             stage = Stage(arguments.nodes, settings_for(arguments.nodes, Options()))
             real = range(2, arguments.nodes + 1, 2) if kind == "mixed" else ()
             ring = Ring(stage, engine, Path(directory, kind), programs, real)

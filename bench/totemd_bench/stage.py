@@ -45,8 +45,7 @@ class BenchTotemd(TotemdNode):
 
     def __init__(self, member: Member, place: Namespace, directory: Path, python: str) -> None:
         super().__init__(member, place, directory)
-        # A place begins in its own root. A link must stay one: by it the interpreter finds its environment.
-        self._python = str(Path(python).absolute()) if "/" in python else python
+        self._python = python
 
     def _argv(self) -> list[str]:
         return [self._python, *super()._argv()[1:]]
@@ -219,9 +218,11 @@ def settings_for(nodes: int, options: Options) -> RingSettings:
 
 
 def installed(engine: Engine) -> Engine:
-    """The engine with an interpreter that has its commit, where it names one. Raises RingError."""
+    """The engine with an interpreter that is found from any place, and has its commit, where it names one. Raises
+    RingError."""
     if not engine.commit:
-        return engine
+        # A place begins in its own root. A link must stay one: by it the interpreter finds its environment.
+        return replace(engine, python=str(Path(engine.python).absolute())) if "/" in engine.python else engine
     words = ["git", "-C", str(SOURCES), "rev-parse", "--verify", "--quiet", f"{engine.commit}^{{commit}}"]
     commit = subprocess.run(words, capture_output=True, text=True, check=False).stdout.strip()
     if not commit:
