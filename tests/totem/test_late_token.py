@@ -126,14 +126,66 @@ def test_a_short_silence_just_after_a_long_wait_costs_nobody_quorum(seed):
     world.run(2.1)
     world.hosts[3].stand(0.5, world.now)
     world.run(3)
-    assert {event.node for event in world.history if isinstance(event, QuorumChanged) and event.time > began} <= {2}
+    assert lost_quorum(world, began) <= {2}
+
+
+def lost_quorum(world, since):
+    return {event.node for event in world.history if isinstance(event, QuorumChanged) and event.time > since}
+
+
+@pytest.mark.parametrize("how", ["stands", "is not heard", "hears nothing"])
+def test_a_short_silence_costs_nobody_quorum_in_a_large_ring(how):
+    """There members seldom say that they are there."""
+    world = formed(32)
+    began, core = world.now, world.lives[1].node.ring.core
+    for left_s in (0.1, 0.05, 0.01):
+        assert world.run(1, lambda: core.parked and core.hold_deadline > world.now + 0.1)
+        world.run_until(core.hold_deadline - left_s)
+        world.send(3)
+        cut_off(world, 26)
+        if how == "stands":
+            world.hosts[26].busy_until = world.now + 0.95
+        else:
+            world.network.blocked = frozenset(p for p in world.network.blocked if p[how == "hears nothing"] == 26)
+        world.run(0.95)
+        heal(world)
+        world.run(1.5)
+    assert rings(world, began) == lost_quorum(world, began) == set()
+
+
+def test_who_had_the_token_before_a_long_wait_has_it_twice_soon_after():
+    world = formed(5)
+    began, stats = world.now, world.lives[2].node.ring.stats
+    world.hosts[4].busy_until = world.now + 2
+    world.run(1.99)
+    world.hosts[5].busy_until = world.now + 0.02
+    visits = stats.orf_token_rx - stats.duplicate_tokens
+    world.run(0.1)
+    assert stats.orf_token_rx - stats.duplicate_tokens == visits + 2
+    cut_off(world, 2)
+    world.run(0.9)
+    heal(world)
+    world.run(2)
+    assert lost_quorum(world, began) <= {4}
+
+
+def test_a_token_that_gets_half_way_round_during_a_long_wait_costs_nobody_quorum():
+    world = formed(8)
+    began, stats = world.now, world.lives[4].node.ring.stats
+    world.network.blocked = frozenset({(5, 6)})
+    visits = stats.orf_token_rx
+    assert world.run(1, lambda: stats.orf_token_rx > visits)
+    # No search gets past this one, so that the token waits for the timer of node 5.
+    world.hosts[3].busy_until = world.now + 2.7
+    world.run(1)
+    heal(world)
+    world.run(4)
+    assert lost_quorum(world, began) <= {3}
 
 
 def test_a_lost_token_is_found_soon_though_a_rotation_was_long():
     world = formed(5)
-    stats = world.lives[1].node.ring.stats
-    laps = stats.laps
-    assert world.run(1, lambda: stats.laps > laps)
+    world.run_until(world.lives[1].node.ring.core.hold_deadline + 0.0001)
     # The representative stands still while the token is on its way, and finds it when it goes on.
     world.hosts[1].busy_until = world.now + 2
     world.run(3)
@@ -159,7 +211,7 @@ def test_who_is_back_is_told_at_once_that_it_is_heard():
     life = world.lives[1]
     ring, said = life.node.ring, life.node.ring.stats.alive_tx
     for _ in range(2):
-        life.call(lambda: ring.receive(Alive(2, ring.ring, 700, False, ((NOT_HEARD, 0),) * 3), world.now))
+        life.call(lambda: ring.receive(Alive(2, ring.ring, 700, True, ((NOT_HEARD, 0),) * 3), world.now))
     assert ring.stats.alive_tx == said + 1
 
 

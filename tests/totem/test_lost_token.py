@@ -5,20 +5,20 @@ import pytest
 from node_world import World
 from totemd.sim.history import Accepted, Delivered
 from totemd.sim.schedule import NetworkPath
-from totemd.totem.core import State
-from totemd.wire.packets import PacketType
+from totemd.wire.packets import PacketType, decode_packet
 
 NODES = 5
 SLOW_TIMEOUT = (("token", "20000"), ("token_coefficient", "0"))
 
 
 class LossyWorld(World):
-    """Loses the next token that `loser` sends."""
+    """Loses the next token that `loser` sends, in another ring than `spared`."""
 
     loser = 0
+    spared = None
 
     def transmit(self, host, target, data, *, unicast):
-        if host.nodeid == self.loser and data[3] == PacketType.ORF_TOKEN:
+        if host.nodeid == self.loser and data[3] == PacketType.ORF_TOKEN and decode_packet(data).ring != self.spared:
             self.loser = 0
         else:
             super().transmit(host, target, data, unicast=unicast)
@@ -102,16 +102,25 @@ def test_a_lost_token_is_found_as_soon_after_a_member_has_stood_still():
 def test_the_first_token_of_a_ring_is_found_soon_after_the_representative_has_stood_still():
     world = formed()
     ring = world.lives[1].node.ring
-    laps = ring.stats.laps
-    assert world.run(20, lambda: ring.stats.laps > laps)
+    world.run_until(ring.core.hold_deadline + 0.0001)
     # The token waits for it, after a rotation of seconds.
-    world.hosts[1].busy_until = world.now + 3
-    world.run(3.1)
+    world.hosts[1].busy_until = world.now + 2
+    world.run(2.1)
+    world.loser, world.spared = 1, ring.ring
     world.leave(NODES)
-    assert world.run(1, lambda: ring.state is State.COMMIT)
-    world.loser = 1
-    assert world.run(0.2, lambda: world.loser == 0 and len(ring.members) == NODES - 1)
-    assert ring.stats.recovery_token_lost == 0
+    assert world.run(0.3, lambda: world.loser == 0 and len(ring.members) == NODES - 1)
+
+
+def test_a_token_is_found_soon_though_searches_get_lost_too():
+    world = formed()
+    world.network.blocked = frozenset({(3, 4)})
+    world.send(2, count=3)
+    world.send(5, count=3)
+    world.run(0.36)
+    world.network.blocked = frozenset()
+    stats = world.lives[4].node.ring.stats
+    visits = stats.orf_token_rx
+    assert world.run(0.11, lambda: stats.orf_token_rx > visits)
 
 
 def test_messages_wait_little_where_packets_are_lost():

@@ -61,6 +61,11 @@ LAP_PATIENCE: Final = 2
 LAP_GROWS: Final = 2
 """That is the last one's time, but at most so much more than before: a node that stood still has made one rotation
 long, and says nothing of the next."""
+SEARCHES_ALIKE: Final = 4
+SEARCHES_DOUBLED: Final = 10
+"""After every so many searches twice as long is waited, so many times."""
+SEARCH_S: Final = 0.1
+"""But no longer where its absence says something: who is back from a short silence needs it to keep quorum."""
 
 Outgoing: TypeAlias = tuple[bytes, bool, bool]
 """A packet to be sent, whether it is SAFE, and whether the next one continues its message."""
@@ -241,6 +246,10 @@ class Core:
         """How often it has been sent again since."""
         self.lap_s = LAP_ANSWER_S / LAP_PATIENCE
         """How long the next rotation is expected to take."""
+        self.hurried_laps = 0
+        """How many are to follow without a rest."""
+        self.copied_at = -inf
+        """When this member last passed a search on."""
         self.found_at = -inf
         """When the token came back for which this representative had looked, until a copy of it comes, too."""
         self.late_s = inf
@@ -369,8 +378,13 @@ class Core:
                 answer_s = min(answer_s, self.commit_answer_s)
             elif self.is_representative and self.state is not State.COMMIT:
                 self.searches += 1
-                answer_s = min(answer_s, self.lap_answer_s * (1 << self.searches // 2))
+                answer_s = min(answer_s, self._search_again_s())
             self.retransmit_deadline = self.now + answer_s
+
+    def _search_again_s(self) -> float:
+        """A search gets lost as easily as the token did: in a large ring it takes several."""
+        again_s: float = self.lap_answer_s * (1 << min(self.searches // SEARCHES_ALIKE, SEARCHES_DOUBLED))
+        return again_s if self.late_s == inf else min(again_s, max(SEARCH_S, self.lap_answer_s))
 
     def begin_lap(self) -> None:
         """The representative sends the token round."""

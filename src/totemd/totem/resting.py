@@ -9,7 +9,7 @@ from typing import Final
 
 from totemd.ids import NodeId
 from totemd.limits import SEQUENCE_WINDOW
-from totemd.totem.core import LATE_S, Core, State
+from totemd.totem.core import LAP_ANSWER_S, LATE_S, Core, State
 from totemd.totem.sequence import MASK, precedes
 from totemd.wire.packets import DIRECT_LAP, PLAIN_TOKEN_SIZE, Lap, pack_plain_token, token_target, unpack_plain_token
 
@@ -26,6 +26,9 @@ RESTING_SEQ_MAX: Final = 0x70000000 - 2 * SEQUENCE_WINDOW
 
 BUSY_LAPS: Final = 4
 """The token goes on rotating until so many rotations in a row were not worth it."""
+
+HURRIED_LAPS: Final = 2
+"""After a token that was held up: those whom it had passed before have it late in the first one."""
 
 VISITS_PER_LOAN: Final = 4
 """To ask for the token and get it costs about as much as so many visits: a rotation pays if it has more packets than
@@ -77,7 +80,7 @@ def pass_on(core: Core, data: bytes, seq: int, aru: int, *, asks_nothing: bool =
     if core.ring.rep == core.me:
         core.end_lap()
         stays = _stays(core, seq, aru)
-        if (core.held or (stays and asks_nothing)) and not _was_held_up(core):
+        if not _hurries(core) and (core.held or (stays and asks_nothing)):
             _keep(core, data, seq, aru)
             return
         _start_lap(core, data, seq)
@@ -88,10 +91,12 @@ def pass_on(core: Core, data: bytes, seq: int, aru: int, *, asks_nothing: bool =
         core.heartbeat_deadline = core.now + core.heartbeat_timeout_s
 
 
-def _was_held_up(core: Core) -> bool:
+def _hurries(core: Core) -> bool:
     """Whether members may have had the token much later than they should. Their time without quorum comes nearer by as
-    much until the next visit ([LATE-9]), so that follows at once."""
-    return core.late_s != inf and core.now - core.alone_since > LATE_S
+    much until the visit after that ([LATE-9]), so that follows at once."""
+    was_held_up = core.late_s != inf and core.now - core.alone_since > LATE_S
+    core.hurried_laps = HURRIED_LAPS if was_held_up else max(0, core.hurried_laps - 1)
+    return core.hurried_laps > 0
 
 
 def _stays(core: Core, seq: int, aru: int) -> bool:
@@ -123,7 +128,9 @@ def _keep(core: Core, data: bytes, seq: int, aru: int) -> None:
     direct.holder = core.me
     direct.seq, direct.base = seq, min(core.last_seq, aru)
     direct.lap_due = Lap.NONE
-    direct.rest_end = core.now + core.rest_s
+    # The first members have been waiting since the rotation began.
+    begin = core.now if core.late_s == inf else min(core.now, core.lap_begun_at + LAP_ANSWER_S)
+    direct.rest_end = begin + core.rest_s
     core.hold_deadline = inf
     set_rest_timer(core)
     # Somebody may have asked for it; and its timers are news to the driver.

@@ -23,6 +23,11 @@ SAY_S: Final = 0.1
 """How often a member says that it is there while the token is late."""
 SAY_CROWD: Final = 16
 """For every so many members, that is done more seldom by once as much: the token may be late because all are busy."""
+MISSED_TIMES: Final = 1.5
+"""Who was not heard for so many of these intervals has been missed."""
+URGENT_S: Final = 0.05
+URGENT_FOR_S: Final = 0.3
+"""How often a member that reaches too few asks, during so long a time before it has to give up quorum."""
 PRESENT_TIMES: Final = 3.5
 """Who was heard within so many of these intervals is there."""
 STOOD_STILL_S: Final = 0.1
@@ -112,7 +117,12 @@ def look(core: Core) -> None:
         return
     if not core.suspecting:
         core.suspecting = True
+        heard, reports = suspicion.heard, suspicion.reports
+        is_asked = len(_silent(core)) < len(core.memb) - 1
         suspicion.begin(core.now)
+        if is_asked:
+            # Others have missed the token for longer, and what they have just said holds.
+            suspicion.heard, suspicion.reports = heard, reports
     elif core.now - due > STOOD_STILL_S:
         # What the others said meanwhile may be waiting to be read.
         suspicion.asked_at = core.now
@@ -129,6 +139,8 @@ def look(core: Core) -> None:
     else:
         # The others know to the moment when they may go on without this node.
         again = min(again, alone_at)
+        if 2 * (len(_reached(core)) + 1) <= len(core.memb):
+            again = min(again, max(alone_at - URGENT_FOR_S, core.now + URGENT_S))
     core.late_deadline = min(again, core.now + _say_s(core))
 
 
@@ -152,16 +164,33 @@ def handle_alive(core: Core, alive: Alive) -> None:
     ):
         return
     now = core.now
-    # It has little time left to learn that it is heard, before it has to give up quorum.
-    is_back = core.suspecting and alive.sender not in suspicion.heard and now - suspicion.begun_at > _say_s(core)
+    is_urgent = _is_urgent(core, alive)
     suspicion.heard[alive.sender] = now
     suspicion.reports[alive.sender] = alive.seen
     suspicion.token_seen_at = max(suspicion.token_seen_at, now - alive.token_age_ms / 1000)
     for nodeid, (age_ms, _) in zip(core.memb, alive.seen, strict=True):
         if age_ms != NOT_HEARD and nodeid != core.me:
             suspicion.heard[nodeid] = max(suspicion.heard.get(nodeid, -inf), now - age_ms / 1000)
-    if is_back or (alive.asks and now - suspicion.said_at >= 0.9 * _say_s(core)):
+    says_anyway = core.suspecting and core.settled
+    if alive.asks and not says_anyway and now - suspicion.said_at >= 0.9 * _say_s(core):
         _say(core, asks=False)
+    elif is_urgent:
+        suspicion.answered_at[alive.sender] = now
+        core.stats.alive_tx += 1
+        core.unicast(alive.sender, _alive(core, asks=False))
+
+
+def _is_urgent(core: Core, alive: Alive) -> bool:
+    """Whether its sender has missed this node, or this node it: it may have little time left to learn that it is heard,
+    before it has to give up quorum."""
+    suspicion, now, say_s = core.suspicion, core.now, _say_s(core)
+    if not alive.asks or now - suspicion.answered_at.get(alive.sender, -inf) < URGENT_S / 2:
+        return False
+    unheard_s = alive.seen[core.memb.index(core.me)][0] / 1000
+    if unheard_s > MISSED_TIMES * say_s and alive.token_age_ms / 1000 > core.late_s + say_s:
+        return True
+    unheard_s = now - suspicion.heard.get(alive.sender, -inf)
+    return unheard_s > MISSED_TIMES * say_s and core.suspecting and now - suspicion.begun_at > say_s
 
 
 def _say_s(core: Core) -> float:

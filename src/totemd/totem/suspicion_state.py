@@ -11,6 +11,7 @@ class Suspicion:
 
     __slots__ = (
         "answered",
+        "answered_at",
         "answering",
         "ask_machines_at",
         "asked_at",
@@ -66,6 +67,8 @@ class Suspicion:
         """When each other member was last heard by anybody."""
         self.reports: dict[NodeId, tuple[tuple[int, int], ...]] = {}
         """What each has last said of all."""
+        self.answered_at: dict[NodeId, float] = {}
+        """When each was last told alone that this node is there."""
         self.stood_still = False
         """Whether the last look of a node that gathers came late: the next one excuses nothing."""
         self.said: dict[NodeId, int] = {}

@@ -10,7 +10,7 @@ from totemd.ids import RingId
 from totemd.limits import RETRANSMIT_ENTRIES_MAX, SEQUENCE_WINDOW
 from totemd.totem import delivery, gaps
 from totemd.totem.causes import Cause, CauseKind
-from totemd.totem.core import Core, State
+from totemd.totem.core import LAP_ANSWER_S, Core, State
 from totemd.totem.flow import allowance, visit_packets, window_packets
 from totemd.totem.gather import enter_gather, restore_old_ring, settle
 from totemd.totem.install import install_ring
@@ -116,7 +116,9 @@ def _pass_on_again(core: Core) -> None:
     search ends at the representative, which begins it."""
     if core.ring.rep == core.me:
         core.receive_copy()
-    elif core.token_copy is not None:
+    elif core.token_copy is not None and core.now - core.copied_at > LAP_ANSWER_S / 2:
+        # A member that has stood still finds many, and one does for all of them.
+        core.copied_at = core.now
         core.unicast(*core.token_copy)
 
 
