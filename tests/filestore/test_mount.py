@@ -18,6 +18,7 @@ import pytest
 
 from totemd.cli.demo_cluster import Cluster
 from totemd.client import open_files
+from totemd.client.files import set_limits
 from totemd_lab.requirements import refuse
 from totemd_lab.ring import wait_until
 
@@ -232,6 +233,21 @@ def test_rights_are_those_of_users(here):
     assert as_nobody("cat secret", "--groups=adm").stdout == "secret"
     as_backup = ("--clear-groups", "--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search")
     assert as_nobody("cat secret", *as_backup).stdout == "secret"
+
+
+def test_who_opens_a_file_goes_by_the_limit_of_that_moment(nodes, here):
+    (here / "f").write_bytes(b"x")
+    with open_files(nodes[0].socket) as files:
+        before = files.status()["limits"]["file_bytes"]
+        files.call(set_limits(file_bytes=2000))
+        try:
+            with (here / "f").open("wb", buffering=0) as file, pytest.raises(OSError, match="too large"):
+                file.write(bytes(2001))
+        finally:
+            files.call(set_limits(file_bytes=before))
+    with (here / "f").open("wb", buffering=0) as file:
+        assert os.fstat(file.fileno()).st_size == 0
+        assert file.write(bytes(2001)) == os.fstat(file.fileno()).st_size == 2001
 
 
 def test_a_killed_store_is_waited_for(nodes, here, there):

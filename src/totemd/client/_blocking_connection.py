@@ -34,7 +34,8 @@ E = TypeVar("E")
 READY_POLL_S = 1.0
 """After try_again: ask again after this even if no "ready" came."""
 
-_RECEIVE_SIZE_BYTES = 262_144
+_RECEIVE_SIZE_BYTES = 120 * 1024
+"""For more the C library would ask the kernel for memory each time, however little comes."""
 
 
 def open_socket(where: str, end: OtherEnd, timeout_s: float) -> socket.socket:

@@ -214,6 +214,11 @@ def stat(path: str | int) -> Request[FileEntry]:
     return Request("files_stat", {"path": path}, _entry)
 
 
+def stat_to_write(path: str | int) -> Request[tuple[FileEntry, int | None]]:
+    """The same, and how large a file may be; None: `status` says why nothing can be changed."""
+    return Request("files_stat", {"path": path}, lambda value: (_entry(value), records.as_map(value).get("file_bytes")))
+
+
 def get(path: str | int) -> Request[FileEntry]:
     """A file with its content."""
     return Request("files_get", {"path": path}, _entry)

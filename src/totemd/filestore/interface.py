@@ -162,9 +162,13 @@ class Interface:
         return self._store.state.tree.path_of(entry)
 
     def stat(self, given: Arguments, ident: int) -> Answer:
-        """An entry without its content."""
-        entry = self._found(given)
-        return entry_map(entry, self._path(entry))
+        """An entry without its content; and how large a file may be, if changes are taken: who looks in order to write
+        need not ask for that."""
+        entry, replica = self._found(given), self._store.replica
+        found = entry_map(entry, self._path(entry))
+        if replica is not None and not replica.reason:
+            return {**found, "file_bytes": self._store.state.tree.limits.file_bytes}
+        return found
 
     def get(self, given: Arguments, ident: int) -> Answer:
         """A file with its content."""

@@ -24,6 +24,7 @@ from totemd.filestore.mount_callers import Process
 from totemd.filestore.mount_calls import AGAIN_S, CHANGE_S, StoreCalls
 from totemd.filestore.mount_files import OpenFile, Room
 from totemd.filestore.mount_owners import TYPES, attributes, group_name, user_name
+from totemd.record import record, replace
 
 ATTRIBUTES_S: Final = 0.01
 """One system call has the kernel look a name up, open what is there, and ask what that is: the first answer does for
@@ -46,8 +47,20 @@ PAGE_BYTES: Final = 4096
 HIDDEN: Final = ".fuse_hidden"
 """What the names begin with that the library gives to open files which have none any more."""
 
+GETATTR: Final = 3
 UNLINK: Final = 10
-"""The kernel's number for that request."""
+"""The kernel's numbers for these requests."""
+
+
+@record
+class Look:
+    """What a caller was told of a path."""
+
+    path: str
+    entry: files.FileEntry
+    asked_at: float
+    file_bytes: int | None = None
+    """How large a file could be then; None: not known, or nothing could be changed."""
 
 
 class Operations:
@@ -75,9 +88,11 @@ class Operations:
         self._hidden: dict[str, int] = {}
         """Open files that were removed or replaced here: their idents by the names that the library knows them by."""
         self._numbers = count(1)
-        self._looked: dict[int, tuple[str, files.FileEntry, float]] = {}
-        """What each caller was told last, and when the store was asked."""
-        self._status: dict[str, Any] = {}
+        self._looked: dict[int, Look] = {}
+        """What each caller was told last."""
+        self._most_bytes = 0
+        self._refusal = ""
+        """How large a file may be, or why nothing can be changed; until `_status_until`."""
         self._status_until = 0.0
 
     def init(self, path: str) -> None:
@@ -93,11 +108,14 @@ class Operations:
                 if time.monotonic() > deadline:
                     raise OSError(errno.EAGAIN, status["text"])
                 time.sleep(AGAIN_S)
-            self._status = status
-            self._status_until = time.monotonic() + STATUS_S
-        if self._status["reason"]:
-            raise OSError(ERRNOS["no_quorum"], self._status["text"])
-        return int(self._status["limits"]["file_bytes"])
+            self._note_status(int(status["limits"]["file_bytes"]), status["text"] if status["reason"] else "")
+        if self._refusal:
+            raise OSError(ERRNOS["no_quorum"], self._refusal)
+        return self._most_bytes
+
+    def _note_status(self, file_bytes: int, refusal: str = "") -> None:
+        self._most_bytes, self._refusal = file_bytes, refusal
+        self._status_until = time.monotonic() + STATUS_S
 
     # What is there
 
@@ -106,37 +124,43 @@ class Operations:
         file = self._files.get(fh or 0) or self._nameless(path)
         if file is not None and path is not None and _name(path) in self._hidden:
             return {**attributes(file.entry, file.size), "st_nlink": 0}
-        asked_at = time.monotonic()
+        if file is None:
+            return self._attributes_at(_text(path))
         try:
-            if file is not None and self._is_fresh(file.asked_at):
-                entry = file.entry
-            else:
-                entry = self._calls.ask(files.stat(_text(path) if file is None else file.ident))
+            entry = file.entry if self._is_fresh(file.asked_at) else self._calls.ask(files.stat(file.ident))
         except FileNotFoundError:
-            if file is None:
-                raise
             # On another node it was removed, and here it is open yet.
             return {**attributes(file.entry, file.size), "st_nlink": 0}
-        if file is None:
-            written = self._written(entry.ident)
-            pid = self._who()[2] if written else 0
-            file = next((one for one in written if one.pid == pid), None)
-            if file is None and any(one.wait_settled() for one in written):
-                entry = self._calls.ask(files.stat(entry.ident))
-            if len(self._looked) > LOOKS_MAX:
-                self._looked.clear()
-            self._looked[self._who()[2]] = _text(path), entry, asked_at
-        size = None if file is None else file.own_size
-        return attributes(entry, entry.size if size is None else size)
+        return _as_written(entry, file)
+
+    def _attributes_at(self, path: str) -> dict[str, int]:
+        # A name is looked up by another request. This one follows that, or comes of fstat(2).
+        look = (self._just_looked(path) if self._asked()[0] == GETATTR else None) or self._look(path)
+        written, pid = self._written(look.entry.ident), self._who()[2]
+        file = next((one for one in written if one.pid == pid), None)
+        if file is None and any(one.wait_settled() for one in written):
+            look = self._look(path)
+        self._remember(look)
+        return _as_written(look.entry, file)
+
+    def _look(self, path: str) -> Look:
+        asked_at = time.monotonic()
+        entry, file_bytes = self._calls.ask(files.stat_to_write(path))
+        return Look(path, entry, asked_at, file_bytes)
+
+    def _remember(self, look: Look) -> None:
+        if len(self._looked) > LOOKS_MAX:
+            self._looked.clear()
+        self._looked[self._who()[2]] = look
 
     def _is_fresh(self, asked_at: float) -> bool:
         """Whether an answer is of a moment ago, and nothing was changed here since."""
         return self._calls.changed_at < asked_at and time.monotonic() < asked_at + ATTRIBUTES_S
 
-    def _just_looked(self, path: str) -> tuple[files.FileEntry, float] | None:
-        """What the caller was told of that path by the same system call."""
-        found = self._looked.pop(self._who()[2], None)
-        return found[1:] if found is not None and found[0] == path and self._is_fresh(found[2]) else None
+    def _just_looked(self, path: str) -> Look | None:
+        """What the caller was told of that path a moment ago."""
+        look = self._looked.get(self._who()[2])
+        return look if look is not None and look.path == path and self._is_fresh(look.asked_at) else None
 
     def _nameless(self, path: str | None) -> OpenFile | None:
         """The open file that has lost its name, if it is meant."""
@@ -188,13 +212,19 @@ class Operations:
     def open(self, path: str, flags: int) -> int:
         """The number under which the file is open."""
         changes = flags & os.O_ACCMODE != os.O_RDONLY or flags & os.O_TRUNC
-        file_bytes = self._file_bytes() if changes else 0
+        look = self._just_looked(path)
+        if look is not None and look.file_bytes is not None:
+            file_bytes = look.file_bytes
+            self._note_status(file_bytes)
+        else:
+            file_bytes = self._file_bytes() if changes else 0
         request = files.stat if flags & os.O_TRUNC else files.get
-        looked = self._just_looked(path) if flags & os.O_TRUNC else None
-        entry, asked_at = looked or self._told(request(path))
+        entry, asked_at = (look.entry, look.asked_at) if look and flags & os.O_TRUNC else self._told(request(path))
         if any(one.wait_settled() for one in self._written(entry.ident)):
             entry, asked_at = self._told(request(path))
         self._process().check(entry, _wanted(flags))
+        # With its content it would take room that nobody counts.
+        self._remember(Look(path, replace(entry, data=None), asked_at))
         return self._opened(entry, flags, file_bytes, asked_at)
 
     def _told(self, request: Request[files.FileEntry]) -> tuple[files.FileEntry, float]:
@@ -367,6 +397,12 @@ class Operations:
         """For flock(2)."""
         if not operation & fcntl.LOCK_UN:
             raise OSError(errno.ENOLCK, "no lock here would hold on other nodes")
+
+
+def _as_written(entry: files.FileEntry, file: OpenFile | None) -> dict[str, int]:
+    """Its attributes for the program that has it open so."""
+    size = None if file is None else file.own_size
+    return attributes(entry, entry.size if size is None else size)
 
 
 def _wanted(flags: int) -> int:
