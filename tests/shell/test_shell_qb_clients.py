@@ -5,6 +5,8 @@ import select
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
+from math import inf
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +22,7 @@ from totemd.qb.codec import response
 from totemd.qb.session import QbSession
 from totemd.shell import qb_clients, qb_datagrams, qb_memory
 from totemd.shell.qb_clients import QbClients
-from totemd.shell.qb_connection import REQUESTS_PER_TURN
+from totemd.shell.qb_connection import HASTY_S, HASTY_TIMES, REQUESTS_PER_TURN
 from totemd.shell.qb_datagrams import Datagrams
 from totemd.shell.qb_memory import SharedMemory, check_machine, sweep
 from totemd.shell.qb_sockets import QbSockets, abstract_address
@@ -144,6 +146,32 @@ async def test_who_has_requests_left_gets_no_turn_for_announcing_more(monkeypatc
             assert client_descriptor in world.qb.door.by_descriptor
         assert turns == 1
         await served(session, count)
+        client.close()
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize(
+    ("reads", "apart_s", "gathers"),
+    [(False, HASTY_S / 2, True), (True, HASTY_S / 2, False), (False, 2 * HASTY_S, False)],
+)
+async def test_requests_gather_if_their_client_does_not_wait(reads: bool, apart_s: float, gathers: bool) -> None:
+    async with running() as world:
+        client, session = await world.connect()
+        (descriptor,), door = world.qb._by_session[session].descriptors, world.qb.door
+        if not reads:
+            session.send_event(response(5))
+            world.pump()
+        began = trio.current_time()
+        with pytest.MonkeyPatch.context() as patch:
+            for number in range(HASTY_TIMES + 1):
+                patch.setattr(door, "_clock", partial(float, began + number * apart_s))
+                ask(client, 1)
+                door.ready(descriptor, select.EPOLLIN)
+        ask(client, 1)
+        assert (descriptor not in dict(world.epoll.poll(0))) is gathers
+        assert (door.listen_at < inf) is gathers
+        door.listen()
+        await served(session, HASTY_TIMES + 2)
         client.close()
 
 

@@ -272,6 +272,11 @@ class RingWriter:
             free -= WORD
         return None if free < least else (self._size, self._at, free)
 
+    def has_unread(self) -> bool:
+        """Whether the client has yet to read something. BadRing."""
+        self._look()
+        return self._read_at != self._at
+
     def went_on(self, at: int, unannounced: int) -> None:
         """Messages were written from that `place` on up to the offset `at`; the last `unannounced` are just that."""
         self._at = self._parts_at = at

@@ -104,7 +104,9 @@ class Driver:
             stalls.add(now - self._left_at, "was busy with other than the ring, or not scheduled,")
         trios_turn = now + timeout
         while True:
-            read_at = self._read_batch(now)
+            if qb.listen_at <= now:
+                qb.listen()
+            read_at = min(self._read_batch(now), qb.listen_at)
             if self.deadline_stale:
                 self.deadline_stale = False
                 self._deadline = node.next_deadline()

@@ -24,6 +24,12 @@ UNSERVED_MAX: Final = 1_000_000
 NOTICES_MAX: Final = 4096
 """Bytes written to a stream at once."""
 
+HASTY_S: Final = 0.0005
+HASTY_REQUESTS: Final = 4
+HASTY_TIMES: Final = 4
+"""A client is hasty that has come so many times in a row, so soon, with no more than so many requests, and without
+having read its events: it does not wait for what becomes of them."""
+
 _NOTICE: Final = bytes(1)
 
 FLOW: Final = Struct("=i")
@@ -49,6 +55,8 @@ class QbConnection(ABC):
         self.session = session
         self.announced = 0
         """Requests that have been announced and not been taken; at most so many are there."""
+        self.is_hasty = False
+        """Whether it has the next request as soon as it has the processor back, which each takes from it."""
 
     @property
     def descriptors(self) -> tuple[int, ...]:
@@ -56,8 +64,12 @@ class QbConnection(ABC):
         return (self.stream.fileno(),)
 
     @abstractmethod
-    def handle(self, descriptor: int, events: int) -> None:
+    def handle(self, descriptor: int, events: int, now: float) -> None:
         """A descriptor has something; what follows for the client's requests is for `serve`."""
+
+    def listen(self, *, at_once: bool) -> None:
+        """Whether the requests of a hasty client wake the daemon."""
+        self.is_hasty = False
 
     @abstractmethod
     def take(self, count: int) -> Sequence[bytes]:
@@ -131,6 +143,7 @@ class MemoryChannel:
         self._write_event = memory.events.write
         self._owed = 0
         """Bytes that the stream had no room for."""
+        self._listens = True
         self.session: QbSession | None = None
 
     @property
@@ -174,8 +187,19 @@ class MemoryChannel:
             except OSError:
                 raise BadRing("") from None
             if count:
-                self._watch(self._stream.fileno(), select.EPOLLIN | select.EPOLLOUT)
-        self._owed += count
+                self._owed = count
+                self._watch_stream()
+        else:
+            self._owed += count
+
+    def _watch_stream(self) -> None:
+        events = (select.EPOLLIN if self._listens else 0) | (select.EPOLLOUT if self._owed else 0)
+        self._watch(self._stream.fileno(), events)
+
+    def listen(self, *, at_once: bool) -> None:
+        """Whether what the client sends makes the stream ready."""
+        self._listens = at_once
+        self._watch_stream()
 
     def place(self, least: int) -> Place | None:
         """Where somebody else may write the next events and announce them; None: there are less than `least` bytes, or
@@ -193,7 +217,7 @@ class MemoryChannel:
             self._unannounced[self] = None
         elif undone == UNDONE_NOTICE:
             self._owed += behind
-            self._watch(self._stream.fileno(), select.EPOLLIN | select.EPOLLOUT)
+            self._watch_stream()
 
     def pay(self) -> None:
         """Write owed bytes. BadRing: the client is gone."""
@@ -206,7 +230,7 @@ class MemoryChannel:
         except OSError:
             raise BadRing("") from None
         if not self._owed:
-            self._watch(self._stream.fileno(), select.EPOLLIN)
+            self._watch_stream()
 
     def set_flow(self, word: int) -> None:
         self._memory.flow_file.write(ring.FLOW, FLOW.pack(word))
@@ -228,8 +252,24 @@ class MemoryConnection(QbConnection):
         channel.session = session
         self._requests = memory.requests
         self._receive = stream.recv
+        self._heard_at = 0.0
+        self._hasty_times = 0
 
-    def handle(self, descriptor: int, events: int) -> None:
+    def listen(self, *, at_once: bool) -> None:
+        super().listen(at_once=at_once)
+        self._channel.listen(at_once=at_once)
+
+    def _note_haste(self, count: int, now: float) -> None:
+        soon, self._heard_at = now - self._heard_at < HASTY_S, now
+        if count > HASTY_REQUESTS:
+            return
+        try:
+            self._hasty_times = self._hasty_times + 1 if soon and self._memory.events.has_unread() else 0
+        except BadRing as error:
+            self.session.cut(str(error))
+        self.is_hasty = self._hasty_times >= HASTY_TIMES
+
+    def handle(self, descriptor: int, events: int, now: float) -> None:
         if events & select.EPOLLOUT:
             try:
                 self._channel.pay()
@@ -249,6 +289,8 @@ class MemoryConnection(QbConnection):
             self.session.cut("")
         elif self.announced > UNSERVED_MAX:
             self.session.cut(f"{self.announced} requests are announced and wait")
+        else:
+            self._note_haste(count, now)
 
     def take(self, count: int) -> Sequence[bytes]:
         messages = self._requests.take_many(min(count, self.announced))

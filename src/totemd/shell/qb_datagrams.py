@@ -119,7 +119,7 @@ class DatagramConnection(QbConnection):
     def descriptors(self) -> tuple[int, ...]:
         return self.stream.fileno(), self._descriptor
 
-    def handle(self, descriptor: int, events: int) -> None:
+    def handle(self, descriptor: int, events: int, now: float) -> None:
         if descriptor == self._descriptor:
             # Not watched until it has been emptied, which may have to wait.
             self._watch(descriptor, 0)

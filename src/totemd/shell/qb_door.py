@@ -5,11 +5,17 @@ handshakes and full rings are for the tasks of `qb_clients`.
 """
 
 from collections.abc import Callable
+from math import inf
+from typing import Final
 
 from totemd.errors import BadRing
 from totemd.node import Node
 from totemd.qb.session import QbSession
 from totemd.shell.qb_connection import MemoryChannel, QbConnection
+
+GATHERS_S: Final = 0.001
+"""For so long the requests of a hasty client are left to gather. The daemon goes before its clients: on a processor
+that they share it would be woken for each, and send each in a packet of its own."""
 
 
 class QbDoor:
@@ -40,6 +46,10 @@ class QbDoor:
         """Those that have requests to be handled."""
         self._served: QbConnection | None = None
         """Whose requests have been handled since the last `flush`."""
+        self._unheard: dict[QbConnection, None] = {}
+        """Those whose requests gather."""
+        self.listen_at = inf
+        """When `listen` is to be called."""
 
     @property
     def busy(self) -> bool:
@@ -53,12 +63,23 @@ class QbDoor:
 
     def ready(self, descriptor: int, events: int) -> None:
         """Handle what a client has sent, now; if that is much, some of it."""
-        connection = self.by_descriptor[descriptor]
-        connection.handle(descriptor, events)
+        connection, now = self.by_descriptor[descriptor], self._clock()
+        connection.handle(descriptor, events, now)
+        if connection.is_hasty:
+            connection.listen(at_once=False)
+            self._unheard[connection] = None
+            self.listen_at = min(self.listen_at, now + GATHERS_S)
         if connection not in self._unfinished:
             # Who asks more than its turn allows goes on behind the others, and the token.
             self._serve(connection)
         self._pump()
+
+    def listen(self) -> None:
+        """Hasty clients are heard again."""
+        for connection in self._unheard:
+            connection.listen(at_once=True)
+        self._unheard.clear()
+        self.listen_at = inf
 
     def go_on(self) -> None:
         """Handle some more of what a client has sent before; each has its turn."""
@@ -93,6 +114,7 @@ class QbDoor:
     def forget(self, connection: QbConnection) -> None:
         """It is gone."""
         self._waiting.pop(connection, None)
+        self._unheard.pop(connection, None)
         self._unfinished.pop(connection, None)
         for descriptor in connection.descriptors:
             self.by_descriptor.pop(descriptor, None)
