@@ -183,6 +183,16 @@ def test_a_token_that_gets_half_way_round_during_a_long_wait_costs_nobody_quorum
     assert lost_quorum(world, began) <= {3}
 
 
+@pytest.mark.parametrize("after_s", [1, 4])
+def test_who_hears_most_by_way_of_another_alone_does_not_count_on_what_they_said_before(after_s):
+    world = formed(5)
+    world.hosts[5].busy_until = world.now + 2
+    world.run(after_s)
+    cut_off(world, 3)
+    world.network.blocked -= {(1, 3)}
+    assert world.run(1.5, lambda: not world.lives[3].node.has_quorum)
+
+
 def test_a_lost_token_is_found_soon_though_a_rotation_was_long():
     world = formed(5)
     world.run_until(world.lives[1].node.ring.core.hold_deadline + 0.0001)

@@ -117,15 +117,12 @@ def look(core: Core) -> None:
         return
     if not core.suspecting:
         core.suspecting = True
-        heard, reports = suspicion.heard, suspicion.reports
-        is_asked = len(_silent(core)) < len(core.memb) - 1
-        suspicion.begin(core.now)
-        if is_asked:
-            # Others have missed the token for longer, and what they have just said holds.
-            suspicion.heard, suspicion.reports = heard, reports
+        # Others may have missed the token for longer, and what they have just said holds.
+        suspicion.begin(core.now, anew=len(_silent(core)) == len(core.memb) - 1)
     elif core.now - due > STOOD_STILL_S:
         # What the others said meanwhile may be waiting to be read.
         suspicion.asked_at = core.now
+    suspicion.forget_reports(core.now - _present_s(core))
     ask_machines(core, _silent(core))
     _say(core, asks=True)
     again = _judge(core)
@@ -167,6 +164,7 @@ def handle_alive(core: Core, alive: Alive) -> None:
     is_urgent = _is_urgent(core, alive)
     suspicion.heard[alive.sender] = now
     suspicion.reports[alive.sender] = alive.seen
+    suspicion.reported_at[alive.sender] = now
     suspicion.token_seen_at = max(suspicion.token_seen_at, now - alive.token_age_ms / 1000)
     for nodeid, (age_ms, _) in zip(core.memb, alive.seen, strict=True):
         if age_ms != NOT_HEARD and nodeid != core.me:

@@ -22,6 +22,7 @@ class Suspicion:
         "heard",
         "learn_anew_at",
         "learn_deadline",
+        "reported_at",
         "reports",
         "said",
         "said_at",
@@ -49,10 +50,15 @@ class Suspicion:
         """When this node last said that it is there."""
         self.former_signs: dict[NodeId, Sign] = {}
         """What anybody knew of the machines of the last ring's members when it ended."""
+        self.heard: dict[NodeId, float] = {}
+        """When each other member was last heard by anybody."""
+        self.reports: dict[NodeId, tuple[tuple[int, int], ...]] = {}
+        self.reported_at: dict[NodeId, float] = {}
+        """What each has last said of all, and when."""
         self.begin(0.0)
 
-    def begin(self, now: float) -> None:
-        """The token is late."""
+    def begin(self, now: float, *, anew: bool = True) -> None:
+        """The token is late. `anew`: nobody has been heard."""
         self.asked_at = now
         """Since when everybody owes an answer, as far as this node knows."""
         self.begun_at = now
@@ -63,10 +69,8 @@ class Suspicion:
         """Since when nobody is silent."""
         self.token_seen_at = -inf
         """When the token was with any of the others."""
-        self.heard: dict[NodeId, float] = {}
-        """When each other member was last heard by anybody."""
-        self.reports: dict[NodeId, tuple[tuple[int, int], ...]] = {}
-        """What each has last said of all."""
+        if anew:
+            self.heard, self.reports, self.reported_at = {}, {}, {}
         self.answered_at: dict[NodeId, float] = {}
         """When each was last told alone that this node is there."""
         self.stood_still = False
@@ -74,6 +78,11 @@ class Suspicion:
         self.said: dict[NodeId, int] = {}
         """How often each had said its join when a node that gathers looked last."""
         self.ask_anew(now)
+
+    def forget_reports(self, before: float) -> None:
+        """Who is heard by way of others alone may have stopped hearing this node since."""
+        for nodeid in [nodeid for nodeid, at in self.reported_at.items() if at < before]:
+            del self.reports[nodeid], self.reported_at[nodeid]
 
     def ask_anew(self, now: float) -> None:
         """What machines have said may have changed."""
