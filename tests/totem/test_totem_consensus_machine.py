@@ -82,8 +82,9 @@ class ConsensusMachine(RuleBasedStateMachine):
         if sender not in self.failed and (gone or not nothing_new):
             if gone:
                 self.failed.add(sender)
-            self.failed |= {nodeid for nodeid in proc - self.proc - {sender} if self.farewells.get(nodeid)}
-            self.proc |= proc
+            told = {sender} if self.me in failed and sender != self.me else proc
+            self.failed |= {nodeid for nodeid in told - self.proc - {sender} if self.farewells.get(nodeid)}
+            self.proc |= told
             if self.me in failed:
                 self.failed |= {sender} - {self.me}
             elif sender in self.memb:

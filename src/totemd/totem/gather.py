@@ -294,7 +294,9 @@ def _absorb(core: Core, join: Join) -> bool:
 
 def _merge(core: Core, join: Join) -> None:
     sender = join.system_from
-    for nodeid in join.proc_list:
+    # Two sides that have given each other up would tell each other of a dead node in turns, and wait for it for ever.
+    is_apart = core.me in join.failed_list and sender != core.me
+    for nodeid in (sender,) if is_apart else join.proc_list:
         if nodeid not in core.proc and len(core.proc) < PROCESSOR_COUNT_MAX:
             core.proc[nodeid] = None
             # Until it speaks itself: somebody who starts may hear an old will of it before.
