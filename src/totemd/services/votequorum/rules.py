@@ -100,7 +100,7 @@ def apply_nodeinfo(electorate: Electorate, sender: NodeId, info: NodeInfo) -> El
     # In a ring that is synchronized all have applied the same, and what was queued before a change is no news.
     follow = says_quorate and not own and not electorate.quorate and electorate.synchronizing
     if follow:
-        electorate = electorate.with_own(expected_votes=info.expected_votes)
+        electorate = _follow(electorate, info.expected_votes)
     heeded = electorate.synchronizing and (says_quorate or electorate.settings.expected_votes_tracking)
     expected_votes = info.expected_votes if heeded and not own else electorate.own.expected_votes
     if says_quorate and not own and not heeded and before is not None and before.state is VoterState.MEMBER:
@@ -127,6 +127,16 @@ def apply_nodeinfo(electorate: Electorate, sender: NodeId, info: NodeInfo) -> El
     if electorate.waiting_for_all and ends_waiting and not electorate.synchronizing:
         electorate = recalculate(_stop_waiting(electorate))
     return electorate
+
+
+def _follow(electorate: Electorate, expected_votes: int) -> Electorate:
+    """Expect as many votes as a quorate member. So do those for which this node's number holds: else it would count
+    which of them was heard first."""
+    if not electorate.settings.expected_votes_tracking:
+        for voter in electorate.present():
+            if not voter.flags & NODE_QUORATE and voter.expected_votes != expected_votes:
+                electorate = electorate.with_voter(replace(voter, expected_votes=expected_votes))
+    return electorate.with_own(expected_votes=expected_votes)
 
 
 def _apply_device_info(electorate: Electorate, sender: NodeId, info: NodeInfo) -> Electorate:
