@@ -104,6 +104,12 @@ def test_a_real_node_may_be_all_that_links_two_quorate_rings(tmp_path: Path) -> 
     assert "one quorate" in judged(recordings(tmp_path, *unlinked, kinds="TCT", real=True).events)
 
 
+def test_a_ring_that_a_real_node_tells_twice_is_one(tmp_path: Path) -> None:
+    life = "{0}.0 L {0} 7 1 -\n{0}.1 C regular 1.8 1,2 - -\n{0}.2 G 1:7 1:7:join -\n{0}.3 C regular 1.8 1,2 - -\n"
+    events = recordings(tmp_path, life.format(10) + "10.4 X gone\n" + life.format(11), kinds="C", real=True).events
+    assert [event.life for event in events if isinstance(event, Configured)] == [10, 11]
+
+
 def test_half_a_line_at_the_end_is_not_read(tmp_path: Path) -> None:
     assert len(recordings(tmp_path, ONE + "10.09 D 2 9").events) == len(recordings(tmp_path, ONE).events)
 

@@ -37,6 +37,7 @@ class Bare:
         self.resumable: dict[object, None] = {}
         self.unannounced: dict[object, None] = {}
         self.busy = False
+        self.listen_at = inf
         self.ring = SimpleNamespace(core=SimpleNamespace(wanted=False, parked=False, merge_deadline=inf))
         self.api = self
         self.backlog = SimpleNamespace(too_much=False)

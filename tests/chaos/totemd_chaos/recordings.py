@@ -58,6 +58,8 @@ class Reading:
     """Connections that were lost without the daemon's end."""
     changes: list[Configured] = field(default_factory=list)
     configured: bool = False
+    told: str = ""
+    """The ring that a real node's client was told of last."""
     held: list[Event] = field(default_factory=list)
     """What a real node's client heard before its first configuration."""
 
@@ -111,6 +113,11 @@ def _read(lines: Iterable[str], reading: Reading) -> Iterator[Event]:
             return
         time_word, kind, *words = line.split(" ")
         words[-1] = words[-1].rstrip("\n")
+        if kind == "C" and not reading.ours:
+            if words[1] == reading.told:
+                # A client that joins while they synchronize hears of the ring before its join, and again after it.
+                continue
+            reading.told = words[1]
         events = _READERS[kind](reading, float(time_word), words)
         if reading.ours:
             yield from events
@@ -122,7 +129,7 @@ def _in_place(reading: Reading, kind: str, events: list[Event]) -> Iterator[Even
     """The same events, but the first configuration, in which the recorder found its daemon, before the own join: real
     nodes tell it right after."""
     if kind == "L":
-        reading.configured, reading.held = False, []
+        reading.configured, reading.told, reading.held = False, "", []
     elif kind == "C" and not reading.configured:
         reading.configured = True
         yield from (replace(event, time=reading.held[0].time) if reading.held else event for event in events)

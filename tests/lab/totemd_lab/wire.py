@@ -50,14 +50,14 @@ def frames(file: Path) -> Iterator[bytes]:
 
 
 def payloads(file: Path) -> list[bytes]:
-    """Of all UDP datagrams (IPv4, unfragmented ones) among them."""
+    """Of all UDP datagrams (IPv4, unfragmented ones) among them, but for the empty ones by which machines are asked."""
     found = []
     for frame in frames(file):
         packet = frame[ETHERNET:]
         if frame[12:14] == b"\x08\x00" and packet[9] == UDP and not int.from_bytes(packet[6:8], "big") & 0x3FFF:
             head = 4 * (packet[0] & 15)
             found.append(packet[head + 8 : int.from_bytes(packet[2:4], "big")])
-    return found
+    return [data for data in found if data]
 
 
 def forged(heard: list[bytes], choose: random.Random) -> bytes:
