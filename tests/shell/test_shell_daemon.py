@@ -338,10 +338,12 @@ async def test_service_manager_is_told(
     world: World, nursery: trio.Nursery, service_manager: socket.socket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("WATCHDOG_USEC", "60000")
-    running = await start(world, nursery)
+    running = Running(world.make())
+    nursery.start_soon(running.run)
+    await trio.lowlevel.wait_readable(service_manager)
     assert service_manager.recv(1000) == b"READY=1"
-    await told(service_manager, "WATCHDOG=1")
-    # Before, it may be told that the ring is being made.
+    # corosync-notifyd, which is started next, fails if it is told to try again.
+    assert running.daemon._node.served
     await told(service_manager, "STATUS=quorate: 1 of 1 nodes in ring 1.")
     await told(service_manager, "WATCHDOG=1")
     signal.raise_signal(signal.SIGHUP)

@@ -11,7 +11,14 @@ import trio
 import trio.testing
 
 from totemd.shell import service_manager
-from totemd.shell.service_manager import keep_informed, notify_service_manager, one_line, watchdog_period_s
+from totemd.shell.service_manager import (
+    FIRST_RING_S,
+    keep_informed,
+    notify_service_manager,
+    one_line,
+    tell_ready,
+    watchdog_period_s,
+)
 
 
 @pytest.mark.parametrize("address", ["", "/nowhere/notify", "@nobody", "relative", "/" + "x" * 200])
@@ -30,6 +37,19 @@ def test_one_that_does_not_read_keeps_nobody(monkeypatch: pytest.MonkeyPatch, tm
         for _ in range(1000):
             notify_service_manager("WATCHDOG=1", wait_s=0)
         assert time.monotonic() - began < 5
+
+
+@pytest.mark.parametrize(("served_at", "ended_at", "told_at"), [(2, 99, 2), (99, 3, 3), (99, 99, FIRST_RING_S)])
+def test_ready_waits_for_the_first_ring_but_not_for_ever(monkeypatch, served_at, ended_at, told_at):
+    told = []
+    monkeypatch.setenv("NOTIFY_SOCKET", "@nobody")
+    monkeypatch.setattr(
+        service_manager, "notify_service_manager", lambda text: told.append((text, clock.current_time()))
+    )
+    clock = trio.testing.MockClock(autojump_threshold=0)
+    served, ended = lambda: clock.current_time() >= served_at, lambda: clock.current_time() >= ended_at
+    trio.run(tell_ready, served, ended, clock=clock)
+    assert told == [("READY=1", pytest.approx(told_at, abs=0.05))]
 
 
 @pytest.mark.parametrize(

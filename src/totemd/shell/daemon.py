@@ -49,7 +49,7 @@ from totemd.shell.machines import Machines, places_of
 from totemd.shell.own_user import own_uid
 from totemd.shell.qb_clients import QbClients, open_qb_sockets
 from totemd.shell.scheduling import at_this_priority, raise_priority
-from totemd.shell.service_manager import keep_informed, notify_service_manager, tell_reloading
+from totemd.shell.service_manager import keep_informed, notify_service_manager, tell_ready, tell_reloading
 from totemd.shell.shared_buffers import FileBuffers
 from totemd.shell.stalls import Stalls
 from totemd.shell.state import StateDirectory
@@ -171,7 +171,7 @@ class Daemon:
                 self._node.start(trio.current_time())
                 self._pump()
                 await nursery.start(self._loop.run)
-                notify_service_manager("READY=1")
+                await tell_ready(lambda: self._node.served, lambda: self.ended)
                 nursery.start_soon(keep_informed, lambda: summary(self._node))
                 await self._ended.wait()
                 if self._managed is not None and self._managed.needs_new_start:

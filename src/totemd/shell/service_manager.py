@@ -18,6 +18,11 @@ import trio
 NOTIFY_TIMEOUT_S: Final = 0.5
 """How long a service manager that does not read may keep us, at the beginning and at the end."""
 
+FIRST_RING_S: Final = 10.0
+"""How long the manager waits for this node's first ring at most: the machine has to boot without one, too."""
+
+LOOK_S: Final = 0.01
+
 STATUS_PERIOD_S: Final = 2.0
 """How old the status line may be."""
 
@@ -39,6 +44,16 @@ def notify_service_manager(*assignments: str, wait_s: float = NOTIFY_TIMEOUT_S) 
         sock.settimeout(wait_s)
         sock.connect(address)
         sock.sendall("\n".join(assignments).encode())
+
+
+async def tell_ready(served: Callable[[], bool], ended: Callable[[], bool]) -> None:
+    """Say READY=1 when clients are `served`: corosync's programs that start next do not try a second time."""
+    if not os.environ.get("NOTIFY_SOCKET"):
+        return
+    with trio.move_on_after(FIRST_RING_S):
+        while not served() and not ended():
+            await trio.sleep(LOOK_S)
+    notify_service_manager("READY=1")
 
 
 def tell_reloading() -> None:
