@@ -17,7 +17,7 @@ SLOW_MS = 60_000
 """The token timeout. Who waits for it is noticed."""
 
 SOON_S = 10.0
-LEARNT_S = 3.0
+LEARNT_S = 2.0
 """After this a ring's members know whose machines answer: one that has just refused many joins is asked again."""
 
 

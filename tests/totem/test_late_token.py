@@ -82,6 +82,20 @@ def test_a_machine_may_go_off_soon_after_it_has_come_back():
     assert world.run(2, lambda: go_on_without(world, 3))
 
 
+def test_a_machine_may_go_off_soon_after_its_first_start():
+    """Its kernel has refused the others' joins until then, and answers nothing for a second."""
+    world = World(3, 0, totem=(("token", str(TOKEN_MS)), ("token_coefficient", "0"), ("silence", "1000")))
+    world.hosts[3].answers = lambda now: False
+    for nodeid in world.hosts:
+        world.start(nodeid)
+    assert world.run(60, world.whole)
+    formed_at = max(event.time for event in world.history if isinstance(event, Configured))
+    world.hosts[3].answers = lambda now: formed_at + 1 < now < formed_at + 1.3
+    world.run_until(formed_at + 1.3)
+    world.crash(3)
+    assert world.run(2, lambda: go_on_without(world, 3))
+
+
 def test_a_machine_without_a_daemon_says_so():
     world = formed(3)
     began = world.now

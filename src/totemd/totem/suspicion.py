@@ -49,9 +49,10 @@ ALONE_AGAIN_S: Final = 0.2
 ASK_MACHINES_S: Final = 0.3
 ASK_MACHINES_TIMES: Final = 4
 """Kernels answer a few such questions of each machine at once, and then one a second."""
-LEARN_AGAIN_S: Final = 2.0
+LEARN_AGAIN_S: Final = 0.35
 LEARN_TIMES: Final = 5
-"""How soon, and how often in all, who does not answer in good times is asked again."""
+"""How soon, and how often in all, who does not answer in good times is asked again; each wait is twice the one before.
+A kernel that has refused many joins before its daemon started answers the third question."""
 LEARN_S: Final = 60.0
 """How often machines are asked in good times: packet filters may keep some from answering, and then silence says
 nothing."""
@@ -79,8 +80,8 @@ def learn(core: Core) -> None:
             suspicion.times_learnt, suspicion.answered = 0, set()
         asked = tuple(nodeid for nodeid in _others(core) if nodeid not in suspicion.answered)
         if asked and suspicion.times_learnt < LEARN_TIMES:
+            suspicion.learn_deadline = core.now + LEARN_AGAIN_S * (1 << suspicion.times_learnt)
             suspicion.times_learnt += 1
-            suspicion.learn_deadline = core.now + LEARN_AGAIN_S
             core.emit(AskMachines(asked))
         else:
             # Only now: a kernel that was asked much of late leaves some questions unanswered.
