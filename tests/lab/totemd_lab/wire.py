@@ -15,6 +15,9 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+from totemd.shell.machines import NOBODYS_PORT
+from totemd_lab.configuration import RingSettings
+
 ETHERNET = 14
 UDP = 17
 HEADER_SIZE = 37
@@ -56,8 +59,10 @@ def payloads(file: Path) -> list[bytes]:
         packet = frame[ETHERNET:]
         if frame[12:14] == b"\x08\x00" and packet[9] == UDP and not int.from_bytes(packet[6:8], "big") & 0x3FFF:
             head = 4 * (packet[0] & 15)
-            found.append(packet[head + 8 : int.from_bytes(packet[2:4], "big")])
-    return [data for data in found if data]
+            data = packet[head + 8 : int.from_bytes(packet[2:4], "big")]
+            if data or int.from_bytes(packet[head + 2 : head + 4], "big") != RingSettings().port + NOBODYS_PORT:
+                found.append(data)
+    return found
 
 
 def forged(heard: list[bytes], choose: random.Random) -> bytes:
