@@ -34,14 +34,16 @@ HOT: Final = (
     "knet/*.py",
     "services/base.py",
     "services/cpg/*.py",
-    "ipc/{arguments,backlog,frames,ports,services}.py",
+    "ipc/{arguments,backlog,events,frames,group_requests,outbox,ports,services,session,subscriptions}.py",
     "qb/{api,codec,cpg,cpg_messages,handling,ring,session,sessions}.py",
-    "shell/{batching,driver,emitter,inlet,knet_transport,outlet,segments,short_way,stalls,transport}.py",
+    "shell/{batching,clients,driver,emitter,inlet,knet_transport,outlet,output,segments,short_way,stalls,transport}.py",
     "shell/qb_{connection,datagrams,door,memory}.py",
     "node/{alike,arrival,envelope,gate,held_effects,host,keys,knet_links,networks,node,sealing,timers,upcalls}.py",
     "node/whispers.py",
-    "files/{effects,entry,fragments,leases,locks,pending,replica,state,tree}.py",
-    "filestore/{journal,unwritten}.py",
+    "files/{effects,entry,fragments,leases,locks,messages,pending,replica,round,state,tree}.py",
+    "filestore/{arguments,daemon,disk,helper,journal,kernel_writes,readiness,store,unwritten,watching}.py",
+    "filestore/mount_{callers,calls,files,operations,owners}.py",
+    "client/protocol.py",
 )
 """What a message, the token and a change of the cluster's files pass through; the rest would gain nothing."""
 
@@ -197,7 +199,11 @@ def spell_out_records(source: str) -> str:
                 node.decorator_list = kept
                 _spell_out(node)
                 found = True
-    return ast.unparse(tree) if found else source
+    if not found:
+        return source
+    # Behind the module's docstring.
+    tree.body[1:1] = ast.parse("from typing import ClassVar").body
+    return ast.unparse(tree)
 
 
 def _spell_out(node: ast.ClassDef) -> None:
@@ -214,6 +220,7 @@ def _spell_out(node: ast.ClassDef) -> None:
     mine, its = ("".join(f"{whose}.{name}, " for name in names) for whose in ("self", "other"))
     shown = ", ".join(f"{name}={{self.{name}!r}}" for name in names)
     methods = f"""class _:
+    __match_args__: ClassVar[tuple[str, ...]] = {tuple(names)!r}
     def __init__(self, {", ".join(parameters)}) -> None:
 {chr(10).join(settings) or "        pass"}
     def __eq__(self, other: object) -> bool:

@@ -36,12 +36,13 @@ def none(number, **more):
     [
         ([hello(1), hello(2, quorate=False)], "no_quorum"),
         ([hello(1), hello(2, protocol=PROTOCOL + 1)], "upgrade"),
+        ([hello(1), hello(2, protocol=PROTOCOL - 1)], "upgrade"),
         ([hello(1), none(2)], "no_majority"),
         ([hello(1), hello(4), hello(5)], "no_majority"),
         ([none(1), none(2)], "no_store"),
         ([hello(1, 0), none(2)], "no_store"),
     ],
-    ids=["quorum", "protocol", "a new disk", "strangers", "one is away", "a beginning that came to nothing"],
+    ids=["quorum", "newer", "older", "a new disk", "strangers", "one is away", "a beginning that came to nothing"],
 )
 def test_why_it_does_not_go_on(hellos, reason):
     assert outcome(*hellos) == reason

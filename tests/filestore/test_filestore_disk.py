@@ -17,10 +17,11 @@ from hypothesis import strategies as st
 from file_steps import facts, operations
 from totemd.errors import MachineError
 from totemd.files.effects import Cause, Promise, Store
+from totemd.files.entry import Entry
 from totemd.files.operations import Change, checked_operation
 from totemd.files.steps import Put
+from totemd.filestore import database, journal
 from totemd.filestore import disk as disk_module
-from totemd.filestore import journal
 from totemd.filestore.database import Database
 from totemd.filestore.disk import Disk
 from totemd.filestore.helper import SLEEPS_MAX, Helper
@@ -251,6 +252,30 @@ def test_a_journal_of_earlier_versions_is_read(tmp_path):
     old = msgpack.packb([before, before + 1, time_ns, digest, causes])
     file.write_bytes(journal._HEAD.pack(COPY, len(old), crc32(old)) + old)
     assert facts(loaded(image).state) == wanted
+
+
+def test_a_copy_with_the_digests_of_format_2_is_taken_over(tmp_path, monkeypatch):
+    async def write(directory):
+        async with writing(directory) as writer:
+            if not writer.state.version:
+                await writer.begin()
+            await writer.put("a", bytes(5000))
+            await writer.disk.ask(Database.tidy, 0)
+            await writer.put("b", os.urandom(9))
+            return await images(writer, directory, 0), set(writer.state.tree.entries())
+
+    with monkeypatch.context() as before:
+        before.setattr(database, "FORMAT", 2)
+        before.setattr(database, "_TABLES", database._TABLES.replace("'3'", "'2'"))
+        before.setattr(Entry, "digest", lambda entry: entry.version)
+        image, wanted = trio.run(write, tmp_path / "a")
+    assert set(loaded(image).state.tree.entries()) == wanted
+    image, wanted = trio.run(write, image)
+    assert set(loaded(image).state.tree.entries()) == wanted
+    # From then on they are checked again.
+    monkeypatch.setattr(Entry, "digest", lambda entry: entry.version)
+    with pytest.raises(MachineError, match="not what was written"):
+        loaded(image)
 
 
 def test_a_journal_that_lacks_something_is_told(tmp_path):

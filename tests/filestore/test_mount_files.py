@@ -128,7 +128,7 @@ def test_a_file_is_as_a_local_one(lives, program, files, tmp_path):
                 else:
                     program.mount.fsync("/f", 0, number)
                     assert files.get("/f").data == local.read_bytes()
-                assert program.mount.getattr("/f")["st_size"] == os.fstat(beside).st_size
+                assert program.mount.getattr("/f").size == os.fstat(beside).st_size
         os.close(beside)
         assert files.get("/f").data == program.read() == local.read_bytes()
 
@@ -316,9 +316,9 @@ def test_what_lies_there_is_judged_whatever_the_kernel_has_seen_before(program, 
 def test_names_that_are_not_known_here_are_roots_and_give_nobody_rights(program, files):
     files.put("/f", b"", mode=0o664)
     files.set_rights("/f", owner="nobody-knows-them")
-    assert (program.mount.getattr("/f")["st_uid"], program.mount.getattr("/f")["st_mode"] & 0o777) == (0, 0o660)
+    assert (program.mount.getattr("/f").uid, program.mount.getattr("/f").mode & 0o777) == (0, 0o660)
     files.set_rights("/f", group="nobody-knows-them")
-    assert (program.mount.getattr("/f")["st_gid"], program.mount.getattr("/f")["st_mode"] & 0o777) == (0, 0o600)
+    assert (program.mount.getattr("/f").gid, program.mount.getattr("/f").mode & 0o777) == (0, 0o600)
 
 
 def test_without_quorum_changes_are_refused_at_once_and_reading_goes_on(program, lonely, files):

@@ -121,9 +121,10 @@ def main() -> int:
 def _serve(arguments: argparse.Namespace) -> int:
     import trio
 
-    from totemd.filestore.disk import Disk
+    from totemd.filestore.disk import REPLACED_BYTES, Disk
     from totemd.filestore.server import Server
     from totemd.filestore.store import FileStore
+    from totemd.shell.allocator import keep_memory
     from totemd.shell.core_files import keep_memory_secret, tell_where_it_ended
     from totemd.shell.service_manager import keep_informed, notify_service_manager
 
@@ -135,6 +136,8 @@ def _serve(arguments: argparse.Namespace) -> int:
     server = Server(store, arguments.run_dir, __version__)
     # There may be a million files. Nobody should wait while the collector looks through them.
     gc.freeze()
+    # Replaced contents become free together, when the database has them.
+    keep_memory(2 * REPLACED_BYTES)
 
     async def run() -> None:
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:

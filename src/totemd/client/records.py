@@ -670,6 +670,10 @@ def _decode_whispered(value: object) -> Whispered:
 
 def _message(value: object, event: str) -> tuple[bytes, NodeId, int, bytes]:
     fields = _map(value, event)
+    group, nodeid, pid, data = fields.get("group"), fields.get("nodeid"), fields.get("pid"), fields.get("data")
+    # As nearly all are: that takes a third of the time.
+    if type(group) is bytes and type(nodeid) is int and type(pid) is int and type(data) is bytes:
+        return group, nodeid, pid, data
     return _bytes(fields, "group"), _get(fields, "nodeid", int), _get(fields, "pid", int), _bytes(fields, "data")
 
 

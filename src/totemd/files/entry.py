@@ -2,8 +2,10 @@
 
 from collections.abc import Iterable
 from hashlib import blake2b
+from struct import Struct
 from sys import intern
 from typing import Final
+from zlib import crc32
 
 import msgpack
 
@@ -34,6 +36,8 @@ PRIVATE: Final = "private"
 
 _I63_MAX: Final = 2**63 - 1
 
+_CONTENT: Final = Struct(">QI")
+
 _MODES: Final = tuple(range(MODE_MAX + 1))
 
 
@@ -57,7 +61,8 @@ class Entry:
 
     def digest(self) -> int:
         """What tells it from every other one, in 64 bits."""
-        content = blake2b(self.data, digest_size=16).digest()
+        # No two contents have the same version: this has to find damage alone, and a hash takes seven times as long.
+        content = _CONTENT.pack(len(self.data), crc32(self.data))
         return int.from_bytes(blake2b(_pack(self, content), digest_size=8).digest(), "big")
 
     def encode(self) -> bytes:

@@ -35,3 +35,11 @@ class FileError(CallerError):
     def __init__(self, code: str, text: str) -> None:
         super().__init__(text)
         self.code = code
+
+
+class NotKnown(FileError):
+    """It is not known yet whether `change` was made, which is the operation's name."""
+
+    def __init__(self, text: str, change: str) -> None:
+        super().__init__("open", f"{text} (totemctl files outcome {change})")
+        self.change = change

@@ -12,8 +12,8 @@ from totemd.files.state import EPOCH_MAX
 from totemd.files.tree import BUCKETS, bucket_of
 from totemd.record import record
 
-PROTOCOL: Final = 1
-"""A node that hears a higher one stops, and says that it has to be upgraded."""
+PROTOCOL: Final = 2
+"""A node that hears another one stops, and says that the older has to be upgraded."""
 
 ROUND_BYTES: Final = 8
 LIFE_BYTES: Final = 8
@@ -222,7 +222,7 @@ def encode_message(message: Message) -> bytes:
         fields = [encode_log(message.entries)]
     else:
         kind: Any = type(message)
-        fields = [getattr(message, name) for name in kind.__slots__]
+        fields = [getattr(message, name) for name in kind.__match_args__]
     packed: bytes = msgpack.packb([_KINDS.index(type(message)), *fields])
     return packed
 

@@ -136,12 +136,12 @@ def allowed(caller: Caller, tree: Tree, step: Step) -> Step:
 def places_of(step: Step) -> tuple[str | int, ...]:
     """What a step is about: paths, or idents."""
     match step:
+        case Put(target) | Remove(target) | SetRights(target):
+            return (target,)
         case MakeDirectory(path) | MakeLink(path):
             return (path,)
         case Rename(target, to):
             return target, to
-        case Put(target) | Remove(target) | SetRights(target):
-            return (target,)
 
 
 def _own(caller: Caller, rights: Rights) -> Rights:

@@ -19,7 +19,7 @@ REASONS: Final = {
     "no_store": "there are no files yet: they begin when all nodes are here, or with one `totemd-files serve --init`",
     "other_store": "this node's files belong to another cluster, or were begun apart from those that are here: "
     "with its database moved away it gets these",
-    "upgrade": "another node has a newer totemd, whose files this one does not understand: upgrade it",
+    "upgrade": "the stores of some nodes are too old for the others: upgrade totemd there, and restart totemd-files",
 }
 """Why nothing can be changed, for people."""
 
@@ -75,7 +75,7 @@ def _are_most(here: set[bytes], copies: frozenset[bytes]) -> bool:
 def decide(peers: Mapping[Member, Peer], round_: bytes) -> Decision | str:
     """What to do, or which of REASONS keeps all from it."""
     hellos = {member: peer.hello for member, peer in sorted(peers.items())}
-    if any(hello.protocol > PROTOCOL for hello in hellos.values()):
+    if any(hello.protocol != PROTOCOL for hello in hellos.values()):
         return "upgrade"
     if not all(hello.quorate for hello in hellos.values()):
         return "no_quorum"

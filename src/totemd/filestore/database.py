@@ -13,15 +13,19 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import Final
 
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
 from totemd.errors import BadPacket, MachineError
 from totemd.files.entry import Entry, entry_from
 from totemd.files.operations import COPY_BYTES
 from totemd.files.state import State
-from totemd.files.tree import bucket_of
+from totemd.files.tree import LARGE_BYTES, bucket_of
 from totemd.filestore.unwritten import OLD_COST_BYTES, Unwritten
 from totemd.record import record
 
-FORMAT: Final = 2
+FORMAT: Final = 3
+FORMAT_BEFORE: Final = 2
+"""The same but for the digest of the state, which is made in another way now."""
 
 _DAMAGE: Final = sqlite3.Error, ValueError, TypeError, OverflowError
 """What comes of bytes that are others than were written."""
@@ -37,7 +41,8 @@ OLD_DISK_SHARE: Final = 0.25
 
 _OLD_BYTES: Final = f"SELECT coalesce(sum(bytes + {OLD_COST_BYTES}), 0) FROM old"
 
-_PAGE_BYTES: Final = 4096
+_PAGE_BYTES: Final = 16 * 1024
+"""With the usual 4 KiB a large content takes twice as long."""
 
 _TABLES: Final = f"""
 BEGIN;
@@ -110,6 +115,7 @@ class Database:
             run = self._connection.execute
             # No second store may use it, nor a program that looks into it: copies of it are made by the store.
             run("PRAGMA locking_mode = EXCLUSIVE")
+            run(f"PRAGMA page_size = {_PAGE_BYTES}")
             # So contents are written once: where there was nothing before, nothing has to be kept to be put back.
             run("PRAGMA journal_mode = TRUNCATE")
             run("PRAGMA synchronous = FULL")
@@ -119,7 +125,9 @@ class Database:
             self._old_bytes = self._number(_OLD_BYTES)
         except (OSError, *_DAMAGE) as error:
             raise self.failure(error) from error
-        if found != str(FORMAT).encode():
+        self.has_digests = found == str(FORMAT).encode()
+        """Whether those that it has, and the journal beside it, can be checked."""
+        if not self.has_digests and found != str(FORMAT_BEFORE).encode():
             format_ = "no format" if found is None else f"format {found.decode(errors='replace')}"
             raise MachineError(f"{path} has {format_}; this totemd knows {FORMAT}")
 
@@ -160,6 +168,7 @@ class Database:
             if copy is None or len(copy) != COPY_BYTES:
                 copy = new_copy
                 self._set_fact("copy", copy)
+            self._secret = AESGCM(copy)
             buckets: dict[int, list[Entry]] = {}
             parents: dict[object, object] = {}
             for row in self._connection.execute(_ENTRIES):
@@ -174,7 +183,7 @@ class Database:
             if items:
                 state.load(int(self._fact("version") or b"0"), items, buckets)
             digest = self._fact("digest")
-            if digest is not None and digest != state.digest():
+            if self.has_digests and digest is not None and digest != state.digest():
                 raise BadPacket("digest", "some of it is not what was written")
             return Loaded(state, copy, self._fact("store") or b"", int(self._fact("promised") or b"0"))
         except (BadPacket, *_DAMAGE) as error:
@@ -208,8 +217,16 @@ class Database:
                 self._set_fact("version", str(new.version).encode())
             if new.digest:
                 self._set_fact("digest", new.digest)
+                self._set_fact("format", str(FORMAT).encode())
             if self._old_bytes > self._old_bytes_max:
                 self._prune(now_ns)
+
+    def _digest_of(self, content: bytes) -> bytes:
+        """By which it is found. Nobody can make two with the same who does not know the copy's identity, which never
+        leaves the disk; GMAC is thirty times as fast as a hash that needs no secret."""
+        if len(content) < LARGE_BYTES:
+            return blake2b(content, digest_size=16).digest()
+        return self._secret.encrypt(bytes(12), b"", content)
 
     def _write_changes(self, new: Unwritten) -> None:
         run_all = self._connection.executemany
@@ -220,7 +237,7 @@ class Database:
 
         def content(data: bytes) -> bytes:
             """Have it there, once; its digest."""
-            digest = blake2b(data, digest_size=16).digest()
+            digest = self._digest_of(data)
             contents[digest] = data
             return digest
 
@@ -279,7 +296,7 @@ class Database:
 
     def mend(self, entries: Sequence[Entry]) -> None:
         """Write these anew, though they should be there. OSError."""
-        lost = [(blake2b(one.data, digest_size=16).digest(),) for one in entries]
+        lost = [(self._digest_of(one.data),) for one in entries]
         again = Unwritten()
         again.entries.update({one.ident: one for one in entries})
         with self._transaction():

@@ -80,7 +80,7 @@ class Disk:
                     continue
                 if batch.before != state.version:
                     raise BadPacket("journal", f"what leads from {state.version} to {batch.before} is missing")
-                if batch.digest not in (b"", state.digest()):
+                if self._database.has_digests and batch.digest not in (b"", state.digest()):
                     raise BadPacket("journal", "it does not go on from what was there")
                 for cause in batch.causes:
                     operation = decode_operation(cause.operation)

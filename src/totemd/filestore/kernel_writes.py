@@ -9,6 +9,8 @@ from typing import Final
 _CALLS: Final = {"x86_64": (206, 207, 208, 209), "aarch64": (0, 1, 4, 2)}
 """The numbers of io_setup, io_destroy, io_getevents and io_submit."""
 
+_ONE: Final = ctypes.c_long(1)
+
 _PWRITE: Final = 1
 _RINGS: Final = 1
 """A descriptor becomes readable at the write's end."""
@@ -28,7 +30,7 @@ class KernelWrites:
         calls = _CALLS.get(platform.machine())
         if calls is None:
             raise OSError("the numbers of the system calls are not known")
-        self._setup, self._destroy, self._events, self._submit = calls
+        self._setup, self._destroy, self._events, self._submit = map(ctypes.c_long, calls)
         self._bell = bell
         # None of them keeps us waiting: Python's lock stays ours.
         self._system_call = ctypes.PyDLL(None, use_errno=True).syscall
@@ -37,10 +39,10 @@ class KernelWrites:
         self._control = ctypes.create_string_buffer(_CONTROL.size)
         self._pointer = ctypes.pointer(ctypes.pointer(self._control))
         self._event = ctypes.create_string_buffer(_EVENT.size)
-        self._call(self._setup, ctypes.c_long(1), ctypes.byref(self._context))
+        self._call(self._setup, _ONE, ctypes.byref(self._context))
 
-    def _call(self, number: int, *arguments: object) -> int:
-        found: int = self._system_call(ctypes.c_long(number), *arguments)
+    def _call(self, number: ctypes.c_long, *arguments: object) -> int:
+        found: int = self._system_call(number, *arguments)
         if found < 0:
             error = ctypes.get_errno()
             raise OSError(error, os.strerror(error))
@@ -51,11 +53,11 @@ class KernelWrites:
         _CONTROL.pack_into(
             self._control, 0, 0, 0, os.RWF_DSYNC, _PWRITE, 0, file, address, size, place, 0, _RINGS, self._bell
         )
-        return self._call(self._submit, self._context, ctypes.c_long(1), self._pointer) == 1
+        return self._call(self._submit, self._context, _ONE, self._pointer) == 1
 
     def end(self) -> int:
         """How many bytes were written by what has ended. OSError."""
-        self._call(self._events, self._context, ctypes.c_long(1), ctypes.c_long(1), self._event, None)
+        self._call(self._events, self._context, _ONE, _ONE, self._event, None)
         _, _, written, _ = _EVENT.unpack(self._event)
         if written < 0:
             raise OSError(-written, os.strerror(-written))

@@ -9,7 +9,6 @@ import grp
 import os
 import pwd
 import re
-from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -36,7 +35,7 @@ class Process:
         if self.uid == ROOT:
             return
         seen = attributes(entry, 0)
-        rights = Rights(seen["st_mode"], str(seen["st_uid"]), str(seen["st_gid"]))
+        rights = Rights(seen.mode, str(seen.uid), str(seen.gid))
         caller = Caller(str(self.uid), tuple(map(str, self._groups())))
         if not may(caller, rights, wanted) and not self._is_strong():
             raise OSError(errno.EACCES, f"{entry.path} is not for user {self.uid}")
@@ -45,13 +44,12 @@ class Process:
         """By which the store knows it: its user, and the groups. Nothing: it may do everything."""
         if self.uid == ROOT or self._is_strong():
             return ()
-        user = _name(lambda: pwd.getpwuid(self.uid).pw_name, f"uid {self.uid}")
         groups = [self.gid, *sorted(self._groups() - {self.gid})]
-        return user, *(_name(lambda gid=gid: grp.getgrgid(gid).gr_name, f"gid {gid}") for gid in groups)  # type: ignore[misc]
+        return _user(self.uid), *map(_group, groups)
 
     def check_owner(self, entry: FileEntry) -> None:
         """OSError unless the entry is its user's."""
-        if self.uid not in (ROOT, attributes(entry, 0)["st_uid"]) and not self._is_strong():
+        if self.uid not in (ROOT, attributes(entry, 0).uid) and not self._is_strong():
             raise OSError(errno.EPERM, f"{entry.path} is not user {self.uid}'s")
 
     def _status(self, name: str) -> str | None:
@@ -81,8 +79,15 @@ class Process:
         return is_same and bool(int(self._status("CapEff") or "0", 16) & _STRONG)
 
 
-def _name(known: Callable[[], str], else_: str) -> str:
+def _user(uid: int) -> str:
     try:
-        return known()
+        return pwd.getpwuid(uid).pw_name
     except KeyError:
-        return else_
+        return f"uid {uid}"
+
+
+def _group(gid: int) -> str:
+    try:
+        return grp.getgrgid(gid).gr_name
+    except KeyError:
+        return f"gid {gid}"

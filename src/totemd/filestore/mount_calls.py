@@ -3,7 +3,7 @@
 import errno
 import time
 from collections.abc import Callable, Mapping, Sequence
-from threading import BoundedSemaphore
+from threading import Lock
 from typing import Final, TypeVar
 
 from totemd.client import Files, files, open_files
@@ -44,7 +44,9 @@ class StoreCalls:
         # Each is one thread's at a time.
         self._idle: list[Files] = []
         self._away_since: float | None = None
-        self._turns = BoundedSemaphore(CHANGES_MAX)
+        self._changes = 0
+        """How many wait."""
+        self._counting = Lock()
         self.changed_at = 0.0
         """When the last change from here has come to its end."""
 
@@ -73,9 +75,11 @@ class StoreCalls:
 
     def change(self, *steps: Mapping[str, object], caller: Sequence[str] = ()) -> int:
         """Steps that are made together or not at all, with a user's rights if there is a `caller`; the new version."""
-        if not self._turns.acquire(blocking=False):
-            raise OSError(errno.EAGAIN, f"{CHANGES_MAX} changes wait already")
         request = files.change(steps, timeout_s=CHANGE_S, caller=caller)
+        with self._counting:
+            if self._changes >= CHANGES_MAX:
+                raise OSError(errno.EAGAIN, f"{CHANGES_MAX} changes wait already")
+            self._changes += 1
         try:
             return self._call(lambda store: store.call(request, timeout_s=CHANGE_S + ANSWER_S))
         except CannotConnect as error:
@@ -84,7 +88,8 @@ class StoreCalls:
             raise OSError(ERRNOS["open"], f"it is not known whether it was done: {error}") from None
         finally:
             self.changed_at = time.monotonic()
-            self._turns.release()
+            with self._counting:
+                self._changes -= 1
 
     def _call(self, question: Callable[[Files], T]) -> T:
         try:

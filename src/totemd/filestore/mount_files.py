@@ -8,7 +8,6 @@ begins anew. At the end it goes on if others have appended something.
 import errno
 import os
 import time
-from dataclasses import replace
 from hashlib import blake2b
 from threading import Event, Lock
 from typing import Final
@@ -17,7 +16,7 @@ from totemd.client import files
 from totemd.client.files import FileEntry
 from totemd.files.errors import ERRNOS
 from totemd.filestore.mount_calls import CHANGE_S, StoreCalls
-from totemd.record import record
+from totemd.record import record, replace
 
 HELD_BYTES_MAX: Final = 256 * 1024 * 1024
 """Of contents, for all open files together."""
@@ -77,7 +76,7 @@ class OpenFile:
         self.asked_at = asked_at
         """When the store was asked for the entry."""
         self.ident = entry.ident
-        self.entry = replace(entry, data=None)
+        self.entry = entry if entry.data is None else replace(entry, data=None)
         """As it was when the file was opened."""
         self.pid = pid
         self.mtime_ns: int | None = None
@@ -102,8 +101,8 @@ class OpenFile:
         self._is_changed = False
         self._is_emptied = False
         """Opened to be written from the beginning, and nothing has been written yet."""
-        self._settled = Event()
-        self._settled.set()
+        self._settled: Event | None = None
+        """While it is not known whether it stays empty."""
         self._is_closed = False
         if flags & os.O_TRUNC:
             self._own = bytearray()
@@ -212,7 +211,12 @@ class OpenFile:
         else:
             own.extend(bytes(size - len(own)))
         self._is_changed, self._is_emptied, self.mtime_ns = True, False, None
-        self._settled.set()
+        self._settle()
+
+    def _settle(self) -> None:
+        settled = self._settled
+        if settled is not None:
+            settled.set()
 
     def flush(self) -> None:
         """A descriptor is closed. A shell closes one before the first byte comes: that nothing was written yet does not
@@ -221,6 +225,7 @@ class OpenFile:
             if self._is_changed:
                 self._put()
             elif self._is_emptied:
+                self._settled = self._settled or Event()
                 self._settled.clear()
 
     def sync(self) -> None:
@@ -238,18 +243,19 @@ class OpenFile:
                     self._put()
         finally:
             self._hold(0)
-            self._settled.set()
+            self._settle()
 
     def wait_settled(self) -> bool:
         """If it was emptied and closed, wait until the store knows that: whoever did it may look at it next. Whether
         it was so."""
-        if self._settled.is_set():
+        settled = self._settled
+        if settled is None or settled.is_set():
             return False
-        if not self._settled.wait(DOUBT_S):
+        if not settled.wait(DOUBT_S):
             if self._is_closed:
-                self._settled.wait(CHANGE_S)
+                settled.wait(CHANGE_S)
             # Else it is still open, and the next one who looks need not wait.
-            self._settled.set()
+            settled.set()
         return True
 
     def _put(self) -> None:

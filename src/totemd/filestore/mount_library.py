@@ -55,7 +55,8 @@ class _Arguments(ctypes.Structure):
 
 def who() -> tuple[int, int, int]:
     """User, group and process whose request this thread serves."""
-    found: tuple[int, int, int] = mfusepy.fuse_get_context()
+    found: tuple[int, int, int] = _served.who or mfusepy.fuse_get_context()
+    _served.who = found
     return found
 
 
@@ -133,6 +134,7 @@ class _Loop:
             # What is long is in a pipe, and has no names.
             head = ctypes.string_at(buffer.mem, min(size, _NAMES_BYTES)) if buffer.mem and not buffer.flags else b""
             _served.request = int.from_bytes(head[4:8], "little"), head[_HEAD_BYTES:]
+            _served.who = None
             self._library.fuse_session_process_buf(self._session, ctypes.byref(buffer))
             with self._lock:
                 self._idle += 1
@@ -146,6 +148,16 @@ class _Loop:
 
 class _Fuse(mfusepy.FUSE):  # type: ignore[misc]
     """With the arguments that mfusepy keeps to itself."""
+
+    def getattr_fuse_3(self, path: bytes | None, into: Any, file: Any) -> None:
+        """Without a look at each name, whether `struct stat` has such a field: most requests are these."""
+        given = self.operations.getattr(path and self._decoded(path), file.contents.fh if file else None)
+        # The library has cleared it.
+        found = into.contents
+        found.st_ino, found.st_mode, found.st_nlink = given.ident, given.mode, given.links
+        found.st_uid, found.st_gid = given.uid, given.gid
+        found.st_size, found.st_blocks = given.size, -(-given.size // 512)
+        found.st_atimespec = found.st_mtimespec = found.st_ctimespec = mfusepy.c_timespec(*divmod(given.time_ns, 10**9))
 
     def rename_fuse_3(self, old: bytes, new: bytes, flags: int) -> Any:
         """With its flags: else a file that must not be replaced would be."""

@@ -23,7 +23,7 @@ from totemd.files.rights import READ, SEARCH, WRITE
 from totemd.filestore.mount_callers import Process
 from totemd.filestore.mount_calls import AGAIN_S, CHANGE_S, StoreCalls
 from totemd.filestore.mount_files import OpenFile, Room
-from totemd.filestore.mount_owners import TYPES, attributes, group_name, user_name
+from totemd.filestore.mount_owners import TYPES, Attributes, attributes, group_name, user_name
 from totemd.record import record, replace
 
 ATTRIBUTES_S: Final = 0.01
@@ -119,21 +119,21 @@ class Operations:
 
     # What is there
 
-    def getattr(self, path: str | None, fh: int | None = None) -> dict[str, int]:
+    def getattr(self, path: str | None, fh: int | None = None) -> Attributes:
         """For stat(2). What a program has written it finds at once, others when they could read it."""
         file = self._files.get(fh or 0) or self._nameless(path)
         if file is not None and path is not None and _name(path) in self._hidden:
-            return {**attributes(file.entry, file.size), "st_nlink": 0}
+            return attributes(file.entry, file.size, links=0)
         if file is None:
             return self._attributes_at(_text(path))
         try:
             entry = file.entry if self._is_fresh(file.asked_at) else self._calls.ask(files.stat(file.ident))
         except FileNotFoundError:
             # On another node it was removed, and here it is open yet.
-            return {**attributes(file.entry, file.size), "st_nlink": 0}
+            return attributes(file.entry, file.size, links=0)
         return _as_written(entry, file)
 
-    def _attributes_at(self, path: str) -> dict[str, int]:
+    def _attributes_at(self, path: str) -> Attributes:
         # A name is looked up by another request. This one follows that, or comes of fstat(2).
         look = (self._just_looked(path) if self._asked()[0] == GETATTR else None) or self._look(path)
         written, pid = self._written(look.entry.ident), self._who()[2]
@@ -224,7 +224,7 @@ class Operations:
             entry, asked_at = self._told(request(path))
         self._process().check(entry, _wanted(flags))
         # With its content it would take room that nobody counts.
-        self._remember(Look(path, replace(entry, data=None), asked_at))
+        self._remember(Look(path, entry if entry.data is None else replace(entry, data=None), asked_at))
         return self._opened(entry, flags, file_bytes, asked_at)
 
     def _told(self, request: Request[files.FileEntry]) -> tuple[files.FileEntry, float]:
@@ -327,7 +327,9 @@ class Operations:
             return
         self._change({"do": "remove", "path": path})
 
-    rmdir = unlink
+    def rmdir(self, path: str) -> None:
+        """Have an empty directory no more."""
+        self.unlink(path)
 
     def rename(self, path: str, to: str, flags: int) -> None:
         """Have it elsewhere. If a file that is open here loses its name, the library first gives it another one, which
@@ -399,7 +401,7 @@ class Operations:
             raise OSError(errno.ENOLCK, "no lock here would hold on other nodes")
 
 
-def _as_written(entry: files.FileEntry, file: OpenFile | None) -> dict[str, int]:
+def _as_written(entry: files.FileEntry, file: OpenFile | None) -> Attributes:
     """Its attributes for the program that has it open so."""
     size = None if file is None else file.own_size
     return attributes(entry, entry.size if size is None else size)

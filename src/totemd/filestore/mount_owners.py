@@ -9,6 +9,7 @@ from functools import lru_cache
 from typing import Final
 
 from totemd.client.files import FileEntry
+from totemd.record import record
 
 ROOT: Final = 0
 
@@ -18,9 +19,22 @@ KNOWN_S: Final = 10.0
 TYPES: Final = {"file": stat.S_IFREG, "directory": stat.S_IFDIR, "link": stat.S_IFLNK}
 
 
-def attributes(entry: FileEntry, size: int) -> dict[str, int]:
-    """What stat(2) says of an entry that has `size` bytes. Who is not known here is root, and the rights that were for
-    them, or for all others, nobody has."""
+@record
+class Attributes:
+    """What stat(2) says."""
+
+    ident: int
+    mode: int
+    links: int
+    uid: int
+    gid: int
+    size: int
+    time_ns: int
+
+
+def attributes(entry: FileEntry, size: int, links: int = 1) -> Attributes:
+    """Of an entry that has `size` bytes, and a name unless `links` is 0. Who is not known here is root, and the rights
+    that were for them, or for all others, nobody has."""
     period = int(time.monotonic() / KNOWN_S)
     uid, gid = _uid(entry.owner, period), _gid(entry.group, period)
     mode = entry.mode
@@ -28,18 +42,7 @@ def attributes(entry: FileEntry, size: int) -> dict[str, int]:
         mode &= 0o770
     if gid is None:
         mode &= 0o700
-    return {
-        "st_ino": entry.ident,
-        "st_mode": TYPES[entry.kind] | mode,
-        "st_nlink": 1,
-        "st_uid": ROOT if uid is None else uid,
-        "st_gid": ROOT if gid is None else gid,
-        "st_size": size,
-        "st_blocks": -(-size // 512),
-        "st_atime": entry.mtime_ns,
-        "st_mtime": entry.mtime_ns,
-        "st_ctime": entry.mtime_ns,
-    }
+    return Attributes(entry.ident, TYPES[entry.kind] | mode, links, uid or ROOT, gid or ROOT, size, entry.mtime_ns)
 
 
 @lru_cache(maxsize=1000)

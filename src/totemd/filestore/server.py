@@ -14,14 +14,14 @@ from typing import Final
 import trio
 
 from totemd.errors import BadFrame
-from totemd.files.errors import FileError
+from totemd.files.errors import FileError, NotKnown
 from totemd.files.operations import STEPS_MAX
 from totemd.files.rights import Caller
 from totemd.filestore.callers import caller_with, has_all, numbers_of
 from totemd.filestore.interface import CHANGE, Answer, Interface, Request, find_request
 from totemd.filestore.outbox import Outbox
 from totemd.filestore.readiness import Readiness
-from totemd.filestore.store import FileStore, NotKnown
+from totemd.filestore.store import FileStore
 from totemd.filestore.verification import Verification
 from totemd.filestore.watching import Recent
 from totemd.ipc.arguments import BadRequest, shown

@@ -18,7 +18,7 @@ from totemd.client.errors import TotemdClientError
 from totemd.client.records import Event, Whispered
 from totemd.errors import BadPacket
 from totemd.files.effects import Announce, Answer, Effect, Promise, PutAside, Send, Store, Tell, Whisper
-from totemd.files.errors import FileError
+from totemd.files.errors import FileError, NotKnown
 from totemd.files.messages import LIFE_BYTES, NODE_NAME_MAX
 from totemd.files.notes import Notes
 from totemd.files.operations import COPY_BYTES, Change, Operation
@@ -35,14 +35,6 @@ AGAIN_S: Final = 0.5
 """After so long the daemon is tried again."""
 
 Follower = Callable[[Stored], None]
-
-
-class NotKnown(FileError):
-    """It is not known yet whether `change` was made, which is the operation's name."""
-
-    def __init__(self, text: str, change: str) -> None:
-        super().__init__("open", f"{text} (totemctl files outcome {change})")
-        self.change = change
 
 
 class FileStore:
@@ -62,6 +54,7 @@ class FileStore:
         self.nodes: dict[int, str] = {}
         """Names of the nodes."""
         self.nodeid = 0
+        self._clock: Callable[[], float] = trio.current_time
         self._socket = socket
         self.log = log
         self._founds = founds
@@ -103,7 +96,7 @@ class FileStore:
         if self.replica is None:
             raise FileError("no_quorum", "there is no connection to the cluster")
         # What a program may write as a step `arguments` has checked.
-        number = self.replica.submit(operation, trio.current_time(), timeout_s, is_good=isinstance(operation, Change))
+        number = self.replica.submit(operation, self._clock(), timeout_s, is_good=isinstance(operation, Change))
         self._waiting[number] = answer
         self._plan()
         return number
@@ -182,7 +175,7 @@ class FileStore:
         """Something has happened: the disk may have to get something, and the replica may want to be called earlier."""
         self.disk.begin()
         self._is_busy = True
-        if self._wakes_at < trio.current_time() + SOON_S:
+        if self._wakes_at < self._clock() + SOON_S:
             # It looks soon enough whatever was changed.
             return
         if self.replica is not None and self.replica.next_deadline() < self._wakes_at:
@@ -192,6 +185,8 @@ class FileStore:
 
     async def run(self) -> None:
         """Until cancelled."""
+        # It is asked ten times for each change, and trio looks for it each time.
+        self._clock = trio.lowlevel.current_clock().current_time
         async with trio.open_nursery() as nursery:
             await nursery.start(self.readiness.run)
             nursery.start_soon(self.disk.run, self.readiness, self._written, self.log)
@@ -207,7 +202,7 @@ class FileStore:
                 finally:
                     self._daemon = None
                 if self.replica is not None:
-                    self.replica.apart(trio.current_time())
+                    self.replica.apart(self._clock())
                 text = f"no connection to the daemon: {failure}"
                 if text != told:
                     # It may be away for days.
@@ -222,7 +217,7 @@ class FileStore:
         await self._learn_nodes(daemon)
         assert self.replica is not None
         # Else the others would have to wait for this one.
-        self.replica.set_quorate((await daemon.ask(requests.status())).quorate, trio.current_time())
+        self.replica.set_quorate((await daemon.ask(requests.status())).quorate, self._clock())
         await daemon.ask(requests.cpg_join(GROUP))
         await daemon.ask(requests.track(), self._hear_all)
         self._daemon = daemon
@@ -253,7 +248,7 @@ class FileStore:
             self.replica = self._begin()
         # The daemon also names nodes that it has only seen at some time: they have no address.
         listed = [node.nodeid for node in nodes if node.address]
-        self.replica.set_listed(listed, trio.current_time())
+        self.replica.set_listed(listed, self._clock())
         self._plan()
 
     def _begin(self) -> Replica:
@@ -269,7 +264,7 @@ class FileStore:
             emit=self._emit,
             randbytes=os.urandom,
             wall_ns=time.time_ns,
-            now=trio.current_time(),
+            now=self._clock(),
         )
         replica.founds = self._founds
         return replica
@@ -280,7 +275,7 @@ class FileStore:
 
     def _hear(self, event: Event) -> None:
         assert self.replica is not None
-        now = trio.current_time()
+        now = self._clock()
         if isinstance(event, Delivered | Whispered):
             hear = self.replica.received if isinstance(event, Delivered) else self.replica.whispered
             try:
@@ -314,17 +309,17 @@ class FileStore:
             self._wakes_at = inf if self.replica is None else self.replica.next_deadline()
             if self._is_busy:
                 # With each change the deadlines move a little, and nobody needs to be woken for that.
-                self._wakes_at = min(self._wakes_at, trio.current_time() + SOON_S)
+                self._wakes_at = min(self._wakes_at, self._clock() + SOON_S)
                 self._is_busy = False
             with trio.move_on_at(self._wakes_at):
                 await self._clock_bell.wait()
-            if self.replica is not None and self.replica.next_deadline() <= trio.current_time():
-                self.replica.handle_timer(trio.current_time())
+            if self.replica is not None and self.replica.next_deadline() <= self._clock():
+                self.replica.handle_timer(self._clock())
                 self.disk.begin()
 
     def _written(self, batch: Unwritten) -> None:
         assert self.replica is not None
-        now = trio.current_time()
+        now = self._clock()
         if batch.promise is not None:
             self.replica.promised(batch.promise.epoch, now)
         if batch.version is not None:

@@ -21,9 +21,9 @@ _MMAP_THRESHOLD: Final = -3
 """mallopt(3)"""
 
 
-def keep_memory() -> None:
+def keep_memory(kept_bytes: int = KEPT_BYTES) -> None:
     """Have the C library do so, if it is one that can be told."""
     with suppress(AttributeError):
         choose = ctypes.CDLL(None).mallopt
         choose(_MMAP_THRESHOLD, LARGE_BYTES)
-        choose(_TRIM_THRESHOLD, KEPT_BYTES)
+        choose(_TRIM_THRESHOLD, kept_bytes)
