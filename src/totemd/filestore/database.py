@@ -44,6 +44,9 @@ _OLD_BYTES: Final = f"SELECT coalesce(sum(bytes + {OLD_COST_BYTES}), 0) FROM old
 _PAGE_BYTES: Final = 16 * 1024
 """With the usual 4 KiB a large content takes twice as long."""
 
+_CACHE_KIB: Final = 12 * 1024
+"""Room for the index of all entries' contents, which is written in no order."""
+
 _TABLES: Final = f"""
 BEGIN;
 CREATE TABLE facts (name TEXT PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
@@ -116,6 +119,9 @@ class Database:
             # No second store may use it, nor a program that looks into it: copies of it are made by the store.
             run("PRAGMA locking_mode = EXCLUSIVE")
             run(f"PRAGMA page_size = {_PAGE_BYTES}")
+            # Else the pages that each single row changes are written to a file, in case it is refused.
+            run("PRAGMA temp_store = MEMORY")
+            run(f"PRAGMA cache_size = -{_CACHE_KIB}")
             # So contents are written once: where there was nothing before, nothing has to be kept to be put back.
             run("PRAGMA journal_mode = TRUNCATE")
             run("PRAGMA synchronous = FULL")
@@ -246,10 +252,10 @@ class Database:
             (path, *facts(entry), until_ns, len(entry.data), content(entry.data))
             for path, entry, until_ns in new.replaced
         ]
-        there = [
-            (one.ident, one.parent, one.name, *facts(one), content(one.data)) for one in new.entries.values() if one
-        ]
-        run_all("INSERT OR IGNORE INTO contents VALUES (?, ?)", contents.items())
+        # In the order of their keys: else the same pages are written again and again.
+        entries = [one for ident in sorted(new.entries) if (one := new.entries[ident])]
+        there = [(one.ident, one.parent, one.name, *facts(one), content(one.data)) for one in entries]
+        run_all("INSERT OR IGNORE INTO contents VALUES (?, ?)", ((key, contents[key]) for key in sorted(contents)))
         run_all(f"INSERT INTO old ({_OLD}, content) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", old)
         self._old_bytes += new.replaced_bytes
         run_all("DELETE FROM entries WHERE ident = ?", [(ident,) for ident, one in new.entries.items() if not one])
