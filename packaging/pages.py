@@ -158,7 +158,7 @@ MEANINGS: Final = {
     "system.sched_rr": "`yes`: the daemon runs at real-time priority, where it may",
     "system.priority": "else its nice value: `max`, `min`, or -20 to 19",
     "system.busy_poll_us": OWN + "microseconds for which the daemon keeps its processor after each packet, waiting for "
-    "the next: less delay, more processor time",
+    "the next: less delay if a processor is to spare, else more",
     "system.state_dir": "the directory of what the node has to remember",
     "uidgid.uid": "a user, by name or number",
     "uidgid.gid": "a group, by name or number",

@@ -208,6 +208,8 @@ def play_given_configuration(containers: Sequence[Container]) -> None:
     assert third.process is not None
     third.process.wait(10)
     expect([first, second], [1, 2])
+    assert "; crashed: 3" in first.log(), first.log()
+    print("ok: its last will was heard", flush=True)
     assert not third.healthy()
     print("ok: n3 is not healthy", flush=True)
     os.kill(second.daemon_pid(), signal.SIGTERM)

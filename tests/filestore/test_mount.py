@@ -10,8 +10,6 @@ import socket
 import subprocess
 import sys
 from contextlib import ExitStack
-from ctypes.util import find_library
-from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -19,7 +17,7 @@ import pytest
 from totemd.cli.demo_cluster import Cluster
 from totemd.client import open_files
 from totemd.client.files import set_limits
-from totemd_lab.requirements import refuse
+from totemd_lab.requirements import refuse, require_mounts
 from totemd_lab.ring import wait_until
 
 PROGRAM = (sys.executable, "-m", "totemd.cli.files_daemon")
@@ -27,12 +25,7 @@ PROGRAM = (sys.executable, "-m", "totemd.cli.files_daemon")
 
 @pytest.fixture(scope="module", autouse=True)
 def _needs():
-    if os.geteuid() != 0:
-        refuse("needs root, who mounts")
-    if not Path("/dev/fuse").exists():
-        refuse("needs /dev/fuse")
-    if find_library("fuse3") is None or find_spec("mfusepy") is None:
-        refuse("needs libfuse 3 (package libfuse3-3) and mfusepy")
+    require_mounts()
 
 
 class Node:

@@ -2,7 +2,10 @@
 only stands still is not."""
 
 import os
+import re
 import signal
+import subprocess
+import sys
 import time
 from pathlib import Path
 
@@ -76,3 +79,31 @@ def test_a_daemon_that_stands_still_is_waited_for(make_lab: LabMaker) -> None:
     for node in lab.nodes:
         assert node.log_text().count(" formed: members 1, 2, 3") == 1
         assert "no longer answers" not in node.log_text()
+
+
+def test_the_manual_s_hook_keeps_a_machine_in_while_it_is_frozen(make_lab: LabMaker, tmp_path: Path) -> None:
+    manual = (Path(__file__).parents[2] / "docs" / "maintenance.md").read_text()
+    (hook,) = [text for text in re.findall(r"```sh\n(.*?)```", manual, re.DOTALL) if "thaw" in text]
+    lab = make_lab("TTT", RingSettings(token_ms=SLOW_MS, token_coefficient_ms=0, totem={"silence": "1000"}))
+    lab.start()
+    view, guest = lab.wait_formed(), lab.node(2)
+    time.sleep(LEARNT_S)
+
+    def call(word: str) -> None:
+        given = {"PATH": f"{Path(sys.executable).parent}:{os.defpath}", "TOTEMD_SOCKET": str(guest.socket)}
+        done = subprocess.run(["sh", "-c", hook, "hook", word], env=given, capture_output=True, text=True, check=True)
+        assert not done.stderr
+
+    call("freeze")
+    lab.plug(guest, up=False)
+    os.kill(guest.pid, signal.SIGSTOP)
+    time.sleep(4)
+    lab.plug(guest, up=True)
+    os.kill(guest.pid, signal.SIGCONT)
+    call("thaw")
+    assert lab.wait_formed(timeout_s=SOON_S).members == view.members
+    assert not any("no longer answers" in node.log_text() for node in lab.nodes)
+    # It is waited for no more.
+    lab.plug(guest, up=False)
+    guest.kill()
+    lab.wait_formed([lab.node(1), lab.node(3)], SOON_S)

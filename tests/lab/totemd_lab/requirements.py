@@ -5,6 +5,8 @@ A test that cannot run is skipped with its reason; where CI is set everything ha
 
 import os
 import shutil
+from ctypes.util import find_library
+from importlib.util import find_spec
 from pathlib import Path
 from typing import NoReturn
 
@@ -23,6 +25,16 @@ def require(item: pytest.Item) -> None:
 def refuse(reason: str) -> NoReturn:
     """Skip the test that asks, or in CI fail it."""
     (pytest.fail if os.environ.get("CI") == "true" else pytest.skip)(reason)
+
+
+def require_mounts() -> None:
+    """The same for a test that mounts the cluster's files."""
+    if os.geteuid() != 0:
+        refuse("needs root, who mounts")
+    if not Path("/dev/fuse").exists():
+        refuse("needs /dev/fuse")
+    if find_library("fuse3") is None or find_spec("mfusepy") is None:
+        refuse("needs libfuse 3 (package libfuse3-3) and mfusepy")
 
 
 def _missing(item: pytest.Item) -> str | None:
