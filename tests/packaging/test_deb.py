@@ -181,7 +181,9 @@ def test_three_nodes_from_installation_to_purge(packages: dict[str, Path], room:
     wait_for_all(first)
     told(third, "dpkg", "--purge", "totemd")
     places = ("/etc", "/usr/sbin", "/usr/bin", "/usr/lib/systemd", "/usr/share/man", "/var/lib", "/var/log")
-    assert told(third, "find", *places, "-name", "totem[dc]*") == ""
+    # The machine sees this one's files, and so what `make image` has made here.
+    images = ("(", "-path", "/var/lib/containers", "-o", "-path", "/var/lib/docker", ")", "-prune", "-o")
+    assert told(third, "find", *places, *images, "-name", "totem[dc]*", "-print") == ""
     # It may be corosync's.
     assert "nodelist" in told(third, "cat", "/etc/corosync/corosync.conf")
     told(first, "totemctl", "status")
