@@ -164,6 +164,23 @@ async def test_timer_of_the_node(bare: Bare, nursery: trio.Nursery) -> None:
 
 
 @pytest.mark.trio
+async def test_it_goes_on_though_what_a_task_waited_for_is_gone_again(bare: Bare, nursery: trio.Nursery) -> None:
+    """As a client's socket that had room, and was filled in the same turn: trio would sleep, and the ring with it."""
+    awaited, goes_on = os.eventfd(0), trio.Event()
+    turns = [lambda: os.eventfd_write(awaited, 1), lambda: os.eventfd_read(awaited), goes_on.set]
+    bare.on_token = lambda: turns.pop(0)()
+    nursery.start_soon(trio.lowlevel.wait_readable, awaited)
+    await nursery.start(bare.loop.run)
+    await trio.sleep(0.01)
+    os.write(bare.token, b"ttt")
+    with trio.fail_after(WAIT_S):
+        await goes_on.wait()
+    nursery.cancel_scope.cancel()
+    trio.lowlevel.notify_closing(awaited)
+    os.close(awaited)
+
+
+@pytest.mark.trio
 async def test_deadline_that_has_moved_away_does_nothing(bare: Bare, nursery: trio.Nursery) -> None:
     # The token has to come before it, also on a busy machine.
     due_s = 0.5

@@ -48,8 +48,8 @@ class Readiness:
         del self._calls[descriptor]
         self._epoll.unregister(descriptor)
 
-    def serve(self, timeout: float) -> bool:
-        """Call until trio wants its turn, after `timeout` seconds at the latest. False: it knows of that by itself."""
+    def serve(self, timeout: float) -> None:
+        """Call until trio wants its turn, after `timeout` seconds at the latest."""
         self.trio_wanted = False
         trios_turn = monotonic() + timeout
         while True:
@@ -62,4 +62,4 @@ class Readiness:
                     trio_ready = True
             timeout = trios_turn - monotonic()
             if trio_ready or self.trio_wanted or timeout <= 0:
-                return not trio_ready
+                return

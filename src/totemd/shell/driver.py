@@ -92,9 +92,8 @@ class Driver:
         self.trio_descriptor = -1
         """trio's own epoll, if `epoll` has it."""
 
-    def serve(self, timeout: float) -> bool:
-        """Handle what comes until trio wants its turn, after `timeout` seconds at the latest. False: it knows of that
-        by itself."""
+    def serve(self, timeout: float) -> None:
+        """Handle what comes until trio wants its turn, after `timeout` seconds at the latest."""
         clock, poll, transport, stalls = self._clock, self._epoll.poll, self._transport, self._stalls
         node, qb, clients = self._node, self._qb, self._clients
         core = node.ring.core
@@ -152,7 +151,7 @@ class Driver:
                 stalls.look(now)
             if trio_ready or self.trio_wanted or now >= trios_turn:
                 self._left_at = now
-                return not trio_ready
+                return
 
     def pump(self) -> None:
         """After each input: write to clients, and have it seen when the node wants to be called."""

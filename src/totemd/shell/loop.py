@@ -26,9 +26,8 @@ class Sleeper(Protocol):
     trio_descriptor: int
     """trio's own epoll, if the one that is slept in has it."""
 
-    def serve(self, timeout: float) -> bool:
-        """Handle what comes until trio wants its turn, after `timeout` seconds at the latest. False: it knows of that
-        by itself."""
+    def serve(self, timeout: float) -> None:
+        """Handle what comes until trio wants its turn, after `timeout` seconds at the latest."""
 
 
 class Loop(trio.abc.Instrument):
@@ -83,8 +82,10 @@ class Loop(trio.abc.Instrument):
         try:
             if self._driver.trio_descriptor < 0:
                 timeout = min(timeout, BLIND_S)
-            if self._driver.serve(timeout) and timeout > 0:
-                # Else trio would begin to sleep now.
+            self._driver.serve(timeout)
+            if timeout > 0:
+                # Else trio would begin to sleep now, also if its epoll was readable: a socket that had room may have
+                # been filled since.
                 os.eventfd_write(self._bell, 1)
         except BaseException as error:
             # trio would log it and go on without us.
