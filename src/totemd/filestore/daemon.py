@@ -100,12 +100,15 @@ class Daemon:
         self._send(self._protocol.hello())
         with trio.move_on_after(HELLO_S):
             await self._changed.wait()
-        if self.failure is not None:
-            raise self.failure
+        self._check()
         if self._protocol.welcome is None:
             raise ConnectionLost("the daemon does not answer. Look at its log; if it hangs, restart it")
         if not self._protocol.may_post:
             raise ProtocolError("the daemon is older than this store: restart it")
+
+    def _check(self) -> None:
+        if self.failure is not None:
+            raise self.failure
 
     async def ended(self) -> TotemdClientError:
         """Wait for the connection's end; why."""
@@ -137,8 +140,7 @@ class Daemon:
             if heed is not None and reply.error is None:
                 heed(found[0])  # type: ignore[arg-type]
 
-        if self.failure is not None:
-            raise self.failure
+        self._check()
         ident, frame = self._protocol.request(request)
         self._asked[ident] = take
         self._send(frame)

@@ -65,8 +65,8 @@ class StoreCalls:
             try:
                 answer = self._call(question)
             except TotemdClientError as error:
-                self._away_since = self._away_since or began
-                if time.monotonic() - self._away_since > AWAY_S:
+                self._away_since = since = self._away_since or began
+                if time.monotonic() - since > AWAY_S:
                     raise OSError(errno.ECONNREFUSED, str(error)) from None
                 time.sleep(AGAIN_S)
             else:
