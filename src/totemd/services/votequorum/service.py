@@ -10,7 +10,13 @@ from totemd.ids import NO_RING, NodeId, RingId
 from totemd.record import replace
 from totemd.services.base import Host, Listener, ServiceId
 from totemd.services.quorum import QuorumView
-from totemd.services.votequorum.arithmetic import may_expect, may_give_device, may_have_votes, recalculate
+from totemd.services.votequorum.arithmetic import (
+    calculate_quorum,
+    may_expect,
+    may_give_device,
+    may_have_votes,
+    recalculate,
+)
 from totemd.services.votequorum.device import QuorumDevice
 from totemd.services.votequorum.electorate import Electorate, VoterState, configured_device_votes, first_electorate
 from totemd.services.votequorum.events import (
@@ -45,6 +51,7 @@ from totemd.wire.votequorum import (
     NODE_LEAVING,
     NODE_QDEVICE_ALIVE,
     NODE_QDEVICE_CAST_VOTE,
+    NODE_QUORATE,
     QDEVICE_REGISTER,
     RECONFIGURE_CANCEL_WAIT_FOR_ALL,
     RECONFIGURE_EXPECTED_VOTES,
@@ -135,6 +142,8 @@ class VoteQuorum:
         """The expected votes that the others were told of in this ring."""
         self._told_quorate = False
         """Whether they were told that these make quorum: then those that had none expect as many."""
+        self._most_heard = 0
+        """The most that a member has said to expect in this ring."""
         self._window_is_over = False
         self._doubtful = False
         """Whether quorum may have gone to others."""
@@ -453,6 +462,7 @@ class VoteQuorum:
         self._to_synchronize = self._state()
         self._told_expected = self._electorate.own.expected_votes
         self._told_quorate = self._electorate.quorate
+        self._most_heard = 0
         self._nodelist_told = False
 
     def sync_process(self) -> bool:
@@ -473,7 +483,7 @@ class VoteQuorum:
         self._keys_changed()
         self.forced.activated()
         self.nodelists_changed()
-        if self._counts_too_much() or self._counts_otherwise():
+        if self._counts_too_much() or self._counts_otherwise() or self._stood_last_in_vain():
             self._expect_as_configured()
         self._publish()
         if self._electorate.ends_waiting:
@@ -497,6 +507,17 @@ class VoteQuorum:
             return False
         its_own = electorate.own.expected_votes == electorate.expected_barrier != electorate.settings.expected_votes
         return its_own and not set(electorate.members) <= set(electorate.previous)
+
+    def _stood_last_in_vain(self) -> bool:
+        """Whether last_man_standing has lowered what this node needs, and a member needs more: none of them came with
+        quorum, so nobody follows whom."""
+        electorate = self._electorate
+        if not electorate.last_man_standing or self._told_quorate or self.forced.now is not None:
+            return False
+        if any(voter.flags & NODE_QUORATE for voter in electorate.present() if voter.nodeid != electorate.own_nodeid):
+            return False
+        needs_more = calculate_quorum(electorate, allow_decrease=True, max_expected=self._most_heard)
+        return electorate.own.expected_votes < self._expected and electorate.quorum < needs_more
 
     def sync_abort(self) -> None:
         self._to_synchronize = []
@@ -555,6 +576,7 @@ class VoteQuorum:
         device_votes = self._electorate.device_votes
         # One of an earlier ring has waited in a queue, and synchronization has told what is true since.
         if info.ring_seq in (NO_RING.seq, self._ring.seq):
+            self._most_heard = max(self._most_heard, info.expected_votes)
             self._adopt(apply_nodeinfo(self._electorate, sender, info))
         if self._electorate.device_votes < device_votes and not self._host.sync_in_progress:
             self._expect_as_configured()
