@@ -170,6 +170,7 @@ class Nodelists:
         if nodelist.quorate and not nodelist.lists(self._node.nodeid) and not self._kept_out_by:
             self._kept_out_by = _ids(nodelist.nodes)
             self._node.log("warning", "CONFIG", kept_out_warning(self._node.nodeid, self._kept_out_by).text)
+            self._look_whether_agreed()
         if self._differ():
             # Members of an installed ring are heard until it ends.
             self._choose(at_once=self._node.ring.state is State.GATHER)
@@ -238,6 +239,7 @@ class Nodelists:
         self._members = members
         if not set(members).isdisjoint(self._kept_out_by):
             self._kept_out_by = ()
+            self._look_whether_agreed()
         if self._managed:
             self._confirmed.update(dict.fromkeys(members, self._own.digest))
             self._look_whether_agreed()
@@ -539,7 +541,8 @@ class Nodelists:
             self._must_confirm = False
         if self._statement.unconfirmed != self._must_confirm:
             self._refresh_statement()
-        self._agree(not self._must_confirm)
+        # Each may have had this node's list at some moment, and they may go on with another one all the same.
+        self._agree(not self._must_confirm and not self._kept_out_by)
 
     def _report_soon(self) -> None:
         self._node.timers.set(_REPORT, self._node.now + REPORT_AFTER_S, self._report)
