@@ -76,7 +76,7 @@ class OpenFile:
         self.asked_at = asked_at
         """When the store was asked for the entry."""
         self.ident = entry.ident
-        self.entry = entry if entry.data is None else replace(entry, data=None)
+        self.entry = replace(entry, data=None)
         """As it was when the file was opened."""
         self.pid = pid
         self.mtime_ns: int | None = None

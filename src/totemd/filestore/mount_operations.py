@@ -224,7 +224,7 @@ class Operations:
             entry, asked_at = self._told(request(path))
         self._process().check(entry, _wanted(flags))
         # With its content it would take room that nobody counts.
-        self._remember(Look(path, entry if entry.data is None else replace(entry, data=None), asked_at))
+        self._remember(Look(path, replace(entry, data=None), asked_at))
         return self._opened(entry, flags, file_bytes, asked_at)
 
     def _told(self, request: Request[files.FileEntry]) -> tuple[files.FileEntry, float]:
