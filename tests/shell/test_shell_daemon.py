@@ -346,6 +346,7 @@ async def test_service_manager_is_told(
     assert running.daemon._node.served
     await told(service_manager, "STATUS=quorate: 1 of 1 nodes in ring 1.")
     await told(service_manager, "WATCHDOG=1")
+    await told(service_manager, "WATCHDOG=1")
     signal.raise_signal(signal.SIGHUP)
     await told(service_manager, "RELOADING=1")
     await told(service_manager, "READY=1")

@@ -21,12 +21,17 @@ SLOW_S = (TOKEN_MS + 1.2 * TOKEN_MS) / 1000
 """How long a node that says nothing is waited for without all this."""
 
 
-def formed(count, seed=0, *, silence_ms=1000, quorum=()):
+def just_formed(count, seed=0, *, silence_ms=1000, quorum=()):
     totem = (("token", str(TOKEN_MS)), ("token_coefficient", "0"), ("silence", str(silence_ms)))
     world = World(count, seed, totem=totem, quorum=quorum)
     for nodeid in world.hosts:
         world.start(nodeid)
     assert world.run(60, world.whole)
+    return world
+
+
+def formed(count, seed=0, **options):
+    world = just_formed(count, seed, **options)
     world.run(2 + 0.3 * (seed % 10) / 10)
     return world
 
@@ -84,11 +89,7 @@ def test_a_machine_may_go_off_soon_after_it_has_come_back():
 
 def test_a_machine_may_go_off_soon_after_its_first_start():
     """Its kernel has refused the others' joins until then, and answers nothing for a second."""
-    world = World(3, 0, totem=(("token", str(TOKEN_MS)), ("token_coefficient", "0"), ("silence", "1000")))
-    world.hosts[3].answers = lambda now: False
-    for nodeid in world.hosts:
-        world.start(nodeid)
-    assert world.run(60, world.whole)
+    world = just_formed(3)
     formed_at = max(event.time for event in world.history if isinstance(event, Configured))
     world.hosts[3].answers = lambda now: formed_at + 1 < now < formed_at + 1.3
     world.run_until(formed_at + 1.3)
