@@ -122,8 +122,8 @@ def test_groups_are_joined_once_the_members_have_synchronized(client: BlockingCl
     with restart(first) as second:
         join = second.handlers["cpg_join"]
         second.on("cpg_join", FakeRefusal("try_again", "synchronizing"))
-        events = [group.next_event(0.01) for _ in range(3)]
-        assert [type(event) for event in events] == [MembersChanged, DaemonRestarted, type(None)]
+        assert [type(group.next_event(5.0)) for _ in range(2)] == [MembersChanged, DaemonRestarted]
+        assert group.next_event(0.01) is None
         client._timeout_s = 0.01
         closed.close()
         client._timeout_s = 5.0
@@ -163,8 +163,9 @@ def test_a_daemon_that_is_lost_again_before_all_is_restored(client: BlockingClie
         assert [gap.reason for gap in gaps] == ["the daemon ends", "ended again"]
         second.handlers["cpg_join"] = join
         other.multicast(b"x")
-        events = [event for event in iter(lambda: other.next_event(0.05), None) if isinstance(event, Delivered)]
-        assert [event.data for event in events] == [b"x"]
+        events = iter(lambda: other.next_event(5.0), None)
+        assert next(event for event in events if isinstance(event, Delivered)).data == b"x"
+        assert other.next_event(0.05) is None
 
 
 def test_a_group_that_cannot_be_joined_again_fails_alone(client: BlockingClient, first: FakeDaemon) -> None:
