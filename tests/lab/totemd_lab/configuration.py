@@ -25,6 +25,8 @@ class RingSettings:
     """Further keys of section system."""
     further_networks: tuple[str, ...] = ()
     """As `network`, for links 1 and up."""
+    knet_link: dict[str, str] = field(default_factory=dict)
+    """Keys of the section interface of each of knet's links."""
 
 
 @dataclass(frozen=True)
@@ -52,6 +54,9 @@ def corosync_conf(members: Sequence[Member], settings: RingSettings, state_dir: 
     interface = {"linknumber": "0", "mcastport": str(settings.port)} if settings.transport != "knet" else {}
     if settings.transport == "udp" and settings.mcast_address is not None:
         interface["mcastaddr"] = settings.mcast_address
+    interfaces = [interface] if interface else []
+    if settings.knet_link:
+        interfaces = [{"linknumber": str(link), **settings.knet_link} for link in range(1 + len(members[0].further))]
     nodes = [
         _section(
             "node",
@@ -63,7 +68,7 @@ def corosync_conf(members: Sequence[Member], settings: RingSettings, state_dir: 
     logging = {"to_syslog": "no", "to_stderr": "yes", "timestamp": "hires", "to_logfile": "no", "logfile": logfile}
     return "".join(
         [
-            _section("totem", totem, [_section("interface", interface)] if interface else ()),
+            _section("totem", totem, [_section("interface", keys) for keys in interfaces]),
             _section("nodelist", {}, nodes),
             _section("quorum", {"provider": "corosync_votequorum", **settings.quorum}),
             _section("logging", logging),
