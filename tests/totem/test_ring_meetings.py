@@ -1,6 +1,9 @@
 """Where rings meet while one of them is being made: what a ring does there that real nodes do not."""
 
 from collections.abc import Iterator
+from dataclasses import replace
+
+import pytest
 
 from nobody import Nobody
 from totemd.config.model import TotemParameters
@@ -111,6 +114,21 @@ def returned(token: OrfToken) -> OrfToken:
     return OrfToken(
         2, 0, token.seq, token.token_seq + 1, token.aru, 0, token.ring, token.backlog, token.fcc, token.retrans_flg, ()
     )
+
+
+@pytest.mark.parametrize(("rotation_s", "visits"), [(0.125, 25), (1.0, 20)])
+def test_a_message_is_nowhere_once_it_was_asked_for_both_long_and_often(rotation_s: float, visits: int) -> None:
+    driver = Driver()
+    token = form_with_node_2(driver)
+    for visit in range(2 * visits):
+        asks = replace(returned(token), seq=1, aru=0, aru_addr=2, rtr_list=((token.ring, 1),))
+        driver.effects.clear()
+        driver.ring.receive(asks, NOW + visit * rotation_s)
+        if driver.ring.state is not State.OPERATIONAL:
+            break
+        token = next(packet for packet in driver.sent() if isinstance(packet, OrfToken))
+    assert driver.ring.state is State.GATHER
+    assert visit == visits
 
 
 def test_newcomers_wait_until_all_members_have_installed_the_ring() -> None:

@@ -194,8 +194,8 @@ class Core:
         self.old_high = 0
         self.old_safe_up_to = 0
         self.miss_counts: dict[int, int] = {}
-        self.unserved: dict[int, float] = {}
-        """Since when a request for a message that we lack, too, has been in the token at every visit."""
+        self.unserved: dict[int, tuple[float, int]] = {}
+        """Since when, and how often in a row, a request for a message that we lack, too, has been in the token."""
         self.resent: set[int] = set()
         """The messages that were sent again at the last visit with requests."""
         self.progress_at = 0.0

@@ -27,6 +27,8 @@ RING_SEQ_END = 0x70000000
 CALM_VISITS = 3
 """After so many visits without a message or a request every node's count of mcasts is 0."""
 
+VAIN_VISITS: Final = 20
+"""After so many visits a message that is still asked for was not just lost again: long ones in many parts often are."""
 
 SLOWER_S: Final = 0.005
 """A multicast that is missing at two visits so far apart is lost, not merely slower than the token."""
@@ -198,9 +200,14 @@ def _request_is_in_vain(core: Core, window: Window, rtr_list: list[tuple[RingId,
     if not rtr_list and not core.unserved:
         return False
     before = core.unserved
-    core.unserved = {seq: before.get(seq, core.now) for _, seq in rtr_list if seq not in window}
-    patience_s = core.parameters.token_timeout_s
-    return any(core.now - since > patience_s for since in core.unserved.values())
+    core.unserved = {}
+    in_vain = False
+    for _, seq in rtr_list:
+        if seq not in window:
+            since, visits = before.get(seq, (core.now, 0))
+            core.unserved[seq] = since, visits + 1
+            in_vain |= visits >= VAIN_VISITS and core.now - since > core.parameters.token_timeout_s
+    return in_vain
 
 
 def _request_retransmits(core: Core, window: Window, rtr_list: list[tuple[RingId, int]], token_seq: int) -> None:
