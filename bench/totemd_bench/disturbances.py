@@ -4,7 +4,8 @@ import os
 import random
 import signal
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Final
 
 from totemd.sim.disturbances import LOSS_PERCENT, REST_S, Disturbance, draw
@@ -13,7 +14,7 @@ from totemd_bench.failures import rings_for_nothing, threw_out
 from totemd_bench.figures import Figures
 from totemd_bench.plan import Options, token_s
 from totemd_bench.stage import Ring
-from totemd_bench.watch import Watchers
+from totemd_bench.watch import View, Watchers
 from totemd_lab.faults import heal, lose, silence
 from totemd_lab.nodes import Node
 
@@ -23,7 +24,21 @@ SILENCE_S: Final = 1.0
 """What --silence is if nothing else is asked for."""
 
 
-def disturb(node: Node, disturbance: Disturbance) -> None:
+@dataclass(frozen=True)
+class Done:
+    """A disturbance as it was."""
+
+    begin_ns: int
+    nodeid: int
+    drawn: Disturbance
+    took_s: float
+    """On a busy machine what ends it comes late."""
+
+    def __str__(self) -> str:
+        return f"{self.drawn.kind} at n{self.nodeid} for {self.took_s:.3f} s (meant: {self.drawn.lasts_s:.3f} s)"
+
+
+def disturb(node: Node, disturbance: Disturbance) -> Done:
     """Have the node live through it."""
     begin: list[Callable[[], object]] = []
     end: list[Callable[[], object]] = []
@@ -38,12 +53,15 @@ def disturb(node: Node, disturbance: Disturbance) -> None:
         end.append(lambda: lose(node, LOSS_PERCENT))
     over = time.monotonic() + disturbance.lasts_s
     try:
-        for action in begin:
+        begin[0]()
+        begin_ns = time.monotonic_ns()
+        for action in begin[1:]:
             action()
         time.sleep(max(0.0, over - time.monotonic()))
     finally:
         for action in reversed(end):
             action()
+    return Done(begin_ns, node.nodeid, disturbance, (time.monotonic_ns() - begin_ns) / 1e9)
 
 
 def lossy(ring: Ring, load: Callable[[], Figures]) -> Figures:
@@ -57,13 +75,16 @@ def lossy(ring: Ring, load: Callable[[], Figures]) -> Figures:
             heal(node)
 
 
-def disturbed(ring: Ring, options: Options) -> Figures:
-    """One node after the other is disturbed. Raises RingError if the ring is not whole again in the end."""
+def disturbed(ring: Ring, options: Options, note: Callable[[str], None]) -> Figures:
+    """One node after the other is disturbed; what any of it has cost is noted.
+
+    Raises RingError if the ring is not whole again in the end.
+    """
     everyone = [node.nodeid for node in ring.nodes]
     silence_s = SILENCE_S if options.silence_ms is None else options.silence_ms / 1000
     token_timeout_s = token_s(options, len(everyone))
     chance = random.Random()
-    done: list[tuple[int, int, float]] = []
+    done: list[Done] = []
     watchers = Watchers(ring, ring.nodes)
     try:
         watchers.wait(everyone, FORMED_S)
@@ -73,27 +94,41 @@ def disturbed(ring: Ring, options: Options) -> Figures:
         while time.monotonic() < over:
             time.sleep(chance.uniform(*REST_S))
             drawn = draw(chance, silence_s=silence_s, token_timeout_s=token_timeout_s, nodes=len(everyone))
-            node = chance.choice(ring.nodes)
-            done.append((time.monotonic_ns(), node.nodeid, drawn.lasts_s))
-            disturb(node, drawn)
+            done.append(disturb(chance.choice(ring.nodes), drawn))
         watchers.wait(everyone, bound_s(options, len(everyone)))
         views = watchers.views()
     finally:
         for node in ring.nodes:
             heal(node)
         watchers.close()
-    since = {nodeid: [view for view in ones if view.time_ns > done[0][0]] for nodeid, ones in views.items()}
+    since = {nodeid: [view for view in ones if view.time_ns > done[0].begin_ns] for nodeid, ones in views.items()}
     cost_a_member = cost_quorum = 0
-    for (begin, node_id, lasts_s), end in zip(done, [*(one[0] for one in done[1:]), time.monotonic_ns()], strict=True):
-        after = {nodeid: [view for view in ones if begin < view.time_ns <= end] for nodeid, ones in since.items()}
-        cost_a_member += threw_out(after, everyone)
-        if lasts_s > silence_s:
+    for one, end_ns in zip(done, [*(later.begin_ns for later in done[1:]), time.monotonic_ns()], strict=True):
+        after = {
+            nodeid: [view for view in ones if one.begin_ns < view.time_ns <= end_ns] for nodeid, ones in since.items()
+        }
+        if threw_out(after, everyone):
+            cost_a_member += 1
+            note(f"N={len(everyone)} {ring.engine.label}: {one} threw out a node")
+        if one.drawn.lasts_s > silence_s:
             # Who wakes after so long cannot know whether the others have gone on, and says so until it has the token.
-            del after[node_id]
-        cost_quorum += any(not view.quorate for ones in after.values() for view in ones)
+            del after[one.nodeid]
+        if losses := list(_losses_of_quorum(after, one.begin_ns)):
+            cost_quorum += 1
+            note(f"N={len(everyone)} {ring.engine.label}: {one} cost quorum: {', '.join(losses)}")
     return {
         "disturbances": float(len(done)),
         "cost_a_member": float(cost_a_member),
         "cost_quorum": float(cost_quorum),
         "for_nothing": float(rings_for_nothing(since)),
     }
+
+
+def _losses_of_quorum(views: Mapping[int, Sequence[View]], begin_ns: int) -> Iterator[str]:
+    """Who had none, from when to when."""
+    for nodeid, ones in views.items():
+        lost = next((view for view in ones if not view.quorate), None)
+        if lost is not None:
+            back = next((view for view in ones if view.quorate and view.time_ns > lost.time_ns), None)
+            until = "" if back is None else f" to {(back.time_ns - begin_ns) / 1e9:.3f}"
+            yield f"n{nodeid} from {(lost.time_ns - begin_ns) / 1e9:.3f}{until} s"

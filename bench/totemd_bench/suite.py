@@ -156,7 +156,7 @@ class Suite:
         if cell.name == LOSSY:
             return disturbances.lossy(ring, LoadRun(ring, step, options.disturbed_s, str(self.serial())).run)
         if cell.disturbs:
-            return disturbances.disturbed(ring, options)
+            return disturbances.disturbed(ring, options, self.note)
         if cell.cuts:
             return failures.cut(ring, options, cell)
         if cell.work == DETECT:
