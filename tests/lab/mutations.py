@@ -440,7 +440,7 @@ MUTATIONS = (
         "a node that is cut off goes on claiming quorum",
         totem.suspicion,
         "look",
-        "core.reach(_reached(core))",
+        "core.reach(suspicion.counted_on)",
         "pass",
         ("quorum moves on",),
         faults=PRESETS["machines"],

@@ -1,8 +1,10 @@
 """Who is gone when the token does not come, who is waited for, and who may rely on quorum meanwhile (protocol/, chapter
 "Late tokens"). Token and consensus timeouts are those of everyday use."""
 
+from random import Random
+
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from node_world import World
@@ -11,6 +13,7 @@ from totemd.node.silence_report import SILENCE
 from totemd.node.status import status
 from totemd.sim.checkers import check_all
 from totemd.sim.history import Configured, Limits, QuorumChanged
+from totemd.sim.schedule import NetworkPath
 from totemd.totem.causes import Cause, CauseKind
 from totemd.wire.packets import NOT_HEARD, Alive, PacketType
 
@@ -36,10 +39,14 @@ def formed(count, seed=0, **options):
     return world
 
 
-def cut_off(world, nodeid):
+WAYS = ("both", "to it", "from it")
+
+
+def cut_off(world, nodeid, way="both"):
     """Nothing comes from or to a node, nor its machine."""
     others = [other for other in world.hosts if other != nodeid]
-    world.network.blocked = frozenset(pair for other in others for pair in ((other, nodeid), (nodeid, other)))
+    to_it, from_it = {(other, nodeid) for other in others}, {(nodeid, other) for other in others}
+    world.network.blocked = frozenset({"both": to_it | from_it, "to it": to_it, "from it": from_it}[way])
 
 
 def heal(world):
@@ -140,6 +147,19 @@ def test_a_short_silence_just_after_a_long_wait_costs_nobody_quorum(seed):
     world.hosts[2].busy_until = world.now + 2
     world.run(2.1)
     world.hosts[3].stand(0.5, world.now)
+    world.run(3)
+    assert lost_quorum(world, began) <= {2}
+
+
+@pytest.mark.parametrize("who", [(3,), (1, 3, 4, 5)])
+@pytest.mark.parametrize("after_s", [1.2, 1.6])
+def test_a_short_standstill_during_a_long_wait_costs_nobody_quorum(who, after_s):
+    world = formed(5)
+    began = world.now
+    world.hosts[2].busy_until = world.now + 2.65
+    world.run(after_s)
+    for nodeid in who:
+        world.hosts[nodeid].busy_until = world.now + 0.9
     world.run(3)
     assert lost_quorum(world, began) <= {2}
 
@@ -381,11 +401,14 @@ def overlaps(world, since, victim):
     seed=st.integers(0, 1000),
     victim=st.integers(1, 6),
     cut_s=st.floats(1.0, 10.0),
-    one_way=st.booleans(),
+    way=st.sampled_from(WAYS),
     busy=st.booleans(),
     forming_s=st.none() | st.floats(0.0, 0.05),
 )
-def test_quorum_never_overlaps(count, seed, victim, cut_s, one_way, busy, forming_s):
+@example(count=5, seed=0, victim=2, cut_s=3.0, way="to it", busy=False, forming_s=0.0)
+@example(count=4, seed=0, victim=2, cut_s=3.0, way="to it", busy=False, forming_s=0.0003)
+@example(count=3, seed=0, victim=1, cut_s=3.0, way="to it", busy=False, forming_s=0.002)
+def test_quorum_never_overlaps(count, seed, victim, cut_s, way, busy, forming_s):
     world = formed(count, seed)
     victim = 1 + victim % count
     if busy:
@@ -395,13 +418,50 @@ def test_quorum_never_overlaps(count, seed, victim, cut_s, one_way, busy, formin
     if forming_s is not None:
         form_anew(world, 1 + seed % count)
         world.run(forming_s)
-    cut_off(world, victim)
-    if one_way:
-        world.network.blocked = frozenset(pair for pair in world.network.blocked if pair[0] == victim)
+    cut_off(world, victim, way)
     world.run(cut_s)
     assert not overlaps(world, began, victim)
     heal(world)
     assert world.run(60, world.whole)
+
+
+def have_trouble(world, chance, woke):
+    """One more fault, on top of those before. `woke`: until when each has stood still."""
+    nodes = list(world.hosts)
+    one, other = chance.sample(nodes, 2)
+    host = world.hosts[one]
+    kind = chance.choice(("forms", "stands", "stands", "link", "side", "side"))
+    if kind == "forms" and host.busy_until <= world.now:
+        form_anew(world, one)
+    elif kind == "stands":
+        woke[one] = host.busy_until = max(host.busy_until, world.now + chance.uniform(0.1, 3.5))
+    elif kind == "link":
+        world.network.blocked |= {(other, one)}
+    elif kind == "side":
+        before = world.network.blocked
+        side = chance.choice(({one}, {one, other}))
+        way = chance.choice(WAYS)
+        for nodeid in side:
+            cut_off(world, nodeid, way)
+            before |= {pair for pair in world.network.blocked if not side.issuperset(pair)}
+        world.network.blocked = before
+
+
+@pytest.mark.parametrize("seed", [7, 35, 44, 67, 69, 73, 84, 92, 109, 142, 180, 238, 268, 336, 365, 388, 417, 562, 579])
+def test_quorum_does_not_overlap_when_faults_come_together(seed):
+    """These overlap without the rules of [LATE-9] and [CUT-6] for standstills, deaf nodes and sides of two."""
+    chance = Random(seed)
+    world = formed(chance.choice((3, 4, 5, 7)), seed)
+    world.network.path = NetworkPath(delay_s=0.0003, jitter=0.4, loss=chance.choice((0, 0.01)))
+    began, woke = world.now, dict.fromkeys(world.hosts, 0.0)
+    for _ in range(chance.randint(2, 4)):
+        have_trouble(world, chance, woke)
+        world.run(chance.uniform(0, chance.choice((0.003, 0.5, 3.5))))
+    world.run(8)
+    for nodeid in world.hosts:
+        for claim, later in overlaps(world, began, nodeid):
+            # While one stands still it says nothing to anybody.
+            assert later[1] < claim[1] or min(claim[2], later[2]) < max(woke[nodeid], woke[later[0]]) + 0.01
 
 
 def test_who_comes_back_counts_again_in_a_new_ring_alone():

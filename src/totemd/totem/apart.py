@@ -9,7 +9,7 @@ from totemd.errors import BadPacket
 from totemd.ids import NodeId
 from totemd.limits import IP_UDP_HEADERS
 from totemd.totem.commit import RING_SEQ_STEP
-from totemd.totem.core import Core, State
+from totemd.totem.core import ALONE_SHARE, Core, State
 from totemd.totem.hearing import SHOW_S
 from totemd.wire.hearing import CALLS, ROLL, decode_heard, encode_heard
 from totemd.wire.packets import (
@@ -39,7 +39,8 @@ def look(core: Core) -> None:
     """Before a join is said: leave out with whom no ring can be, if all is known by now."""
     if core.hearing.said > 1:
         candidates = [nodeid for nodeid in core.proc if nodeid not in core.failed]
-        _leave_out(core, core.hearing.choose(core.proc, candidates))
+        alone_s = min(core.silence_bound_s(core.proc), ALONE_SHARE * core.parameters.consensus_timeout_s)
+        _leave_out(core, core.hearing.choose(core.proc, candidates, core.now, alone_s))
         # There are none where a node that receives nothing has given up everybody: it begins anew, alone.
         if candidates and core.hearing.waits_in_vain(candidates):
             # Whoever waits for a commit token listens to no older joins.

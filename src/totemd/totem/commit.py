@@ -88,6 +88,8 @@ def enter_commit(core: Core, token: CommitToken) -> None:
     core.trc = core.pbl = core.cbl = 0
     # Before the token leaves: a restart must never claim this number again.
     stored_number.claim(core, token.ring.seq)
+    if core.reached is not None:
+        core.reach(token.members)
     pass_on(core, filled)
     renew_will(core)
 

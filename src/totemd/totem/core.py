@@ -54,6 +54,12 @@ LATE_PER_MEMBER_S: Final = 0.001
 """How much longer than it may rest the token stays away before it is late."""
 
 # How long the token goes round before it is looked for [ORD-34].
+STOOD_STILL_S: Final = 0.1
+"""A node whose timer comes so late cannot tell who was silent meanwhile."""
+
+ALONE_SHARE: Final = 0.75
+"""Of the consensus timeout: after that a node that gathers looks whether it is alone."""
+
 LAP_ANSWER_S: Final = 0.025
 """How long the representative waits at least for a token that goes round."""
 LAP_PATIENCE: Final = 2
@@ -271,6 +277,8 @@ class Core:
         """Until when members may be silent that have announced it."""
         self.alone_deadline = inf
         """When a node that gathers has to know whether others may go on without it."""
+        self.stood_still = self.has_slept = False
+        """Since the last token a timer came late; by more than a machine may be silent."""
         self.alone_since = 0.0
         """When the token was here last, or should have been: others that do not hear this node count from then."""
         self.token_passed_at = -inf
@@ -442,6 +450,15 @@ class Core:
             self.reached = reached
             self.on_reach(reached)
 
+    def note_sleep(self, due: float) -> None:
+        """This node should have done something at `due`. What waits to be read may be of then, the next token too; if
+        others may have given this node up since, it says nothing of them."""
+        if self.now - due > STOOD_STILL_S and self.suspicion.silence_s and self.now >= self.pauses.get(self.me, 0.0):
+            self.stood_still = True
+            if self.now - due > self.suspicion.silence_s:
+                self.has_slept = True
+                self.reach(())
+
     def start_token_timers(self) -> None:
         """The token was seen: count its absence from now."""
         recorder = self.recorder
@@ -452,13 +469,20 @@ class Core:
             recorder.longest_s = self.now - self.token_seen_at
         # One that was looked for has come later than others can know.
         due_at = self.token_seen_at + REST_S + LAP_ANSWER_S
-        self.alone_since = self.now if self.now < due_at else due_at
-        self.token_seen_at = self.now
+        self.note_sleep(self.late_deadline)
+        self.alone_since = min(self.now, due_at)
         self.late_deadline = self.now + self.late_s
-        if self.suspecting:
-            self.suspecting = False
-            if self.state is State.OPERATIONAL:
-                self.reach(None)
+        if self.stood_still:
+            self.stood_still = False
+            self.alone_since = self.token_seen_at
+            alone_at = max(self.alone_since + self.late_s + self.suspicion.silence_s, self.suspicion.counted_on_until)
+            self.late_deadline = min(self.late_deadline, max(alone_at, self.now))
+        self.token_seen_at = self.now
+        self.suspecting = False
+        if self.has_slept:
+            self.has_slept = False
+        elif self.reached is not None and self.state is State.OPERATIONAL:
+            self.reach(None)
         self.token_deadline = self.now + self.parameters.token_timeout_s
         if not self.settled or self.state is not State.OPERATIONAL:
             self.token_deadline = min(self.token_deadline, self.now + self.attempt_s)

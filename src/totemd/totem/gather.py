@@ -8,7 +8,7 @@ from totemd.ids import NodeId
 from totemd.limits import PROCESSOR_COUNT_MAX
 from totemd.totem import apart, commit, stored_number
 from totemd.totem.causes import Cause, CauseKind
-from totemd.totem.core import Core, State
+from totemd.totem.core import ALONE_SHARE, Core, State
 from totemd.totem.last_will import counts, renew_will
 from totemd.wire.packets import Join
 
@@ -18,9 +18,6 @@ _TOKEN_LOST = (
     CauseKind.TOKEN_LOST_IN_RECOVERY,
     CauseKind.NO_PROPOSAL,
 )
-
-ALONE_SHARE: Final = 0.75
-"""Of the consensus timeout: after that a node that gathers looks whether it is alone."""
 
 HEARD_S: Final = 0.2
 """Within this, and two more joins, others are heard who gather, too."""
@@ -41,12 +38,16 @@ def enter_gather(core: Core, cause: Cause) -> None:
     if core.state in (State.COMMIT, State.RECOVERY):
         core.suspicion.attempt_counts_until = core.now + heard_s
     elif core.state is State.OPERATIONAL:
+        core.note_sleep(core.late_deadline)
         core.cause = cause
         core.stats.continuous_gather = 0
         # Others need as long to agree without this node, at least; or to find that it is silent, which it was not yet.
         agreed_s = ALONE_SHARE * core.parameters.consensus_timeout_s
         silent_at = core.alone_since + core.late_s + core.suspicion.silence_s
         core.alone_deadline = min(core.now + agreed_s, max(core.now + heard_s, silent_at))
+        if core.suspecting and silent_at < core.alone_deadline and core.now >= max(core.pauses.values(), default=0.0):
+            # Its time ends while it listens to who gathers, too.
+            core.reach(core.suspicion.counted_on)
         core.suspicion.remember_signs(core.memb)
         core.suspicion.begin(core.now)
     core.log("debug", f"gathering: {cause}")
@@ -189,6 +190,9 @@ def _listen(core: Core, join: Join) -> None:
     """Note who hears whom."""
     hearing = core.hearing
     hearing.note(join)
+    if join.system_from in core.proc:
+        # Its table may say the same as before: who proposes rings in vain counts from 1 each time.
+        core.suspicion.heard[join.system_from] = core.now
     if hearing.careful:
         # The representative waits to be told that each node hears the one before it.
         ring = sorted(candidates(core))

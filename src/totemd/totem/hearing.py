@@ -69,6 +69,9 @@ class Hearing:
         """GATHER begins: links between members may be other than they were. Who is heard just now, and nodes of other
         rings that are about, have brought it about."""
         self.heard = {nodeid for nodeid, at in self._heard_at.items() if at == now}.union(self.outside(members, now))
+        self._members = frozenset(members)
+        self._untold_since = inf
+        """Since when the choice would leave out a member that cannot be told so."""
         self.said = 0
         self._counted_at = -inf
         self._noted_at: dict[NodeId, int] = {}
@@ -159,9 +162,13 @@ class Hearing:
 
     # What follows from it
 
-    def choose(self, proc: Collection[NodeId], candidates: Collection[NodeId]) -> tuple[NodeId, ...]:
+    def choose(
+        self, proc: Collection[NodeId], candidates: Collection[NodeId], now: float, alone_s: float
+    ) -> tuple[NodeId, ...]:
         """Look who hears whom by now. The candidates that this node cannot be in a ring with; none as long as that may
-        still turn out otherwise, or somebody is silent to all or states no table."""
+        still turn out otherwise, or somebody is silent to all or states no table, or for the `alone_s` that a member
+        needs to give up quorum by itself if it cannot be told."""
+        since, self._untold_since = min(self._untold_since, now), inf
         if any(nodeid in self._tables and not self._tables[nodeid][1] for nodeid in candidates):
             return ()
         nodes = frozenset(proc)
@@ -171,7 +178,33 @@ class Hearing:
         for nodeid in [each for each in self._ignoring if each in candidates and each not in raw]:
             self.cuts.update([(other, nodeid) for other in raw])
             raw[nodeid] = bytes((1, 1)) + bytes(row_size(len(nodes)) - 2)
-        return self._split(raw, nodes) if len(raw) == len(candidates) else ()
+        if len(raw) != len(candidates):
+            return ()
+        if self._chosen is None and now < since + alone_s and self._leaves_untold(raw, nodes):
+            self._untold_since = since
+            return ()
+        return self._split(raw, nodes)
+
+    def _leaves_untold(self, raw: Mapping[NodeId, bytes], nodes: frozenset[NodeId]) -> bool:
+        """Whether a node may not hear that it is left out, and may have been in a ring with those who stay."""
+        own = next((ring for ring in self._rings(raw, nodes) if self._me in ring), ())
+        at_risk = raw.keys() & self._members if self._members.issuperset(own) else raw.keys()
+        return not all(self._keeps_up(nodeid, own, raw, nodes) for nodeid in at_risk if nodeid not in own)
+
+    def _keeps_up(
+        self, nodeid: NodeId, ring: Collection[NodeId], raw: Mapping[NodeId, bytes], nodes: frozenset[NodeId]
+    ) -> bool:
+        """Whether a node has just heard one of that ring, by the rows that it hands on."""
+        theirs, data = self._tables.get(nodeid, (frozenset(), b""))
+        try:
+            table = decode_table(data, nodes) if theirs == nodes else {}
+        except BadPacket:
+            return False
+        return any(abs(raw[other][0] - table[other][0]) < SILENT_AFTER for other in ring if other in table)
+
+    def _rings(self, raw: Mapping[NodeId, bytes], nodes: frozenset[NodeId]) -> tuple[tuple[NodeId, ...], ...]:
+        votes = {nodeid: row.votes for nodeid, row in _decoded(raw, nodes).items()}
+        return rings(votes, [cut for cut in self.cuts if cut[0] in raw and cut[1] in raw])
 
     def follow(self, join: Join) -> tuple[NodeId, ...]:
         """Another node has chosen, by this table: the nodes that this one cannot be in a ring with."""
@@ -250,7 +283,7 @@ class Hearing:
     def needs_time(self) -> bool:
         """Whether it will soon be known with whom a ring is possible: that may take longer than a consensus timeout."""
         ignoring = not self._ignoring.issuperset(self._met)
-        return (self._undecided or ignoring) and self.said <= 2 * DEAF_AFTER
+        return self._untold_since != inf or ((self._undecided or ignoring) and self.said <= 2 * DEAF_AFTER)
 
     def silent(self, proc: Collection[NodeId], candidates: Collection[NodeId]) -> frozenset[NodeId]:
         """The candidates that nobody hears, if some others do not hear each other: else all who do not answer are
@@ -348,11 +381,10 @@ class Hearing:
         return complete
 
     def _split(self, raw: Mapping[NodeId, bytes], nodes: frozenset[NodeId]) -> tuple[NodeId, ...]:
-        cuts = [cut for cut in self.cuts if cut[0] in raw and cut[1] in raw]
-        if hindrance(raw, cuts) is None:
+        found = self._rings(raw, nodes)
+        if len(found) <= 1:
             return ()
-        votes = {nodeid: row.votes for nodeid, row in _decoded(raw, nodes).items()}
-        self.rings = rings(votes, cuts)
+        self.rings = found
         self._chosen_of = frozenset(raw)
         self._chosen = self._verdict = nodes, encode_table(CHOSEN | CAREFUL, raw, nodes)
         own = self.companions(self._me)

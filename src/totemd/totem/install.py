@@ -44,6 +44,7 @@ def install_ring(core: Core) -> None:
     core.waiting_trans_ack = True
     core.alone_deadline = inf
     core.attempts_lost = 0
+    core.stood_still = core.has_slept = False
     core.reach(None)
     _deliver_in_transitional_configuration(core, contiguous)
     if core.has_left:

@@ -6,9 +6,9 @@ machine is as silent, need not be waited for as long as the consensus timeout sa
 
 from typing import Final
 
-from totemd.totem.core import Core
+from totemd.totem.core import STOOD_STILL_S, Core
 from totemd.totem.gather import candidates, join_interval_s
-from totemd.totem.suspicion import DEAD_BY_ONE_S, STOOD_STILL_S, ask_machines, give_up, waited_for_until
+from totemd.totem.suspicion import DEAD_BY_ONE_S, ask_machines, give_up, rested_s, waited_for_until
 from totemd.wire.packets import Sign
 
 LOOK_AGAIN_S: Final = 0.1
@@ -37,13 +37,15 @@ def look(core: Core) -> None:
             suspicion.heard[nodeid] = now
     nodes = candidates(core)
     missing = nodes - core.consensus
-    since = {nodeid: max(suspicion.asked_at, suspicion.heard.get(nodeid, 0.0)) for nodeid in sorted(missing)}
-    silent = [nodeid for nodeid, at in since.items() if now - at > SILENT_JOINS * join_interval_s(core)]
-    hears_nobody = len(silent) == len(nodes) - 1 and len(core.memb) > 2
+    since = {nodeid: max(suspicion.asked_at, suspicion.heard.get(nodeid, 0.0)) for nodeid in sorted(nodes - {core.me})}
+    unheard = [nodeid for nodeid, at in since.items() if now - at > SILENT_JOINS * join_interval_s(core)]
+    silent = [nodeid for nodeid in unheard if nodeid in missing]
+    # Also those that had agreed before this node went deaf.
+    hears_nobody = len(unheard) == len(since) and len(core.memb) > 2
     if not silent or len(silent) < len(missing) or hears_nobody or not missing.issubset(core.memb):
         return
     ask_machines(core, silent)
-    gone_at, bound_s = now, core.silence_bound_s(nodes)
+    gone_at, bound_s = now, core.silence_bound_s(nodes) + rested_s(silent)
     for nodeid in silent:
         sign = suspicion.sign(nodeid)
         if sign is Sign.REFUSES:
@@ -53,4 +55,4 @@ def look(core: Core) -> None:
         else:
             return
     if now >= gone_at:
-        give_up(core, silent, now - min(since.values()))
+        give_up(core, silent, now - min(since[nodeid] for nodeid in silent))

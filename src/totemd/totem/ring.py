@@ -124,9 +124,15 @@ class Ring:
 
     def receive(self, packet: Packet, now: float) -> None:
         """A packet from another node."""
-        self._core.now = now
+        self._wake(now)
         self._handle(packet)
         self._run_loopback()
+
+    def _wake(self, now: float) -> None:
+        core = self._core
+        core.now = now
+        if core.state is not State.OPERATIONAL and core.state is not State.LEFT:
+            core.note_sleep(min(min(core.join_deadline, core.retransmit_deadline), core.alone_deadline))
 
     def receive_plain_messages(
         self,
@@ -312,7 +318,7 @@ class Ring:
     def handle_timer(self, now: float) -> None:
         """Do what is due at `now`."""
         core = self._core
-        core.now = now
+        self._wake(now)
         if core.token_deadline <= now or core.heartbeat_deadline <= now:
             if core.state is State.OPERATIONAL and (until := max(core.pauses.values(), default=0.0)) > now:
                 # First it is found out who is gone then.

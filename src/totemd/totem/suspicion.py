@@ -11,7 +11,7 @@ from typing import Final
 
 from totemd.ids import NodeId
 from totemd.totem.causes import Cause, CauseKind
-from totemd.totem.core import Core, State, late_after_s
+from totemd.totem.core import LAP_ANSWER_S, REST_S, STOOD_STILL_S, Core, State, late_after_s
 from totemd.totem.effects import AskMachines
 from totemd.totem.gather import enter_gather
 from totemd.wire.packets import NOT_HEARD, Alive, Sign, encode_alive
@@ -30,8 +30,6 @@ URGENT_FOR_S: Final = 0.3
 """How often a member that reaches too few asks, during so long a time before it has to give up quorum."""
 PRESENT_TIMES: Final = 3.5
 """Who was heard within so many of these intervals is there."""
-STOOD_STILL_S: Final = 0.1
-"""A node whose timer comes so late cannot tell who was silent meanwhile."""
 
 DEAD_S: Final = 0.25
 """How long a node has to be silent whose machine says to two members that it has no daemon."""
@@ -109,6 +107,10 @@ def look(core: Core) -> None:
     due, core.late_deadline = core.late_deadline, inf
     if core.state is not State.OPERATIONAL:
         return
+    if core.now - suspicion.asked_at > STOOD_STILL_S:
+        # What had waited is read by now.
+        core.stood_still = False
+    core.note_sleep(due)
     if not core.settled:
         # Nobody says yet that it is there. Members that have had the token twice may go on without this one already.
         if core.now >= core.alone_since + core.late_s + suspicion.silence_s:
@@ -132,14 +134,32 @@ def look(core: Core) -> None:
     # The others go on without this node unless all that it misses is known to stand still.
     paused_until = min((core.pauses.get(nodeid, 0.0) for nodeid in _silent(core)), default=0.0)
     alone_at = max(core.alone_since + core.late_s + suspicion.silence_s, paused_until)
+    reached = _reached(core)
+    _count_on(core, reached)
     if core.now >= alone_at:
-        core.reach(_reached(core))
-    else:
+        core.reach(suspicion.counted_on)
+        alone_at = suspicion.counted_on_until
+    if core.now < alone_at:
         # The others know to the moment when they may go on without this node.
         again = min(again, alone_at)
-        if 2 * (len(_reached(core)) + 1) <= len(core.memb):
+        if 2 * (len(reached) + 1) <= len(core.memb):
             again = min(again, max(alone_at - URGENT_FOR_S, core.now + URGENT_S))
     core.late_deadline = min(again, core.now + _say_s(core))
+
+
+def _count_on(core: Core, reached: list[NodeId]) -> None:
+    """Those who were reached last count on, until the first of them may give this node up: a short silence during a
+    long wait is no reason to give up quorum."""
+    suspicion = core.suspicion
+    # Just after this node has stood still, what it reads may be of long ago; else it has waited for one look at most.
+    is_fresh = core.now - suspicion.asked_at > _present_s(core)
+    if core.now < suspicion.counted_on_until and not (is_fresh and suspicion.counted_on.issubset(reached)):
+        return
+    suspicion.counted_on = frozenset(reached)
+    if is_fresh and reached:
+        place = core.memb.index(core.me)
+        heard_at = min(suspicion.reported_at[one] - suspicion.reports[one][place][0] / 1000 for one in reached)
+        suspicion.counted_on_until = heard_at - _say_s(core) - STOOD_STILL_S + core.late_s + suspicion.silence_s
 
 
 def ask_machines(core: Core, nodes: Collection[NodeId]) -> None:
@@ -302,18 +322,26 @@ def _judge(core: Core) -> float:
         signs: list[int] = [suspicion.sign(nodeid)]
         place = core.memb.index(nodeid)
         signs += [suspicion.reports[other][place][1] for other in present if other in suspicion.reports]
-        silent_since = max(asked_at, suspicion.heard.get(nodeid, -inf))
+        heard_at = suspicion.heard.get(nodeid, -inf)
         if Sign.REFUSES in signs:
             by_all = signs.count(Sign.REFUSES) >= min(2, len(signs))
-            gone_at = max(gone_at, silent_since + (DEAD_S if by_all else DEAD_BY_ONE_S))
+            gone_at = max(gone_at, max(asked_at, heard_at) + (DEAD_S if by_all else DEAD_BY_ONE_S))
         elif Sign.ANSWERS in signs or Sign.SILENT not in signs:
             return inf
         else:
+            # A word counts as much as a visit of the token.
+            silent_since = max(asked_at + rested_s(silent), heard_at + core.late_s)
             gone_at = max(gone_at, waited_for_until(core, nodeid, silent_since + suspicion.silence_s))
     if now < gone_at:
         return gone_at
     give_up(core, silent, now - asked_at)
     return inf
+
+
+def rested_s(silent: Collection[NodeId]) -> float:
+    """For how long the token may have gone on among these unseen: from one where it rested to another, who counts from
+    then."""
+    return REST_S + LAP_ANSWER_S if len(silent) > 1 else 0.0
 
 
 def waited_for_until(core: Core, nodeid: NodeId, silent_until: float) -> float:

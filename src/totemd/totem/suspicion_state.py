@@ -18,6 +18,8 @@ class Suspicion:
         "attempt_counts_until",
         "begun_at",
         "complete_at",
+        "counted_on",
+        "counted_on_until",
         "former_signs",
         "heard",
         "learn_anew_at",
@@ -69,6 +71,9 @@ class Suspicion:
         """Since when nobody is silent."""
         self.token_seen_at = -inf
         """When the token was with any of the others."""
+        self.counted_on: frozenset[NodeId] = frozenset()
+        self.counted_on_until = -inf
+        """Who had heard this node at one time, and until when none of them gives it up."""
         if anew:
             self.heard, self.reports, self.reported_at = {}, {}, {}
         self.answered_at: dict[NodeId, float] = {}
