@@ -307,6 +307,8 @@ class _Generator:
             elif kind == "stall" and announced.random() < 0.5:
                 lasts_s = announced.uniform(0.1, 12.0)
                 self._add(at_s, "announce", nodeid, int(lasts_s) + 2, lasts_s)
+                # By its own clock, which has stood still, its pause begins when it wakes ([LATE-12]).
+                at_s += lasts_s
             elif kind == "stall":
                 self._add(at_s, "stall", nodeid, lasts_s)
             elif others:
