@@ -236,6 +236,7 @@ MUTATIONS = (
         "if precedes(core.aru, aru) or aru_addr",
         "if aru_addr",
         ("safe delivery", *LOST),
+        seeds=300,
         faults=PRESETS["partitions"],
         nodes=(3, 5),
     ),
@@ -410,9 +411,9 @@ MUTATIONS = (
     Mutation(
         "the choice of who is left out depends on who chooses",
         totem.hearing.Hearing,
-        "_split",
-        "self.rings = rings(votes, cuts)",
-        "self.rings = rings(votes | {self._me: 9}, cuts)",
+        "_rings",
+        "return rings(votes,",
+        "return rings(votes | {self._me: 9},",
         ("rest under a cut", "settles"),
         faults=PRESETS["cuts"],
         nodes=(5, 5),
@@ -923,7 +924,11 @@ def table(found: dict[str, tuple[int, set[str]] | None]) -> str:
     rows = []
     for mutation in MUTATIONS:
         result = found[mutation.name]
-        by = "nothing" if result is None else ", ".join(name for name in mutation.finds if name in result[1])
+        by = (
+            "nothing"
+            if result is None
+            else ", ".join(name for name in dict.fromkeys(mutation.finds) if name in result[1])
+        )
         rows.append(f"| {mutation.package} | {mutation.name} | {by} | {0 if result is None else result[0] + 1} |\n")
     return _HEAD + "".join(rows)
 
