@@ -15,7 +15,7 @@ from totemd.ids import NodeId, RingId
 from totemd.totem import gaps
 from totemd.totem.direct import PACKETS_MAX, packets_max
 from totemd.totem.effects import Broadcast, Unicast
-from totemd.totem.resting import QUIET_S
+from totemd.totem.resting import QUIET_S, RARE_QUIET_S
 from totemd.wire.packets import (
     FEATURE_GAPS,
     Gap,
@@ -138,6 +138,9 @@ def test_who_asks_is_lent_the_token_and_keeps_it(ring: Ring3) -> None:
 
 
 def test_the_borrower_hands_it_over_directly(ring: Ring3) -> None:
+    # After a long rest it would give the token back at once.
+    ring.send(1, b"a")
+    ring.cluster.run(RARE_QUIET_S + 3 * RTT_S)
     ring.lend(2)
     ring.cluster.run(RTT_S)
     ring.packets.clear()
@@ -301,9 +304,17 @@ def test_a_gap_is_mended_by_the_sender_alone(ring: Ring3) -> None:
 
 def test_a_last_message_is_asked_of_who_brings_the_token(ring: Ring3) -> None:
     lose_for_node_3(ring, b"a")
-    ring.cluster.run(QUIET_S + 3 * RTT_S)
+    ring.cluster.run(RARE_QUIET_S + 3 * RTT_S)
     assert ring.heard(3) == [b"a"]
     assert ring.sent(Mcast) == [(2, 3)]
+
+
+def test_frequent_messages_soon_do_without_a_rotation_each(ring: Ring3) -> None:
+    for _ in range(20):
+        ring.send(1, b"a")
+        ring.cluster.run(0.6 * QUIET_S)
+    assert len(ring.heard(3)) == 20
+    assert ring.counts()["OrfToken"] == 3
 
 
 def test_a_gap_without_an_answer_makes_the_token_rotate(ring: Ring3) -> None:

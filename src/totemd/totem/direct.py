@@ -15,7 +15,7 @@ from totemd.totem import gaps
 from totemd.totem.core import Core, State
 from totemd.totem.delivery import deliver
 from totemd.totem.flow import visit_packets, window_packets
-from totemd.totem.resting import in_force, release, set_rest_timer
+from totemd.totem.resting import has_rested, in_force, release, set_rest_timer
 from totemd.totem.sending import send_queued
 from totemd.totem.sequence import MASK, precedes, precedes_or_equals
 from totemd.wire.packets import (
@@ -73,6 +73,7 @@ def _use(core: Core) -> None:
     if awaited:
         upper.token_received()
     queue = core.current_queue()
+    is_rare = has_rested(core)
     sent = _send(core) if queue else 0
     # What came into the queue just now has been sent, or is `left`.
     core.wanted = False
@@ -105,7 +106,7 @@ def _use(core: Core) -> None:
     elif sent or core.hold_deadline == inf:
         # What was delivered may have been answered.
         core.wanted = core.wanted or left
-        set_rest_timer(core)
+        set_rest_timer(core, is_rare=is_rare)
 
 
 def _send(core: Core) -> int:

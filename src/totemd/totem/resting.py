@@ -16,6 +16,10 @@ from totemd.wire.packets import DIRECT_LAP, PLAIN_TOKEN_SIZE, Lap, pack_plain_to
 QUIET_S: Final = 0.005
 """How long messages that no rotation has shown may wait for more of them."""
 
+RARE_QUIET_S: Final = 0.001
+"""The same for the first ones after a rest of the difference or more: where messages are so rare each gets a rotation
+anyway, and that is what mends its loss."""
+
 QUIET_MEMBERS: Final = 16
 QUIET_PER_MEMBER_S: Final = 0.003
 """With more members they wait that much longer for each: a rotation then takes as long as QUIET_S, and one behind every
@@ -195,9 +199,15 @@ def _made_anew(core: Core) -> bytes:
     )  # fmt: skip
 
 
-def set_rest_timer(core: Core) -> None:
+def has_rested(core: Core) -> bool:
+    """Whether the last rotation was a while ago, and nothing was sent since."""
+    direct = core.direct
+    return direct.seq == direct.base and core.now + core.rest_s - direct.rest_end >= QUIET_S - RARE_QUIET_S
+
+
+def set_rest_timer(core: Core, *, is_rare: bool = False) -> None:
     """When the token has to rotate at the latest."""
     direct = core.direct
-    quiet_s = max(QUIET_S, QUIET_PER_MEMBER_S * (len(core.memb) - QUIET_MEMBERS))
+    quiet_s = max(RARE_QUIET_S if is_rare else QUIET_S, QUIET_PER_MEMBER_S * (len(core.memb) - QUIET_MEMBERS))
     quiet_end = inf if direct.seq == direct.base else core.now + quiet_s
     core.hold_deadline = min(direct.rest_end, quiet_end)
