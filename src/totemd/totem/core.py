@@ -53,13 +53,13 @@ LATE_S: Final = 0.1
 LATE_PER_MEMBER_S: Final = 0.001
 """How much longer than it may rest the token stays away before it is late."""
 
-# How long the token goes round before it is looked for [ORD-34].
 STOOD_STILL_S: Final = 0.1
 """A node whose timer comes so late cannot tell who was silent meanwhile."""
 
 ALONE_SHARE: Final = 0.75
 """Of the consensus timeout: after that a node that gathers looks whether it is alone."""
 
+# How long the token goes round before it is looked for [ORD-34].
 LAP_ANSWER_S: Final = 0.025
 """How long the representative waits at least for a token that goes round."""
 LAP_PATIENCE: Final = 2
