@@ -42,11 +42,16 @@ def formed(count, seed=0, **options):
 WAYS = ("both", "to it", "from it")
 
 
+def links_of(world, side, way):
+    """Between some nodes and all others."""
+    to_it = {(other, nodeid) for nodeid in side for other in world.hosts if other not in side}
+    from_it = {(nodeid, other) for other, nodeid in to_it}
+    return frozenset({"both": to_it | from_it, "to it": to_it, "from it": from_it}[way])
+
+
 def cut_off(world, nodeid, way="both"):
     """Nothing comes from or to a node, nor its machine."""
-    others = [other for other in world.hosts if other != nodeid]
-    to_it, from_it = {(other, nodeid) for other in others}, {(nodeid, other) for other in others}
-    world.network.blocked = frozenset({"both": to_it | from_it, "to it": to_it, "from it": from_it}[way])
+    world.network.blocked = links_of(world, {nodeid}, way)
 
 
 def heal(world):
@@ -425,43 +430,110 @@ def test_quorum_never_overlaps(count, seed, victim, cut_s, way, busy, forming_s)
     assert world.run(60, world.whole)
 
 
-def have_trouble(world, chance, woke):
-    """One more fault, on top of those before. `woke`: until when each has stood still."""
-    nodes = list(world.hosts)
+def any_trouble(nodes, chance):
+    """A fault, and how long it is until the next one."""
     one, other = chance.sample(nodes, 2)
-    host = world.hosts[one]
     kind = chance.choice(("forms", "stands", "stands", "link", "side", "side"))
-    if kind == "forms" and host.busy_until <= world.now:
-        form_anew(world, one)
-    elif kind == "stands":
-        woke[one] = host.busy_until = max(host.busy_until, world.now + chance.uniform(0.1, 3.5))
+    fault = ("forms", one)
+    if kind == "stands":
+        fault = (kind, one, chance.uniform(0.1, 3.5))
     elif kind == "link":
-        world.network.blocked |= {(other, one)}
+        fault = (kind, other, one)
     elif kind == "side":
-        before = world.network.blocked
-        side = chance.choice(({one}, {one, other}))
-        way = chance.choice(WAYS)
-        for nodeid in side:
-            cut_off(world, nodeid, way)
-            before |= {pair for pair in world.network.blocked if not side.issuperset(pair)}
-        world.network.blocked = before
+        fault = (kind, chance.choice(({one}, {one, other})), chance.choice(WAYS))
+    return fault, chance.uniform(0, chance.choice((0.003, 0.5, 3.5)))
+
+
+def overlaps_in(count, seed, loss, troubles):
+    """Each fault comes on top of those before."""
+    world = formed(count, seed)
+    world.network.path = NetworkPath(delay_s=0.0003, jitter=0.4, loss=loss)
+    began, woke = world.now, dict.fromkeys(world.hosts, 0.0)
+    for fault, then_s in troubles:
+        match fault:
+            case "forms", nodeid if woke[nodeid] <= world.now:
+                form_anew(world, nodeid)
+            case "stands", nodeid, seconds:
+                woke[nodeid] = world.hosts[nodeid].busy_until = max(woke[nodeid], world.now + seconds)
+            case "link", speaker, listener:
+                world.network.blocked |= {(speaker, listener)}
+            case "side", side, way:
+                world.network.blocked |= links_of(world, side, way)
+        world.run(then_s)
+    world.run(8)
+    return [
+        (claim, later)
+        for nodeid in world.hosts
+        for claim, later in overlaps(world, began, nodeid)
+        # While one stands still it says nothing to anybody.
+        if later[1] >= claim[1] and min(claim[2], later[2]) >= max(woke[nodeid], woke[later[0]]) + 0.01
+    ]
 
 
 @pytest.mark.parametrize("seed", [7, 35, 44, 67, 69, 73, 84, 92, 109, 142, 180, 238, 268, 336, 365, 388, 417, 562, 579])
 def test_quorum_does_not_overlap_when_faults_come_together(seed):
-    """These overlap without the rules of [LATE-9] and [CUT-6] for standstills, deaf nodes and sides of two."""
+    """These overlap without the rules of [LATE-9] and [LATE-15] for standstills, deaf nodes and sides of two."""
     chance = Random(seed)
-    world = formed(chance.choice((3, 4, 5, 7)), seed)
-    world.network.path = NetworkPath(delay_s=0.0003, jitter=0.4, loss=chance.choice((0, 0.01)))
-    began, woke = world.now, dict.fromkeys(world.hosts, 0.0)
-    for _ in range(chance.randint(2, 4)):
-        have_trouble(world, chance, woke)
-        world.run(chance.uniform(0, chance.choice((0.003, 0.5, 3.5))))
-    world.run(8)
-    for nodeid in world.hosts:
-        for claim, later in overlaps(world, began, nodeid):
-            # While one stands still it says nothing to anybody.
-            assert later[1] < claim[1] or min(claim[2], later[2]) < max(woke[nodeid], woke[later[0]]) + 0.01
+    count, loss = chance.choice((3, 4, 5, 7)), chance.choice((0, 0.01))
+    troubles = [any_trouble(range(1, count + 1), chance) for _ in range(chance.randint(2, 4))]
+    assert not overlaps_in(count, seed, loss, troubles)
+
+
+NARROW = {
+    "it goes deaf just before it is left out": (3, 1238, 0.01, [(("link", 2, 3), 1.2162), (("link", 1, 3), 0)]),
+    "one has heard it for longer than another": (
+        *(5, 159, 0),
+        [
+            (("side", {2}, "both"), 0.0102),
+            (("forms", 3), 0.1097),
+            (("link", 4, 3), 0.3202),
+            (("side", {4}, "both"), 0),
+        ],
+    ),
+    "it is not heard, and goes deaf just before it is given up": (
+        *(5, 0, 0),
+        [
+            (("side", {2}, "both"), 0.01),
+            (("forms", 3), 0.3),
+            (("side", {4}, "from it"), 1.4),
+            (("side", {4}, "both"), 0),
+        ],
+    ),
+    "who judges does not hear where the token has rested": (
+        *(5, 1932, 0),
+        [
+            (("side", {5}, "both"), 1.1983),
+            (("link", 1, 4), 0.5796),
+            (("side", {2}, "from it"), 0.0023),
+            (("stands", 1, 0.4145), 1.0217),
+            (("side", {2}, "both"), 0),
+        ],
+    ),
+    "it agrees with joins that have waited for it": (
+        *(3, 20602, 0.01),
+        [(("stands", 1, 0.9199), 0.0021), (("forms", 3), 0.0012), (("side", {1}, "both"), 0)],
+    ),
+    "it gathers with joins that have waited for it": (
+        *(4, 20572, 0.01),
+        [(("link", 1, 2), 0.0011), (("forms", 4), 0.0839), (("stands", 1, 0.4076), 0.2857), (("side", {1}, "both"), 0)],
+    ),
+}
+
+
+@pytest.mark.parametrize("name", NARROW)
+def test_quorum_does_not_overlap_when_a_fault_comes_at_the_worst_moment(name):
+    """[LATE-9], [LATE-15]."""
+    assert not overlaps_in(*NARROW[name])
+
+
+@pytest.mark.parametrize("links", [{(4, 5)}, {(5, 1)}, {(1, 5), (5, 1)}])
+def test_who_is_left_out_and_says_so_is_not_waited_for(links):
+    """Nor if the representative does not hear that itself [LATE-15]."""
+    world = formed(5)
+    world.network.blocked = frozenset(links)
+    form_anew(world, 3)
+    assert world.run(3, lambda: 5 in world.lives[1].node.ring.core.failed)
+    assert world.run(0.1, lambda: go_on_without(world, 5))
 
 
 def test_who_comes_back_counts_again_in_a_new_ring_alone():

@@ -70,9 +70,10 @@ def test_all_choose_alike_in_whatever_order_joins_come(
         for nodeid in random.sample(list(nodes), len(nodes)):
             node = nodes[nodeid]
             node.count(tick * JOIN_S, JOIN_S)
-            if node.said > 1 and node.choose(votes, votes, 0.0, 0.0):
+            if node.said > 1 and node.choose(votes, votes):
                 chosen.add(node.rings)
-            join = Join(nodeid, nodeid, 5, tuple(random.sample(list(votes), len(votes))), (), 0, b"", node.table(votes))
+            table = node.table(votes, waits=False)
+            join = Join(nodeid, nodeid, 5, tuple(random.sample(list(votes), len(votes))), (), 0, b"", table)
             for other in random.sample(list(nodes), len(nodes)):
                 if other != nodeid and (nodeid, other) not in cuts:
                     nodes[other].note(join)
@@ -98,8 +99,8 @@ def test_whatever_a_table_says_it_does_no_harm(joins: list[tuple[int, list[int],
         node.note(join)
         node.note_ring(sender)
         everybody = {1, sender, *nodes}
-        for left_out in (node.choose(everybody, everybody, 0.0, 1.0), node.follow(join)):
+        for left_out in (node.choose(everybody, everybody), node.follow(join)):
             assert 1 not in left_out
         assert node.shows_to_work(everybody) in (True, False)
         assert node.reason_for(sender, everybody) is None or node.rings
-        assert len(node.table(everybody)) == table_size(len(everybody))
+        assert len(node.table(everybody, waits=False)) == table_size(len(everybody))

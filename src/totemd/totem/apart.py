@@ -8,8 +8,9 @@ from typing import Final
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
 from totemd.limits import IP_UDP_HEADERS
+from totemd.totem import untold
 from totemd.totem.commit import RING_SEQ_STEP
-from totemd.totem.core import ALONE_SHARE, Core, State
+from totemd.totem.core import Core, State
 from totemd.totem.hearing import SHOW_S
 from totemd.wire.hearing import CALLS, ROLL, decode_heard, encode_heard
 from totemd.wire.packets import (
@@ -39,8 +40,7 @@ def look(core: Core) -> None:
     """Before a join is said: leave out with whom no ring can be, if all is known by now."""
     if core.hearing.said > 1:
         candidates = [nodeid for nodeid in core.proc if nodeid not in core.failed]
-        alone_s = min(core.silence_bound_s(core.proc), ALONE_SHARE * core.parameters.consensus_timeout_s)
-        _leave_out(core, core.hearing.choose(core.proc, candidates, core.now, alone_s))
+        _leave_out(core, core.hearing.choose(core.proc, candidates))
         # There are none where a node that receives nothing has given up everybody: it begins anew, alone.
         if candidates and core.hearing.waits_in_vain(candidates):
             # Whoever waits for a commit token listens to no older joins.
@@ -58,7 +58,8 @@ def _leave_out(core: Core, nodes: Collection[NodeId]) -> bool:
     new = [nodeid for nodeid in nodes if nodeid not in core.failed]
     if not new:
         return False
-    core.failed.update(dict.fromkeys(new))
+    for nodeid in new:
+        untold.give_up(core, nodeid, core.now)
     core.consensus = {core.me}
     core.consensus_deadline = core.now + core.parameters.consensus_timeout_s
     for speaker, listener in sorted(core.hearing.cuts):

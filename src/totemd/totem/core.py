@@ -137,6 +137,8 @@ class Core:
         # Membership. Sets that travel keep their order of arrival, as dict keys.
         self.proc: dict[NodeId, None] = {}
         self.failed: dict[NodeId, None] = {}
+        self.untold: dict[NodeId, float] = {}
+        """Members in `failed` that may not know of it, and until when each may count on this node."""
         self.consensus: set[NodeId] = set()
         self.memb: tuple[NodeId, ...] = ()
         self.new_memb: tuple[NodeId, ...] = ()
@@ -279,6 +281,8 @@ class Core:
         """When a node that gathers has to know whether others may go on without it."""
         self.stood_still = self.has_slept = False
         """Since the last token a timer came late; by more than a machine may be silent."""
+        self.woke_at = -inf
+        """When one came late last."""
         self.alone_since = 0.0
         """When the token was here last, or should have been: others that do not hear this node count from then."""
         self.token_passed_at = -inf
@@ -335,6 +339,11 @@ class Core:
     def show_s(self) -> float:
         """How long a ring that is idle need not be shown again: as often as the token rests elsewhere is enough."""
         return 0.0 if self.late_s == inf else min(SHOW_S, self.parameters.token_hold_timeout_s)
+
+    @property
+    def alone_at(self) -> float:
+        """When others that do not hear this node may give it up, if the token stays away."""
+        return self.alone_since + self.late_s + self.suspicion.silence_s
 
     @property
     def has_left(self) -> bool:
@@ -454,10 +463,14 @@ class Core:
         """This node should have done something at `due`. What waits to be read may be of then, the next token too; if
         others may have given this node up since, it says nothing of them."""
         if self.now - due > STOOD_STILL_S and self.suspicion.silence_s and self.now >= self.pauses.get(self.me, 0.0):
-            self.stood_still = True
+            self.stood_still, self.woke_at = True, self.now
             if self.now - due > self.suspicion.silence_s:
                 self.has_slept = True
                 self.reach(())
+
+    def may_have_waited(self, read_at: float) -> bool:
+        """Whether what was read then may have come while this node stood still."""
+        return self.woke_at <= read_at <= self.woke_at + STOOD_STILL_S
 
     def start_token_timers(self) -> None:
         """The token was seen: count its absence from now."""
@@ -475,7 +488,7 @@ class Core:
         if self.stood_still:
             self.stood_still = False
             self.alone_since = self.token_seen_at
-            alone_at = max(self.alone_since + self.late_s + self.suspicion.silence_s, self.suspicion.counted_on_until)
+            alone_at = max(self.alone_at, self.suspicion.counted_on_until)
             self.late_deadline = min(self.late_deadline, max(alone_at, self.now))
         self.token_seen_at = self.now
         self.suspecting = False

@@ -6,7 +6,7 @@ from typing import Final
 
 from totemd.ids import NodeId
 from totemd.limits import PROCESSOR_COUNT_MAX
-from totemd.totem import apart, commit, stored_number
+from totemd.totem import apart, commit, stored_number, untold
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import ALONE_SHARE, Core, State
 from totemd.totem.last_will import counts, renew_will
@@ -43,13 +43,19 @@ def enter_gather(core: Core, cause: Cause) -> None:
         core.stats.continuous_gather = 0
         # Others need as long to agree without this node, at least; or to find that it is silent, which it was not yet.
         agreed_s = ALONE_SHARE * core.parameters.consensus_timeout_s
-        silent_at = core.alone_since + core.late_s + core.suspicion.silence_s
+        silent_at = core.alone_at
         core.alone_deadline = min(core.now + agreed_s, max(core.now + heard_s, silent_at))
+        woke = core.may_have_waited(core.now)
+        if woke:
+            # The others may have been gathering all the while.
+            core.alone_deadline = min(core.alone_deadline, max(silent_at, core.suspicion.counted_on_until))
         if core.suspecting and silent_at < core.alone_deadline and core.now >= max(core.pauses.values(), default=0.0):
             # Its time ends while it listens to who gathers, too.
             core.reach(core.suspicion.counted_on)
         core.suspicion.remember_signs(core.memb)
         core.suspicion.begin(core.now)
+        if woke:
+            core.suspicion.sure_since = core.alone_since
     core.log("debug", f"gathering: {cause}")
     again = core.state is State.GATHER
     stats, kind = core.stats, cause.kind.value
@@ -101,7 +107,7 @@ def send_join(core: Core) -> None:
         apart.look(core)
     core.stats.memb_join_tx += 1
     renew_will(core)
-    table = core.hearing.table(core.proc)
+    table = core.hearing.table(core.proc, waits=untold.is_waiting(core))
     core.broadcast(apart.own_join(core, core.shown_seq, tuple(core.proc), tuple(core.failed), table), to_self=True)
 
 
@@ -150,6 +156,8 @@ def handle_join(core: Core, join: Join) -> None:
         apart.note_heard(core, join)
         if sender in core.memb:
             core.suspicion.heard[sender] = core.now
+            if not core.may_have_waited(core.now):
+                core.suspicion.sure_at[sender] = core.now
         if apart.is_kept_apart(core, sender, join):
             apart.tell_why(core, sender)
             return
@@ -178,6 +186,8 @@ def handle_join(core: Core, join: Join) -> None:
         enter_gather(core, _cause(core, join))
     if sender != core.me and not join.is_leave:
         _listen(core, join)
+    if core.untold:
+        untold.listen(core, join, candidates(core))
     # A sender whose view equals ours (now) has agreed, also when its join is what made us equal.
     if join.is_leave or join.clipped:
         return
@@ -313,7 +323,7 @@ def _merge(core: Core, join: Join) -> None:
     if core.me in join.failed_list:
         # It gave us up, so the two of us cannot be in one ring now.
         if sender != core.me:
-            core.failed.setdefault(sender)
+            untold.give_up(core, sender, core.now)
             # It may have quorum without this node soon.
             core.alone_deadline = min(core.alone_deadline, core.now)
     elif sender in core.memb:
@@ -323,6 +333,8 @@ def _merge(core: Core, join: Join) -> None:
         gone = set(core.memb).difference(join.proc_list) if leaves_out else join.failed_list
         for nodeid in gone:
             if nodeid != core.me and nodeid in core.proc:
+                if untold.may_be_alive(join):
+                    untold.give_up(core, nodeid, core.now)
                 core.failed.setdefault(nodeid)
                 if leaves_out and not is_late(core, nodeid, 0):
                     # Its own goodbye may be lost, and what it said in this ring may still be on its way.
@@ -343,6 +355,8 @@ def _commit_if_agreed(core: Core) -> None:
         core.failed = {}
         commit.propose(core)
     elif nodes and min(nodes) == core.me and core.hearing.shows_to_work(nodes):
+        if untold.is_waiting(core) or core.hearing.somebody_waits(nodes):
+            return
         if core.join_deadline <= core.now:
             send_join(core)
         commit.propose(core)
@@ -358,6 +372,7 @@ def exclude(core: Core, nodes: Collection[NodeId]) -> None:
     for nodeid in here:
         core.proc.pop(nodeid, None)
         core.failed.pop(nodeid, None)
+        core.untold.pop(nodeid, None)
         core.newcomers.pop(nodeid, None)
         core.consensus.discard(nodeid)
     if core.state is State.GATHER and here:
@@ -389,5 +404,5 @@ def consensus_expired(core: Core) -> None:
     silent = sorted(core.hearing.silent(core.proc, nodes) or nodes - core.consensus)
     core.log("notice", f"no agreement within the consensus timeout; giving up node {', '.join(map(str, silent))}")
     for nodeid in silent:
-        core.failed.setdefault(nodeid)
+        untold.give_up(core, nodeid, core.suspicion.heard.get(nodeid, -inf))
     enter_gather(core, Cause(CauseKind.NO_ANSWER, tuple(silent)))

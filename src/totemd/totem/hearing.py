@@ -14,6 +14,7 @@ from totemd.wire.hearing import (
     CHOSEN,
     COUNT_MAX,
     TOLD,
+    WAITS,
     Row,
     decode_row,
     decode_table,
@@ -69,10 +70,12 @@ class Hearing:
         """GATHER begins: links between members may be other than they were. Who is heard just now, and nodes of other
         rings that are about, have brought it about."""
         self.heard = {nodeid for nodeid, at in self._heard_at.items() if at == now}.union(self.outside(members, now))
-        self._members = frozenset(members)
-        self._untold_since = inf
-        """Since when the choice would leave out a member that cannot be told so."""
+        self._begun_at = now
         self.said = 0
+        self._said_at: dict[int, float] = {}
+        """When `said` got each of its values."""
+        self._heard_me_at: dict[NodeId, float] = {}
+        """When the last join was said that each is known to have heard."""
         self._counted_at = -inf
         self._noted_at: dict[NodeId, int] = {}
         """What `said` was when the last join of each was heard."""
@@ -94,9 +97,10 @@ class Hearing:
         self._chosen_of: frozenset[NodeId] = frozenset()
         """The nodes with rows in it."""
 
-    def counts(self, proc: Collection[NodeId]) -> dict[NodeId, int]:
-        """How often each node has said its join, as far as anybody knows who is heard."""
-        return {nodeid: row[0] for nodeid, row in self._rows(frozenset(proc), at_first_hand=False).items()}
+    def counts(self, proc: Collection[NodeId]) -> set[tuple[NodeId, int]]:
+        """How often each node has said its join, by each who is heard: they may have heard it last at other times."""
+        tables = self._tables_of(frozenset(proc)).values()
+        return {(nodeid, row[0]) for table in tables for nodeid, row in table.items()}
 
     def note_ring(self, sender: NodeId) -> None:
         """In GATHER a node shows that it is in another ring: it does not hear our joins, if that goes on."""
@@ -111,6 +115,7 @@ class Hearing:
             return False
         self._counted_at = now
         self.said = self.said % COUNT_MAX + 1
+        self._said_at[self.said] = now
         return True
 
     def note(self, join: Join) -> None:
@@ -129,30 +134,29 @@ class Hearing:
         if join.hearing and join.hearing[0] & CAREFUL:
             self.careful = True
 
-    def table(self, proc: Collection[NodeId]) -> bytes:
+    def table(self, proc: Collection[NodeId], *, waits: bool) -> bytes:
         """What this node's join says. What others have said is handed on when it may be needed."""
         nodes = frozenset(proc)
         self._told = frozenset(self.heard)
+        flags = WAITS if waits else 0
         if self._chosen is not None and self._chosen[0] == nodes:
-            return self._chosen[1]
+            chosen = self._chosen[1]
+            return bytes((chosen[0] | flags,)) + chosen[1:]
         rows = self._rows(nodes, at_first_hand=True) if self.said > 1 else {self._me: self._own(nodes)}
-        return encode_table(CAREFUL if self.careful else 0, rows, nodes)
+        return encode_table(flags | (CAREFUL if self.careful else 0), rows, nodes)
 
     def _own(self, nodes: Collection[NodeId]) -> bytes:
         return encode_row(Row(max(1, self.said), self.votes, frozenset(self.heard)), sorted(nodes))
 
+    def _tables_of(self, nodes: frozenset[NodeId]) -> dict[NodeId, dict[NodeId, bytes]]:
+        """The rows in the last join of each who sees the same nodes."""
+        return {sender: _table(nodes, data) for sender, (theirs, data) in self._tables.items() if theirs == nodes}
+
     def _rows(self, nodes: frozenset[NodeId], *, at_first_hand: bool) -> dict[NodeId, bytes]:
         """The newest row of each node, by those who see the same nodes."""
+        tables = self._tables_of(nodes)
         found = {self._me: self._own(nodes)}
-        tables = {}
-        for sender, (theirs, data) in self._tables.items():
-            if theirs == nodes and data:
-                try:
-                    tables[sender] = decode_table(data, nodes)
-                except BadPacket:
-                    continue
-                if sender in tables[sender]:
-                    found[sender] = tables[sender][sender]
+        found.update({sender: table[sender] for sender, table in tables.items() if sender in table})
         if not at_first_hand:
             for table in tables.values():
                 for nodeid, row in table.items():
@@ -162,13 +166,9 @@ class Hearing:
 
     # What follows from it
 
-    def choose(
-        self, proc: Collection[NodeId], candidates: Collection[NodeId], now: float, alone_s: float
-    ) -> tuple[NodeId, ...]:
+    def choose(self, proc: Collection[NodeId], candidates: Collection[NodeId]) -> tuple[NodeId, ...]:
         """Look who hears whom by now. The candidates that this node cannot be in a ring with; none as long as that may
-        still turn out otherwise, or somebody is silent to all or states no table, or for the `alone_s` that a member
-        needs to give up quorum by itself if it cannot be told."""
-        since, self._untold_since = min(self._untold_since, now), inf
+        still turn out otherwise, or somebody is silent to all or states no table."""
         if any(nodeid in self._tables and not self._tables[nodeid][1] for nodeid in candidates):
             return ()
         nodes = frozenset(proc)
@@ -178,43 +178,14 @@ class Hearing:
         for nodeid in [each for each in self._ignoring if each in candidates and each not in raw]:
             self.cuts.update([(other, nodeid) for other in raw])
             raw[nodeid] = bytes((1, 1)) + bytes(row_size(len(nodes)) - 2)
-        if len(raw) != len(candidates):
-            return ()
-        if self._chosen is None and now < since + alone_s and self._leaves_untold(raw, nodes):
-            self._untold_since = since
-            return ()
-        return self._split(raw, nodes)
-
-    def _leaves_untold(self, raw: Mapping[NodeId, bytes], nodes: frozenset[NodeId]) -> bool:
-        """Whether a node may not hear that it is left out, and may have been in a ring with those who stay."""
-        own = next((ring for ring in self._rings(raw, nodes) if self._me in ring), ())
-        at_risk = raw.keys() & self._members if self._members.issuperset(own) else raw.keys()
-        return not all(self._keeps_up(nodeid, own, raw, nodes) for nodeid in at_risk if nodeid not in own)
-
-    def _keeps_up(
-        self, nodeid: NodeId, ring: Collection[NodeId], raw: Mapping[NodeId, bytes], nodes: frozenset[NodeId]
-    ) -> bool:
-        """Whether a node has just heard one of that ring, by the rows that it hands on."""
-        theirs, data = self._tables.get(nodeid, (frozenset(), b""))
-        try:
-            table = decode_table(data, nodes) if theirs == nodes else {}
-        except BadPacket:
-            return False
-        return any(abs(raw[other][0] - table[other][0]) < SILENT_AFTER for other in ring if other in table)
-
-    def _rings(self, raw: Mapping[NodeId, bytes], nodes: frozenset[NodeId]) -> tuple[tuple[NodeId, ...], ...]:
-        votes = {nodeid: row.votes for nodeid, row in _decoded(raw, nodes).items()}
-        return rings(votes, [cut for cut in self.cuts if cut[0] in raw and cut[1] in raw])
+        return self._split(raw, nodes) if len(raw) == len(candidates) else ()
 
     def follow(self, join: Join) -> tuple[NodeId, ...]:
         """Another node has chosen, by this table: the nodes that this one cannot be in a ring with."""
         nodes = frozenset(join.proc_list)
         if self._chosen is not None or not join.hearing or not join.hearing[0] & CHOSEN:
             return ()
-        try:
-            raw = decode_table(join.hearing, nodes)
-        except BadPacket:
-            return ()
+        raw = _table(nodes, join.hearing)
         if self._me not in raw:
             return ()
         rows = _decoded(raw, nodes)
@@ -283,7 +254,7 @@ class Hearing:
     def needs_time(self) -> bool:
         """Whether it will soon be known with whom a ring is possible: that may take longer than a consensus timeout."""
         ignoring = not self._ignoring.issuperset(self._met)
-        return self._untold_since != inf or ((self._undecided or ignoring) and self.said <= 2 * DEAF_AFTER)
+        return (self._undecided or ignoring) and self.said <= 2 * DEAF_AFTER
 
     def silent(self, proc: Collection[NodeId], candidates: Collection[NodeId]) -> frozenset[NodeId]:
         """The candidates that nobody hears, if some others do not hear each other: else all who do not answer are
@@ -321,6 +292,25 @@ class Hearing:
     def reaches(self, nodeid: NodeId) -> bool:
         """Whether a node gathers, too, and does not say that it does not hear this one."""
         return nodeid in self._tables and (not self._tables[nodeid][1] or self.is_heard_by(nodeid))
+
+    def heard_me_at(self, nodeid: NodeId, now: float) -> float:
+        """When a node that is reached has heard this one last, at least; `now` if its joins do not tell."""
+        nodes, data = self._tables[nodeid]
+        if not data or data[0] & CHOSEN:
+            return now
+        known = self._heard_me_at.get(nodeid, self._begun_at)
+        row = _table(nodes, data).get(self._me)
+        if row is not None:
+            known = self._heard_me_at[nodeid] = max(known, self._said_at.get(row[0], known))
+        return known
+
+    def states_table(self, nodeid: NodeId) -> bool:
+        """Whether a node was heard, and knows of all this."""
+        return nodeid in self._tables and bool(self._tables[nodeid][1])
+
+    def somebody_waits(self, candidates: Collection[NodeId]) -> bool:
+        """Whether one of them does, for a member that it has given up."""
+        return any(data and data[0] & WAITS and nodeid in candidates for nodeid, (_, data) in self._tables.items())
 
     def keeps_apart(self, nodes: Collection[NodeId]) -> bool:
         """Whether a ring of these nodes is known not to work."""
@@ -381,7 +371,8 @@ class Hearing:
         return complete
 
     def _split(self, raw: Mapping[NodeId, bytes], nodes: frozenset[NodeId]) -> tuple[NodeId, ...]:
-        found = self._rings(raw, nodes)
+        votes = {nodeid: row.votes for nodeid, row in _decoded(raw, nodes).items()}
+        found = rings(votes, [cut for cut in self.cuts if cut[0] in raw and cut[1] in raw])
         if len(found) <= 1:
             return ()
         self.rings = found
@@ -391,12 +382,17 @@ class Hearing:
         return tuple(nodeid for nodeid in sorted(raw) if nodeid not in own)
 
 
+def _table(nodes: Collection[NodeId], data: bytes) -> dict[NodeId, bytes]:
+    """Its known rows; none if it is not of these nodes."""
+    try:
+        return decode_table(data, nodes)
+    except BadPacket:
+        return {}
+
+
 def _own_row(sender: NodeId, nodes: Collection[NodeId], table: bytes) -> Collection[NodeId] | None:
     """Whom the sender of a table says to hear; None if it does not tell."""
-    try:
-        row = decode_table(table, nodes).get(sender)
-    except BadPacket:
-        return None
+    row = _table(nodes, table).get(sender)
     return None if row is None else decode_row(row, sorted(nodes)).heard
 
 

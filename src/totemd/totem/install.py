@@ -43,6 +43,7 @@ def install_ring(core: Core) -> None:
     )
     core.waiting_trans_ack = True
     core.alone_deadline = inf
+    core.untold = {}
     core.attempts_lost = 0
     core.stood_still = core.has_slept = False
     core.reach(None)

@@ -31,10 +31,10 @@ def look(core: Core) -> None:
         if not suspicion.stood_still:
             core.alone_deadline = max(core.alone_deadline, now + LOOK_AGAIN_S)
     suspicion.stood_still = stood_still
-    for nodeid, said in core.hearing.counts(core.proc).items():
-        if suspicion.said.setdefault(nodeid, said) != said:
-            suspicion.said[nodeid] = said
-            suspicion.heard[nodeid] = now
+    said = core.hearing.counts(core.proc)
+    if suspicion.said is not None:
+        suspicion.heard.update({nodeid: now for nodeid, _ in said - suspicion.said if nodeid != core.me})
+    suspicion.said = said
     nodes = candidates(core)
     missing = nodes - core.consensus
     since = {nodeid: max(suspicion.asked_at, suspicion.heard.get(nodeid, 0.0)) for nodeid in sorted(nodes - {core.me})}

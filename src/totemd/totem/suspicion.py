@@ -113,7 +113,7 @@ def look(core: Core) -> None:
     core.note_sleep(due)
     if not core.settled:
         # Nobody says yet that it is there. Members that have had the token twice may go on without this one already.
-        if core.now >= core.alone_since + core.late_s + suspicion.silence_s:
+        if core.now >= core.alone_at:
             core.suspecting = True
             core.reach(())
         core.late_deadline = core.now + _say_s(core)
@@ -133,7 +133,7 @@ def look(core: Core) -> None:
         return
     # The others go on without this node unless all that it misses is known to stand still.
     paused_until = min((core.pauses.get(nodeid, 0.0) for nodeid in _silent(core)), default=0.0)
-    alone_at = max(core.alone_since + core.late_s + suspicion.silence_s, paused_until)
+    alone_at = max(core.alone_at, paused_until)
     reached = _reached(core)
     _count_on(core, reached)
     if core.now >= alone_at:
@@ -274,6 +274,8 @@ def look_in_gather(core: Core) -> None:
     # ring. Those that gather instead may have given this node up.
     may_be_alone = core.suspicion.silence_s > 0 and core.now - core.token_seen_at > core.suspicion.silence_s
     reached: list[NodeId] = [] if may_be_alone else list(core.new_memb)
+    if core.may_have_waited(core.token_seen_at):
+        reached = [nodeid for nodeid in reached if nodeid == core.me or _counts_yet(core, _sure_at(core, nodeid))]
     if core.state is State.GATHER:
         if core.now >= core.suspicion.attempt_counts_until:
             reached = []
@@ -283,10 +285,23 @@ def look_in_gather(core: Core) -> None:
 
 
 def _is_reached(core: Core, nodeid: NodeId) -> bool:
-    """Whether a node gathers with this one, and has not been silent for so long that it may have given this one up."""
-    suspicion = core.suspicion
-    silent_s = core.now - max(suspicion.begun_at, suspicion.heard.get(nodeid, 0.0))
-    return core.hearing.reaches(nodeid) and (not suspicion.silence_s or silent_s <= suspicion.silence_s)
+    """Whether a node gathers with this one, and neither has been silent to the other for so long that it may have given
+    this one up."""
+    suspicion, now = core.suspicion, core.now
+    if not core.hearing.reaches(nodeid):
+        return False
+    silent_s = now - max(suspicion.begun_at, suspicion.heard.get(nodeid, 0.0))
+    in_touch_at = min(core.hearing.heard_me_at(nodeid, now), _sure_at(core, nodeid))
+    return not suspicion.silence_s or (silent_s <= suspicion.silence_s and _counts_yet(core, in_touch_at))
+
+
+def _sure_at(core: Core, nodeid: NodeId) -> float:
+    return core.suspicion.sure_at.get(nodeid, core.suspicion.sure_since)
+
+
+def _counts_yet(core: Core, in_touch_at: float) -> bool:
+    """Whether a member that was in touch with this node then does not give it up before the next look."""
+    return core.now + ALONE_AGAIN_S <= in_touch_at + late_after_s(len(core.memb)) + core.suspicion.silence_s
 
 
 def _judge(core: Core) -> float:
@@ -317,6 +332,8 @@ def _judge(core: Core) -> float:
     if not present and len(core.memb) > 2:
         # Whoever hears nobody accuses nobody.
         return inf
+    # Who is heard by way of others alone has not said when it had the token.
+    untraced = [nodeid for nodeid in _others(core) if nodeid in silent or nodeid not in suspicion.reports]
     gone_at = now
     for nodeid in silent:
         signs: list[int] = [suspicion.sign(nodeid)]
@@ -330,7 +347,7 @@ def _judge(core: Core) -> float:
             return inf
         else:
             # A word counts as much as a visit of the token.
-            silent_since = max(asked_at + rested_s(silent), heard_at + core.late_s)
+            silent_since = max(asked_at + rested_s(untraced), heard_at + core.late_s)
             gone_at = max(gone_at, waited_for_until(core, nodeid, silent_since + suspicion.silence_s))
     if now < gone_at:
         return gone_at

@@ -31,6 +31,8 @@ class Suspicion:
         "signs",
         "silence_s",
         "stood_still",
+        "sure_at",
+        "sure_since",
         "times_asked",
         "times_learnt",
         "token_seen_at",
@@ -65,6 +67,9 @@ class Suspicion:
         """Since when everybody owes an answer, as far as this node knows."""
         self.begun_at = now
         """The same, however often this node has stood still since."""
+        self.sure_since = now
+        self.sure_at: dict[NodeId, float] = {}
+        """When each member's last join came that cannot have waited for this node; and what stands for none."""
         self.attempt_counts_until = -inf
         """Until when the members of a ring that was tried in vain need not have been heard anew."""
         self.complete_at = inf
@@ -80,7 +85,7 @@ class Suspicion:
         """When each was last told alone that this node is there."""
         self.stood_still = False
         """Whether the last look of a node that gathers came late: the next one excuses nothing."""
-        self.said: dict[NodeId, int] = {}
+        self.said: set[tuple[NodeId, int]] | None = None
         """How often each had said its join when a node that gathers looked last."""
         self.ask_anew(now)
 

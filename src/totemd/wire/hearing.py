@@ -16,9 +16,10 @@ CHOSEN: Final = 1
 """The sender has chosen who is left out, by this table."""
 CAREFUL: Final = 2
 """A token was lost: no ring is to be proposed before each node is known to hear the one before it."""
-
 TOLD: Final = 4
 """The table is of the sender's ring and the receiver, and says why the two do not fit together."""
+WAITS: Final = 8
+"""A member that the sender has given up may not know of it yet: no ring is to be proposed."""
 
 CALLS: Final = 1
 """After a merge detect: the other members are to show themselves as well, for somebody may hear them again."""
