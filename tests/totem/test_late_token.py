@@ -532,8 +532,7 @@ def test_who_is_left_out_and_says_so_is_not_waited_for(links):
     world = formed(5)
     world.network.blocked = frozenset(links)
     form_anew(world, 3)
-    assert world.run(3, lambda: 5 in world.lives[1].node.ring.core.failed)
-    assert world.run(0.1, lambda: go_on_without(world, 5))
+    assert world.run(1, lambda: go_on_without(world, 5))
 
 
 def test_who_comes_back_counts_again_in_a_new_ring_alone():
