@@ -42,7 +42,7 @@ HOT: Final = (
     "node/whispers.py",
     "files/{effects,entry,fragments,leases,locks,messages,pending,replica,round,state,tree}.py",
     "filestore/{arguments,daemon,disk,helper,journal,kernel_writes,readiness,store,unwritten,watching}.py",
-    "filestore/mount_{callers,calls,files,operations,owners}.py",
+    "filestore/mount_*.py",
     "client/protocol.py",
 )
 """What a message, the token and a change of the cluster's files pass through; the rest would gain nothing."""

@@ -185,6 +185,52 @@ def test_an_open_file_outlives_its_name(loses_its_name, here, there):
     assert not (there / "f").exists() or (there / "f").read_text() == "after"
 
 
+def test_a_long_directory_is_listed_whole_and_anew(nodes, here):
+    names = {f"{number} {'ü' * (number % 100)}" for number in range(900)}
+    with open_files(nodes[0].socket) as files:
+        files.change([{"do": "put", "path": f"/work/{name}", "data": b""} for name in names])
+    directory = os.open(here, os.O_RDONLY)
+    assert sorted(os.listdir(directory)) == sorted(names)
+    (here / "0 ").unlink()
+    assert sorted(os.listdir(directory)) == sorted(names - {"0 "})
+    os.close(directory)
+
+
+def test_what_is_open_follows_its_directory(here):
+    (here / "d").mkdir()
+    directory = os.open(here / "d", os.O_RDONLY)
+    (here / "d").rename(here / "e")
+    os.mknod("f", 0o600, dir_fd=directory)
+    assert os.listdir(here / "e") == ["f"]
+    shutil.rmtree(here / "e")
+    assert refusal(lambda: os.mkdir("g", dir_fd=directory)) in (errno.ENOENT, errno.ESTALE)
+    os.close(directory)
+
+
+def test_an_open_file_lives_on_when_another_node_has_a_directory_at_its_name(here, there):
+    (here / "f").write_text("before")
+    with (here / "f").open() as file:
+        (there / "f").unlink()
+        (there / "f").mkdir()
+        assert os.listdir(here / "f") == []
+        assert file.read() == "before"
+
+
+def test_times_sizes_and_room_are_as_programs_say_and_find_them(nodes, here, there):
+    content = os.urandom(1 << 20)
+    (here / "f").write_bytes(content)
+    os.truncate(here / "f", 300_001)
+    os.utime(here / "f", ns=(1, 1_234_567_890_123_456_789))
+    found = (there / "f").stat()
+    assert (found.st_size, found.st_blocks, found.st_mtime_ns) == (300_001, 586, 1_234_567_890_123_456_789)
+    assert (there / "f").read_bytes() == content[:300_001]
+    with open_files(nodes[0].socket) as files:
+        status = files.status()
+    room = os.statvfs(here)
+    assert room.f_blocks * room.f_frsize == status["limits"]["total_bytes"]
+    assert (room.f_files - room.f_ffree, room.f_namemax) == (status["entries"], 255)
+
+
 def refusal(call):
     try:
         call()

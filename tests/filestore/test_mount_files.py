@@ -55,11 +55,7 @@ class Program:
         self.said = []
         self.calls = LossyCalls(str(lonely.socket))
         self.mount = Operations(
-            self.calls,
-            who=lambda: (self.uid, self.gid, self.pid),
-            asked=lambda: (0, b""),
-            began=lambda: None,
-            log=lambda *words: self.said.append(words),
+            self.calls, lambda: (self.uid, self.gid, self.pid), lambda *words: self.said.append(words)
         )
 
     @contextmanager
@@ -70,17 +66,17 @@ class Program:
             number = self.mount.create(path, 0o644, flags)
         try:
             yield number
-            self.mount.flush(path, number)
+            self.mount.flush(number)
         finally:
             self.mount.release(path, number)
 
     def write(self, data, flags=os.O_WRONLY | os.O_TRUNC):
         with self.open(flags) as number:
-            self.mount.write("/f", data, 0, number)
+            self.mount.write(number, data, 0)
 
     def read(self):
         with self.open(os.O_RDONLY) as number:
-            return self.mount.read("/f", 1 << 20, 0, number)
+            return self.mount.read(number, 1 << 20, 0)
 
 
 def refused(call):
@@ -119,16 +115,16 @@ def test_a_file_is_as_a_local_one(lives, program, files, tmp_path):
         with program.open(os.O_RDWR | flags) as number:
             for name, *arguments in steps:
                 if name == "write":
-                    assert program.mount.write("/f", *arguments, number) == os.pwrite(beside, *arguments)
+                    assert program.mount.write(number, *arguments) == os.pwrite(beside, *arguments)
                 elif name == "read":
-                    assert program.mount.read("/f", *arguments, number) == os.pread(beside, *arguments)
+                    assert program.mount.read(number, *arguments) == os.pread(beside, *arguments)
                 elif name == "truncate":
                     program.mount.truncate("/f", *arguments, number)
                     os.ftruncate(beside, *arguments)
                 else:
-                    program.mount.fsync("/f", 0, number)
+                    program.mount.fsync(number)
                     assert files.get("/f").data == local.read_bytes()
-                assert program.mount.getattr("/f").size == os.fstat(beside).st_size
+                assert program.mount.look_up("/f").size == os.fstat(beside).st_size
         os.close(beside)
         assert files.get("/f").data == program.read() == local.read_bytes()
 
@@ -146,15 +142,15 @@ def test_what_is_appended_is_there_once(turns, lonely, files):
     numbers = [program.mount.open("/f", os.O_WRONLY | os.O_APPEND) for program in programs]
     said = [[], [], []]
     for turn, (who, fate) in enumerate(turns):
-        programs[who].mount.write("/f", f"{who} {turn}\n".encode(), 0, numbers[who])
+        programs[who].mount.write(numbers[who], f"{who} {turn}\n".encode(), 0)
         said[who].append(f"{who} {turn}")
         if fate:
             programs[who].calls.fate = fate
-            told = refused(lambda who=who: programs[who].mount.fsync("/f", 0, numbers[who]))
+            told = refused(lambda who=who: programs[who].mount.fsync(numbers[who]))
             assert told == (None if fate == "told" else errno.ETIMEDOUT)
             programs[who].calls.fate = "told"
     for program, number in zip(programs, numbers, strict=True):
-        program.mount.flush("/f", number)
+        program.mount.flush(number)
         program.mount.release("/f", number)
     lines = files.get("/f").data.decode().splitlines()
     assert [[line for line in lines if line.startswith(str(who))] for who in range(3)] == said
@@ -163,16 +159,16 @@ def test_what_is_appended_is_there_once(turns, lonely, files):
 def test_who_reads_gets_one_version_and_then_the_next(program, files):
     files.put("/f", b"old old")
     with program.open(os.O_RDONLY) as number:
-        assert program.mount.read("/f", 3, 0, number) == b"old"
+        assert program.mount.read(number, 3, 0) == b"old"
         files.put("/f", b"new and longer")
-        assert program.mount.read("/f", 4, 3, number) == b" old"
+        assert program.mount.read(number, 4, 3) == b" old"
         for _ in range(2):
-            assert program.mount.read("/f", 100, 7, number) == b"", "this does not go on with another content"
-        assert program.mount.read("/f", 100, 0, number) == b"new and longer"
+            assert program.mount.read(number, 100, 7) == b"", "this does not go on with another content"
+        assert program.mount.read(number, 100, 0) == b"new and longer"
         files.put("/f", b"new and longer, and more")
-        assert program.mount.read("/f", 100, 14, number) == b", and more"
+        assert program.mount.read(number, 100, 14) == b", and more"
         files.remove("/f")
-        assert program.mount.read("/f", 100, 0, number) == b"new and longer, and more", "what is open lives on"
+        assert program.mount.read(number, 100, 0) == b"new and longer, and more", "what is open lives on"
 
 
 def test_who_reads_gets_no_mix_where_there_is_no_room(lonely, files, monkeypatch):
@@ -180,18 +176,18 @@ def test_who_reads_gets_no_mix_where_there_is_no_room(lonely, files, monkeypatch
     program = Program(lonely)
     files.put("/f", b"old")
     with program.open(os.O_RDONLY) as number:
-        assert program.mount.read("/f", 2, 0, number) == b"ol"
+        assert program.mount.read(number, 2, 0) == b"ol"
         files.put("/f", b"old and more")
-        assert program.mount.read("/f", 100, 2, number) == b"d and more"
+        assert program.mount.read(number, 100, 2) == b"d and more"
         files.put("/f", b"another one, and longer")
-        assert refused(lambda: program.mount.read("/f", 100, 12, number)) == errno.ESTALE
-        assert program.mount.read("/f", 100, 0, number) == b"another one, and longer"
+        assert refused(lambda: program.mount.read(number, 100, 12)) == errno.ESTALE
+        assert program.mount.read(number, 100, 0) == b"another one, and longer"
 
 
 def test_a_file_that_was_renamed_is_still_the_one_that_is_written(program, files):
     files.put("/f", b"")
     with program.open(os.O_WRONLY) as number:
-        program.mount.write("/f", b"mine", 0, number)
+        program.mount.write(number, b"mine", 0)
         files.rename("/f", "/g")
         files.put("/f", b"another one")
     assert (files.get("/f").data, files.get("/g").data) == (b"another one", b"mine")
@@ -200,27 +196,27 @@ def test_a_file_that_was_renamed_is_still_the_one_that_is_written(program, files
 def test_who_changes_what_others_have_changed_is_told(program, files):
     files.put("/f", b"abc")
     with program.open(os.O_RDONLY), program.open(os.O_RDWR) as number:
-        program.mount.write("/f", b"B", 1, number)
+        program.mount.write(number, b"B", 1)
         files.set_rights("/f", mode=0o600)
-        program.mount.fsync("/f", 0, number)
-        program.mount.write("/f", b"C", 2, number)
+        program.mount.fsync(number)
+        program.mount.write(number, b"C", 2)
         files.put("/f", b"xyz")
         for _ in range(2):
-            assert refused(lambda: program.mount.fsync("/f", 0, number)) == errno.ESTALE
+            assert refused(lambda: program.mount.fsync(number)) == errno.ESTALE
         assert files.get("/f").data == b"xyz"
         program.mount.truncate("/f", 0, number)
-        program.mount.write("/f", b"new", 0, number)
+        program.mount.write(number, b"new", 0)
     assert files.get("/f").data == b"new"
 
 
 def test_what_a_program_has_changed_itself_is_no_change_of_others(program, files):
     files.put("/f", b"abc")
     with program.open(os.O_RDWR) as number:
-        program.mount.write("/f", b"B", 1, number)
+        program.mount.write(number, b"B", 1)
         program.calls.fate = "done"
-        assert refused(lambda: program.mount.flush("/f", number)) == errno.ETIMEDOUT
+        assert refused(lambda: program.mount.flush(number)) == errno.ETIMEDOUT
         program.calls.fate = "told"
-        program.mount.write("/f", b"C", 2, number)
+        program.mount.write(number, b"C", 2)
     assert files.get("/f").data == b"aBC"
 
 
@@ -228,9 +224,9 @@ def test_nobody_sees_an_empty_file_before_the_first_byte(program, files):
     files.put("/f", b"old")
     with program.open(os.O_WRONLY | os.O_TRUNC) as number:
         # As a shell does: it closes one descriptor, and writes to another one of the same file.
-        program.mount.flush("/f", number)
+        program.mount.flush(number)
         assert files.get("/f").data == b"old"
-        program.mount.write("/f", b"new", 0, number)
+        program.mount.write(number, b"new", 0)
     assert files.get("/f").data == b"new"
 
 
@@ -243,15 +239,15 @@ def test_an_emptied_file_is_empty_when_it_is_closed(program, files):
 
 def test_a_time_that_is_set_while_a_file_is_written_stays(program, files):
     with program.open(os.O_WRONLY) as number:
-        program.mount.write("/f", b"copied", 0, number)
+        program.mount.write(number, b"copied", 0)
         program.mount.utimens("/f", 7)
     assert (files.get("/f").data, files.stat("/f").mtime_ns) == (b"copied", 7)
 
 
 def test_the_limits_of_the_files_hold(program, files):
     with program.open(os.O_WRONLY) as number:
-        program.mount.write("/f", b"x", (1 << 20) - 1, number)
-        assert refused(lambda: program.mount.write("/f", b"x", 1 << 20, number)) == errno.EFBIG
+        program.mount.write(number, b"x", (1 << 20) - 1)
+        assert refused(lambda: program.mount.write(number, b"x", 1 << 20)) == errno.EFBIG
         assert refused(lambda: program.mount.truncate("/f", 1 << 40, number)) == errno.EFBIG
     assert files.stat("/f").size == 1 << 20
 
@@ -262,9 +258,9 @@ def test_who_opens_many_files_keeps_nobody_from_writing(lonely, files, monkeypat
     program = Program(lonely)
     opened = [program.mount.open("/f", os.O_RDONLY) for _ in range(10)]
     program.write(b"y" * 30)
-    assert {program.mount.read("/f", 100, 0, number) for number in opened} == {b"y" * 30}
+    assert {program.mount.read(number, 100, 0) for number in opened} == {b"y" * 30}
     with program.open(os.O_WRONLY) as number:
-        assert refused(lambda: program.mount.write("/f", b"z" * 90, 0, number)) == errno.ENOMEM
+        assert refused(lambda: program.mount.write(number, b"z" * 90, 0)) == errno.ENOMEM
     assert program.read() == b"y" * 30
 
 
@@ -291,7 +287,7 @@ def test_what_lies_there_is_judged_whatever_the_kernel_has_seen_before(program, 
         "create": lambda: mount.create("/d/g", 0o644, os.O_WRONLY),
         "create what is there": lambda: mount.create("/shared/f", 0o644, os.O_WRONLY),
         "list": lambda: mount.opendir("/d"),
-        "unlink": lambda: mount.unlink("/d/f"),
+        "unlink": lambda: mount.remove("/d/f"),
         "rename from there": lambda: mount.rename("/d/f", "/shared/g", 0),
         "rename to there": lambda: mount.rename("/shared/f", "/d/g", 0),
         "mkdir": lambda: mount.mkdir("/d/g", 0o755),
@@ -305,37 +301,37 @@ def test_what_lies_there_is_judged_whatever_the_kernel_has_seen_before(program, 
     assert [entry.path for entry in files.list(whole=True)] == ["/d", "/d/f", "/shared", "/shared/f"]
 
     files.set_rights("/shared/f", group=grp.getgrgid(program.gid).gr_name)
-    assert program.mount.read("/shared/f", 9, 0, mount.open("/shared/f", os.O_RDONLY)) == b""
+    assert program.mount.read(mount.open("/shared/f", os.O_RDONLY), 9, 0) == b""
     mount.release("/shared/g", mount.create("/shared/g", 0o600, os.O_WRONLY))
     mount.chmod("/shared/g", 0o400)
     mount.utimens("/shared/g", 7)
     assert (files.stat("/shared/g").mode, files.stat("/shared/g").mtime_ns) == (0o400, 7)
-    mount.unlink("/shared/f")
+    mount.remove("/shared/f")
 
 
 def test_names_that_are_not_known_here_are_roots_and_give_nobody_rights(program, files):
     files.put("/f", b"", mode=0o664)
     files.set_rights("/f", owner="nobody-knows-them")
-    assert (program.mount.getattr("/f").uid, program.mount.getattr("/f").mode & 0o777) == (0, 0o660)
+    assert (program.mount.look_up("/f").uid, program.mount.look_up("/f").mode & 0o777) == (0, 0o660)
     files.set_rights("/f", group="nobody-knows-them")
-    assert (program.mount.getattr("/f").gid, program.mount.getattr("/f").mode & 0o777) == (0, 0o600)
+    assert (program.mount.look_up("/f").gid, program.mount.look_up("/f").mode & 0o777) == (0, 0o600)
 
 
 def test_without_quorum_changes_are_refused_at_once_and_reading_goes_on(program, lonely, files):
     files.put("/f", b"there")
     mount = program.mount
     number = mount.open("/f", os.O_RDWR)
-    mount.write("/f", b"t", 0, number)
+    mount.write(number, b"t", 0)
     lonely.set_quorate(False)
     while files.status()["reason"] != "no_quorum":
         pass
     changes = {
-        "flush": lambda: mount.flush("/f", number),
+        "flush": lambda: mount.flush(number),
         "open": lambda: mount.open("/f", os.O_WRONLY),
         "create": lambda: mount.create("/g", 0o644, os.O_WRONLY),
         "truncate": lambda: mount.truncate("/f", 0),
         "rename": lambda: mount.rename("/f", "/g", 0),
-        "unlink": lambda: mount.unlink("/f"),
+        "unlink": lambda: mount.remove("/f"),
         "mkdir": lambda: mount.mkdir("/d", 0o755),
         "symlink": lambda: mount.symlink("/l", "f"),
         "chmod": lambda: mount.chmod("/f", 0o600),
@@ -345,12 +341,12 @@ def test_without_quorum_changes_are_refused_at_once_and_reading_goes_on(program,
         for name, change in changes.items():
             assert (name, refused(change)) == (name, errno.EROFS)
         assert program.read() == b"there"
-        assert [name for name, *_ in mount.readdir("/", mount.opendir("/"))] == [".", "..", "f"]
+        assert [name for name, *_ in mount.readdir(mount.opendir("/"))] == [".", "..", "f"]
     finally:
         lonely.set_quorate(True)
         while not files.status()["writable"]:
             pass
-    mount.flush("/f", number)
+    mount.flush(number)
 
 
 def test_who_reads_is_served_while_others_wait_to_write(lonely, files, monkeypatch):
@@ -390,4 +386,4 @@ def test_a_directory_may_have_thousands_of_files(program, files):
     files.make_directory("/many")
     for begin in range(0, len(names), 1000):
         files.change([{"do": "put", "path": f"/many/{name}", "data": b""} for name in names[begin : begin + 1000]])
-    assert [name for name, *_ in program.mount.readdir("/many", program.mount.opendir("/many"))] == [".", "..", *names]
+    assert [name for name, *_ in program.mount.readdir(program.mount.opendir("/many"))] == [".", "..", *names]

@@ -15,6 +15,10 @@ from pathlib import Path
 from typing import Final
 
 from totemd.errors import MachineError, OperatorError
+from totemd.filestore.mount_calls import StoreCalls
+from totemd.filestore.mount_operations import Operations
+from totemd.filestore.mount_requests import Requests
+from totemd.filestore.mount_threads import Threads, who
 from totemd.shell.core_files import keep_memory_secret
 
 STOP_S: Final = 5
@@ -35,7 +39,6 @@ def run(directory: Path, socket: str, log: Log, ready: Callable[[], None]) -> No
     """Have the files there until SIGTERM comes or somebody unmounts them; `ready` is called when they are. MachineError
     and OperatorError: it cannot be, or the second process has ended without being told to."""
     uid, gid = _keeper(socket)
-    _import_library()
     _prepare(directory, log)
     signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
     device = _open_device()
@@ -53,7 +56,6 @@ def run(directory: Path, socket: str, log: Log, ready: Callable[[], None]) -> No
             raise MachineError(f"nobody answers for {directory}: see above")
         log("notice", f"the cluster's files are mounted at {directory}")
         ready()
-        # Another child than this one may be somebody's who looked for a library.
         while signal.sigwait(_SIGNALS) == signal.SIGCHLD:
             ended, status = os.waitpid(server, os.WNOHANG)
             if ended:
@@ -80,18 +82,6 @@ def _keeper(socket: str) -> tuple[int, int]:
             f"no store at {socket}: {error.strerror}. Start it first: systemctl start totemd-files"
         ) from None
     return found.st_uid, found.st_gid
-
-
-def _import_library() -> None:
-    """Now, while there is somebody who can be told."""
-    # A machine may have the library's second version as well, which is looked for first.
-    os.environ["FUSE_LIBRARY_NAME"] = "fuse3"
-    try:
-        import totemd.filestore.mount_library  # noqa: F401
-    except ImportError as error:
-        raise OperatorError(f"{error}: the mount needs mfusepy, which belongs to totemd: install it again") from None
-    except OSError as error:
-        raise OperatorError(f"{error}: the mount needs libfuse 3, on Debian the package libfuse3-3") from None
 
 
 def _prepare(directory: Path, log: Log) -> None:
@@ -171,18 +161,12 @@ def _be_server(device: int, socket: str, uid: int, gid: int, telling: int, log: 
         _system_call("prctl", _PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0)
         keep_memory_secret()
         signal.pthread_sigmask(signal.SIG_UNBLOCK, _SIGNALS)
-        from totemd.filestore import mount_library
-        from totemd.filestore.mount_calls import StoreCalls
-        from totemd.filestore.mount_operations import Operations
 
         def began() -> None:
             os.write(telling, b"1")
 
-        mount_library.serve(Operations(StoreCalls(socket), mount_library.who, mount_library.asked, began, log), device)
+        Threads(device, Requests(Operations(StoreCalls(socket), who, log), began), log).run()
         status = 0
-    except RuntimeError:
-        # It was told to end, or the library has said why not.
-        pass
     except BaseException:
         import traceback
 

@@ -30,7 +30,7 @@ AGAIN_S: Final = 0.02
 """After so long it is asked again."""
 
 CHANGES_MAX: Final = 400
-"""That wait at a time; further ones are refused at once. The library's other threads are left for who reads."""
+"""That wait at a time; further ones are refused at once. The other threads are left for who reads."""
 
 IDLE_MAX: Final = 32
 """Connections that are kept for later."""

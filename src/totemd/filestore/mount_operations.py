@@ -2,18 +2,16 @@
 
 Nothing that the store said is remembered, here or in the kernel, but by a program that is reading a file: what was
 answered on any node is seen by whoever looks next. The kernel judges rights, by what `getattr` says, and the mount once
-more what it then finds. Locks are refused: one that holds on this node alone would be worse than none, and a lease can
-end while its program goes on.
+more what it then finds.
 """
 
 import errno
-import fcntl
 import os
 import time
 from collections.abc import Callable, Iterator, Mapping
 from itertools import count
 from math import inf
-from typing import Any, Final
+from typing import Final
 
 from totemd.client import files
 from totemd.client.requests import Request
@@ -42,14 +40,15 @@ RENAME_NOREPLACE: Final = 1
 FMODE_EXEC: Final = 0x20
 """Among the flags of a file that the kernel opens to execute it."""
 
-PAGE_BYTES: Final = 4096
 
-HIDDEN: Final = ".fuse_hidden"
-"""What the names begin with that the library gives to open files which have none any more."""
+@record
+class Space:
+    """The limits of all files together, and what is left of them."""
 
-GETATTR: Final = 3
-UNLINK: Final = 10
-"""The kernel's numbers for these requests."""
+    bytes_: int
+    free_bytes: int
+    entries: int
+    free_entries: int
 
 
 @record
@@ -64,29 +63,17 @@ class Look:
 
 
 class Operations:
-    """Each method is one of the library's, and may be called by several threads at once. `who` says whose request it
-    is: user, group and process; and `asked` what the kernel wants: the request's kind, and its names. `began` is called
-    when the kernel has greeted."""
-
-    use_ns = True
+    """Each method may be called by several threads at once. `who` says whose request it is: user, group and process.
+    A `file` is the number under which one is open."""
 
     def __init__(
-        self,
-        calls: StoreCalls,
-        who: Callable[[], tuple[int, int, int]],
-        asked: Callable[[], tuple[int, bytes]],
-        began: Callable[[], None],
-        log: Callable[[str, str], None],
+        self, calls: StoreCalls, who: Callable[[], tuple[int, int, int]], log: Callable[[str, str], None]
     ) -> None:
         self._calls = calls
         self._who = who
-        self._asked = asked
-        self._began = began
         self._log = log
         self._room = Room()
         self._files: dict[int, OpenFile] = {}
-        self._hidden: dict[str, int] = {}
-        """Open files that were removed or replaced here: their idents by the names that the library knows them by."""
         self._numbers = count(1)
         self._looked: dict[int, Look] = {}
         """What each caller was told last."""
@@ -94,10 +81,6 @@ class Operations:
         self._refusal = ""
         """How large a file may be, or why nothing can be changed; until `_status_until`."""
         self._status_until = 0.0
-
-    def init(self, path: str) -> None:
-        """The kernel is there."""
-        self._began()
 
     def _file_bytes(self, until: float = inf) -> int:
         """How large a file may be. OSError: nothing can be changed now. What was true at `until` will do."""
@@ -119,27 +102,29 @@ class Operations:
 
     # What is there
 
-    def getattr(self, path: str | None, fh: int | None = None) -> Attributes:
-        """For stat(2). What a program has written it finds at once, others when they could read it."""
-        file = self._files.get(fh or 0) or self._nameless(path)
-        if file is not None and path is not None and _name(path) in self._hidden:
-            return attributes(file.entry, file.size, links=0)
+    def look_up(self, path: str) -> Attributes:
+        """What lies there now. What a program has written it finds at once, others when they could read it."""
+        return self._attributes(self._look(_text(path)))
+
+    def getattr(self, path: str | None, number: int = 0) -> Attributes:
+        """For stat(2), which has just looked the name up, and for fstat(2); by the `number` of an open file if any."""
+        file = self._files.get(number)
         if file is None:
-            return self._attributes_at(_text(path))
+            if path is None:
+                raise OSError(errno.ESTALE, "it has lost its name")
+            return self._attributes(self._just_looked(path) or self._look(path))
         try:
             entry = file.entry if self._is_fresh(file.asked_at) else self._calls.ask(files.stat(file.ident))
         except FileNotFoundError:
-            # On another node it was removed, and here it is open yet.
+            # It was removed, and here it is open yet.
             return attributes(file.entry, file.size, links=0)
         return _as_written(entry, file)
 
-    def _attributes_at(self, path: str) -> Attributes:
-        # A name is looked up by another request. This one follows that, or comes of fstat(2).
-        look = (self._just_looked(path) if self._asked()[0] == GETATTR else None) or self._look(path)
+    def _attributes(self, look: Look) -> Attributes:
         written, pid = self._written(look.entry.ident), self._who()[2]
         file = next((one for one in written if one.pid == pid), None)
         if file is None and any(one.wait_settled() for one in written):
-            look = self._look(path)
+            look = self._look(look.path)
         self._remember(look)
         return _as_written(look.entry, file)
 
@@ -162,50 +147,33 @@ class Operations:
         look = self._looked.get(self._who()[2])
         return look if look is not None and look.path == path and self._is_fresh(look.asked_at) else None
 
-    def _nameless(self, path: str | None) -> OpenFile | None:
-        """The open file that has lost its name, if it is meant."""
-        ident = self._hidden.get(_name(path or ""))
-        return next((file for file in list(self._files.values()) if file.ident == ident), None)
-
     def _written(self, ident: int) -> list[OpenFile]:
         """Open files of which programs here have made something else than the store has."""
         return [file for file in list(self._files.values()) if file.ident == ident and file.own_size is not None]
 
     def opendir(self, path: str) -> int:
-        """The number under which a directory is open: its ident."""
+        """The ident of a directory that the caller may read."""
         entry = self._calls.ask(files.stat(path))
         self._process().check(entry, READ)
         return entry.ident
 
-    def readdir(self, path: str | None, fh: int) -> Iterator[tuple[str, dict[str, int], int]]:
-        """What lies in a directory."""
+    def readdir(self, ident: int) -> Iterator[tuple[str, int, int]]:
+        """What lies in a directory: names, kinds as in a mode, and idents."""
         # Whoever lists a directory leaves out what has no number; nobody uses those of these two.
         for name in (".", ".."):
-            yield name, {"st_mode": TYPES["directory"], "st_ino": ROOT}, 0
-        for entry in self._calls.entries(fh):
-            yield entry.path.rpartition("/")[2], {"st_mode": TYPES[entry.kind], "st_ino": entry.ident}, 0
+            yield name, TYPES["directory"], ROOT
+        for entry in self._calls.entries(ident):
+            yield entry.path.rpartition("/")[2], TYPES[entry.kind], entry.ident
 
     def readlink(self, path: str) -> str:
         """Where a link leads."""
         return self._calls.ask(files.stat(path)).to or ""
 
-    def statfs(self, path: str) -> dict[str, int]:
-        """For df(1): the limits of all files together."""
+    def statfs(self) -> Space:
+        """For df(1)."""
         status = self._calls.ask(files.status())
-        limits = status["limits"]
-        free = max(0, limits["total_bytes"] - status["bytes"]) // PAGE_BYTES
-        left = max(0, limits["entries"] - status["entries"])
-        return {
-            "f_bsize": PAGE_BYTES,
-            "f_frsize": PAGE_BYTES,
-            "f_blocks": limits["total_bytes"] // PAGE_BYTES,
-            "f_bfree": free,
-            "f_bavail": free,
-            "f_files": limits["entries"],
-            "f_ffree": left,
-            "f_favail": left,
-            "f_namemax": 255,
-        }
+        total_bytes, entries = status["limits"]["total_bytes"], status["limits"]["entries"]
+        return Space(total_bytes, max(0, total_bytes - status["bytes"]), entries, max(0, entries - status["entries"]))
 
     # Open files
 
@@ -256,45 +224,46 @@ class Operations:
         uid, gid, _ = self._who()
         return {"owner": user_name(uid), "group": group_name(gid)}
 
-    def read(self, path: str | None, size: int, offset: int, fh: int) -> bytes:
+    def read(self, file: int, size: int, offset: int) -> bytes:
         """At most `size` bytes."""
-        return self._files[fh].read(size, offset)
+        return self._files[file].read(size, offset)
 
-    def write(self, path: str | None, data: bytes, offset: int, fh: int) -> int:
+    def write(self, file: int, data: bytes, offset: int) -> int:
         """How much was written: all."""
         # Whoever has just opened it needs not ask again.
         self._file_bytes(time.monotonic())
-        return self._files[fh].write(data, offset)
+        return self._files[file].write(data, offset)
 
-    def truncate(self, path: str | None, length: int, fh: int | None = None) -> None:
-        """For ftruncate(2), and without a number for truncate(2)."""
+    def truncate(self, path: str | None, length: int, file: int = 0) -> None:
+        """For ftruncate(2), and without a file for truncate(2)."""
         self._file_bytes()
-        if fh:
-            self._files[fh].truncate(length)
+        if file:
+            self._files[file].truncate(length)
             return
-        number = self.open(_text(path), os.O_WRONLY)
+        assert path is not None
+        file = self.open(path, os.O_WRONLY)
         try:
-            self._files[number].truncate(length)
-            self._files[number].sync()
+            self._files[file].truncate(length)
+            self._files[file].sync()
         finally:
-            self.release(path, number)
+            self.release(path, file)
 
-    def flush(self, path: str | None, fh: int) -> None:
+    def flush(self, file: int) -> None:
         """For close(2), which tells its program what comes of it."""
-        self._files[fh].flush()
+        self._files[file].flush()
 
-    def fsync(self, path: str | None, datasync: int, fh: int) -> None:
+    def fsync(self, file: int) -> None:
         """For fsync(2)."""
-        self._files[fh].sync()
+        self._files[file].sync()
 
-    def release(self, path: str | None, fh: int) -> None:
+    def release(self, path: str, file: int) -> None:
         """Nobody has it open any more, and no program hears of an error."""
         try:
-            self._files[fh].close()
+            self._files[file].close()
         except OSError as error:
             self._log("warning", f"{path} was emptied, and still has its content: {error.strerror}")
         finally:
-            del self._files[fh]
+            del self._files[file]
 
     # Changes
 
@@ -320,52 +289,27 @@ class Operations:
         """A new link; the store refuses those that lead out of the files."""
         self._change({"do": "link", "path": path, "to": _text(to)}, {"do": "rights", "path": path, **self._owner()})
 
-    def unlink(self, path: str) -> None:
-        """Have a file or a link no more."""
-        if self._hidden.pop(_name(path), None) is not None:
-            # Nobody has it open any more.
-            return
+    def remove(self, path: str) -> None:
+        """Have a file, a link or an empty directory no more."""
         self._change({"do": "remove", "path": path})
 
-    def rmdir(self, path: str) -> None:
-        """Have an empty directory no more."""
-        self.unlink(path)
-
     def rename(self, path: str, to: str, flags: int) -> None:
-        """Have it elsewhere. If a file that is open here loses its name, the library first gives it another one, which
-        nobody knows but the library and this mount: else the kernel could ask nothing about it any more."""
-        kind, names = self._asked()
-        if _name(to).startswith(HIDDEN) and _name(to).encode() not in names:
-            ident = self._calls.ask(files.stat(path)).ident
-            if kind == UNLINK:
-                self._change({"do": "remove", "path": path})
-            # Else it is replaced next, in one step.
-            self._hidden[_name(to)] = ident
-            return
+        """Have it elsewhere."""
         if flags & ~RENAME_NOREPLACE:
             raise OSError(errno.EINVAL, "two files cannot change places")
         self._change({"do": "rename", "path": path, "to": to, "replaces": not flags})
 
     def chmod(self, path: str, mode: int) -> None:
         """Change what others may do."""
-        if self._nameless(path) is not None:
-            # It goes with the file.
-            return
         self._calls.change({"do": "rights", "path": self._owned(path), "mode": mode & 0o777})
 
     def chown(self, path: str, uid: int, gid: int) -> None:
         """Change whose it is; -1: not that."""
-        if self._nameless(path) is not None:
-            # It goes with the file.
-            return
         rights = {"owner": None if uid == -1 else user_name(uid), "group": None if gid == -1 else group_name(gid)}
         self._calls.change({"do": "rights", "path": self._owned(path), **rights})
 
     def utimens(self, path: str, mtime_ns: int) -> None:
         """Change its time."""
-        if self._nameless(path) is not None:
-            # It goes with the file.
-            return
         entry, process = self._calls.ask(files.stat(path)), self._process()
         own = [file for file in self._written(entry.ident) if file.pid == process.pid]
         if not own:
@@ -379,26 +323,6 @@ class Operations:
         self._file_bytes()
         for file in own:
             file.mtime_ns = max(0, mtime_ns)
-
-    # What there is not
-
-    def link(self, path: str, to: str) -> None:
-        """A second name for a file."""
-        raise OSError(errno.EPERM, "each file has one name")
-
-    def mknod(self, path: str, mode: int, device: int) -> None:
-        """Devices and pipes."""
-        raise OSError(errno.EPERM, "there are files, directories and links")
-
-    def lock(self, path: str | None, fh: int, command: int, lock: Any) -> None:
-        """For fcntl(2)."""
-        if lock.contents.l_type != fcntl.F_UNLCK:
-            raise OSError(errno.ENOLCK, "no lock here would hold on other nodes")
-
-    def flock(self, path: str, fh: int, operation: int) -> None:
-        """For flock(2)."""
-        if not operation & fcntl.LOCK_UN:
-            raise OSError(errno.ENOLCK, "no lock here would hold on other nodes")
 
 
 def _as_written(entry: files.FileEntry, file: OpenFile | None) -> Attributes:
@@ -417,14 +341,10 @@ def _wanted(flags: int) -> int:
     return wanted | (WRITE if flags & os.O_TRUNC else 0)
 
 
-def _name(path: str) -> str:
-    return path.rpartition("/")[2]
-
-
-def _text(path: str | None) -> str:
+def _text(path: str) -> str:
     """Names are text in UTF-8. The kernel looks for each before it does anything with it, so others come no further."""
     try:
-        (path or "").encode()
+        path.encode()
     except UnicodeEncodeError:
         raise OSError(errno.EILSEQ, "names are text in UTF-8") from None
-    return path or ""
+    return path

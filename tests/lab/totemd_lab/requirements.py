@@ -5,8 +5,6 @@ A test that cannot run is skipped with its reason; where CI is set everything ha
 
 import os
 import shutil
-from ctypes.util import find_library
-from importlib.util import find_spec
 from pathlib import Path
 from typing import NoReturn
 
@@ -33,8 +31,6 @@ def require_mounts() -> None:
         refuse("needs root, who mounts")
     if not Path("/dev/fuse").exists():
         refuse("needs /dev/fuse")
-    if find_library("fuse3") is None or find_spec("mfusepy") is None:
-        refuse("needs libfuse 3 (package libfuse3-3) and mfusepy")
 
 
 def _missing(item: pytest.Item) -> str | None:
