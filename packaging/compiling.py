@@ -40,7 +40,7 @@ HOT: Final = (
     "shell/qb_{connection,datagrams,door,memory}.py",
     "node/{alike,arrival,envelope,gate,held_effects,host,keys,knet_links,networks,node,sealing,timers,upcalls}.py",
     "node/whispers.py",
-    "files/{effects,entry,fragments,leases,locks,messages,pending,replica,round,state,tree}.py",
+    "files/{effects,entry,fragments,leases,locks,messages,operation_bytes,pending,replica,round,state,tree}.py",
     "filestore/{arguments,daemon,disk,helper,journal,kernel_writes,readiness,store,unwritten,watching}.py",
     "filestore/mount_*.py",
     "client/protocol.py",

@@ -34,7 +34,8 @@ from totemd.files.messages import (
     decode_message,
     encode_message,
 )
-from totemd.files.operations import Change, Release, checked_operation, decode_operation
+from totemd.files.operation_bytes import checked_operation, decode_operation
+from totemd.files.operations import Change, Release
 from totemd.files.state import OUTCOMES_MAX, State, first_version
 from totemd.files.steps import Put
 from totemd.files.tree import BUCKETS, bucket_of

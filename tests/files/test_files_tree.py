@@ -9,7 +9,8 @@ from totemd.errors import BadPacket
 from totemd.files import rights, state
 from totemd.files.entry import DEPTH_MAX, DIRECTORY, FILE, LINK, Entry, entry_from, is_safe_link
 from totemd.files.errors import FileError
-from totemd.files.operations import Change, SetLimits, unpack
+from totemd.files.operation_bytes import unpack
+from totemd.files.operations import Change, SetLimits
 from totemd.files.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights
 from totemd.files.tree import Rights, Tree, bucket_of
 

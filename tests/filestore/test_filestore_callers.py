@@ -4,7 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from totemd.files.operations import Change, checked_operation
+from totemd.files.operation_bytes import checked_operation
+from totemd.files.operations import Change
 from totemd.files.rights import Caller
 from totemd.files.steps import Put
 from totemd.filestore import callers

@@ -18,13 +18,14 @@ from file_steps import facts, operations
 from totemd.errors import MachineError
 from totemd.files.effects import Cause, Promise, Store
 from totemd.files.entry import Entry
-from totemd.files.operations import Change, checked_operation
+from totemd.files.operation_bytes import checked_operation
+from totemd.files.operations import Change
 from totemd.files.steps import Put
 from totemd.filestore import database, journal
 from totemd.filestore import disk as disk_module
 from totemd.filestore.database import Database
 from totemd.filestore.disk import Disk
-from totemd.filestore.helper import SLEEPS_MAX, Helper
+from totemd.filestore.helper import AGAIN_AFTER, SLEEPS_MAX, Helper
 from totemd.filestore.kernel_writes import KernelWrites
 from totemd.filestore.readiness import Readiness
 
@@ -309,12 +310,12 @@ def test_a_file_system_that_writes_first_keeps_a_thread_waiting_and_not_the_stor
     async def write():
         async with writing(tmp_path / "a") as writer:
             await writer.begin()
-            for number in range(2 * SLEEPS_MAX):
+            for number in range(SLEEPS_MAX + 2 * AGAIN_AFTER):
                 await writer.put("a", b"%d" % number)
             return facts(writer.state)
 
     wanted = trio.run(write)
-    assert len(begun) == SLEEPS_MAX
+    assert len(begun) == SLEEPS_MAX + 1, "it is tried again, seldom"
     assert facts(loaded(tmp_path / "a").state) == wanted
 
 

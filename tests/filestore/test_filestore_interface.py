@@ -22,7 +22,8 @@ from totemd.client.protocol import ClientProtocol
 from totemd.client.requests import Request
 from totemd.files import state
 from totemd.files.errors import ERRNOS
-from totemd.files.operations import Acquire, Change, Withdraw, checked_operation, decode_operation
+from totemd.files.operation_bytes import checked_operation, decode_operation
+from totemd.files.operations import Acquire, Change, Withdraw
 from totemd.files.rights import Caller
 from totemd.filestore import interface, outbox, server, store, watching
 from totemd.filestore.arguments import STEP_ARGUMENTS, step_from

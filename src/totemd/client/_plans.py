@@ -35,8 +35,11 @@ ANSWER_S: Final = 10.0
 
 def patience_s(request: Request[Any], answer_s: float = ANSWER_S) -> float:
     """How long to wait for an answer."""
-    times = (request.arguments.get(name, 0.0) for name in ("timeout_s", "wait_s"))
-    return answer_s + sum(max(0.0, time_s) for time_s in times if isinstance(time_s, (int, float)))
+    for name in ("timeout_s", "wait_s"):
+        time_s = request.arguments.get(name)
+        if isinstance(time_s, (int, float)) and time_s > 0:
+            answer_s += time_s
+    return answer_s
 
 
 def entries(path: str | int, *, whole: bool) -> Plan[tuple[FileEntry, ...]]:

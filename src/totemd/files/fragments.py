@@ -27,8 +27,9 @@ def split(message: bytes) -> Iterator[bytes]:
     """What has to be multicast, in this order."""
     size = SHORT_BYTES if PART_BYTES < len(message) <= PARTS_MAX * SHORT_BYTES else PART_BYTES
     count = max(1, -(-len(message) // size))
+    whole = memoryview(message)
     for number in range(count):
-        yield _HEAD.pack(number, count) + message[number * size : (number + 1) * size]
+        yield b"".join((_HEAD.pack(number, count), whole[number * size : (number + 1) * size]))
 
 
 def only_part(data: bytes) -> bytes:
@@ -42,7 +43,7 @@ class Joiner:
     """Puts each member's parts together."""
 
     def __init__(self) -> None:
-        self._parts: dict[Member, list[bytes]] = {}
+        self._parts: dict[Member, list[memoryview]] = {}
 
     def keep(self, before: Collection[Member], after: Collection[Member]) -> None:
         """The members have changed. Who has come has not got what was sent before, so nobody may use it."""
@@ -64,8 +65,8 @@ class Joiner:
         if parts is None or len(parts) != number:
             self._parts.pop(sender, None)
             return None
-        parts.append(data[_HEAD.size :])
+        parts.append(memoryview(data)[_HEAD.size :])
         if number + 1 < count:
             return None
         del self._parts[sender]
-        return parts[0] if count == 1 else b"".join(parts)
+        return b"".join(parts)

@@ -8,7 +8,8 @@ import msgpack
 
 from totemd.errors import BadPacket
 from totemd.files.errors import FileError
-from totemd.files.operations import Acquire, Expire, Release, Renew, Withdraw, unpack
+from totemd.files.operation_bytes import unpack
+from totemd.files.operations import Acquire, Expire, Release, Renew, Withdraw
 from totemd.record import record
 
 NAME_BYTES_MAX: Final = 255

@@ -7,7 +7,8 @@ import msgpack
 
 from totemd.errors import BadPacket
 from totemd.files.entry import Entry, entry_from
-from totemd.files.operations import COPY_BYTES, NUMBER_MAX, unpack
+from totemd.files.operation_bytes import unpack
+from totemd.files.operations import COPY_BYTES, NUMBER_MAX
 from totemd.files.state import EPOCH_MAX
 from totemd.files.tree import BUCKETS, bucket_of
 from totemd.record import record

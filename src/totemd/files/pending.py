@@ -6,7 +6,8 @@ from math import inf
 from typing import Final
 
 from totemd.files.errors import FileError
-from totemd.files.operations import Operation, decode_operation
+from totemd.files.operation_bytes import decode_operation
+from totemd.files.operations import Operation
 from totemd.files.state import Outcome
 
 PENDING_MAX: Final = 10_000

@@ -42,7 +42,8 @@ from totemd.files.messages import (
     encode_message,
 )
 from totemd.files.notes import Notes
-from totemd.files.operations import Admit, Dismiss, Operation, checked_operation, decode_operation
+from totemd.files.operation_bytes import checked_operation, decode_operation
+from totemd.files.operations import Admit, Dismiss, Operation
 from totemd.files.pending import PendingOperations
 from totemd.files.round import REASONS, Decision, Peer, decide
 from totemd.files.state import COPIES_MAX, OUTCOMES_MAX, Outcome, State, first_version

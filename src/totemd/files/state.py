@@ -14,6 +14,7 @@ from totemd.errors import BadPacket
 from totemd.files.entry import Entry
 from totemd.files.errors import FileError
 from totemd.files.locks import STORED, Locks, lock_from
+from totemd.files.operation_bytes import unpack
 from totemd.files.operations import (
     COPY_BYTES,
     Acquire,
@@ -26,7 +27,6 @@ from totemd.files.operations import (
     Renew,
     SetLimits,
     Withdraw,
-    unpack,
 )
 from totemd.files.rights import LOOKS_MAX, allowed
 from totemd.files.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights, Step

@@ -14,8 +14,10 @@ from totemd.client import requests
 from totemd.client.errors import CannotConnect, ConnectionLost, ProtocolError, TotemdClientError, TryAgain
 from totemd.client.protocol import (
     POST,
+    TOTEMD,
     ClientProtocol,
     Incoming,
+    OtherEnd,
     Pushed,
     Ready,
     Reply,
@@ -26,6 +28,7 @@ from totemd.client.records import Welcome
 from totemd.client.requests import Request
 from totemd.filestore.readiness import Readiness
 from totemd.ipc.frames import frame_head
+from totemd.record import record
 
 T = TypeVar("T")
 
@@ -44,6 +47,27 @@ _BYTES: Final = Struct(">BI")
 """What msgpack has in front of bytes: their kind, and how many there are."""
 
 
+@record
+class GroupMessage:
+    """What a member has sent: at its place in the order, or whispered."""
+
+    member: tuple[int, int]
+    data: bytes
+    is_ordered: bool
+
+
+def _decode_event(name: str, value: object) -> object:
+    """Messages without the client's records, which are not compiled: each change brings three."""
+    if name in ("deliver", "whisper") and isinstance(value, dict):
+        nodeid, pid, data = value.get("nodeid"), value.get("pid"), value.get("data")
+        if isinstance(nodeid, int) and isinstance(pid, int) and isinstance(data, bytes):
+            return GroupMessage((nodeid, pid), data, name == "deliver")
+    return TOTEMD.decode_event(name, value)
+
+
+_DAEMON: Final = OtherEnd(TOTEMD.program, TOTEMD.called, TOTEMD.socket, TOTEMD.variable, TOTEMD.for_whom, _decode_event)
+
+
 class Daemon:
     """`async with Daemon(...) as daemon`: a connection to the one on this machine, at `path` or where it usually is.
     Events go to `hear`, and `room` is called when messages are taken again."""
@@ -57,7 +81,7 @@ class Daemon:
         self._readiness = readiness
         self._hear = hear
         self._room = room
-        self._protocol = ClientProtocol("files")
+        self._protocol = ClientProtocol("files", _DAEMON)
         self._asked: dict[int, Callable[[Reply | None], None]] = {}
         """Requests by their ids; None: no answer will come."""
         self._ready = trio.Event()
@@ -136,9 +160,13 @@ class Daemon:
             answered.set()
             if reply is None:
                 return
-            found.append(reply.error or request.decode(reply.value))
-            if heed is not None and reply.error is None:
-                heed(found[0])  # type: ignore[arg-type]
+            if reply.error is not None:
+                found.append(reply.error)
+                return
+            value = request.decode(reply.value)
+            found.append(value)
+            if heed is not None:
+                heed(value)
 
         self._check()
         ident, frame = self._protocol.request(request)

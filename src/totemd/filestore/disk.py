@@ -14,7 +14,7 @@ import trio
 
 from totemd.errors import BadPacket
 from totemd.files.effects import Cause, Promise, Store
-from totemd.files.operations import decode_operation
+from totemd.files.operation_bytes import decode_operation
 from totemd.filestore.database import Database, Loaded
 from totemd.filestore.helper import Helper
 from totemd.filestore.journal import Batch, Journal

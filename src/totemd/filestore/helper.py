@@ -15,6 +15,10 @@ Job: TypeAlias = Callable[[], int]
 SLEEPS_MAX: Final = 8
 """Some file systems write first and return then. After so many times the thread waits for them."""
 
+AGAIN_AFTER: Final = 16
+AGAIN_AFTER_MAX: Final = 1 << 16
+"""After so many writes the kernel is tried again, then after twice as many: under load a quick disk looks alike."""
+
 
 class Helper:
     """Does one thing at a time. `bell` can be read when that has come to its end, and then `end` has to be called."""
@@ -28,6 +32,9 @@ class Helper:
         """Whether it is at work, and not the thread."""
         self._sleeps = 0
         """So many times, one after the other, the kernel has kept us waiting."""
+        self._passed_over = 0
+        self._again_after = AGAIN_AFTER
+        """How many writes it was not given since, and is not to be."""
         self._jobs: SimpleQueue[Job | None] = SimpleQueue()
         self._done: int | BaseException = 0
         self._thread = Thread(target=self._work, name="disk", daemon=True)
@@ -48,8 +55,15 @@ class Helper:
     def write(self, file: int, address: int, size: int, place: int) -> bool:
         """Have the kernel write what is at that address in memory, which has to stay as it is until the end. It begins
         at once, while a thread would wait for Python's lock. False: it takes none."""
-        if self._writes is None or self._sleeps == SLEEPS_MAX:
+        if self._writes is None:
             return False
+        if self._sleeps < SLEEPS_MAX:
+            self._again_after = AGAIN_AFTER
+        elif self._passed_over < self._again_after:
+            self._passed_over += 1
+            return False
+        else:
+            self._passed_over, self._again_after = 0, min(2 * self._again_after, AGAIN_AFTER_MAX)
         before = getrusage(RUSAGE_THREAD).ru_nvcsw
         try:
             self._is_kernels = self._writes.begin(file, address, size, place)

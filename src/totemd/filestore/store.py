@@ -13,9 +13,9 @@ from typing import Final, TypeVar
 
 import trio
 
-from totemd.client import Delivered, MembersChanged, Membership, QuorumStatus, requests
+from totemd.client import MembersChanged, Membership, QuorumStatus, requests
 from totemd.client.errors import TotemdClientError
-from totemd.client.records import Event, Whispered
+from totemd.client.records import Event
 from totemd.errors import BadPacket
 from totemd.files.effects import Announce, Answer, Effect, Promise, PutAside, Send, Store, Tell, Whisper
 from totemd.files.errors import FileError, NotKnown
@@ -24,7 +24,7 @@ from totemd.files.notes import Notes
 from totemd.files.operations import COPY_BYTES, Change, Operation
 from totemd.files.replica import SOON_S, Identity, Replica
 from totemd.files.state import Outcome, State, Stored
-from totemd.filestore.daemon import GROUP, Daemon
+from totemd.filestore.daemon import GROUP, Daemon, GroupMessage
 from totemd.filestore.disk import Disk
 from totemd.filestore.readiness import Readiness
 from totemd.filestore.unwritten import Unwritten
@@ -273,16 +273,18 @@ class FileStore:
         for event in events:
             self._hear(event)
 
-    def _hear(self, event: Event) -> None:
+    def _hear(self, event: Event | GroupMessage) -> None:
         assert self.replica is not None
         now = self._clock()
-        if isinstance(event, Delivered | Whispered):
-            hear = self.replica.received if isinstance(event, Delivered) else self.replica.whispered
+        if isinstance(event, GroupMessage):
             try:
-                hear((event.nodeid, event.pid), event.data, now)
+                if event.is_ordered:
+                    self.replica.received(event.member, event.data, now)
+                else:
+                    self.replica.whispered(event.member, event.data, now)
             except BadPacket as error:
                 self.refused += 1
-                self.log("debug", f"node {event.nodeid} has sent something else: {error}")
+                self.log("debug", f"node {event.member[0]} has sent something else: {error}")
         elif isinstance(event, MembersChanged):
             members = [(member.nodeid, member.pid) for member in event.members]
             self.replica.view((self.nodeid, os.getpid()), members, now)

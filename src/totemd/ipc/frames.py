@@ -46,7 +46,8 @@ class FrameDecoder:
 
     def __init__(self, bounds: FrameBounds = REQUEST_BOUNDS) -> None:
         self._bounds = bounds
-        self._buffer = bytearray()
+        self._buffer: bytes | bytearray = b""
+        """As it came, unless it had to be put together: most frames come whole."""
         self._start = 0
         self._broken: str | None = None
 
@@ -76,10 +77,15 @@ class FrameDecoder:
 
     def append(self, data: bytes) -> None:
         """Add `data` without decoding anything."""
-        if self._start:
-            del self._buffer[: self._start]
-            self._start = 0
-        self._buffer += data
+        buffer = self._buffer
+        if not buffer:
+            self._buffer = bytes(data)
+        elif isinstance(buffer, bytearray):
+            del buffer[: self._start]
+            buffer += data
+        else:
+            self._buffer = bytearray().join((memoryview(buffer)[self._start :], data))
+        self._start = 0
 
     def take(self) -> Frame | None:
         """Decode the next frame, or None if it is not complete; BadFrame if it is none."""
@@ -95,17 +101,16 @@ class FrameDecoder:
             return None
         begin = self._start + LENGTH_SIZE
         self._start = end = begin + length
-        body = bytes(memoryview(self._buffer)[begin:end])
-        if end == len(self._buffer):
-            self._buffer.clear()
-            self._start = 0
-        return self._decode(body)
+        buffer = self._buffer
+        if end == len(buffer):
+            self._buffer, self._start = b"", 0
+        return self._decode(memoryview(buffer)[begin:end])
 
     def _next_length(self) -> int:
         length: int = _LENGTH.unpack_from(self._buffer, self._start)[0]
         return length
 
-    def _decode(self, body: bytes) -> Frame:
+    def _decode(self, body: memoryview) -> Frame:
         try:
             frame = _unpack(
                 body,
@@ -126,8 +131,7 @@ class FrameDecoder:
 
     def _break(self, text: str) -> BadFrame:
         self._broken = text
-        self._buffer.clear()
-        self._start = 0
+        self._buffer, self._start = b"", 0
         return BadFrame(text)
 
 

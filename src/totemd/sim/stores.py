@@ -16,7 +16,8 @@ from totemd.files.effects import Answer, Effect, Promise, PutAside, Send, Store,
 from totemd.files.entry import Entry, entry_from
 from totemd.files.errors import FileError
 from totemd.files.locks import Locks
-from totemd.files.operations import Acquire, Change, Operation, Release, Renew, unpack
+from totemd.files.operation_bytes import unpack
+from totemd.files.operations import Acquire, Change, Operation, Release, Renew
 from totemd.files.replica import Identity, Replica
 from totemd.files.state import State, Stored
 from totemd.files.steps import MakeDirectory, Put, Remove, Rename, SetRights, Step
