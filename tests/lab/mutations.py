@@ -411,9 +411,9 @@ MUTATIONS = (
     Mutation(
         "the choice of who is left out depends on who chooses",
         totem.hearing.Hearing,
-        "_rings",
-        "return rings(votes,",
-        "return rings(votes | {self._me: 9},",
+        "_split",
+        "found = rings(votes,",
+        "found = rings(votes | {self._me: 9},",
         ("rest under a cut", "settles"),
         faults=PRESETS["cuts"],
         nodes=(5, 5),
