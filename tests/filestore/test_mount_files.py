@@ -13,9 +13,10 @@ from hypothesis import strategies as st
 
 from lonely_files import LonelyFiles
 from totemd.client import open_files
-from totemd.filestore import mount_calls, mount_operations
+from totemd.filestore import mount_calls, mount_operations, mount_requests, mount_wire
 from totemd.filestore.mount_calls import StoreCalls
 from totemd.filestore.mount_files import Room
+from totemd.filestore.mount_inodes import TOP
 from totemd.filestore.mount_operations import RENAME_NOREPLACE, Operations
 
 
@@ -387,3 +388,18 @@ def test_a_directory_may_have_thousands_of_files(program, files):
     for begin in range(0, len(names), 1000):
         files.change([{"do": "put", "path": f"/many/{name}", "data": b""} for name in names[begin : begin + 1000]])
     assert [name for name, *_ in program.mount.readdir(program.mount.opendir("/many"))] == [".", "..", *names]
+
+
+def test_of_many_open_directories_the_oldest_are_listed_anew(program, files, monkeypatch):
+    monkeypatch.setattr(mount_requests, "LISTED_MAX", 7)
+    requests = mount_requests.Requests(program.mount, lambda: None)
+
+    def read(number, place):
+        request = bytes(mount_wire.REQUEST.size) + mount_wire.TRANSFER_IN.pack(number, place, 4096)
+        return requests.answer(mount_wire.READDIR, TOP, request)
+
+    files.put("/before", b"")
+    numbers = [mount_wire.OPEN_OUT.unpack(requests.answer(mount_wire.OPENDIR, TOP, b""))[0] for _ in range(3)]
+    assert all(b"before" in read(number, 0) for number in numbers)
+    files.rename("/before", "/after")
+    assert [b"before" in read(number, 2) for number in reversed(numbers)] == [True, True, False]

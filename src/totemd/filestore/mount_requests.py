@@ -18,6 +18,9 @@ VALID_NS: Final = int(ATTRIBUTES_S * 1e9)
 NAME_BYTES: Final = 255
 PAGE_BYTES: Final = 4096
 
+LISTED_MAX: Final = 1_000_000
+"""Entries of all open directories together; beyond that the oldest are listed anew when they are read on."""
+
 WANTED: Final = (
     wire.POSIX_LOCKS
     | wire.FLOCK_LOCKS
@@ -247,12 +250,20 @@ class Requests:
         if listing is None or not place:
             found = enumerate(self._operations.readdir(self._directories[number]), 1)
             listing = [wire.encode_listed(name, kind, ident, following) for following, (name, kind, ident) in found]
-            self._listings[number] = listing
+            self._keep(number, listing)
         end = place
         while end < len(listing) and len(listing[end]) <= size:
             size -= len(listing[end])
             end += 1
         return b"".join(listing[place:end])
+
+    def _keep(self, number: int, listing: list[bytes]) -> None:
+        room = LISTED_MAX - len(listing)
+        for other, theirs in reversed(list(self._listings.items())):
+            room -= len(theirs)
+            if room < 0:
+                self._listings.pop(other, None)
+        self._listings[number] = listing
 
     def _releasedir(self, inode: Inode, request: bytes) -> bytes:
         number = _file(request)
