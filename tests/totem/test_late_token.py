@@ -513,6 +513,23 @@ NARROW = {
         *(3, 20602, 0.01),
         [(("stands", 1, 0.9199), 0.0021), (("forms", 3), 0.0012), (("side", {1}, "both"), 0)],
     ),
+    "it proposes a ring to which the others have agreed before it was cut off": (
+        *(5, 40648, 0.01),
+        [
+            (("stands", 4, 1.1608), 0.001),
+            (("link", 2, 4), 0.0028),
+            (("forms", 3), 0.001),
+            (("side", {1, 4}, "both"), 0),
+        ],
+    ),
+    "it wakes when the others have gone on": (
+        *(4, 42421, 0),
+        [(("forms", 3), 1.4542), (("forms", 1), 0.0001), (("side", {2}, "both"), 1.0759), (("stands", 2, 0.5706), 0)],
+    ),
+    "the token comes very late from one who is cut off with it": (
+        *(5, 45684, 0.01),
+        [(("side", {1, 2}, "from it"), 0.0028), (("stands", 1, 1.1632), 0.216), (("stands", 2, 0.5472), 0)],
+    ),
     "it gathers with joins that have waited for it": (
         *(4, 20572, 0.01),
         [(("link", 1, 2), 0.0011), (("forms", 4), 0.0839), (("stands", 1, 0.4076), 0.2857), (("side", {1}, "both"), 0)],

@@ -280,7 +280,7 @@ class Core:
         self.alone_deadline = inf
         """When a node that gathers has to know whether others may go on without it."""
         self.stood_still = self.has_slept = False
-        """Since the last token a timer came late; by more than a machine may be silent."""
+        """Since the last token a timer came late; so late, or the token itself, that it gives no quorum back."""
         self.woke_at = -inf
         """When one came late last."""
         self.alone_since = 0.0
@@ -488,8 +488,9 @@ class Core:
         if self.stood_still:
             self.stood_still = False
             self.alone_since = self.token_seen_at
-            alone_at = max(self.alone_at, self.suspicion.counted_on_until)
-            self.late_deadline = min(self.late_deadline, max(alone_at, self.now))
+            self._doubt_token()
+        elif self.alone_at < self.late_deadline and self.now > max(self.pauses.values(), default=-inf) + self.late_s:
+            self._doubt_token()
         self.token_seen_at = self.now
         self.suspecting = False
         if self.has_slept:
@@ -501,6 +502,13 @@ class Core:
             self.token_deadline = min(self.token_deadline, self.now + self.attempt_s)
         self.token_warned = False
         self.retransmit_deadline = self.now + self.parameters.token_retransmit_timeout_s
+
+    def _doubt_token(self) -> None:
+        """The others may give this node up before the next token is late, or may have already."""
+        alone_at = max(self.alone_at, self.suspicion.counted_on_until)
+        self.late_deadline = min(self.late_deadline, max(alone_at, self.now))
+        if alone_at <= self.now and self.state is State.OPERATIONAL and self.settled:
+            self.has_slept = True
 
     def silences(self, nodes: Collection[NodeId]) -> list[float]:
         """How long the machine of each may be silent, by its last join; 0: it does not say."""

@@ -25,6 +25,9 @@ HEARD_S: Final = 0.2
 ANSWERED_S: Final = 0.3
 """Within this all have answered who are there, if all goes well."""
 
+SILENT_JOINS: Final = 3.5
+"""Whoever was not heard for so many joins of its own is silent."""
+
 JOIN_CROWD = 8
 """For every so many nodes in sight, joins are repeated by one join timeout more seldom."""
 
@@ -355,11 +358,21 @@ def _commit_if_agreed(core: Core) -> None:
         core.failed = {}
         commit.propose(core)
     elif nodes and min(nodes) == core.me and core.hearing.shows_to_work(nodes):
-        if untold.is_waiting(core) or core.hearing.somebody_waits(nodes):
+        core.consensus.difference_update(_fallen_silent(core, nodes))
+        if not nodes <= core.consensus or untold.is_waiting(core) or core.hearing.somebody_waits(nodes):
             return
         if core.join_deadline <= core.now:
             send_join(core)
         commit.propose(core)
+
+
+def _fallen_silent(core: Core, nodes: set[NodeId]) -> list[NodeId]:
+    """Members that have agreed long ago, and may have been cut off since: all who pass the commit token on would count
+    on them for their quorum."""
+    if not core.suspicion.silence_s:
+        return []
+    since = core.now - SILENT_JOINS * join_interval_s(core)
+    return [nodeid for nodeid, at in core.suspicion.heard.items() if at < since and nodeid in nodes]
 
 
 def exclude(core: Core, nodes: Collection[NodeId]) -> None:

@@ -7,14 +7,11 @@ machine is as silent, need not be waited for as long as the consensus timeout sa
 from typing import Final
 
 from totemd.totem.core import STOOD_STILL_S, Core
-from totemd.totem.gather import candidates, join_interval_s
-from totemd.totem.suspicion import DEAD_BY_ONE_S, ask_machines, give_up, rested_s, waited_for_until
+from totemd.totem.gather import SILENT_JOINS, candidates, join_interval_s
+from totemd.totem.suspicion import DEAD_BY_ONE_S, ask_machines, give_up, rested_s, still_counting, waited_for_until
 from totemd.wire.packets import Sign
 
 LOOK_AGAIN_S: Final = 0.1
-
-SILENT_JOINS: Final = 3.5
-"""Whoever was not heard for so many joins of its own is silent."""
 
 ASKED_TIMES: Final = 2
 """How often a machine was asked, if its silence says something: then the first answer would be here."""
@@ -29,6 +26,8 @@ def look(core: Core) -> None:
         # What the others said meanwhile may be waiting to be read.
         suspicion.asked_at = now
         if not suspicion.stood_still:
+            if core.alone_deadline <= now:
+                core.reach(still_counting(core, core.proc))
             core.alone_deadline = max(core.alone_deadline, now + LOOK_AGAIN_S)
     suspicion.stood_still = stood_still
     said = core.hearing.counts(core.proc)

@@ -275,7 +275,7 @@ def look_in_gather(core: Core) -> None:
     may_be_alone = core.suspicion.silence_s > 0 and core.now - core.token_seen_at > core.suspicion.silence_s
     reached: list[NodeId] = [] if may_be_alone else list(core.new_memb)
     if core.may_have_waited(core.token_seen_at):
-        reached = [nodeid for nodeid in reached if nodeid == core.me or _counts_yet(core, _sure_at(core, nodeid))]
+        reached = still_counting(core, reached)
     if core.state is State.GATHER:
         if core.now >= core.suspicion.attempt_counts_until:
             reached = []
@@ -293,6 +293,11 @@ def _is_reached(core: Core, nodeid: NodeId) -> bool:
     silent_s = now - max(suspicion.begun_at, suspicion.heard.get(nodeid, 0.0))
     in_touch_at = min(core.hearing.heard_me_at(nodeid, now), _sure_at(core, nodeid))
     return not suspicion.silence_s or (silent_s <= suspicion.silence_s and _counts_yet(core, in_touch_at))
+
+
+def still_counting(core: Core, nodes: Collection[NodeId]) -> list[NodeId]:
+    """Those that cannot have given this node up, whatever has waited for it while it stood still."""
+    return [nodeid for nodeid in nodes if nodeid == core.me or _counts_yet(core, _sure_at(core, nodeid))]
 
 
 def _sure_at(core: Core, nodeid: NodeId) -> float:
