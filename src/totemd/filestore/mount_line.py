@@ -1,6 +1,6 @@
 """One of the mount's connections to the store: a request, and its answer.
 
-The client's own connection can do much more, and is not compiled: it took a third of the mount's time.
+The client's own connection can do much more, and is not compiled.
 """
 
 import select
