@@ -16,6 +16,7 @@ from totemd_chaos import recorder
 from totemd_chaos.network import Network
 from totemd_chaos.schedule import STORM_PERIOD_S, Action, Fault
 from totemd_chaos.stores import Store, stores_of
+from totemd_lab import native
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loads import compile_client
 from totemd_lab.nodes import Node, TotemdNode, View
@@ -303,10 +304,11 @@ class ChaosRing:
 
     # what is asked of it
 
-    def formed(self) -> bool:
-        """Whether all nodes form one ring in the eyes of all."""
-        views = self.views()
-        return len(set(views)) == 1 and views[0] is not None and len(views[0].members) == len(self.lab.nodes)
+    def whole(self) -> View | None:
+        """The ring of all nodes, if all say that they are in it."""
+        views = set(self.views())
+        view = views.pop()
+        return view if not views and view is not None and len(view.members) == len(self.lab.nodes) else None
 
     def views(self) -> list[View | None]:
         """What each node says of the cluster."""
@@ -322,6 +324,9 @@ class ChaosRing:
 
 
 def _view(node: Node) -> View | None:
+    if isinstance(node, TotemdNode) and (native.status(node.socket) or {}).get("ring_state") != "operational":
+        # Who gathers still names the ring that it has left, and may end up alone.
+        return None
     try:
         return node.view()
     except subprocess.TimeoutExpired:

@@ -140,9 +140,9 @@ class Run:
         ring.play(schedule, seconds, self._progress)
         ring.calm()
         calm = Calm(time.monotonic(), tuple(node.nodeid for node in ring.lab.nodes))
-        formed = wait_until(lambda: self._ticked(ring) and ring.formed(), plan.settle_s, 0.1)
-        one.settled_s = round(time.monotonic() - calm.time, 3)
-        if not formed:
+        formed_at = self._formed_at(ring)
+        one.settled_s = round((formed_at or time.monotonic()) - calm.time, 3)
+        if formed_at is None:
             views = "; ".join(f"{node!r} {view}" for node, view in zip(ring.lab.nodes, ring.views(), strict=True))
             one.violations.append(f"one ring: not formed {one.settled_s:.0f} s after the faults: {views}")
         one.violations += self._look_at_files(ring, programs, one)
@@ -164,6 +164,22 @@ class Run:
     def _ticked(self, ring: ChaosRing) -> bool:
         ring.tick()
         return True
+
+    def _formed_at(self, ring: ChaosRing) -> float | None:
+        """Wait for a ring of all that lasts; since when it has. A token that the last fault has taken is missed only
+        after its timeout."""
+        last, since = None, 0.0
+
+        def lasts() -> bool:
+            nonlocal last, since
+            ring.tick()
+            asked_at = time.monotonic()
+            view = ring.whole()
+            if view is None or view != last:
+                last, since = view, time.monotonic()
+            return asked_at - since > 1.5 * self._plan.token_ms / 1000
+
+        return since if wait_until(lasts, self._plan.settle_s, 0.1) else None
 
     def _has_files(self, ring: ChaosRing) -> bool:
         """Whether files can be changed everywhere within the time that they have for that."""
