@@ -28,6 +28,7 @@ HOT: Final = (
     "errors.py",
     "ids.py",
     "limits.py",
+    "packed.py",
     "wire/{cpg,groups,hearing,packets,service}.py",
     "totem/*.py",
     "groups/*.py",

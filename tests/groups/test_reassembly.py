@@ -1,5 +1,6 @@
 """Reassembly, fed by our packer and by the packing rules of corosync 3.1.7 as the specification gives them."""
 
+import tracemalloc
 from collections import deque
 
 import pytest
@@ -187,6 +188,19 @@ def test_endless_message_is_dropped_at_the_limit_and_memory_is_freed() -> None:
     assert reassembly.stats.too_long == 1
     assert reassembly.receive(SENDER, encode_group_packet(0, number, [b"end", b"next"])) == [b"next"]
     assert reassembly.unfinished_bytes == 0
+
+
+def test_tiny_pieces_take_little_more_memory_than_their_bytes() -> None:
+    reassembly = Reassembly()
+    packets = [encode_group_packet(number % 255 + 1, number, [b"xy"]) for number in range(256)]
+    reassembly.receive(SENDER, packets[0])
+    tracemalloc.start()
+    try:
+        assert all(reassembly.take_middle(SENDER, packet) for _ in range(100) for packet in packets[1:])
+        taken, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert taken < 2 * reassembly.unfinished_bytes
 
 
 def test_message_at_the_limit_is_delivered() -> None:

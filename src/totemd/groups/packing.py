@@ -13,7 +13,14 @@ rules. Their price is some room in packets; what they buy is that nobody loses a
 from typing import Final
 
 from totemd.record import record
-from totemd.wire.groups import GROUP_PACKET_HEADER_SIZE, PIECE_OVERHEAD, Buffer, encode_group_packet, encode_part
+from totemd.wire.groups import (
+    GROUP_PACKET_HEADER_SIZE,
+    PART_OVERHEAD,
+    PIECE_OVERHEAD,
+    Buffer,
+    encode_group_packet,
+    encode_part,
+)
 
 FRAGMENT_NUMBER_MAX: Final = 255
 """After it comes 1: 0 means that nothing follows."""
@@ -55,7 +62,7 @@ class Packer:
 
     def packets_needed(self, size: int) -> int:
         """At most this many packets come of adding `size` bytes, the one that stays open after it included."""
-        largest_piece = self.payload_size - GROUP_PACKET_HEADER_SIZE - PIECE_OVERHEAD
+        largest_piece = self.payload_size - PART_OVERHEAD
         return 1 - (-size // largest_piece)
 
     def add(self, head: bytes, data: Buffer, safe: bool) -> list[Payload]:
@@ -87,7 +94,7 @@ class Packer:
 
     def _cut(self, head: bytes, data: Buffer, safe: bool, complete: list[Payload]) -> None:
         """Fill packets with a message. Each of its bytes is copied once, into its packet."""
-        room = self.payload_size - GROUP_PACKET_HEADER_SIZE - PIECE_OVERHEAD
+        room = self.payload_size - PART_OVERHEAD
         if len(head) >= room:
             head, data = b"", head + data
         rest = memoryview(data)

@@ -10,11 +10,14 @@ messages that are packed behind are whole, and the other members deliver them.
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from totemd.ids import NodeId
 from totemd.limits import PROCESSOR_COUNT_MAX, REASSEMBLY_SIZE_MAX
-from totemd.wire.groups import decode_group_packet, middle_part
+from totemd.wire.groups import PART_OVERHEAD, continued_as, decode_group_packet
+
+SHORT_BYTES: Final = 512
+"""A shorter piece is not kept by itself: each takes some memory beyond its bytes."""
 
 
 @dataclass(slots=True)
@@ -34,11 +37,20 @@ class ReassemblyStats:
 class _Unfinished:
     """A message of which parts have come; `number` is what the next packet must continue."""
 
-    __slots__ = ("data", "number")
+    __slots__ = ("number", "pieces", "size")
 
-    def __init__(self, number: int, data: bytearray) -> None:
+    def __init__(self, number: int, piece: bytes) -> None:
         self.number = number
-        self.data = data
+        self.pieces = [piece]
+        """Joined at the end: a buffer that grows is moved again and again."""
+        self.size = len(piece)
+
+    def add(self, piece: bytes) -> None:
+        if len(self.pieces[-1]) < SHORT_BYTES:
+            self.pieces[-1] += piece
+        else:
+            self.pieces.append(piece)
+        self.size += len(piece)
 
 
 _Set: TypeAlias = dict[NodeId, _Unfinished]
@@ -72,19 +84,18 @@ class Reassembly:
     @property
     def unfinished_bytes(self) -> int:
         """Memory that unfinished messages take."""
-        return sum(len(one.data) for part in (self._regular, self._transitional) for one in part.values())
+        return sum(one.size for part in (self._regular, self._transitional) for one in part.values())
 
     def take_middle(self, sender: NodeId, payload: bytes) -> bool:
         """Take a packet that only makes the sender's unfinished message longer. False, and nothing has changed: it is
         anything else."""
         waiting = self.current.get(sender)
-        part = None if waiting is None else middle_part(payload)
-        if waiting is None or part is None:
+        if waiting is None:
             return False
-        fragmented, continuation, piece = part
-        if continuation != waiting.number or len(waiting.data) + len(piece) > REASSEMBLY_SIZE_MAX:
+        fragmented = continued_as(payload, waiting.number)
+        if not fragmented or waiting.size + len(payload) - PART_OVERHEAD > REASSEMBLY_SIZE_MAX:
             return False
-        waiting.data += piece
+        waiting.add(payload[PART_OVERHEAD:])
         waiting.number = fragmented
         return True
 
@@ -103,19 +114,19 @@ class Reassembly:
             if waiting is None:
                 self.stats.unknown_tails += 1
                 del pieces[0]
-            elif len(waiting.data) + len(pieces[0]) > REASSEMBLY_SIZE_MAX:
+            elif waiting.size + len(pieces[0]) > REASSEMBLY_SIZE_MAX:
                 self.stats.too_long += 1
                 del pieces[0]
             elif fragmented and len(pieces) == 1:
-                waiting.data.extend(pieces[0])
+                waiting.add(pieces[0])
                 waiting.number = fragmented
                 current[sender] = waiting
                 return []
             else:
-                waiting.data.extend(pieces[0])
-                pieces[0] = bytes(waiting.data)
+                waiting.add(pieces[0])
+                pieces[0] = b"".join(waiting.pieces)
         if fragmented and pieces:
-            self._begin(current, sender, _Unfinished(fragmented, bytearray(pieces.pop())))
+            self._begin(current, sender, _Unfinished(fragmented, pieces.pop()))
         return pieces
 
     def _begin(self, current: _Set, sender: NodeId, message: _Unfinished) -> None:

@@ -6,6 +6,7 @@ import msgpack
 
 from totemd.config.model import CmapEntry, CmapType
 from totemd.ids import NodeId, RingId
+from totemd.packed import packed_up_to_bytes
 from totemd.services.cmap import CmapChanged, TrackKind
 from totemd.services.cpg import (
     CpgChange,
@@ -168,8 +169,7 @@ class GroupEventEncoder:
 
 def deliver_head(group: bytes, nodeid: NodeId, pid: int, size_bytes: int) -> bytes:
     """The same value up to its data's bytes, of which there are so many."""
-    whole: bytes = _pack({"group": group, "nodeid": nodeid, "pid": pid, "data": bytes(size_bytes)})
-    return whole[: len(whole) - size_bytes]
+    return packed_up_to_bytes({"group": group, "nodeid": nodeid, "pid": pid, "data": b""}, size_bytes)
 
 
 def event_prefix(name: str, ident: int) -> bytes:

@@ -66,8 +66,8 @@ class GroupSubscription:
     def push_run(self, run: CpgRun) -> None:
         """Queue the events of messages that came together."""
         if run.heads[0].size > JOINED_BYTES_MAX:
-            for event in run.events():
-                self._deliver(event)
+            for head, data in zip(run.heads, run.data(), strict=True):
+                self._put(self._deliver_prefix + _mapped(head, run.nodeid), data, joined_max=0)
             return
         parts = []
         last, begin = None, b""
@@ -80,10 +80,8 @@ class GroupSubscription:
 
     def _beginning(self, head: McastHead, nodeid: NodeId) -> bytes:
         """What precedes the data in a frame."""
-        if not head.mapped:
-            head.mapped = deliver_head(head.group, nodeid, head.pid, head.size)
-        prefix = self._deliver_prefix
-        return frame_head(len(prefix) + len(head.mapped) + head.size) + prefix + head.mapped
+        prefix = self._deliver_prefix + _mapped(head, nodeid)
+        return frame_head(len(prefix) + head.size) + prefix
 
     def disconnect(self) -> None:
         """The process is gone: it leaves its group."""
@@ -103,6 +101,12 @@ class GroupSubscription:
             self._session.send_chunks(head + encoded)
         else:
             self._session.send_chunks(head, encoded)
+
+
+def _mapped(head: McastHead, nodeid: NodeId) -> bytes:
+    if not head.mapped:
+        head.mapped = deliver_head(head.group, nodeid, head.pid, head.size)
+    return head.mapped
 
 
 class CmapSubscription:

@@ -19,6 +19,8 @@ _TYPE_OFFSET: Final = 3
 _SEQ_END: Final = 17
 """Where packets have their type, and the ordering token its seq (protocol/, chapter "Packets")."""
 
+_MCAST: Final = int(PacketType.MCAST)
+
 _RANKS: dict[int, int] = {
     PacketType.ORF_TOKEN: 1,
     PacketType.TOKEN_LOAN: 1,
@@ -30,9 +32,11 @@ _RANKS: dict[int, int] = {
 
 def arrange(datagrams: list[Datagram]) -> list[Datagram]:
     """Data, then ordering tokens, then asks for them, then joins, then commit tokens; each in order of arrival."""
-    if len(datagrams) < 2:
-        return datagrams
-    return sorted(datagrams, key=_rank)
+    for datagram in datagrams:
+        data = datagram[0]
+        if len(data) > _TYPE_OFFSET and data[_TYPE_OFFSET] != _MCAST:
+            return sorted(datagrams, key=_rank)
+    return datagrams
 
 
 def _rank(datagram: Datagram) -> int:

@@ -41,10 +41,14 @@ def take_in_order(
     if core.high != seq:
         return 0
     at = begin
+    known: NodeId | str | None = None
+    owner: NodeId | None = None
     while at < end:
         data, source = datagrams[at]
-        if data[:5] != PLAIN_MCAST_HEAD or len(data) < MCAST_HEADER_SIZE:
+        if not data.startswith(PLAIN_MCAST_HEAD) or len(data) < MCAST_HEADER_SIZE:
             break
+        if source is not known:
+            known, owner = source, node_of(source)
         sender, originator, number, this_seqno, its_rep, its_ring_seq, guarantee = unpack_plain_mcast(data)
         if (
             number != seq + 1
@@ -54,7 +58,7 @@ def take_in_order(
             or sender != originator
             or sender == core.me
             or sender not in memb
-            or node_of(source) != sender
+            or owner != sender
         ):
             break
         seq = number

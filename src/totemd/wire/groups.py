@@ -26,6 +26,8 @@ GROUP_NAMES_MAX: Final = 16
 GROUP_PACKET_HEADER_SIZE: Final = 8
 PIECE_OVERHEAD: Final = 2
 """Bytes that every piece costs in the table of lengths."""
+PART_OVERHEAD: Final = GROUP_PACKET_HEADER_SIZE + PIECE_OVERHEAD
+"""In front of a packet's only piece."""
 
 Buffer: TypeAlias = bytes | memoryview
 
@@ -33,7 +35,6 @@ Buffer: TypeAlias = bytes | memoryview
 _PACKET: Final = tuple(Struct(f"<hhBBH{count}H") for count in range(129))
 _HEADER: Final = _PACKET[0]
 _ONE: Final = _PACKET[1]
-_ONE_SIZE: Final = _ONE.size
 _LENGTHS: Final = tuple(Struct(f"<{count}H") for count in range(129))
 _NAME: Final = Struct("<HH")
 _U16: Final = Struct("<H")
@@ -91,15 +92,20 @@ def whole_bodies(payload: bytes, header: bytes) -> list[bytes] | None:
     return bodies if start == size else None
 
 
-def middle_part(payload: bytes) -> tuple[int, int, memoryview] | None:
-    """`fragmented`, `continuation` and the only piece of a packet that is nothing but the middle of a message; None for
-    every other packet, be it valid or not."""
-    if len(payload) <= _ONE_SIZE:
-        return None
-    _, _, fragmented, continuation, count, length = _ONE.unpack_from(payload)
-    if count != 1 or not fragmented or not continuation or length != len(payload) - _ONE_SIZE:
-        return None
-    return fragmented, continuation, memoryview(payload)[_ONE_SIZE:]
+def continued_as(payload: bytes, continuation: int) -> int:
+    """`fragmented` of a packet that is nothing but the middle of a message, with that `continuation`; 0 for every other
+    packet, be it valid or not. Its piece begins at PART_OVERHEAD."""
+    size = len(payload) - PART_OVERHEAD
+    # Compiled, single bytes are read without an object being made.
+    if (
+        size <= 0
+        or payload[5] != continuation
+        or payload[6] != 1
+        or payload[7]
+        or payload[8] + 256 * payload[9] != size
+    ):
+        return 0
+    return payload[4]
 
 
 def encode_part(fragmented: int, continuation: int, piece: Buffer) -> bytes:

@@ -74,7 +74,7 @@ class McastHeads:
 class CpgRun:
     """Messages of one node to one group that came together, in their order."""
 
-    __slots__ = ("bodies", "encoded", "heads", "nodeid")
+    __slots__ = ("_data", "bodies", "encoded", "heads", "nodeid")
 
     def __init__(self, nodeid: NodeId, heads: list[McastHead], bodies: list[bytes]) -> None:
         """At least one of each; `bodies` are whole cpg messages."""
@@ -83,12 +83,19 @@ class CpgRun:
         self.bodies = bodies
         self.encoded: list[bytes] = []
         """Whatever the front for libcpg makes of it, once for all its clients."""
+        self._data: list[bytes] = []
+
+    def data(self) -> list[bytes]:
+        """What the messages carry; the same objects for all who ask."""
+        if not self._data:
+            self._data = [body[MCAST_OVERHEAD:] for body in self.bodies]
+        return self._data
 
     def events(self) -> list[CpgDelivered]:
         """The same messages, one by one."""
         return [
-            CpgDelivered(head.group, self.nodeid, head.pid, body[MCAST_OVERHEAD:])
-            for head, body in zip(self.heads, self.bodies, strict=True)
+            CpgDelivered(head.group, self.nodeid, head.pid, data)
+            for head, data in zip(self.heads, self.data(), strict=True)
         ]
 
 

@@ -1,0 +1,15 @@
+"""msgpack up to the last bytes, beside the library's own."""
+
+import msgpack
+from hypothesis import given
+from hypothesis import strategies as st
+
+from totemd.packed import packed_up_to_bytes
+
+sizes = st.sampled_from([0, 1, 255, 256, 65535, 65536]) | st.integers(0, 100_000)
+
+
+@given(st.lists(st.integers(0, 2**63) | st.binary()), sizes)
+def test_it_is_what_the_library_makes(before, size):
+    data = b"x" * size
+    assert packed_up_to_bytes([*before, {"data": b""}], size) + data == msgpack.packb([*before, {"data": data}])
