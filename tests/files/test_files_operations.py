@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from random import Random
 
 import pytest
 from hypothesis import given
@@ -12,7 +13,7 @@ from file_steps import check_counts, copies, facts, new_state, operations
 from totemd.errors import BadPacket
 from totemd.files.entry import Entry
 from totemd.files.errors import FileError
-from totemd.files.fragments import PART_BYTES, Joiner, split
+from totemd.files.fragments import PART_BYTES, Joiner, is_followed, split
 from totemd.files.messages import (
     LIFE_BYTES,
     Ask,
@@ -33,6 +34,7 @@ from totemd.files.messages import (
     Whole,
     decode_message,
     encode_message,
+    encode_submitted,
 )
 from totemd.files.operation_bytes import checked_operation, decode_operation
 from totemd.files.operations import Change, Release
@@ -218,6 +220,21 @@ def test_large_messages_are_put_together_again(tail, parts):
     joiner = Joiner()
     found = [joiner.take((1, 1), part) for part in split(message)]
     assert found == [None] * (len(found) - 1) + [message]
+
+
+@given(st.integers(0, 3 * PART_BYTES), st.data())
+def test_a_message_in_two_pieces_has_the_same_parts(size, data):
+    message = Random(size).randbytes(size)
+    at = data.draw(st.integers(0, size))
+    parts = list(split(message[:at], message[at:]))
+    assert parts == list(split(message))
+    assert [is_followed(part) for part in parts] == [True] * (len(parts) - 1) + [False]
+
+
+@given(rounds, numbers, st.lists(st.tuples(numbers, st.binary(max_size=300)), min_size=1))
+def test_operations_in_two_pieces_are_the_same_message(round_, time_ns, numbered):
+    message = Submitted(round_, time_ns, tuple(numbered))
+    assert b"".join(encode_submitted(message)) == encode_message(message)
 
 
 def test_parts_whose_beginning_somebody_has_not_got_are_of_no_use():

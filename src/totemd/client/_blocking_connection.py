@@ -27,6 +27,7 @@ from totemd.client.protocol import (
 )
 from totemd.client.records import Welcome
 from totemd.client.requests import Request
+from totemd.client.sockets import new_socket
 
 T = TypeVar("T")
 E = TypeVar("E")
@@ -40,7 +41,7 @@ _RECEIVE_SIZE_BYTES = 120 * 1024
 
 def open_socket(where: str, end: OtherEnd, timeout_s: float) -> socket.socket:
     """A connection on which nothing was said yet. CannotConnect."""
-    connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    connection = new_socket(end.buffer_bytes)
     connection.settimeout(timeout_s)
     try:
         connection.connect(where)

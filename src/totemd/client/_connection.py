@@ -288,7 +288,7 @@ async def open_connection(path: str, name: str, backlog: Backlog, end: OtherEnd 
     """Connect and exchange hellos. Raises CannotConnect, ProtocolError, or Refused ("access")."""
     try:
         with anyio.fail_after(HELLO_TIMEOUT_S):
-            stream = await open_stream(path)
+            stream = await open_stream(path, end.buffer_bytes)
             protocol = ClientProtocol(name, end)
             try:
                 welcome = await _hello(stream, protocol)

@@ -8,6 +8,8 @@ import socket
 
 import anyio
 
+from totemd.client.sockets import new_socket
+
 AGAIN_S = 0.01
 """So soon it is tried again to connect, where too many others do."""
 
@@ -49,9 +51,9 @@ class LocalStream:
         self._socket.close()
 
 
-async def open_stream(path: str) -> LocalStream:
+async def open_stream(path: str, buffer_bytes: int) -> LocalStream:
     """Connect. OSError."""
-    connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    connection = new_socket(buffer_bytes)
     try:
         connection.setblocking(False)
         while True:

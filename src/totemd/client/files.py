@@ -21,6 +21,7 @@ from totemd.client import records
 from totemd.client.errors import ProtocolError
 from totemd.client.protocol import OtherEnd
 from totemd.client.requests import Request
+from totemd.limits import FILES_BUFFER_BYTES
 from totemd.record import record
 
 T = TypeVar("T")
@@ -201,6 +202,7 @@ TOTEMD_FILES: Final = OtherEnd(
     variable=SOCKET_VARIABLE,
     for_whom="everybody may use it, so its directory must be open to all",
     decode_event=_decode_event,
+    buffer_bytes=FILES_BUFFER_BYTES,
 )
 
 

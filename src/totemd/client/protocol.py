@@ -45,6 +45,8 @@ class OtherEnd:
     """Who may use the socket."""
     decode_event: Callable[[str, object], object]
     """What an event says, by its name; None for a name that this version does not know."""
+    buffer_bytes: int = 0
+    """For what is sent there; 0: the usual."""
 
 
 TOTEMD: Final = OtherEnd(

@@ -10,9 +10,9 @@ from totemd.files.messages import Member
 PART_BYTES: Final = 256 * 1024
 """The most in a part: small enough for others to get their turn between two."""
 
-SHORT_BYTES: Final = 64 * 1024
+SHORT_BYTES: Final = 60 * 1024 - 256
 """In a part of what needs several anyway, but for the largest: the first ones arrive while the others are on their
-way."""
+way. A daemon reads so much at once, and sends it in one burst of packets of the usual size."""
 
 MESSAGE_BYTES_MAX: Final = 64 * 1024 * 1024
 """Of all parts of one message."""
@@ -23,13 +23,22 @@ _HEAD: Final = Struct(">II")
 """The part's number, and how many there are."""
 
 
-def split(message: bytes) -> Iterator[bytes]:
-    """What has to be multicast, in this order."""
-    size = SHORT_BYTES if PART_BYTES < len(message) <= PARTS_MAX * SHORT_BYTES else PART_BYTES
-    count = max(1, -(-len(message) // size))
-    whole = memoryview(message)
+def split(begin: bytes, rest: bytes = b"") -> Iterator[bytes]:
+    """What has to be multicast for the message that these two are, in this order."""
+    length = len(begin) + len(rest)
+    size = SHORT_BYTES if PART_BYTES < length <= PARTS_MAX * SHORT_BYTES else PART_BYTES
+    count = max(1, -(-length // size))
+    first, second = memoryview(begin), memoryview(rest)
     for number in range(count):
-        yield b"".join((_HEAD.pack(number, count), whole[number * size : (number + 1) * size]))
+        at, end = number * size, (number + 1) * size
+        of_rest = second[max(0, at - len(begin)) : max(0, end - len(begin))]
+        yield b"".join((_HEAD.pack(number, count), first[at:end], of_rest))
+
+
+def is_followed(part: bytes) -> bool:
+    """Whether `split` gave another one behind this."""
+    number, count = _HEAD.unpack_from(part)
+    return bool(number + 1 < count)
 
 
 def only_part(data: bytes) -> bytes:

@@ -11,6 +11,7 @@ from totemd.files.operation_bytes import unpack
 from totemd.files.operations import COPY_BYTES, NUMBER_MAX
 from totemd.files.state import EPOCH_MAX
 from totemd.files.tree import BUCKETS, bucket_of
+from totemd.packed import packed_up_to_bytes
 from totemd.record import record
 
 PROTOCOL: Final = 2
@@ -226,6 +227,13 @@ def encode_message(message: Message) -> bytes:
         fields = [getattr(message, name) for name in kind.__match_args__]
     packed: bytes = msgpack.packb([_KINDS.index(type(message)), *fields])
     return packed
+
+
+def encode_submitted(message: Submitted) -> tuple[bytes, bytes]:
+    """The same bytes in two pieces: a large operation is the last, and stays where it is."""
+    *others, (number, last) = message.operations
+    fields = [_KINDS.index(Submitted), message.round, message.time_ns, [*others, (number, b"")]]
+    return packed_up_to_bytes(fields, len(last)), last
 
 
 def encode_log(entries: Iterable[LogEntry]) -> list[list[object]]:

@@ -46,12 +46,14 @@ _OPERATIONS: Final[tuple[type[Any], ...]] = (
 def checked_operation(operation: Operation, *, is_good: bool = False) -> tuple[bytes, Operation]:
     """As bytes, which are the number of its kind and then its fields, and what all make of these. FileError: nobody
     would take it. `is_good`: all its fields were looked at already."""
-    fields: list[object] = _fields(operation)
+    fields: list[object]
     if isinstance(operation, Change):
         if len(operation.steps) > STEPS_MAX:
             raise FileError("too_big", f"a change has at most {STEPS_MAX} steps, not {len(operation.steps)}")
         steps = [[_STEPS.index(type(step)), *_fields(step)] for step in operation.steps]
         fields = [operation.caller.user, operation.caller.groups, *steps]
+    else:
+        fields = _fields(operation)
     try:
         packed: bytes = msgpack.packb([_OPERATIONS.index(type(operation)), *fields])
         decoded = operation if is_good else decode_operation(packed)

@@ -40,6 +40,7 @@ from totemd.files.messages import (
     Whole,
     decode_message,
     encode_message,
+    encode_submitted,
 )
 from totemd.files.notes import Notes
 from totemd.files.operation_bytes import checked_operation, decode_operation
@@ -536,7 +537,8 @@ class Replica:
             operations = self._pending.send(self.now, self.state.count)
             if operations:
                 self._has_sent = True
-                self._send(Submitted(self._round, self._wall_ns(), operations))
+                for part in split(*encode_submitted(Submitted(self._round, self._wall_ns(), operations))):
+                    self._emit(Send(part, self._round))
 
     def _send_pending(self) -> None:
         """What was under way when the last round ended: it was done, or never will be by what was sent then."""

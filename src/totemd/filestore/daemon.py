@@ -1,10 +1,8 @@
 """The store's connection to the daemon: what that says of the group and of the ring is heard at once and in its order,
 and what the store wants to say to the group goes out without a wait."""
 
-import socket
 from collections import deque
-from collections.abc import Callable
-from struct import Struct
+from collections.abc import Callable, Sequence
 from typing import Any, Final, Self, TypeVar
 
 import msgpack
@@ -26,14 +24,15 @@ from totemd.client.protocol import (
 )
 from totemd.client.records import Welcome
 from totemd.client.requests import Request
+from totemd.client.sockets import new_socket
 from totemd.filestore.readiness import Readiness
+from totemd.ipc.access import FILES
 from totemd.ipc.frames import frame_head
+from totemd.limits import FILES_BUFFER_BYTES
+from totemd.packed import bytes_head
 from totemd.record import record
 
 T = TypeVar("T")
-
-GROUP: Final = b"totemd.files"
-"""Only root's programs and the daemon's own may be in it."""
 
 HELLO_S: Final = 10.0
 """How long the daemon may take to answer our hello."""
@@ -41,10 +40,7 @@ HELLO_S: Final = 10.0
 READY_S: Final = 1.0
 """What was refused for a moment is asked again after so long, though the daemon has not said that it can be."""
 
-_RECEIVE_BYTES: Final = 256 * 1024
-
-_BYTES: Final = Struct(">BI")
-"""What msgpack has in front of bytes: their kind, and how many there are."""
+_RECEIVE_BYTES: Final = 2 * FILES_BUFFER_BYTES
 
 
 @record
@@ -88,12 +84,15 @@ class Daemon:
         """The next "ready"."""
         self._changed = trio.Event()
         """The daemon has greeted, or this has ended."""
-        self._unsent: deque[bytes | memoryview] = deque()
+        self._unsent: deque[memoryview] = deque()
         """What the socket has not taken yet."""
+        self._held: list[bytes] = []
+        """Posts that go with the next: a daemon that is woken for each takes this processor, and both work in turns."""
+        self._held_bytes = 0
         self._heads = {0: _head()}
         """What is in front of messages to all, and to those on one node."""
         where = socket_path(path)
-        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        self._socket = new_socket(FILES_BUFFER_BYTES)
         self._socket.setblocking(False)
         try:
             self._socket.connect(where)
@@ -181,31 +180,35 @@ class Daemon:
 
     # What is said
 
-    def post(self, data: bytes, only: int = 0) -> bool:
+    def post(self, data: bytes, only: int = 0, *, more: bool = False) -> bool:
         """Multicast to the group; `only`: for the members on that node alone, soon and at no place of the order, or it
-        gets lost. False: it was not taken, and `room` will be called."""
+        gets lost. `more`: another one follows at once. False: it was not taken, and `room` will be called."""
         if self._unsent or self.failure is not None:
             return False
         only = only if self._protocol.may_whisper else 0
         head = self._heads.get(only)
         if head is None:
             head = self._heads[only] = _head(only)
-        kind = _BYTES.pack(0xC6, len(data))
-        self._send(b"".join((frame_head(len(head) + len(kind) + len(data)), head, kind, data)))
+        kind = bytes_head(len(data))
+        self._held += (frame_head(len(head) + len(kind) + len(data)) + head + kind, data)
+        self._held_bytes += len(data)
+        if not more or self._held_bytes > FILES_BUFFER_BYTES:
+            pieces, self._held, self._held_bytes = self._held, [], 0
+            self._send(*pieces)
         return True
 
-    def _send(self, frame: bytes) -> None:
+    def _send(self, *pieces: bytes) -> None:
+        taken = 0 if self._unsent else self._take(pieces)
+        for piece in pieces:
+            if taken < len(piece):
+                self._unsent.append(memoryview(piece)[taken:])
+            taken = max(0, taken - len(piece))
         if self._unsent:
-            self._unsent.append(frame)
-            return
-        taken = self._take(frame)
-        if taken < len(frame):
-            self._unsent.append(memoryview(frame)[taken:])
             self._readiness.expect(self._socket.fileno(), room=True)
 
-    def _take(self, data: bytes | memoryview) -> int:
+    def _take(self, pieces: Sequence[bytes | memoryview]) -> int:
         try:
-            return self._socket.send(data)
+            return self._socket.sendmsg(pieces)
         except OSError:
             # Whoever reads learns why, if it was more than that there is no room.
             return 0
@@ -213,9 +216,9 @@ class Daemon:
     def _send_rest(self) -> None:
         while self._unsent:
             first = self._unsent[0]
-            taken = self._take(first)
+            taken = self._take([first])
             if taken < len(first):
-                self._unsent[0] = memoryview(first)[taken:]
+                self._unsent[0] = first[taken:]
                 return
             self._unsent.popleft()
         self._readiness.expect(self._socket.fileno(), room=False)
@@ -275,7 +278,7 @@ class Daemon:
 
 def _head(only: int = 0) -> bytes:
     """A request to multicast, encoded up to the data."""
-    request = requests.cpg_whisper(GROUP, b"", only) if only else requests.cpg_post(GROUP, b"", safe=False)
+    request = requests.cpg_whisper(FILES, b"", only) if only else requests.cpg_post(FILES, b"", safe=False)
     arguments = {name: value for name, value in request.arguments.items() if name != "data"}
     packed: bytes = msgpack.packb({"id": POST, "do": request.do, "with": {**arguments, "data": b""}})
     return packed[: -len(msgpack.packb(b""))]

@@ -163,7 +163,7 @@ class Disk:
     def _append(self, causes: Sequence[Cause]) -> bool:
         """Have the journal get these operations, which go on from what is on the disk. False: it has no room."""
         data = Batch(self._version, time.time_ns(), self._digest, tuple(causes)).encode()
-        if not self._journal.has_room(len(data), self._settled):
+        if not self._journal.has_room(len(data[0]) + len(data[1]), self._settled):
             return False
         self._journal.begin(data, self._version)
         return True

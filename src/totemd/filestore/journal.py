@@ -6,9 +6,10 @@ take it several times as long, and while one is in use the database takes over w
 
 import os
 from collections.abc import Iterator
+from contextlib import suppress
 from ctypes import addressof, c_char
 from functools import partial
-from mmap import mmap
+from mmap import MADV_HUGEPAGE, MAP_PRIVATE, mmap
 from pathlib import Path
 from struct import Struct
 from typing import Final
@@ -18,6 +19,7 @@ import msgpack
 
 from totemd.files.effects import Cause
 from totemd.filestore.helper import Helper
+from totemd.packed import packed_up_to_bytes
 from totemd.record import record
 
 BLOCK_BYTES: Final = 4096
@@ -33,8 +35,8 @@ SHORT_BYTES: Final = 64 * 1024
 """For longer batches it gets only as long as they need: most of what is written is to be of use."""
 
 _USUAL_BYTES: Final = 2 * 1024 * 1024
-"""Memory for so much is kept: to get some for each batch would take longer than all else that is done for it. As long
-as none is so large the kernel gives less."""
+"""Memory for so much is kept: to get some for each batch would take longer than all else that is done for it. That is
+one huge page of most machines."""
 
 _HEAD: Final = Struct(">16sII")
 """In front of each batch: whose it is, how long, and its checksum. Users do not know the first, so nothing that they
@@ -50,11 +52,11 @@ class Batch:
     digest: bytes
     causes: tuple[Cause, ...]
 
-    def encode(self) -> bytes:
-        """As bytes."""
+    def encode(self) -> tuple[bytes, bytes]:
+        """As bytes, in two pieces: a large operation is the last, and stays where it is."""
         causes = [[one.life, one.number, one.time_ns, one.operation] for one in self.causes]
-        packed: bytes = msgpack.packb([self.before, self.time_ns, self.digest, causes])
-        return packed
+        last, causes[-1][-1] = self.causes[-1].operation, b""
+        return packed_up_to_bytes([self.before, self.time_ns, self.digest, causes], len(last)), last
 
 
 def batch_from(data: bytes) -> Batch:
@@ -84,8 +86,7 @@ class Journal:
         """The version before the last batch in each file."""
         self._present = 0
         self._place = 0
-        # Memory of its own begins with a page, as a disk wants it that is written to without the kernel's.
-        self._memory = mmap(-1, _USUAL_BYTES)
+        self._memory = _in_one_piece(_USUAL_BYTES)
         self._address = addressof(c_char.from_buffer(self._memory))
         self._begun = 0, 0, 0
         """What is being written: the version before it, its size in the file, and where the next one begins."""
@@ -125,11 +126,12 @@ class Journal:
             self._present, self._place = 1 - self._present, 0
         return self._place + size <= PART_BYTES
 
-    def begin(self, data: bytes, before: int) -> None:
+    def begin(self, data: tuple[bytes, bytes], before: int) -> None:
         """Have an encoded batch written, which begins with that version. When the helper is ready `end` follows."""
         place, known = self._place, self._sizes[self._present]
-        end = place + _whole(_HEAD.size + len(data), BLOCK_BYTES)
-        size = (end if end <= known or len(data) > SHORT_BYTES else _whole(end, GROWS_BYTES)) - place
+        length = len(data[0]) + len(data[1])
+        end = place + _whole(_HEAD.size + length, BLOCK_BYTES)
+        size = (end if end <= known or length > SHORT_BYTES else _whole(end, GROWS_BYTES)) - place
         self._begun = before, size, end
         if size > _USUAL_BYTES:
             self._helper.begin(partial(self._write_much, data, size))
@@ -140,19 +142,19 @@ class Journal:
         if end > known or not self._helper.write(self._files[self._present], self._address, size, place):
             self._helper.begin(partial(self._write, self._memory, size))
 
-    def _fill(self, memory: mmap, data: bytes) -> None:
-        memory.seek(0)
-        memory.write(_HEAD.pack(self._copy, len(data), crc32(data)))
-        memory.write(data)
+    def _fill(self, memory: memoryview, data: tuple[bytes, bytes]) -> None:
+        first, last = data
+        head = _HEAD.pack(self._copy, len(first) + len(last), crc32(last, crc32(first))) + first
+        memory[: len(head)] = head
+        memory[len(head) : len(head) + len(last)] = last
 
-    def _write_much(self, data: bytes, size: int) -> int:
-        with mmap(-1, size) as memory:
-            self._fill(memory, data)
-            return self._write(memory, size)
+    def _write_much(self, data: tuple[bytes, bytes], size: int) -> int:
+        memory = _in_one_piece(size)
+        self._fill(memory, data)
+        return self._write(memory, size)
 
-    def _write(self, memory: mmap, size: int) -> int:
-        with memoryview(memory) as whole, whole[:size] as part:
-            return os.pwritev(self._files[self._present], [part], self._place, os.RWF_DSYNC)
+    def _write(self, memory: memoryview, size: int) -> int:
+        return os.pwritev(self._files[self._present], [memory[:size]], self._place, os.RWF_DSYNC)
 
     def end(self) -> None:
         """What `begin` has begun is on the disk."""
@@ -167,6 +169,16 @@ class Journal:
         """Nothing is lost without it, once the helper has ended."""
         for file in self._files:
             os.close(file)
+
+
+def _in_one_piece(size: int) -> memoryview:
+    """Memory that begins with a page, as a disk wants it that is written to without the kernel's. In huge pages, if the
+    kernel gives them: each page is a piece of work for the disk, and half a megabyte takes half as long."""
+    memory = mmap(-1, size + _USUAL_BYTES, MAP_PRIVATE)
+    with suppress(OSError):
+        memory.madvise(MADV_HUGEPAGE)
+    begin = -addressof(c_char.from_buffer(memory)) % _USUAL_BYTES
+    return memoryview(memory)[begin : begin + size]
 
 
 def _opened(path: Path) -> int:

@@ -26,6 +26,7 @@ from totemd.filestore.verification import Verification
 from totemd.filestore.watching import Recent
 from totemd.ipc.arguments import BadRequest, shown
 from totemd.ipc.frames import Frame, FrameBounds, FrameDecoder, encode_frame
+from totemd.limits import FILES_BUFFER_BYTES
 from totemd.shell.listener import Listener
 
 PROTOCOL: Final = 1
@@ -246,7 +247,7 @@ class _Connection:
     def _hear(self) -> None:
         """The program has sent something, or is gone."""
         try:
-            data = self._program.recv(_RECEIVE_BYTES)
+            data = self._program.recv(2 * FILES_BUFFER_BYTES if self._is_trusted else _RECEIVE_BYTES)
         except BlockingIOError:
             return
         except OSError:

@@ -19,15 +19,17 @@ from totemd.client.records import Event
 from totemd.errors import BadPacket
 from totemd.files.effects import Announce, Answer, Effect, Promise, PutAside, Send, Store, Tell, Whisper
 from totemd.files.errors import FileError, NotKnown
+from totemd.files.fragments import is_followed
 from totemd.files.messages import LIFE_BYTES, NODE_NAME_MAX
 from totemd.files.notes import Notes
 from totemd.files.operations import COPY_BYTES, Change, Operation
 from totemd.files.replica import SOON_S, Identity, Replica
 from totemd.files.state import Outcome, State, Stored
-from totemd.filestore.daemon import GROUP, Daemon, GroupMessage
+from totemd.filestore.daemon import Daemon, GroupMessage
 from totemd.filestore.disk import Disk
 from totemd.filestore.readiness import Readiness
 from totemd.filestore.unwritten import Unwritten
+from totemd.ipc.access import FILES
 
 T = TypeVar("T")
 
@@ -145,7 +147,7 @@ class FileStore:
             self.log(effect.severity, effect.text)
 
     def _post(self, data: bytes, only: int = 0) -> bool:
-        return self._daemon is not None and self._daemon.post(data, only)
+        return self._daemon is not None and self._daemon.post(data, only, more=is_followed(data))
 
     def _tell_followers(self, changes: Stored) -> None:
         for follower in list(self.followers):
@@ -218,7 +220,7 @@ class FileStore:
         assert self.replica is not None
         # Else the others would have to wait for this one.
         self.replica.set_quorate((await daemon.ask(requests.status())).quorate, self._clock())
-        await daemon.ask(requests.cpg_join(GROUP))
+        await daemon.ask(requests.cpg_join(FILES))
         await daemon.ask(requests.track(), self._hear_all)
         self._daemon = daemon
         self._send_more()

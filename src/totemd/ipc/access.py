@@ -24,6 +24,9 @@ ROOT_UID = 0
 RESERVED: Final = b"totemd."
 """How the names of process groups begin that totemd's own programs use."""
 
+FILES: Final = RESERVED + b"files"
+"""The group of the copies of the cluster's files."""
+
 ALERTS: Final = b"totemd.alerts"
 """The group by which those who tell alerts know which of them does. One may be in it who else may only look."""
 

@@ -11,10 +11,11 @@ from typing import Final
 
 import trio
 
+from totemd.ipc.access import FILES
 from totemd.ipc.frames import encode_frame
 from totemd.ipc.ports import Credentials
 from totemd.ipc.session import Session
-from totemd.limits import CLIENTS_MAX
+from totemd.limits import CLIENTS_MAX, FILES_BUFFER_BYTES
 from totemd.node import Node
 from totemd.shell.listener import Listener
 from totemd.shell.output import Output
@@ -72,6 +73,8 @@ class Connection:
             self.session.written(count)
         if self.unwritten:
             self.wants_to_write.set()
+            if FILES in self.session.groups:
+                self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, FILES_BUFFER_BYTES)
 
 
 class Clients:

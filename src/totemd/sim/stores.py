@@ -22,6 +22,7 @@ from totemd.files.replica import Identity, Replica
 from totemd.files.state import State, Stored
 from totemd.files.steps import MakeDirectory, Put, Remove, Rename, SetRights, Step
 from totemd.files.tree import bucket_of
+from totemd.ipc.access import FILES
 from totemd.services.cpg import CpgDelivered, CpgMembershipChanged, CpgWhispered
 from totemd.services.cpg.run import CpgRun
 from totemd.services.quorum import MODEL_NOTIFICATION, QuorumNotification
@@ -33,7 +34,6 @@ if TYPE_CHECKING:
     from totemd.sim.life import Life
     from totemd.sim.world import World
 
-GROUP: Final = b"totemd.files"
 PID: Final = 2_000_000
 """Above the numbers of lives, which are the other processes' ids."""
 
@@ -240,7 +240,7 @@ class SimulatedStore:
         if not life.alive:
             return
         try:
-            life.call(lambda: life.node.cpg.join(self, GROUP, self._me[1]))
+            life.call(lambda: life.node.cpg.join(self, FILES, self._me[1]))
         except ServiceError:
             self._world.at(self._world.now + RETRY_S, self._join)
 
