@@ -2,17 +2,15 @@
 
 import errno
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from threading import Lock
 from typing import Final, TypeVar
 
-from totemd.client import _plans, files
-from totemd.client._files import carry_out
+from totemd.client import Files, files, open_files
 from totemd.client.errors import CannotConnect, Refused, TotemdClientError
 from totemd.client.files import FileEntry
 from totemd.client.requests import Request
 from totemd.files.errors import ERRNOS
-from totemd.filestore.mount_line import Line
 
 T = TypeVar("T")
 
@@ -44,7 +42,7 @@ class StoreCalls:
     def __init__(self, socket: str) -> None:
         self._socket = socket
         # Each is one thread's at a time.
-        self._idle: list[Line] = []
+        self._idle: list[Files] = []
         self._away_since: float | None = None
         self._changes = 0
         """How many wait."""
@@ -52,16 +50,20 @@ class StoreCalls:
         self.changed_at = 0.0
         """When the last change from here has come to its end."""
 
+    def ask(self, request: Request[T]) -> T:
+        """Something that changes nothing."""
+        return self._look(lambda store: store.call(request, timeout_s=READ_S))
+
     def entries(self, directory: int) -> tuple[FileEntry, ...]:
         """What lies in the directory with that ident."""
-        return carry_out(_plans.entries(directory, whole=False), self.ask)
+        return self._look(lambda store: store.list(directory))
 
-    def ask(self, request: Request[T]) -> T:
-        """Something that changes nothing, and so can be asked again."""
+    def _look(self, question: Callable[[Files], T]) -> T:
+        """It can be asked again."""
         while True:
             began = time.monotonic()
             try:
-                answer = self._call(request, READ_S)
+                answer = self._call(question)
             except TotemdClientError as error:
                 self._away_since = since = self._away_since or began
                 if time.monotonic() - since > AWAY_S:
@@ -79,7 +81,7 @@ class StoreCalls:
                 raise OSError(errno.EAGAIN, f"{CHANGES_MAX} changes wait already")
             self._changes += 1
         try:
-            return self._call(request, CHANGE_S + ANSWER_S)
+            return self._call(lambda store: store.call(request, timeout_s=CHANGE_S + ANSWER_S))
         except CannotConnect as error:
             raise OSError(errno.ECONNREFUSED, str(error)) from None
         except TotemdClientError as error:
@@ -89,13 +91,13 @@ class StoreCalls:
             with self._counting:
                 self._changes -= 1
 
-    def _call(self, request: Request[T], timeout_s: float) -> T:
+    def _call(self, question: Callable[[Files], T]) -> T:
         try:
             store = self._idle.pop()
         except IndexError:
-            store = Line(self._socket, READ_S)
+            store = open_files(self._socket, name="mount", timeout_s=READ_S)
         try:
-            answer = store.call(request, timeout_s)
+            answer = question(store)
         except Refused as error:
             self._keep(store)
             raise OSError(ERRNOS.get(error.code, errno.EIO), error.message) from None
@@ -110,7 +112,7 @@ class StoreCalls:
         self._keep(store)
         return answer
 
-    def _keep(self, store: Line) -> None:
+    def _keep(self, store: Files) -> None:
         if len(self._idle) < IDLE_MAX:
             self._idle.append(store)
         else:

@@ -42,11 +42,6 @@ def mark_of(data: bytes) -> Mark:
     return Mark(len(data), blake2b(data, digest_size=16).digest())
 
 
-def without_content(entry: FileEntry) -> FileEntry:
-    """To be kept without taking room."""
-    return entry if entry.data is None else replace(entry, data=None)
-
-
 class Room:
     """What the contents that are kept here may take. Half of it is for who writes: nobody who only opens files can keep
     others from that."""
@@ -81,7 +76,7 @@ class OpenFile:
         self.asked_at = asked_at
         """When the store was asked for the entry."""
         self.ident = entry.ident
-        self.entry = without_content(entry)
+        self.entry = replace(entry, data=None)
         """As it was when the file was opened."""
         self.pid = pid
         self.mtime_ns: int | None = None

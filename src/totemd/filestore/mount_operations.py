@@ -20,9 +20,9 @@ from totemd.files.errors import ERRNOS
 from totemd.files.rights import READ, SEARCH, WRITE
 from totemd.filestore.mount_callers import Process
 from totemd.filestore.mount_calls import AGAIN_S, CHANGE_S, StoreCalls
-from totemd.filestore.mount_files import OpenFile, Room, without_content
+from totemd.filestore.mount_files import OpenFile, Room
 from totemd.filestore.mount_owners import TYPES, Attributes, attributes, group_name, user_name
-from totemd.record import record
+from totemd.record import record, replace
 
 ATTRIBUTES_S: Final = 0.01
 """One system call has the kernel look a name up, open what is there, and ask what that is: the first answer does for
@@ -192,7 +192,7 @@ class Operations:
             entry, asked_at = self._told(request(path))
         self._process().check(entry, _wanted(flags))
         # With its content it would take room that nobody counts.
-        self._remember(Look(path, without_content(entry), asked_at))
+        self._remember(Look(path, replace(entry, data=None), asked_at))
         return self._opened(entry, flags, file_bytes, asked_at)
 
     def _told(self, request: Request[files.FileEntry]) -> tuple[files.FileEntry, float]:
