@@ -38,23 +38,18 @@ class Threads:
         self._log = log
         self._lock = threading.Lock()
         self._threads = self._idle = 0
-        self._ends = False
         self._ended = threading.Event()
 
     def run(self) -> None:
         """Until somebody unmounts it, or SIGTERM or SIGINT comes."""
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-            signal.signal(number, lambda *_: self._end())
+            signal.signal(number, lambda *_: self._ended.set())
         with self._lock:
             self._begin_thread()
         self._ended.wait()
         # What is under way is answered yet; whoever has started this process is not patient for ever.
         while self._idle < self._threads:
             time.sleep(POLL_S)
-
-    def _end(self) -> None:
-        self._ends = True
-        self._ended.set()
 
     def _begin_thread(self) -> None:
         try:
@@ -69,13 +64,13 @@ class Threads:
 
     def _work(self) -> None:
         buffer = memoryview(bytearray(REQUEST_BYTES))
-        while not self._ends:
+        while not self._ended.is_set():
             try:
                 size = os.readv(self._device, [buffer])
             except OSError as error:
                 # ENOENT: the request was withdrawn. ENODEV: somebody has unmounted it.
                 if error.errno != errno.ENOENT:
-                    self._end()
+                    self._ended.set()
                 continue
             with self._lock:
                 self._idle -= 1
