@@ -10,9 +10,9 @@ from totemd.files.messages import Member
 PART_BYTES: Final = 256 * 1024
 """The most in a part: small enough for others to get their turn between two."""
 
-SHORT_BYTES: Final = 60 * 1024 - 256
+SHORT_BYTES: Final = 120 * 1024 - 256
 """In a part of what needs several anyway, but for the largest: the first ones arrive while the others are on their
-way. A daemon reads so much at once, and sends it in one burst of packets of the usual size."""
+way. A daemon reads so much at once, and sends it in two bursts of packets of the usual size."""
 
 MESSAGE_BYTES_MAX: Final = 64 * 1024 * 1024
 """Of all parts of one message."""

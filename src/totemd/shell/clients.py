@@ -23,6 +23,9 @@ from totemd.shell.output import Output
 READ_SIZE: Final = 64 * 1024
 """Of a client's requests so many bytes are read between two turns of the ring."""
 
+FILES_READ_SIZE: Final = 128 * 1024
+"""Of the store's: one part of a large file."""
+
 FAREWELL_S: Final = 2.0
 """How long a client that is being closed may take to read what is left for it."""
 
@@ -144,7 +147,7 @@ class Clients:
         if connection in self._unfinished:
             return
         try:
-            data = connection.socket.recv(READ_SIZE)
+            data = connection.socket.recv(FILES_READ_SIZE if FILES in connection.session.groups else READ_SIZE)
         except BlockingIOError:
             return
         except OSError:
