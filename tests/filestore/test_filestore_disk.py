@@ -104,6 +104,26 @@ def small(monkeypatch):
     monkeypatch.setattr(journal, "GROWS_BYTES", journal.BLOCK_BYTES)
 
 
+@pytest.mark.parametrize("is_roomy", [True, False])
+def test_the_journal_takes_its_room_where_there_is_much_and_keeps_what_it_has(tmp_path, monkeypatch, is_roomy):
+    async def write():
+        async with writing(tmp_path / "a") as writer:
+            await writer.begin()
+            await writer.put("f", b"x" * 100_000)
+            return await images(writer, tmp_path / "a", 0), facts(writer.state)
+
+    image, written = trio.run(write)
+    monkeypatch.setattr(journal, "ROOMY_BYTES", 0 if is_roomy else 1 << 62)
+    (path,) = image.glob("*-operations1")
+    helper = Helper()
+    opened = journal.Journal(str(path).removesuffix("-operations1"), COPY, helper)
+    opened.lengthen()
+    helper.close()
+    opened.close()
+    assert [one.stat().st_size == journal.PART_BYTES for one in image.glob("*-operations?")] == [is_roomy] * 2
+    assert facts(loaded(image).state) == written
+
+
 def test_what_was_written_is_there_whenever_it_ends(tmp_path, small):
     async def write():
         async with writing(tmp_path / "a") as writer:

@@ -124,7 +124,7 @@ def _serve(arguments: argparse.Namespace) -> int:
     from totemd.filestore.disk import REPLACED_BYTES, Disk
     from totemd.filestore.server import Server
     from totemd.filestore.store import FileStore
-    from totemd.shell.allocator import keep_memory
+    from totemd.shell.allocator import keep_memory, reserve_huge_pages
     from totemd.shell.core_files import keep_memory_secret, tell_where_it_ended
     from totemd.shell.service_manager import keep_informed, notify_service_manager
 
@@ -132,12 +132,14 @@ def _serve(arguments: argparse.Namespace) -> int:
     tell_where_it_ended()
     os.umask(0o077)
     disk = Disk(arguments.state_dir / "files.sqlite", os.urandom(16))
+    disk.take_room()
     store = FileStore(disk, arguments.socket, _log, founds=arguments.init)
     server = Server(store, arguments.run_dir, __version__)
     # There may be a million files. Nobody should wait while the collector looks through them.
     gc.freeze()
-    # Replaced contents become free together, when the database has them.
-    keep_memory(2 * REPLACED_BYTES)
+    # Replaced contents become free together, when the database has them; meanwhile the next ones come.
+    keep_memory(3 * REPLACED_BYTES)
+    reserve_huge_pages(5 * REPLACED_BYTES // 2)
 
     async def run() -> None:
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:

@@ -100,6 +100,10 @@ class Disk:
                 return
         self._settled = state.version
 
+    def take_room(self) -> None:
+        """Have the journal take now what it will need. Before `run`."""
+        self._journal.lengthen()
+
     def close(self) -> None:
         """Nothing is lost without it, but the next start takes longer."""
         self._helper.close()

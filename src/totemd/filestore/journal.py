@@ -11,6 +11,7 @@ from ctypes import addressof, c_char
 from functools import partial
 from mmap import MADV_HUGEPAGE, MAP_PRIVATE, mmap
 from pathlib import Path
+from shutil import disk_usage
 from struct import Struct
 from typing import Final
 from zlib import crc32
@@ -33,6 +34,9 @@ GROWS_BYTES: Final = 1024 * 1024
 
 SHORT_BYTES: Final = 64 * 1024
 """For longer batches it gets only as long as they need: most of what is written is to be of use."""
+
+ROOMY_BYTES: Final = 1 << 30
+"""Where so much is free the files have their whole length from the beginning."""
 
 _USUAL_BYTES: Final = 2 * 1024 * 1024
 """Memory for so much is kept: to get some for each batch would take longer than all else that is done for it. That is
@@ -113,6 +117,18 @@ class Journal:
                 return
             place += _whole(_HEAD.size + size, BLOCK_BYTES)
             yield place, batch_from(data)
+
+    def lengthen(self) -> None:
+        """Give the files their whole length now, if the disk has room to spare: else each large batch has to, and takes
+        half as long again. Before anything is written. What the disk refuses is left for later."""
+        with suppress(OSError):
+            if disk_usage(self._paths[0]).free < ROOMY_BYTES:
+                return
+            for number, file in enumerate(self._files):
+                for place in range(_whole(self._sizes[number], BLOCK_BYTES), PART_BYTES, _USUAL_BYTES):
+                    os.pwritev(file, [self._memory[: PART_BYTES - place]], place)
+                os.fdatasync(file)
+                self._sizes[number] = os.fstat(file).st_size
 
     def needs(self, settled: int) -> bool:
         """Whether the file that is not in use has something that a database of the version `settled` lacks: before that
