@@ -537,8 +537,9 @@ class Replica:
             operations = self._pending.send(self.now, self.state.count)
             if operations:
                 self._has_sent = True
-                for part in split(*encode_submitted(Submitted(self._round, self._wall_ns(), operations))):
-                    self._emit(Send(part, self._round))
+                message = Submitted(self._round, self._wall_ns(), operations)
+                for part in split(*encode_submitted(message)):
+                    self._emit(Send(part, message.round))
 
     def _send_pending(self) -> None:
         """What was under way when the last round ended: it was done, or never will be by what was sent then."""
