@@ -41,6 +41,7 @@ rm -rf /etc/corosync /var/lib/corosync /var/lib/pacemaker /usr/sbin/policy-rc.d
 ! command -v totemctl corosync pacemakerd pcs
 printf '127.0.0.1 localhost\\n10.78.0.1 n1\\n10.78.0.2 n2\\n10.78.0.3 n3\\n' >/etc/hosts
 cp /lab/out/packages/*.deb /var/cache/apt/archives
+mount --bind /lab/out/lists /var/lib/apt/lists
 """
 
 INSTALL = f"""
@@ -79,7 +80,7 @@ def brought(tmp_path_factory: pytest.TempPathFactory) -> Path:
     shutil.rmtree(directory / "python")
     for name in ("packages", "lists"):
         (directory / name / "partial").mkdir(parents=True)
-    # This machine's own lists may be old, or missing.
+    # This machine's own lists may be old, or missing. Those of the machines must name the versions that they get.
     places = [
         f"Dir::Cache::archives={directory}/packages",
         f"Dir::State::lists={directory}/lists",
@@ -88,7 +89,6 @@ def brought(tmp_path_factory: pytest.TempPathFactory) -> Path:
     apt = ["apt-get", "-qq", "--yes", *(word for place in places for word in ("-o", place))]
     fetched(*apt, "update")
     fetched(*apt, "--download-only", "--no-install-recommends", "--reinstall", "install", *OF_CLUSTERS, "pcs")
-    shutil.rmtree(directory / "lists")
     return directory
 
 
