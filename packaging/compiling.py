@@ -31,6 +31,7 @@ HOT: Final = (
     "packed.py",
     "wire/{cpg,groups,hearing,packets,service}.py",
     "totem/*.py",
+    "totem/{detector,lending,membership,ordering}/*.py",
     "groups/*.py",
     "knet/*.py",
     "services/base.py",

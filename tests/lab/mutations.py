@@ -40,23 +40,24 @@ import totemd.services.votequorum.electorate
 import totemd.services.votequorum.rules
 import totemd.services.votequorum.service
 import totemd.sync.engine
-import totemd.totem.commit
-import totemd.totem.core
-import totemd.totem.delivery
-import totemd.totem.direct
-import totemd.totem.farewell
-import totemd.totem.gather
-import totemd.totem.hearing
-import totemd.totem.install
-import totemd.totem.last_will
-import totemd.totem.plain
-import totemd.totem.plain_messages
-import totemd.totem.recovery
-import totemd.totem.resting
+import totemd.totem.detector.hearing
+import totemd.totem.detector.suspicion
+import totemd.totem.lending.direct
+import totemd.totem.lending.resting
+import totemd.totem.membership.commit
+import totemd.totem.membership.farewell
+import totemd.totem.membership.gather
+import totemd.totem.membership.install
+import totemd.totem.membership.last_will
+import totemd.totem.membership.recovery
+import totemd.totem.membership.state
+import totemd.totem.membership.stored_number
+import totemd.totem.ordering.delivery
+import totemd.totem.ordering.old_ring
+import totemd.totem.ordering.plain
+import totemd.totem.ordering.plain_messages
+import totemd.totem.ordering.token
 import totemd.totem.ring
-import totemd.totem.stored_number
-import totemd.totem.suspicion
-import totemd.totem.token
 from totemd.sim.faults import PRESETS, Faults
 from totemd.sim.run import run_seed
 
@@ -64,7 +65,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 totem, groups, services = totemd.totem, totemd.groups, totemd.services
-Core = totem.core.Core
+Membership = totem.membership.state.Membership
 Ring = totem.ring.Ring
 
 
@@ -159,8 +160,8 @@ def hunt(mutation: Mutation, seeds: int | None = None) -> tuple[int, set[str]] |
 
 def _small_window(patch: pytest.MonkeyPatch) -> None:
     """The window of live messages is so short that senders come to its end."""
-    patch.setattr(totem.token, "SEQUENCE_WINDOW", 96)
-    patch.setattr(sys.modules["totemd.totem.window"], "SEQUENCE_WINDOW", 96)
+    patch.setattr(totem.ordering.token, "SEQUENCE_WINDOW", 96)
+    patch.setattr(sys.modules["totemd.totem.ordering.window"], "SEQUENCE_WINDOW", 96)
 
 
 def _no_second_sending(patch: pytest.MonkeyPatch) -> None:
@@ -194,18 +195,18 @@ MUTATIONS = (
     # The ring: ordering
     Mutation(
         "a hole is skipped: delivery before aru",
-        totem.delivery,
+        totem.ordering.delivery,
         "deliver",
-        "message = items.get(core.high_delivered + 1)\n",
-        "message = items.get(core.high_delivered + 1)\n"
-        "        if message is None and core.high > core.high_delivered + 1:\n"
-        "            core.high_delivered += 1\n"
+        "message = items.get(ordering.high_delivered + 1)\n",
+        "message = items.get(ordering.high_delivered + 1)\n"
+        "        if message is None and ordering.high > ordering.high_delivered + 1:\n"
+        "            ordering.high_delivered += 1\n"
         "            continue\n",
         ("no gaps", "self-delivery", "virtual synchrony"),
     ),
     Mutation(
         "SAFE is treated as AGREED",
-        totem.delivery,
+        totem.ordering.delivery,
         "deliver",
         "message.guarantee == GUARANTEE_SAFE and",
         "False and",
@@ -213,9 +214,9 @@ MUTATIONS = (
     ),
     Mutation(
         "safe after one rotation instead of two",
-        totem.delivery,
+        totem.ordering.delivery,
         "note_received_by_all",
-        "min(core.last_aru, token_aru)",
+        "min(ordering.last_aru, token_aru)",
         "token_aru & 0x7FFFFFFF",
         ("safe delivery", *LOST),
         seeds=300,
@@ -223,17 +224,17 @@ MUTATIONS = (
     ),
     Mutation(
         "what is delivered here is released, whoever else lacks it",
-        totem.delivery,
+        totem.ordering.delivery,
         "note_received_by_all",
-        "min(shown, core.high_delivered)",
-        "core.high_delivered",
+        "min(shown, ordering.high_delivered)",
+        "ordering.high_delivered",
         LOST,
     ),
     Mutation(
         "the token's aru is never lowered",
-        totem.resting,
+        totem.lending.resting,
         "show_aru",
-        "if precedes(core.aru, aru) or aru_addr",
+        "if precedes(core.ordering.aru, aru) or aru_addr",
         "if aru_addr",
         ("safe delivery", *LOST),
         seeds=300,
@@ -242,7 +243,7 @@ MUTATIONS = (
     ),
     Mutation(
         "no guard against the window's overflow",
-        totem.token,
+        totem.ordering.token,
         "handle_token",
         "        allowed = 0\n",
         "        pass\n",
@@ -253,15 +254,15 @@ MUTATIONS = (
     ),
     Mutation(
         "a token that comes twice is taken twice",
-        totem.token,
+        totem.ordering.token,
         "handle_token",
-        "if precedes_or_equals(token.token_seq, core.my_token_seq):",
+        "if precedes_or_equals(token.token_seq, ordering.my_token_seq):",
         "if False:",
         ("agreed order", "integrity", *LOST),
     ),
     Mutation(
         "sent messages are not counted by the token",
-        totem.token,
+        totem.ordering.token,
         "handle_token",
         "core.me, target, seq, ",
         "core.me, target, token.seq, ",
@@ -269,15 +270,15 @@ MUTATIONS = (
     ),
     Mutation(
         "a plain visit although messages are missing",
-        totem.plain,
+        totem.ordering.plain,
         "visit_plainly",
-        "or seq != core.aru",
-        "or seq < core.aru",
+        "or seq != ordering.aru",
+        "or seq < ordering.aru",
         LOST,
     ),
     Mutation(
         "plain messages are taken although one is missing before them",
-        totem.plain_messages,
+        totem.ordering.plain_messages,
         "take_in_order",
         "number != seq + 1",
         "number <= seq",
@@ -285,7 +286,7 @@ MUTATIONS = (
     ),
     Mutation(
         "what a plain visit sent is not counted by the token",
-        totem.plain,
+        totem.ordering.plain,
         "visit_plainly",
         "    seq += sent",
         "    seq += 0",
@@ -293,7 +294,7 @@ MUTATIONS = (
     ),
     Mutation(
         "the successor is the next but one",
-        Core,
+        Membership,
         "successor",
         "members.index(self.me) + 1",
         "members.index(self.me) + 2",
@@ -302,41 +303,41 @@ MUTATIONS = (
     # The ring: the direct token
     Mutation(
         "a lent token stays where it was as well",
-        totem.direct,
+        totem.lending.direct,
         "_give",
-        "core.parked = direct.holding = False",
-        "core.parked = core.parked and core.ring.rep == core.me",
+        "lending.parked = lending.holding = False",
+        "lending.parked = lending.parked and core.membership.ring.rep == core.me",
         ("agreed order", *LOST),
     ),
     Mutation(
         "a loan that comes twice is taken twice",
-        totem.direct,
+        totem.lending.direct,
         "handle_loan",
-        "if precedes_or_equals(loan.token_seq, core.my_token_seq):",
+        "if precedes_or_equals(loan.token_seq, ordering.my_token_seq):",
         "if False:",
         ("agreed order", *LOST),
         seeds=300,
     ),
     Mutation(
         "what was sent on loan is not counted by the token",
-        totem.direct,
+        totem.lending.direct,
         "handle_loan",
-        "    direct.seq = loan.seq",
-        "    direct.seq = direct.seq if at_home else loan.seq",
+        "    lending.seq = loan.seq",
+        "    lending.seq = lending.seq if at_home else loan.seq",
         ("agreed order", *LOST),
     ),
     # The ring: membership
     Mutation(
         "the ring number is forgotten by a restart",
-        Core,
+        Membership,
         "__init__",
-        "RingId(nodeid, stored_ring_seq + 1)",
-        "RingId(nodeid, 1)",
+        "RingId(me, stored_ring_seq + 1)",
+        "RingId(me, 1)",
         ("ring ids grow", "one membership"),
     ),
     Mutation(
         "the ring number is not persisted",
-        totem.commit,
+        totem.membership.commit,
         "enter_commit",
         "stored_number.claim(core, token.ring.seq)",
         "pass",
@@ -344,43 +345,43 @@ MUTATIONS = (
     ),
     Mutation(
         "a lone node does not wait for its disk",
-        totem.stored_number,
+        totem.membership.stored_number,
         "claim",
-        "if core.emit(PersistRingSeq(core.asked_ring_seq)):",
-        "if core.emit(PersistRingSeq(core.asked_ring_seq)) and False:",
+        "if core.emit(PersistRingSeq(membership.asked_ring_seq)):",
+        "if core.emit(PersistRingSeq(membership.asked_ring_seq)) and False:",
         ("ring ids grow", "one membership"),
         seeds=300,
         faults=PRESETS["crashes"],
     ),
     Mutation(
         "a new ring's number is that of the last one",
-        totem.commit,
+        totem.membership.commit,
         "propose",
-        "core.token_ring_seq + RING_SEQ_STEP",
-        "max(core.ring.seq, 1)",
+        "membership.token_ring_seq + RING_SEQ_STEP",
+        "max(membership.ring.seq, 1)",
         ("ring ids grow", *STUCK),
     ),
     Mutation(
         "a stale join is accepted",
-        totem.gather,
+        totem.membership.gather,
         "_is_stale",
-        "if core.state not in (State.COMMIT, State.RECOVERY):",
+        "if membership.state not in (State.COMMIT, State.RECOVERY):",
         "if True:",
         STUCK,
     ),
     Mutation(
         "those who failed are proposed as members",
-        totem.commit,
+        totem.membership.commit,
         "propose",
-        "for nodeid in core.proc if nodeid not in core.failed",
-        "for nodeid in core.proc",
+        "for nodeid in membership.proc if nodeid not in membership.failed",
+        "for nodeid in membership.proc",
         STUCK,
     ),
     Mutation(
         "another ring that is heard is not met",
         Ring,
         "_foreign",
-        "if core.state not in (State.OPERATIONAL, State.GATHER) or sender in core.barred:",
+        "if core.membership.state not in (State.OPERATIONAL, State.GATHER) or sender in core.membership.barred:",
         "if True:",
         STUCK,
     ),
@@ -394,15 +395,15 @@ MUTATIONS = (
     ),
     Mutation(
         "a leave does not count while the ring that is proposed has its sender",
-        totem.gather,
+        totem.membership.gather,
         "_is_stale",
-        "return join.ring_seq < min(core.ring.seq, core.shown_seqs.get(sender, core.ring.seq))",
+        "return join.ring_seq < min(membership.ring.seq, membership.shown_seqs.get(sender, membership.ring.seq))",
         "return True",
         ("leaves at once",),
     ),
     Mutation(
         "who leaves does not look whether anybody has heard it",
-        totem.farewell.Farewell,
+        totem.membership.farewell.Farewell,
         "_say_or_end",
         "self._times == TIMES",
         "self._times == 1",
@@ -410,7 +411,7 @@ MUTATIONS = (
     ),
     Mutation(
         "the choice of who is left out depends on who chooses",
-        totem.hearing.Hearing,
+        totem.detector.hearing.Hearing,
         "_split",
         "found = rings(votes,",
         "found = rings(votes | {self._me: 9},",
@@ -420,7 +421,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a will of an old ring counts",
-        totem.last_will,
+        totem.membership.last_will,
         "counts",
         "will.ring_seq < newest",
         "False",
@@ -429,7 +430,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a daemon that stands still is given up like a machine that is off",
-        totem.suspicion,
+        totem.detector.suspicion,
         "_judge",
         "elif Sign.ANSWERS in signs or Sign.SILENT not in signs:",
         "elif False:",
@@ -439,7 +440,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a node that is cut off goes on claiming quorum",
-        totem.suspicion,
+        totem.detector.suspicion,
         "look",
         "core.reach(suspicion.counted_on)",
         "pass",
@@ -449,17 +450,17 @@ MUTATIONS = (
     ),
     Mutation(
         "a node that is cut off claims quorum for as long as any member has announced a pause",
-        totem.suspicion,
+        totem.detector.suspicion,
         "look",
-        "min((core.pauses.get(nodeid, 0.0) for nodeid in _silent(core)), default=0.0)",
-        "max(core.pauses.values(), default=0.0)",
+        "min((detector.pauses.get(nodeid, 0.0) for nodeid in _silent(core)), default=0.0)",
+        "max(detector.pauses.values(), default=0.0)",
         ("quorum moves on",),
         faults=PRESETS["machines"],
         nodes=(3, 5),
     ),
     Mutation(
         "an announced pause is not waited for",
-        totem.suspicion,
+        totem.detector.suspicion,
         "waited_for_until",
         "max(silent_until, paused_until)",
         "silent_until",
@@ -469,7 +470,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a machine that is off is waited for like a daemon that stands still",
-        totem.suspicion,
+        totem.detector.suspicion,
         "_judge",
         "gone_at = max(gone_at, waited_for_until(core, nodeid, silent_since + suspicion.silence_s))",
         "return inf",
@@ -480,15 +481,15 @@ MUTATIONS = (
     # The ring: recovery
     Mutation(
         "old messages are not sent again",
-        totem.recovery,
+        totem.membership.recovery,
         "_plan",
-        "core.recovery_queue.append(message)",
+        "membership.recovery_queue.append(message)",
         "pass",
         ("virtual synchrony", *LOST),
     ),
     Mutation(
         "who lacks old messages says that it has all",
-        totem.commit,
+        totem.membership.commit,
         "_fill_in",
         "CommitEntry(entry.ring, entry.aru, entry.high_delivered, 0)",
         "entry",
@@ -498,9 +499,9 @@ MUTATIONS = (
     ),
     Mutation(
         "what an attempt recovered stays for the next one",
-        totem.recovery,
-        "enter_recovery",
-        "core.recovery_window = Window()",
+        totem.ordering.state.Ordering,
+        "begin_recovery",
+        "self.recovery_window = Window()",
         "pass",
         ("virtual synchrony", "one configuration", "agreed order", *LOST, *STUCK),
         seeds=300,
@@ -508,42 +509,42 @@ MUTATIONS = (
     ),
     Mutation(
         "what the next ring made safe counts for the old one",
-        totem.commit,
-        "enter_commit",
-        "core.old_safe_up_to = core.safe_up_to",
-        "core.old_safe_up_to = core.high",
+        totem.ordering.state.Ordering,
+        "save",
+        "self.high, self.safe_up_to",
+        "self.high, self.high",
         ("safe delivery",),
         seeds=200,
     ),
     Mutation(
         "old messages that were sent again are not taken over",
-        totem.install,
-        "_take_over_recovered",
-        "if inner is not None and inner.ring == core.old_ring and",
+        totem.ordering.old_ring,
+        "take_over_recovered",
+        "if inner is not None and inner.ring == core.membership.old_ring and",
         "if False and inner is not None and",
         ("virtual synchrony", *LOST),
     ),
     Mutation(
         "beyond a hole everybody's old messages are delivered",
-        totem.install,
-        "_deliver_in_transitional_configuration",
-        "message.system_from in core.deliver_from",
+        totem.ordering.old_ring,
+        "deliver_in_transitional_configuration",
+        "message.system_from in core.membership.deliver_from",
         "True",
         ("no gaps", "views follow", "same views"),
         seeds=300,
     ),
     Mutation(
         "who comes from another ring counts as a transitional member",
-        totem.recovery,
+        totem.membership.recovery,
         "_plan",
-        "if nodeid in entries and entries[nodeid].ring == core.old_ring",
+        "if nodeid in entries and entries[nodeid].ring == membership.old_ring",
         "if nodeid in entries",
         ("transitional members",),
     ),
     Mutation(
         "SAFE messages do not wait for the transitional membership",
-        totem.install,
-        "_deliver_in_old_configuration",
+        totem.ordering.old_ring,
+        "deliver_in_old_configuration",
         "message.guarantee == GUARANTEE_SAFE and",
         "False and",
         ("safe delivery",),
@@ -551,18 +552,18 @@ MUTATIONS = (
     ),
     Mutation(
         "an attempt refers to the last attempt, not to the last installed ring",
-        totem.commit,
+        totem.membership.commit,
         "enter_commit",
-        "if not core.saved:",
+        "if not membership.saved:",
         "if True:",
         ("transitional members", "virtual synchrony", *LOST),
     ),
     Mutation(
         "the ring is installed before the old messages have been exchanged",
-        totem.recovery,
+        totem.membership.recovery,
         "count_rotations",
-        "if core.rotation_counter < 2:",
-        "if core.retrans_flg_count < 1:",
+        "if membership.rotation_counter < 2:",
+        "if membership.retrans_flg_count < 1:",
         ("virtual synchrony", *LOST),
         faults=HARD,
     ),
@@ -589,17 +590,17 @@ MUTATIONS = (
     ),
     Mutation(
         "the transitional queue is not switched to",
-        totem.install,
+        totem.membership.install,
         "install_ring",
-        "core.waiting_trans_ack = True",
+        "core.ordering.await_synchronization()",
         "pass",
         ("synchronized service", *STUCK),
     ),
     Mutation(
         "a half-sent message is not sent again as a whole",
-        Ring,
+        totem.ordering.state.Ordering,
         "restart_unfinished",
-        "if core.started:",
+        "if self.started:",
         "if False:",
         LOST,
         seeds=300,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+from enum import Enum
 from typing import Any
 
 from hypothesis import strategies as st
@@ -49,16 +50,17 @@ class Recorder:
 
 def state_of(core: Core) -> dict[str, object]:
     """Everything a core knows, comparable."""
-    state = {name: value for name, value in vars(core).items() if name not in ("upper", "emit", "random")}
-    for name in ("window", "recovery_window"):
-        window = getattr(core, name)
-        state[name] = (window.items, window.released)
-    state["direct"] = {name: getattr(core.direct, name) for name in core.direct.__slots__}
-    state["suspicion"] = {name: getattr(core.suspicion, name) for name in core.suspicion.__slots__}
-    state["recorder"] = {name: getattr(core.recorder, name) for name in core.recorder.__slots__}
-    state["hearing"] = vars(core.hearing)
-    state["roll_call"] = vars(core.roll_call)
-    return state
+    return {name: _comparable(value) for name, value in vars(core).items() if name not in ("upper", "emit", "random")}
+
+
+def _comparable(value: Any) -> object:
+    """Replace the ring's own objects, which compare by identity, with their attributes."""
+    kind = type(value)
+    if kind is dict:
+        return {key: _comparable(each) for key, each in value.items()}
+    if not kind.__module__.startswith("totemd.totem.") or isinstance(value, Enum):
+        return None if callable(value) else value
+    return {name: _comparable(getattr(value, name)) for name in getattr(kind, "__slots__", None) or vars(value)}
 
 
 def twin_of(core: Core) -> tuple[Core, list[RingEffect], Recorder]:

@@ -12,8 +12,8 @@ from totemd.node.alike import Alike
 from totemd.sim.faults import PRESETS
 from totemd.sim.run import run_seed
 from totemd.sim.trace import Trace
-from totemd.totem.plain import next_token
-from totemd.totem.plain_messages import room_in_a_row
+from totemd.totem.ordering.plain import next_token
+from totemd.totem.ordering.plain_messages import room_in_a_row
 
 SHORT_WAY = Alike.take
 
@@ -49,7 +49,7 @@ def taken_in_c(monkeypatch):
         if known is None or known.source != source or isinstance(source, int):
             return SHORT_WAY(self, datagram, source, now)
         sender.sendto(datagram, receiver.getsockname())
-        expected = known.datagram, 17, 45, known.data_at, "127.0.0.1", self._node.ring.core.aru + 1
+        expected = known.datagram, 17, 45, known.data_at, "127.0.0.1", self._node.ring.core.ordering.aru + 1
         datagrams, _, left, _, _, _ = lone_library().take(
             epoll.fileno(), receiver.fileno(), 5.0, 0.0, *expected, 1, 1, b"", (), None
         )
@@ -84,7 +84,7 @@ def passed_in_c(monkeypatch):
             return usual(self, data, sender, now)
         behind.sendto(data, tokens.getsockname())
         way = tokens.fileno(), messages.fileno(), token.like, "127.0.0.1", token.me, token.fcc_max
-        expected = bytes(100), 17, 45, 60, "127.0.0.1", core.aru + 1
+        expected = bytes(100), 17, 45, 60, "127.0.0.1", core.ordering.aru + 1
         passed = lone_library().take(
             epoll.fileno(), messages.fileno(), 0.002, 0.0, *expected, 1, 1, b"", (), (*way, *behind.getsockname())
         )[-1]
@@ -92,7 +92,7 @@ def passed_in_c(monkeypatch):
             assert tokens.recv(2000) == data
             return usual(self, data, sender, now)
         assert usual(self, data, sender, now)
-        assert behind.recv(2000) == passed[3] == core.token_copy[1]
+        assert behind.recv(2000) == passed[3] == core.ordering.token_copy[1]
         counted.append(data)
         return True
 
@@ -153,11 +153,11 @@ def test_who_is_known_is_not_heard_by_a_node_that_hears_nobody(formed_world, tak
         world.run(0.005)
     node = world.lives[2].node
     datagram, source = taken[-1]
-    heard = node.ring.core.aru
+    heard = node.ring.core.ordering.aru
     following = datagram[:17] + (heard + 1).to_bytes(4, "little") + datagram[21:]
     node.gate.shut = True
     node.receive_datagrams([(following, source)], world.now)
-    assert node.ring.core.aru == heard
+    assert node.ring.core.ordering.aru == heard
     node.gate.shut = False
     node.receive_datagrams([(following, source)], world.now)
-    assert node.ring.core.aru == heard + 1
+    assert node.ring.core.ordering.aru == heard + 1

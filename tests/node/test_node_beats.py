@@ -39,7 +39,7 @@ def test_nothing_is_said_where_an_earlier_node_is_in_the_ring():
     world = World(3)
     for nodeid in (1, 2, 3):
         world.start(nodeid)
-    world.lives[2].node.ring.core.announced &= ~FEATURE_BEATS
+    world.lives[2].node.ring.core.membership.announced &= ~FEATURE_BEATS
     world.run(10)
     first = world.lives[1].node
     assert first.ring.members == (1, 2, 3)

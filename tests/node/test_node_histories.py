@@ -32,7 +32,7 @@ def test_a_message_that_a_newcomer_heard_the_end_of_is_delivered_to_it_too(forme
     assert world.send(1, 90_000)
     # 65 packets, at most 17 at each visit: the ring ends when some of them have been sent.
     core = world.lives[1].node.ring.core
-    while len(core.started) < 20:
+    while len(core.ordering.started) < 20:
         world.run(0.0001)
         assert world.now < 20.0
     world.network.heal()
@@ -66,7 +66,7 @@ def test_a_node_that_missed_a_busy_ring_is_given_all_of_it(formed_world):
     deaf = {4}
     make_deaf(world, deaf)
     sent = 0
-    while world.lives[1].node.ring.core.high < 7000:
+    while world.lives[1].node.ring.core.ordering.high < 7000:
         sent += sum(world.send(nodeid, 1200, count=40) for nodeid in (1, 2, 3))
         world.run(0.02)
     deaf.clear()

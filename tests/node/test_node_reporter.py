@@ -149,4 +149,4 @@ def test_a_node_without_a_history_says_nothing_of_one():
     world.start(1)
     world.run(1.0)
     assert world.lives[1].node.reporter is None
-    assert not world.lives[1].node.ring.core.announced & FEATURE_HISTORY
+    assert not world.lives[1].node.ring.core.membership.announced & FEATURE_HISTORY

@@ -39,7 +39,7 @@ def members(*, early=None):
     for nodeid in (1, 2, 3):
         world.start(nodeid)
     if early is not None:
-        world.lives[early].node.ring.core.announced &= ~FEATURE_BEATS
+        world.lives[early].node.ring.core.membership.announced &= ~FEATURE_BEATS
     world.run(5)
     found = {nodeid: Member(life) for nodeid, life in world.lives.items()}
     world.run(1)
@@ -48,11 +48,11 @@ def members(*, early=None):
 
 def test_one_node_hears_it_and_the_token_rests():
     world, found = members()
-    before = found[1].life.node.ring.core.high
+    before = found[1].life.node.ring.core.ordering.high
     found[2].whisper(1, b"done")
     world.run(0.1)
     assert [one.heard for one in found.values()] == [[(CpgWhispered, 2, 7, b"done")], [], []]
-    assert found[1].life.node.ring.core.high == before
+    assert found[1].life.node.ring.core.ordering.high == before
 
 
 @pytest.mark.parametrize(("early", "to", "size"), [(1, 1, 4), (None, 2, 4), (None, 1, 5000), (None, 9, 4)])

@@ -176,11 +176,11 @@ class RingMember(Member):
     def token_received(self) -> None: ...
 
     def token_sent(self) -> None:
-        if self.ring.state is State.OPERATIONAL and self.core.waiting_trans_ack:
+        if self.ring.state is State.OPERATIONAL and self.core.ordering.waiting_trans_ack:
             self.ring.synchronized()
 
     def waits_for_token(self) -> bool:
-        return self.ring.core.waiting_trans_ack
+        return self.ring.core.ordering.waiting_trans_ack
 
     def switch_reassembly(self) -> None: ...
 
@@ -347,8 +347,12 @@ class Cluster:
 
     def _is_in(self, member: Member, nodes: tuple[NodeId, ...]) -> bool:
         core, node = member.core, member.whole_node
-        if core.state is not State.OPERATIONAL or core.memb != nodes or not core.settled:
+        if (
+            core.membership.state is not State.OPERATIONAL
+            or core.membership.memb != nodes
+            or not core.membership.settled
+        ):
             return False
-        if core.ring != self.members[nodes[0]].core.ring:
+        if core.membership.ring != self.members[nodes[0]].core.membership.ring:
             return False
-        return not core.waiting_trans_ack if node is None else not node.synchronizing
+        return not core.ordering.waiting_trans_ack if node is None else not node.synchronizing

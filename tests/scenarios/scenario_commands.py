@@ -171,7 +171,7 @@ class Scenario:
         member = self._member(words[1])
         if words[0] == "state":
             state = State(words[2])
-            return lambda: member.core.state is state
+            return lambda: member.core.membership.state is state
         if words[0] == "delivered":
             wanted = int(options.get("count", "1"))
             return lambda: len(member.delivered) >= wanted
@@ -244,7 +244,7 @@ class Scenario:
         """inject 2 join from=3 proc=1,2,3 failed=- seq=+4: a packet arrives; what the node does thereupon.
         Numbers with a sign count from the node's ring number (mcast: from its high)."""
         member = self._member(words[0])
-        before = member.core.state
+        before = member.core.membership.state
         member.receive(self._packet(member, words[1], words[2:], options), int(options["from"]))
         self._tell(member, before)
 
@@ -258,32 +258,32 @@ class Scenario:
             self._say("does not run")
             return
         setattr(core, f"{words[1]}_deadline", cluster.now)
-        before = core.state
+        before = core.membership.state
         member.handle_timer()
         self._tell(member, before)
 
     def _tell(self, member: Member, before: State) -> None:
-        if member.core.join_deadline <= self.cluster.now:
+        if member.core.membership.join_deadline <= self.cluster.now:
             # A join is sent when everything that arrived together has been handled.
             member.handle_timer()
         for effect in self.cluster.perform(member):
             if not isinstance(effect, Log):
                 self._say(f"n{member.nodeid} {effect_line(effect)}")
-        after = member.core.state
+        after = member.core.membership.state
         changed = f"{before.value} -> {after.value}" if before is not after else after.value
         self._say(f"n{member.nodeid} {changed}")
 
     def _packet(self, member: Member, kind: str, words: list[str], options: Options) -> bytes:
         core = member.core
         source = int(options["from"])
-        ring = _ring(options.get("ring", "same"), core.ring)
+        ring = _ring(options.get("ring", "same"), core.membership.ring)
         if kind in ("join", "leave"):
             sender = LEAVE_SENDER if kind == "leave" else source
-            seq = _number(options.get("seq", "+0"), core.ring.seq)
+            seq = _number(options.get("seq", "+0"), core.membership.ring.seq)
             join = Join(sender, source, seq, _nodes(options["proc"]), _nodes(options.get("failed", "-")))
             return encode_join(join)
         if kind == "mcast":
-            seq = _number(options.get("seq", "+1"), core.high)
+            seq = _number(options.get("seq", "+1"), core.ordering.high)
             payload = options.get("text", "x").encode()
             return encode_mcast(source, ORDINARY, seq, 0, ring, GUARANTEE_AGREED, payload)
         if kind == "merge":
@@ -291,8 +291,8 @@ class Scenario:
         if kind == "cancel":
             return encode_hold_cancel(HoldCancel(source, ring))
         if kind == "token":
-            visit = (core.my_token_seq + int(options.get("visit", "1"))) & 0xFFFFFFFF
-            seq = _number(options.get("seq", "+0"), core.last_seq)
+            visit = (core.ordering.my_token_seq + int(options.get("visit", "1"))) & 0xFFFFFFFF
+            seq = _number(options.get("seq", "+0"), core.ordering.last_seq)
             return encode_orf_token(OrfToken(source, 0, seq, visit, seq, 0, ring, 0, 0, 0, ()))
         if kind == "commit":
             return self._commit_token(member, options, misquoted="misquoted" in words)
@@ -303,15 +303,15 @@ class Scenario:
         `visit` counts its transmissions (0)."""
         core = member.core
         members = _nodes(options["members"])
-        seq = _number(options.get("seq", "+4"), core.ring.seq)
+        seq = _number(options.get("seq", "+4"), core.membership.ring.seq)
         ring = RingId(int(options.get("rep", str(members[0]))), seq)
         index, source, visit = (int(options.get(key, "0")) for key in ("index", "from", "visit"))
-        entry_ring = core.old_ring if core.saved else core.ring
+        entry_ring = core.membership.old_ring if core.membership.saved else core.membership.ring
         entries = []
         for position, node in enumerate(members):
             known = position < index
-            aru = core.old_aru + (misquoted and node == core.me)
-            entries.append(_entry(aru, core.high_delivered, entry_ring) if known else _EMPTY)
+            aru = core.ordering.old_aru + (misquoted and node == core.me)
+            entries.append(_entry(aru, core.ordering.high_delivered, entry_ring) if known else _EMPTY)
         return encode_commit_token(CommitToken(source, visit, ring, index, members, tuple(entries)))
 
 

@@ -178,7 +178,7 @@ class Group:
     def following(self, *messages):
         """A datagram with the next messages, and where it is from."""
         known = self.node.alike.next_known()
-        number = (self.node.ring.core.aru + 1).to_bytes(4, "little")
+        number = (self.node.ring.core.ordering.aru + 1).to_bytes(4, "little")
         head = known.datagram[55 : known.data_at]
         packet = encode_group_packet(0, 0, [head + message for message in messages])
         return known.datagram[:17] + number + known.datagram[21:45] + packet, known.source
@@ -214,7 +214,7 @@ def test_clients_get_the_same_by_either_way(group):
     for client in group.clients:
         # Before came what the group's membership was.
         assert client.session.counters.sent == client.session.counters.dispatched > len(sent)
-    assert group.node.ring.core.high_delivered == group.node.ring.core.aru
+    assert group.node.ring.core.ordering.high_delivered == group.node.ring.core.ordering.aru
 
 
 def without_semaphore(client):
@@ -257,13 +257,13 @@ def test_the_token_goes_on_before_the_node_knows(group):
     group.line.epoll.register(before.receiver.fileno(), select.EPOLLIN)
     source, port = group.following(b"")[1], behind.receiver.getsockname()[1]
     group.way_of_token = before.receiver.fileno(), before.sender.fileno(), source, HOME, port
-    seq, number, ring = core.aru + 1, core.my_token_seq + 1, core.ring
+    seq, number, ring = core.ordering.aru + 1, core.ordering.my_token_seq + 1, core.membership.ring
     before.send(pack_plain_token(1, DIRECT_LAP, seq, number, seq - 1, 0, ring.rep, ring.seq, 0, 1, 0))
     group.line.send(group.following(bytes(group.node.alike.next_known().head.size))[0])
     assert group.way.wait(5.0, lambda: group.world.now + 3) == []
-    assert (group.way.taken, core.aru, core.my_token_seq) == (2, seq, number)
-    assert 2 < core.token_seen_at - group.world.now < 3
-    assert behind.receiver.recv(100) == core.token_copy[1]
+    assert (group.way.taken, core.ordering.aru, core.ordering.my_token_seq) == (2, seq, number)
+    assert 2 < core.ordering.token_seen_at - group.world.now < 3
+    assert behind.receiver.recv(100) == core.ordering.token_copy[1]
 
 
 @pytest.mark.slow

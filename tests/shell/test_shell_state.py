@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from totemd.errors import MachineError
 from totemd.shell.state import StateDirectory, replace_file
-from totemd.totem.stored_number import stored_at_start
+from totemd.totem.membership.stored_number import stored_at_start
 
 OLD, NEW = 40, 44
 SYSCALLS = ["os.open", "os.write", "os.fsync", "rename"]

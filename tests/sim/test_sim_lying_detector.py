@@ -14,7 +14,7 @@ def test_a_lying_detector_breaks_no_promise(monkeypatch):
     enter_gather = verbs.enter_gather
 
     def count(core, cause):
-        believed.append(core.state)
+        believed.append(core.membership.state)
         enter_gather(core, cause)
 
     monkeypatch.setattr(verbs, "enter_gather", count)

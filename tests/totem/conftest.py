@@ -63,11 +63,11 @@ class Member:
     def token_received(self) -> None: ...
 
     def token_sent(self) -> None:
-        if self.synchronize and self.ring.state is State.OPERATIONAL and self.ring.core.waiting_trans_ack:
+        if self.synchronize and self.ring.state is State.OPERATIONAL and self.ring.core.ordering.waiting_trans_ack:
             self.ring.synchronized()
 
     def waits_for_token(self) -> bool:
-        return self.ring.core.waiting_trans_ack
+        return self.ring.core.ordering.waiting_trans_ack
 
     def switch_reassembly(self) -> None: ...
 

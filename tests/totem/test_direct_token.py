@@ -12,10 +12,10 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from totemd.ids import NodeId, RingId
-from totemd.totem import gaps
-from totemd.totem.direct import PACKETS_MAX, packets_max
 from totemd.totem.effects import Broadcast, Unicast
-from totemd.totem.resting import QUIET_S, RARE_QUIET_S
+from totemd.totem.lending.direct import PACKETS_MAX, packets_max
+from totemd.totem.lending.resting import QUIET_S, RARE_QUIET_S
+from totemd.totem.ordering import gaps
 from totemd.wire.packets import (
     FEATURE_GAPS,
     Gap,
@@ -56,7 +56,7 @@ class Ring3:
         assert self.cluster.run(30.0, self.cluster.formed)
         self.cluster.run(0.1)
         if not off:
-            assert self.core(1).parked
+            assert self.core(1).lending.parked
         self.packets.clear()
 
     def core(self, nodeid: NodeId) -> Any:
@@ -91,8 +91,8 @@ class Ring3:
     def lend(self, nodeid: NodeId) -> None:
         """Have the token at `nodeid`, which has sent a message."""
         self.send(nodeid, b"first of %d" % nodeid)
-        assert self.cluster.run(RTT_S, lambda: self.core(nodeid).direct.holding)
-        self.core(nodeid).direct.lap_due = Lap.NONE  # the network reorders, and a gap would make it rotate
+        assert self.cluster.run(RTT_S, lambda: self.core(nodeid).lending.holding)
+        self.core(nodeid).lending.lap_due = Lap.NONE  # the network reorders, and a gap would make it rotate
         self.cluster.run(0.0)
 
 
@@ -113,16 +113,16 @@ def test_the_representative_sends_at_once(ring: Ring3) -> None:
     assert ring.counts() == {"Mcast": 1}
     ring.cluster.run(RTT_S)
     assert ring.heard(3) == [b"a"]
-    assert ring.core(1).parked
+    assert ring.core(1).lending.parked
 
 
 def test_after_a_while_a_rotation_shows_that_all_have_it(ring: Ring3) -> None:
     ring.send(1, b"a")
-    seq = ring.core(1).direct.seq
+    seq = ring.core(1).lending.seq
     ring.cluster.run(QUIET_S + 5 * RTT_S)
     assert ring.counts()["OrfToken"] >= 3
-    assert ring.core(1).parked
-    assert ring.core(1).direct.base == seq
+    assert ring.core(1).lending.parked
+    assert ring.core(1).lending.base == seq
 
 
 def test_who_asks_is_lent_the_token_and_keeps_it(ring: Ring3) -> None:
@@ -153,7 +153,7 @@ def test_the_borrower_hands_it_over_directly(ring: Ring3) -> None:
 
 def test_a_wrong_addressee_passes_the_ask_on(ring: Ring3) -> None:
     ring.lend(2)
-    ring.core(3).direct.holder = 1
+    ring.core(3).lending.holder = 1
     ring.packets.clear()
     ring.send(3, b"c")
     ring.cluster.run(RTT_S)
@@ -162,14 +162,14 @@ def test_a_wrong_addressee_passes_the_ask_on(ring: Ring3) -> None:
 
 
 def test_two_who_wait_are_served_by_rotations(ring: Ring3) -> None:
-    ring.core(1).wanted = False
+    ring.core(1).lending.wanted = False
     for nodeid in (2, 3):
-        ask = TokenAsk(nodeid, ring.core(1).ring, nodeid, ring.core(nodeid).my_token_seq, 0)
+        ask = TokenAsk(nodeid, ring.core(1).membership.ring, nodeid, ring.core(nodeid).ordering.my_token_seq, 0)
         ring.cluster.members[1].ring.receive(ask, ring.cluster.now)
     ring.cluster.members[1].ring.use_token(ring.cluster.now)
     ring.cluster.perform(ring.cluster.members[1])
     assert ring.counts() == {"OrfToken": 1}
-    assert not ring.core(1).direct.called
+    assert not ring.core(1).lending.called
 
 
 def test_the_token_comes_back_when_nothing_is_sent(ring: Ring3) -> None:
@@ -182,14 +182,14 @@ def test_the_token_comes_back_when_nothing_is_sent(ring: Ring3) -> None:
 def test_it_waits_with_the_only_sender(ring: Ring3) -> None:
     ring.lend(2)
     ring.cluster.run(QUIET_S + 10 * RTT_S)
-    assert ring.core(2).direct.holding
+    assert ring.core(2).lending.holding
     ring.packets.clear()
     ring.send(2, b"b")
     assert ring.heard(2)[-1] == b"b"
     # Until it sends nothing for long.
     ring.cluster.run(1.0)
-    assert ring.core(1).parked
-    assert not ring.core(2).direct.holding
+    assert ring.core(1).lending.parked
+    assert not ring.core(2).lending.holding
 
 
 def test_so_many_and_the_token_rotates(ring: Ring3) -> None:
@@ -211,8 +211,8 @@ def test_one_with_a_full_queue_keeps_the_token(ring: Ring3, sender: NodeId) -> N
 
 def test_full_queues_of_two_are_sent_in_turns(ring: Ring3) -> None:
     for number in range(300):
-        ring.core(2).queue.append((b"%d" % number, False, False))
-        ring.core(3).queue.append((b"%d" % number, False, False))
+        ring.core(2).ordering.queue.append((b"%d" % number, False, False))
+        ring.core(3).ordering.queue.append((b"%d" % number, False, False))
     ring.send(2, b"a")
     ring.send(3, b"a")
     ring.cluster.run(0.3)
@@ -234,7 +234,7 @@ def test_counts_of_the_flow_control_come_out_even(ring: Ring3) -> None:
     ring.cluster.run(0.5)
     tokens = [packet for _, _, packet in ring.packets if isinstance(packet, OrfToken)]
     assert tokens[-1].fcc == tokens[-1].backlog == 0
-    assert ring.core(1).window.released == ring.core(1).high == ring.core(3).window.released
+    assert ring.core(1).ordering.window.released == ring.core(1).ordering.high == ring.core(3).ordering.window.released
 
 
 def test_a_lost_loan_is_sent_again(ring: Ring3) -> None:
@@ -259,7 +259,7 @@ def test_a_copy_of_a_loan_is_answered(ring: Ring3) -> None:
     ring.packets.clear()
     ring.hear(2, loan)
     assert ring.sent(TokenTaken) == [(2, 1)]
-    assert ring.core(2).direct.holding
+    assert ring.core(2).lending.holding
 
 
 def test_asks_without_an_answer_end_in_a_hold_cancel(ring: Ring3) -> None:
@@ -283,7 +283,7 @@ def test_a_gap_makes_the_token_rotate(ring: Ring3) -> None:
 def lose_for_node_3(ring: Ring3, *payloads: bytes) -> None:
     """Of node 1, in a ring whose members answer gaps."""
     for nodeid in (1, 2):
-        ring.core(3).direct.features[nodeid] |= FEATURE_GAPS
+        ring.core(3).membership.features[nodeid] |= FEATURE_GAPS
     ring.cluster.drop = lambda source, target, data: target == 3 and data[3] == 1
     for payload in payloads:
         ring.send(1, payload)
@@ -338,12 +338,12 @@ def test_a_large_gap_is_left_to_the_token(ring: Ring3) -> None:
 
 def test_only_members_of_this_ring_get_messages_and_only_so_many(ring: Ring3) -> None:
     core = ring.core(1)
-    first = core.high + 1
+    first = core.ordering.high + 1
     lose_for_node_3(ring, *[b"a"] * 100)
-    ring.hear(1, Gap(4, core.ring, first, 1))
-    ring.hear(1, Gap(3, RingId(1, core.ring.seq - 4), first, 1))
+    ring.hear(1, Gap(4, core.membership.ring, first, 1))
+    ring.hear(1, Gap(3, RingId(1, core.membership.ring.seq - 4), first, 1))
     assert not ring.packets
-    ring.hear(1, Gap(3, core.ring, first, 100))
+    ring.hear(1, Gap(3, core.membership.ring, first, 100))
     assert ring.sent(Mcast) == [(1, 3)] * gaps.PACKETS_MAX
 
 
@@ -351,8 +351,8 @@ def test_only_members_of_this_ring_get_messages_and_only_so_many(ring: Ring3) ->
 def test_a_large_ring_is_busy_only_where_a_rotation_pays(make_cluster: Any, packets: int, busy: bool) -> None:
     ring = Ring3(make_cluster, nodes=12)
     for nodeid in (2, 3):
-        ring.core(nodeid).queue.extend([(b"a", False, False)] * packets)
-    ring.hear(1, HoldCancel(2, ring.core(1).ring))
+        ring.core(nodeid).ordering.queue.extend([(b"a", False, False)] * packets)
+    ring.hear(1, HoldCancel(2, ring.core(1).membership.ring))
     ring.cluster.run(0.1)
     assert len(ring.heard(12)) == 2 * packets
     assert any(isinstance(packet, OrfToken) and not packet.target for _, _, packet in ring.packets) == busy
@@ -369,7 +369,7 @@ def test_one_that_does_not_know_how_makes_the_ring_an_ordinary_one(make_cluster:
 
 def test_there_the_representative_still_sends_at_once(make_cluster: Any) -> None:
     ring = Ring3(make_cluster, off=(3,))
-    assert ring.cluster.run(1.0, lambda: ring.core(1).parked)
+    assert ring.cluster.run(1.0, lambda: ring.core(1).lending.parked)
     ring.packets.clear()
     ring.send(1, b"a")
     assert ring.heard(1) == [b"a"]
@@ -403,36 +403,38 @@ def test_a_lone_node_sends_without_a_rotation(make_cluster: Any) -> None:
 
 def test_what_no_member_would_send_is_ignored(ring: Ring3) -> None:
     core = ring.core(1)
-    before = core.my_token_seq, core.direct.seq, core.parked
-    sane = TokenLoan(2, core.ring, core.my_token_seq + 5, core.direct.seq, 0, 0, Lap.NONE)
+    before = core.ordering.my_token_seq, core.lending.seq, core.lending.parked
+    sane = TokenLoan(2, core.membership.ring, core.ordering.my_token_seq + 5, core.lending.seq, 0, 0, Lap.NONE)
     for packet in (
         sane,  # nothing was lent
         replace(sane, sender=77),
         replace(sane, ring=RingId(9, 9)),
-        TokenAsk(77, core.ring, 2, core.my_token_seq, 0),
-        TokenAsk(2, core.ring, 77, core.my_token_seq, 0),
-        TokenAsk(2, RingId(9, 9), 2, core.my_token_seq, 0),
-        TokenAsk(2, core.ring, 1, core.my_token_seq, 0),
-        TokenTaken(2, core.ring, 0),
+        TokenAsk(77, core.membership.ring, 2, core.ordering.my_token_seq, 0),
+        TokenAsk(2, core.membership.ring, 77, core.ordering.my_token_seq, 0),
+        TokenAsk(2, RingId(9, 9), 2, core.ordering.my_token_seq, 0),
+        TokenAsk(2, core.membership.ring, 1, core.ordering.my_token_seq, 0),
+        TokenTaken(2, core.membership.ring, 0),
     ):
         ring.hear(1, packet)
-    assert (core.my_token_seq, core.direct.seq, core.parked) == before
+    assert (core.ordering.my_token_seq, core.lending.seq, core.lending.parked) == before
     assert core.stats.implausible_tokens == 2
     assert not ring.packets
     other = ring.core(3)
-    sane = TokenLoan(1, other.ring, other.my_token_seq + 5, other.passed_seq, 0, 0, Lap.NONE)
+    sane = TokenLoan(
+        1, other.membership.ring, other.ordering.my_token_seq + 5, other.ordering.passed_seq, 0, 0, Lap.NONE
+    )
     for packet in (
-        replace(sane, seq=other.window.released + 20_000),
-        replace(sane, seq=other.passed_seq, base=other.passed_seq + 1),
+        replace(sane, seq=other.ordering.window.released + 20_000),
+        replace(sane, seq=other.ordering.passed_seq, base=other.ordering.passed_seq + 1),
         replace(sane, sender=3),
     ):
         ring.hear(3, packet)
-    assert not other.direct.holding
+    assert not other.lending.holding
     assert other.stats.implausible_tokens == 3
 
 
 def test_what_follows_a_loan_is_ignored(ring: Ring3) -> None:
-    loan = TokenLoan(1, ring.core(1).ring, 1, 2, 2, 3, Lap.ONE)
+    loan = TokenLoan(1, ring.core(1).membership.ring, 1, 2, 2, 3, Lap.ONE)
     data = encode_token_loan(loan)
     assert decode_packet(data + b"xx") == loan
 
@@ -457,13 +459,13 @@ def test_whatever_a_member_claims_the_ring_goes_on_or_is_made_anew(make_cluster:
     for _ in range(data.draw(st.integers(1, 12))):
         target, sender, third = (data.draw(st.integers(1, 3)) for _ in range(3))
         core = ring.core(target)
-        token_seq = (core.my_token_seq + data.draw(numbers)) & 0xFFFFFFFF
-        seq, base = (max(0, core.passed_seq + data.draw(numbers)) & 0xFFFFFFFF for _ in range(2))
+        token_seq = (core.ordering.my_token_seq + data.draw(numbers)) & 0xFFFFFFFF
+        seq, base = (max(0, core.ordering.passed_seq + data.draw(numbers)) & 0xFFFFFFFF for _ in range(2))
         claims: tuple[Packet, ...] = (
-            TokenAsk(sender, core.ring, third, token_seq, data.draw(st.integers(0, 255))),
-            TokenLoan(sender, core.ring, token_seq, seq, base, abs(data.draw(numbers)), Lap(third - 1)),
-            TokenTaken(sender, core.ring, token_seq),
-            Gap(sender, core.ring, seq, data.draw(st.integers(0, 255))),
+            TokenAsk(sender, core.membership.ring, third, token_seq, data.draw(st.integers(0, 255))),
+            TokenLoan(sender, core.membership.ring, token_seq, seq, base, abs(data.draw(numbers)), Lap(third - 1)),
+            TokenTaken(sender, core.membership.ring, token_seq),
+            Gap(sender, core.membership.ring, seq, data.draw(st.integers(0, 255))),
         )
         if sender != target:
             ring.hear(target, data.draw(st.sampled_from(claims)))
@@ -486,7 +488,7 @@ def test_the_answer_to_what_is_delivered_goes_at_once(ring: Ring3) -> None:
 
     member.packet_delivered = answer
     ring.send(1, b"question")
-    assert ring.core(1).wanted
+    assert ring.core(1).lending.wanted
     assert member.ring.next_deadline() == -inf
     ring.send(1)
     assert ring.heard(1) == [b"question", b"answer"]
@@ -494,7 +496,7 @@ def test_the_answer_to_what_is_delivered_goes_at_once(ring: Ring3) -> None:
 
 
 def test_a_parked_token_that_cannot_rest_rotates_for_the_representative_too(ring: Ring3) -> None:
-    ring.core(1).direct.restable = False
+    ring.core(1).lending.restable = False
     ring.send(1, b"a")
     assert ring.counts() == {"OrfToken": 1}
     ring.cluster.run(10 * RTT_S)
@@ -514,10 +516,10 @@ def test_who_has_left_asks_no_more(ring: Ring3) -> None:
 def test_only_who_was_given_the_token_says_that_it_arrived(ring: Ring3) -> None:
     ring.cluster.drop = lambda source, target, data: data[3] == 65
     ring.send(2, b"a")
-    assert ring.cluster.run(RTT_S, lambda: ring.core(1).direct.loan_out)
-    direct = ring.core(1).direct
+    assert ring.cluster.run(RTT_S, lambda: ring.core(1).lending.loan_out)
+    direct = ring.core(1).lending
     for nodeid, out in ((3, True), (2, False)):
-        ring.hear(1, TokenTaken(nodeid, ring.core(1).ring, direct.given_token_seq))
+        ring.hear(1, TokenTaken(nodeid, ring.core(1).membership.ring, direct.given_token_seq))
         assert direct.loan_out is out
 
 
@@ -531,10 +533,21 @@ def test_large_packets_are_fewer_between_rotations(ring: Ring3) -> None:
 def test_who_hears_a_newer_message_does_not_have_the_token(ring: Ring3) -> None:
     core = ring.core(3)
     ring.send(1, b"x")
-    ring.hear(3, TokenLoan(1, core.ring, core.my_token_seq + 1, core.passed_seq, core.passed_seq, 0, Lap.NONE))
-    assert core.direct.holding
+    ring.hear(
+        3,
+        TokenLoan(
+            1,
+            core.membership.ring,
+            core.ordering.my_token_seq + 1,
+            core.ordering.passed_seq,
+            core.ordering.passed_seq,
+            0,
+            Lap.NONE,
+        ),
+    )
+    assert core.lending.holding
     ring.cluster.run(RTT_S)
-    assert not core.direct.holding
+    assert not core.lending.holding
     ring.send(3, b"last")
     ring.cluster.run(10 * RTT_S)
     assert ring.heard(1) == ring.heard(2) == ring.heard(3) == [b"x", b"last"]

@@ -108,9 +108,9 @@ class DirectTokenMachine(RuleBasedStateMachine):
         holders: dict[RingId, int] = {}
         for member in self.cluster.members.values():
             core = member.ring.core
-            if core.state is State.OPERATIONAL and (core.parked or core.direct.holding):
-                holders[core.ring] = holders.get(core.ring, 0) + 1
-            assert not (core.parked and core.direct.lent)
+            if core.membership.state is State.OPERATIONAL and (core.lending.parked or core.lending.holding):
+                holders[core.membership.ring] = holders.get(core.membership.ring, 0) + 1
+            assert not (core.lending.parked and core.lending.lent)
         assert all(count == 1 for count in holders.values())
 
     @invariant()

@@ -62,7 +62,10 @@ def go_on_without(world, nodeid):
     """Whether all others are in a synchronized ring without it."""
     nodes = [life.node for other, life in world.lives.items() if other != nodeid]
     return all(
-        nodeid not in node.ring.members and node.ring.members and not node.synchronizing and not node.ring.core.failed
+        nodeid not in node.ring.members
+        and node.ring.members
+        and not node.synchronizing
+        and not node.ring.core.membership.failed
         for node in nodes
     )
 
@@ -80,7 +83,7 @@ def test_without_a_machine_that_is_off_the_others_go_on(count, seed):
     world.crash(victim)
     assert world.run(60, lambda: go_on_without(world, victim))
     assert world.now - began < 2
-    causes = {life.node.ring.core.cause.kind for nodeid, life in world.lives.items() if nodeid != victim}
+    causes = {life.node.ring.core.membership.cause.kind for nodeid, life in world.lives.items() if nodeid != victim}
     assert CauseKind.SILENT in causes
 
 
@@ -179,8 +182,8 @@ def test_a_short_silence_costs_nobody_quorum_in_a_large_ring(how):
     world = formed(32)
     began, core = world.now, world.lives[1].node.ring.core
     for left_s in (0.1, 0.05, 0.01):
-        assert world.run(1, lambda: core.parked and core.hold_deadline > world.now + 0.1)
-        world.run_until(core.hold_deadline - left_s)
+        assert world.run(1, lambda: core.lending.parked and core.lending.hold_deadline > world.now + 0.1)
+        world.run_until(core.lending.hold_deadline - left_s)
         world.send(3)
         cut_off(world, 26)
         if how == "stands":
@@ -235,7 +238,7 @@ def test_who_hears_most_by_way_of_another_alone_does_not_count_on_what_they_said
 
 def test_a_lost_token_is_found_soon_though_a_rotation_was_long():
     world = formed(5)
-    world.run_until(world.lives[1].node.ring.core.hold_deadline + 0.0001)
+    world.run_until(world.lives[1].node.ring.core.lending.hold_deadline + 0.0001)
     # The representative stands still while the token is on its way, and finds it when it goes on.
     world.hosts[1].busy_until = world.now + 2
     world.run(3)
@@ -344,7 +347,9 @@ def test_a_new_ring_waits_for_its_token_as_long_as_any():
     world = formed(3)
     form_anew(world, 1)
     world.run(0.0005)
-    while not all(life.node.ring.state.value == "operational" and life.node.ring.core.settled for life in world.living):
+    while not all(
+        life.node.ring.state.value == "operational" and life.node.ring.core.membership.settled for life in world.living
+    ):
         world.run(0.0002)
     began = world.now
     world.hosts[2].busy_until = world.now + 2
@@ -368,8 +373,8 @@ def test_who_cannot_receive_and_hangs_looks_for_nobody():
 
     world.transmit = without_messages
     world.send(1, 100, count=5)
-    assert world.run(8, lambda: ring.core.failures_to_receive)
-    world.run(ring.core.consensus_deadline - world.lives[3].host.clock(world.now) - 0.01)
+    assert world.run(8, lambda: ring.core.membership.failures_to_receive)
+    world.run(ring.core.membership.consensus_deadline - world.lives[3].host.clock(world.now) - 0.01)
     world.hosts[3].busy_until = world.now + 0.02
     world.run(5)
     assert world.lives[3].alive
@@ -679,12 +684,12 @@ def test_quorum_comes_with_the_token_of_a_new_ring():
     for nodeid in (2, 3):
         world.start(nodeid)
     core = world.lives[1].node.ring.core
-    while core.memb != (1, 2, 3) or core.settled:
+    while core.membership.memb != (1, 2, 3) or core.membership.settled:
         world.run(0.00005)
         assert world.now < 60
     world.hosts[2].busy_until = world.now + 2.6
     world.run(2.5)
-    assert core.memb == (1, 2, 3)
-    assert not core.settled
+    assert core.membership.memb == (1, 2, 3)
+    assert not core.membership.settled
     assert world.run(10, world.whole)
     assert all(life.node.quorum.get_quorate() for life in world.living)

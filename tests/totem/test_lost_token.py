@@ -102,7 +102,7 @@ def test_a_lost_token_is_found_as_soon_after_a_member_has_stood_still():
 def test_the_first_token_of_a_ring_is_found_soon_after_the_representative_has_stood_still():
     world = formed()
     ring = world.lives[1].node.ring
-    world.run_until(ring.core.hold_deadline + 0.0001)
+    world.run_until(ring.core.lending.hold_deadline + 0.0001)
     # The token waits for it, after a rotation of seconds.
     world.hosts[1].busy_until = world.now + 2
     world.run(2.1)
@@ -157,4 +157,4 @@ def test_lost_packets_are_not_taken_for_a_slow_ring():
     assert world.run(60, world.whole)
     world.network.path = NetworkPath(delay_s=0.0003, jitter=0.6, loss=0.1)
     world.run(30)
-    assert world.lives[1].node.ring.core.lap_answer_s < 0.1
+    assert world.lives[1].node.ring.core.ordering.lap_s < 0.05

@@ -9,7 +9,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from totemd.totem.core import State
-from totemd.totem.farewell import ANSWER_S, TIMES
+from totemd.totem.membership.farewell import ANSWER_S, TIMES
 from totemd.wire.packets import LEAVE_SENDER, Join, decode_packet, encode_join
 
 Cluster = Any
@@ -128,8 +128,10 @@ def test_any_that_leave_together_are_out_at_once(make_cluster: Any, data: st.Dat
             leave(cluster, nodeid)
         else:
             core = cluster.members[nodeid].ring.core
-            proc = tuple(other for other in core.proc if other != nodeid and other not in core.failed)
-            farewell = encode_join(Join(LEAVE_SENDER, nodeid, core.ring.seq, proc, (nodeid,)))
+            proc = tuple(
+                other for other in core.membership.proc if other != nodeid and other not in core.membership.failed
+            )
+            farewell = encode_join(Join(LEAVE_SENDER, nodeid, core.membership.ring.seq, proc, (nodeid,)))
             cluster.crash(nodeid)
             for other in cluster.members:
                 if other != nodeid:

@@ -8,10 +8,10 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from nobody import Nobody
 from totemd.config.model import TotemParameters
 from totemd.ids import NodeId
-from totemd.totem import gather
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import Core, State
 from totemd.totem.effects import Broadcast, RingEffect, Unicast
+from totemd.totem.membership import gather
 from totemd.wire.packets import LEAVE_SENDER, CommitToken, Join, decode_packet
 
 NODES = range(1, 7)
@@ -32,11 +32,11 @@ class ConsensusMachine(RuleBasedStateMachine):
         self.memb = members | {me}
         self.effects: list[RingEffect] = []
         self.core = Core(me, PARAMETERS, 0, Nobody(), lambda: 0.5, self.note)
-        self.core.memb = tuple(sorted(self.memb))
+        self.core.membership.memb = tuple(sorted(self.memb))
         self.proc = {me}
         self.failed: set[NodeId] = set()
         self.consensus = {me}
-        self.highest_seq = self.core.ring.seq
+        self.highest_seq = self.core.membership.ring.seq
         self.farewells: dict[NodeId, int] = {}
         gather.enter_gather(self.core, Cause(CauseKind.STARTED))
         self.expect_join()
@@ -48,7 +48,7 @@ class ConsensusMachine(RuleBasedStateMachine):
     # What must have been sent
 
     def expect_join(self) -> None:
-        if self.core.state is State.GATHER and self.core.join_deadline <= self.core.now:
+        if self.core.membership.state is State.GATHER and self.core.membership.join_deadline <= self.core.now:
             # As the ring does when it has handled what it has read.
             gather.send_join(self.core)
         sent = [effect for effect in self.effects if isinstance(effect, Broadcast)]
@@ -91,7 +91,7 @@ class ConsensusMachine(RuleBasedStateMachine):
                 lost = ((self.memb - proc if leave else failed) & self.proc) - {self.me}
                 self.failed |= lost
                 for nodeid in lost if leave else ():
-                    self.farewells[nodeid] = self.farewells.get(nodeid) or self.core.ring.seq + 1
+                    self.farewells[nodeid] = self.farewells.get(nodeid) or self.core.membership.ring.seq + 1
         changed = before != (self.proc, self.failed)
         if changed:
             self.consensus = {self.me}
@@ -119,7 +119,7 @@ class ConsensusMachine(RuleBasedStateMachine):
 
     def expect_proposal(self) -> None:
         """The representative has proposed; then the attempt fails."""
-        assert self.core.state is State.COMMIT
+        assert self.core.membership.state is State.COMMIT
         data = [effect.data for effect in self.effects if isinstance(effect, Unicast)] + list(self.core.loopback)
         said = [decode_packet(each) for each in data]
         joins = [packet for packet in said if isinstance(packet, Join)]
@@ -168,13 +168,13 @@ class ConsensusMachine(RuleBasedStateMachine):
         gather.handle_join(self.core, Join(sender, sender, seq, tuple(NODES), ()))
         self.expect_silence()
 
-    @precondition(lambda self: self.core.consensus_deadline != inf)
+    @precondition(lambda self: self.core.membership.consensus_deadline != inf)
     @rule()
     def consensus_timer(self) -> None:
         gather.consensus_expired(self.core)
         if self.candidates <= self.consensus:
             self.consensus = {self.me}
-            assert self.core.token_deadline == self.core.now + PARAMETERS.token_timeout_s
+            assert self.core.ordering.token_deadline == self.core.now + PARAMETERS.token_timeout_s
         else:
             self.failed |= self.proc - self.consensus
             self.consensus = {self.me}
@@ -183,11 +183,11 @@ class ConsensusMachine(RuleBasedStateMachine):
     @invariant()
     def same_sets(self) -> None:
         if hasattr(self, "core"):
-            assert set(self.core.proc) == self.proc
-            assert set(self.core.failed) == self.failed
-            assert self.core.consensus == self.consensus
-            assert self.core.token_ring_seq == self.highest_seq
-            assert self.core.state is State.GATHER
+            assert set(self.core.membership.proc) == self.proc
+            assert set(self.core.membership.failed) == self.failed
+            assert self.core.membership.consensus == self.consensus
+            assert self.core.membership.token_ring_seq == self.highest_seq
+            assert self.core.membership.state is State.GATHER
 
     @invariant()
     def never_without_candidates(self) -> None:

@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from totemd.sim.checkers.links import largest_ring
-from totemd.totem.cuts import hindrance, rings
-from totemd.totem.hearing import DEAF_AFTER, Hearing
+from totemd.totem.detector.cuts import hindrance, rings
+from totemd.totem.detector.hearing import DEAF_AFTER, Hearing
 from totemd.wire.hearing import table_size
 from totemd.wire.packets import Join
 

@@ -38,7 +38,7 @@ def say(cluster: Cluster, nodeid: int, will: bytes) -> None:
 
 def crash(cluster: Cluster, nodeid: int) -> bytes:
     """The node's process ends, and its keeper speaks once. Gives what it says."""
-    will = cluster.members[nodeid].ring.core.will
+    will = cluster.members[nodeid].ring.core.membership.will
     assert will is not None
     cluster.crash(nodeid)
     # What it sent itself has arrived by then.
@@ -125,16 +125,16 @@ def test_copies_change_nothing_once_the_node_is_back(
 def test_a_will_that_was_never_heard_is_known_as_the_former_lifes(make_cluster: Any, state: State) -> None:
     """By its ring number alone."""
     cluster = formed(make_cluster, 3)
-    will = cluster.members[2].ring.core.will.data
+    will = cluster.members[2].ring.core.membership.will.data
     cluster.crash(2)
     cluster.members[2].start()
     member = cluster.members[3]
-    assert cluster.run(5.0, lambda: member.ring.state is State.GATHER and 2 in member.ring.core.shown_seqs)
+    assert cluster.run(5.0, lambda: member.ring.state is State.GATHER and 2 in member.ring.core.membership.shown_seqs)
     assert cluster.run(5.0, lambda: member.ring.state is state)
-    before = dict(member.ring.core.failed), member.ring.ring
+    before = dict(member.ring.core.membership.failed), member.ring.ring
     member.ring.receive(decode_packet(will), cluster.now)
     cluster.perform(member)
-    assert (dict(member.ring.core.failed), member.ring.ring, member.ring.state) == (*before, state)
+    assert (dict(member.ring.core.membership.failed), member.ring.ring, member.ring.state) == (*before, state)
     assert cluster.run(5.0, lambda: cluster.formed(1, 2, 3))
 
 
@@ -143,27 +143,27 @@ def test_a_will_is_renewed_with_the_ring_and_ends_with_a_leave(make_cluster: Any
     core = cluster.members[2].ring.core
 
     def said() -> Join:
-        packet = decode_packet(core.will.data)
+        packet = decode_packet(core.membership.will.data)
         assert isinstance(packet, Join)
         return packet
 
     first = said()
-    assert (first.is_will, first.ring_seq, first.failed_list) == (True, core.ring.seq, (2,))
+    assert (first.is_will, first.ring_seq, first.failed_list) == (True, core.membership.ring.seq, (2,))
     assert set(first.proc_list) == {1, 3}
     cluster.crash(3)
     assert cluster.run(30.0, lambda: cluster.formed(1, 2))
-    assert (said().ring_seq, said().proc_list) == (core.ring.seq, (1,))
+    assert (said().ring_seq, said().proc_list) == (core.membership.ring.seq, (1,))
     assert said().ring_seq > first.ring_seq
     cluster.crash(1)
     assert cluster.run(30.0, lambda: cluster.formed(2))
-    assert core.will.data == b""
+    assert core.membership.will.data == b""
     cluster.members[1].start()
     assert cluster.run(30.0, lambda: cluster.formed(1, 2))
-    assert core.will.data
+    assert core.membership.will.data
     cluster.members[2].ring.leave(cluster.now)
     cluster.perform(cluster.members[2])
     cluster.run(0.1)
-    assert core.will.data == b""
+    assert core.membership.will.data == b""
 
 
 def test_one_without_a_word_keeps_its_will(make_cluster: Any) -> None:
@@ -171,17 +171,17 @@ def test_one_without_a_word_keeps_its_will(make_cluster: Any) -> None:
     cluster = formed(make_cluster, 3)
     ring = cluster.members[2].ring
     ring.abandon()
-    assert ring.core.will.data
+    assert ring.core.membership.will.data
 
 
 def test_it_is_said_again_only_where_nobody_takes_that_for_news(make_cluster: Any) -> None:
     """A real node that has a new ring already would look for whom it hears."""
     cluster = formed(make_cluster, 3)
     core = cluster.members[2].ring.core
-    assert core.will.repeat
-    cluster.members[2].ring.receive(Join(3, 3, core.ring.seq, (1, 2, 3), ()), cluster.now)
-    assert core.state is State.GATHER
-    assert not core.will.repeat
+    assert core.membership.will.repeat
+    cluster.members[2].ring.receive(Join(3, 3, core.membership.ring.seq, (1, 2, 3), ()), cluster.now)
+    assert core.membership.state is State.GATHER
+    assert not core.membership.will.repeat
 
 
 def test_an_absurd_number_does_not_use_up_later_wills(make_cluster: Any) -> None:

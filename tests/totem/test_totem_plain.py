@@ -14,8 +14,8 @@ from ring_twins import SENDS, Recorder, hand_on, state_of, twin_of
 from totemd.ids import NodeId
 from totemd.totem.core import Core
 from totemd.totem.effects import RingEffect
-from totemd.totem.plain import visit_plainly
-from totemd.totem.token import handle_token
+from totemd.totem.ordering.plain import visit_plainly
+from totemd.totem.ordering.token import handle_token
 from totemd.wire.packets import OrfToken, decode_packet, encode_orf_token
 
 
@@ -100,7 +100,7 @@ def test_a_forged_token_is_treated_alike(
     cluster.members[1].send(b"one")
     cluster.run(0.002)
     core = cluster.members[2].ring.core
-    copied = core.token_copy
+    copied = core.ordering.token_copy
     assert copied is not None
     token = decode_packet(copied[1])
     assert isinstance(token, OrfToken)

@@ -13,7 +13,7 @@ import totemd.totem.ring
 from ring_twins import Recorder, hand_on, state_of, twin_of
 from totemd.ids import NodeId, RingId
 from totemd.totem.core import Core, State
-from totemd.totem.plain_messages import take_in_order
+from totemd.totem.ordering.plain_messages import take_in_order
 from totemd.totem.ring import Ring
 from totemd.wire.packets import Mcast, decode_packet, encode_mcast
 
@@ -103,7 +103,7 @@ def a_ring_of_three(make_cluster: Any) -> Core:
     assert cluster.run(30.0, cluster.formed)
     cluster.run(0.05)
     core: Core = cluster.members[2].ring.core
-    assert core.state is State.OPERATIONAL
+    assert core.membership.state is State.OPERATIONAL
     return core
 
 
@@ -133,13 +133,13 @@ def test_runs_with_anything_in_between(make_cluster: Any) -> None:
     @settings(max_examples=150, deadline=None)
     def play(changes: list[dict[str, int]], order: Random, shuffles: bool, away: bool, waits: bool) -> None:
         core, _, _ = twin_of(ring_of_three)
-        core.direct.loan_out, core.direct.given_seq = away, core.high + 2
-        core.direct.holding, core.direct.seq = waits, core.high
-        seq, datagrams = core.high, []
+        core.lending.loan_out, core.lending.given_seq = away, core.ordering.high + 2
+        core.lending.holding, core.lending.seq = waits, core.ordering.high
+        seq, datagrams = core.ordering.high, []
         for number, change in enumerate(changes):
             seq = max(0, seq + 1 + change.get("skip", 0))
             sender: NodeId = change.get("sender", 1 + 2 * (number % 2))
-            ring = RingId(core.ring.rep, core.ring.seq + change.get("ring", 0))
+            ring = RingId(core.membership.ring.rep, core.membership.ring.seq + change.get("ring", 0))
             guarantee = change.get("guarantee", 0)
             data = encode_mcast(sender, change.get("kind", 2), seq, number, ring, guarantee, b"%d" % number)
             datagrams.append((data, str(change.get("source", sender))))
@@ -159,7 +159,8 @@ def test_runs_with_anything_in_between(make_cluster: Any) -> None:
 def test_a_run_is_taken_whole(make_cluster: Any) -> None:
     core = a_ring_of_three(make_cluster)
     datagrams = [
-        (encode_mcast(1, 2, core.high + 1 + number, number, core.ring, 0, b"%d" % number), "1") for number in range(50)
+        (encode_mcast(1, 2, core.ordering.high + 1 + number, number, core.membership.ring, 0, b"%d" % number), "1")
+        for number in range(50)
     ]
     twin, _, calls = twin_of(core)
     assert in_runs(twin, datagrams) == 50
@@ -170,11 +171,12 @@ def test_a_window_that_is_full(make_cluster: Any) -> None:
     """A member that sends on and on without a token: the window ends where it does for single messages."""
     core = a_ring_of_three(make_cluster)
     datagrams = [
-        (encode_mcast(1, 2, core.high + 1 + number, number, core.ring, 0, b""), "1") for number in range(16_500)
+        (encode_mcast(1, 2, core.ordering.high + 1 + number, number, core.membership.ring, 0, b""), "1")
+        for number in range(16_500)
     ]
     one, _, _ = twin_of(core)
     two, _, _ = twin_of(core)
     one_by_one(one, datagrams)
     in_runs(two, datagrams)
-    assert len(two.window) == len(one.window) < 16_384
+    assert len(two.ordering.window) == len(one.ordering.window) < 16_384
     assert state_of(two) == state_of(one)

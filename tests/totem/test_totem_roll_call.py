@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from totemd.totem.roll_call import INTERVAL_PER_MEMBER_S, RollCall
+from totemd.totem.detector.roll_call import INTERVAL_PER_MEMBER_S, RollCall
 
 MEMBERS = (1, 2, 4, 7)
 CUTS = st.sets(st.sampled_from([(one, other) for one in MEMBERS for other in MEMBERS if one != other]), max_size=2)

@@ -7,10 +7,10 @@ from nobody import Nobody
 from totemd.config.model import TotemParameters
 from totemd.ids import RingId
 from totemd.node.held_effects import HeldEffects
-from totemd.totem import stored_number
-from totemd.totem.commit import RING_SEQ_STEP
 from totemd.totem.core import RING_SEQ_MARGIN, RING_SEQ_MAX, Core
 from totemd.totem.effects import PersistRingSeq, Unicast
+from totemd.totem.membership import stored_number
+from totemd.totem.membership.commit import RING_SEQ_STEP
 
 
 class Numbers(RuleBasedStateMachine):
@@ -32,7 +32,7 @@ class Numbers(RuleBasedStateMachine):
         stored, self.disk = self.disk, stored_number.stored_at_start(self.disk, self.margin)
         self.held = HeldEffects(self.perform, self.write, self.disk)
         self.core = Core(1, TotemParameters(), stored, Nobody(), lambda: 0.5, self.emit, self.margin)
-        assert self.core.ring.seq > self.used
+        assert self.core.membership.ring.seq > self.used
         self.spent += 2 * self.margin + 1
         stored_number.begin(self.core)
 
@@ -55,19 +55,19 @@ class Numbers(RuleBasedStateMachine):
 
     @rule(above=st.sampled_from([0, 4, 100, 2 * RING_SEQ_MARGIN, 1 << 40]))
     def hear_a_join(self, above):
-        self.core.token_ring_seq += above
+        self.core.membership.token_ring_seq += above
         self.spent += above
         stored_number.look_ahead(self.core)
 
     @rule()
     def take_part_in_a_ring(self):
-        seq = self.core.token_ring_seq + RING_SEQ_STEP
+        seq = self.core.membership.token_ring_seq + RING_SEQ_STEP
         self.spent += RING_SEQ_STEP
-        self.core.ring, self.core.token_ring_seq = RingId(1, seq), seq
+        self.core.membership.ring, self.core.membership.token_ring_seq = RingId(1, seq), seq
         stored_number.claim(self.core, seq)
         self.core.emit(Unicast(2, seq.to_bytes(16, "little")))
 
-    @precondition(lambda self: self.core.ring.seq == self.used)
+    @precondition(lambda self: self.core.membership.ring.seq == self.used)
     @rule(lost_members=st.booleans())
     def install_it(self, lost_members):
         stored_number.renew(self.core, lost_members=lost_members)
@@ -93,18 +93,18 @@ class Numbers(RuleBasedStateMachine):
 
     @invariant()
     def storing_ahead_raises_nobody(self):
-        assert self.core.token_ring_seq <= self.spent
+        assert self.core.membership.token_ring_seq <= self.spent
 
     @invariant()
     def what_is_believed_durable_is(self):
-        assert self.core.durable_ring_seq <= self.disk
-        assert self.in_flight is None or self.core.durable_ring_seq <= self.in_flight
+        assert self.core.membership.durable_ring_seq <= self.disk
+        assert self.in_flight is None or self.core.membership.durable_ring_seq <= self.in_flight
 
     @invariant()
     def a_ring_that_was_claimed_is_used_when_the_disk_is_done(self):
         if self.in_flight is None:
             assert not self.held.holding
-            assert not self.core.storing
+            assert not self.core.membership.storing
 
 
 TestNumbers = Numbers.TestCase

@@ -8,6 +8,7 @@ from nobody import Nobody
 from totemd.config.model import TotemParameters
 from totemd.totem.core import Core
 from totemd.totem.effects import Log, RingEffect
+from totemd.totem.ordering.circulation import resend_token, start_token_timers
 
 
 @pytest.mark.parametrize("configured_s", [0.5, 1.0, 10.0])
@@ -16,14 +17,14 @@ def test_a_late_token_is_told_by_the_timer_that_runs(configured_s: float) -> Non
     parameters = TotemParameters(token_timeout_s=1.0)
     core = Core(1, parameters, 0, Nobody(), lambda: 0.5, effects.append)
     core.now = 100.0
-    core.start_token_timers()
-    core.token_copy = (2, b"token")
+    start_token_timers(core)
+    core.ordering.token_copy = (2, b"token")
     core.set_parameters(replace(parameters, token_timeout_s=configured_s))
     core.now = 100.5
-    core.resend_token()
+    resend_token(core)
     assert not any(isinstance(effect, Log) for effect in effects)
     core.now = 100.8
-    core.resend_token()
-    core.resend_token()
+    resend_token(core)
+    resend_token(core)
     told = [effect.text for effect in effects if isinstance(effect, Log)]
     assert told == ["the token has not been seen for 800 ms; it is lost after 1000 ms"]

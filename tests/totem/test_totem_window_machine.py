@@ -5,7 +5,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from totemd.ids import RingId
 from totemd.limits import SEQUENCE_WINDOW
-from totemd.totem.window import Window
+from totemd.totem.ordering.window import Window
 from totemd.wire.packets import GUARANTEE_AGREED, ORDINARY, Mcast
 
 RING = RingId(1, 4)

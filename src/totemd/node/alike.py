@@ -18,7 +18,7 @@ from totemd.limits import MCAST_HEADER_SIZE, PROCESSOR_COUNT_MAX
 from totemd.node.envelope import Sender
 from totemd.services.base import ServiceId
 from totemd.services.cpg.run import McastHead
-from totemd.totem.plain_messages import room_in_a_row, take_next
+from totemd.totem.ordering.plain_messages import room_in_a_row, take_next
 from totemd.wire.cpg import MCAST_OVERHEAD, CpgFunction
 from totemd.wire.groups import (
     GROUP_PACKET_HEADER_SIZE,
@@ -130,7 +130,7 @@ class Alike:
         groups, core = node.groups, node.ring.core
         if (
             node.gate.node_of is not known.node_of
-            or core.ring is not known.ring
+            or core.membership.ring is not known.ring
             or sender in groups.reassembly.current
             or not take_next(core, sender, datagram, now)
         ):
@@ -157,7 +157,7 @@ class Alike:
     def _holds(self, known: Known) -> bool:
         """Whether it is of the present ring, and still known to come from there."""
         node = self._node
-        return node.gate.node_of is known.node_of and node.ring.core.ring is known.ring
+        return node.gate.node_of is known.node_of and node.ring.core.membership.ring is known.ring
 
     def were_taken(self, known: Known, datagrams: list[bytes], now: float) -> None:
         """These came since `next_known`, next in order, with nothing but messages like `known`; at most as many as
@@ -201,4 +201,6 @@ class Alike:
             self._known.clear()
         if len(bodies) > 1:
             datagram = datagram[:MCAST_HEADER_SIZE] + encode_group_packet(0, 0, [_HEADER + bodies[0]])
-        self._known[source] = Known(datagram, len(datagram) - head.size, source, sender, core.ring, head, node_of)
+        self._known[source] = Known(
+            datagram, len(datagram) - head.size, source, sender, core.membership.ring, head, node_of
+        )

@@ -85,13 +85,13 @@ class Beats:
         """Also those that are away: who comes back has the cable of before."""
         self._number = 0
         self._sent: dict[int, float] = {}
-        node.ring.core.announced |= FEATURE_BEATS
+        node.ring.core.membership.announce(FEATURE_BEATS)
         node.gate.on_beat = self.heard
 
     def ring_formed(self, change: RingMembership) -> None:
         """There are beats if all members know of them."""
         node, members = self._node, change.members
-        if len(members) < 2 or not node.ring.core.direct.all_announced(FEATURE_BEATS, members):
+        if len(members) < 2 or not node.ring.core.membership.all_announced(FEATURE_BEATS, members):
             self._members = ()
             node.timers.cancel("beat")
             return
@@ -116,16 +116,16 @@ class Beats:
         node = self._node
         node.timers.set("beat", node.now + self._every_s, self._beat)
         core = node.ring.core
-        if core.state is not State.OPERATIONAL or node.stopping:
+        if core.membership.state is not State.OPERATIONAL or node.stopping:
             return
         self._number += 1
         self._sent[self._number] = node.now
         self._sent.pop(self._number - SENT_MAX, None)
         heard = tuple(self._told_of(nodeid) for nodeid in self._members)
         asked_again = core.stats.retransmits_requested & U32_MAX
-        data = encode_beat(Beat(node.nodeid, core.ring, self._number, asked_again, heard))
+        data = encode_beat(Beat(node.nodeid, core.membership.ring, self._number, asked_again, heard))
         if len(data) > node.netmtu_bytes - IP_UDP_HEADERS[True]:
-            data = encode_beat(Beat(node.nodeid, core.ring, self._number, asked_again, ()))
+            data = encode_beat(Beat(node.nodeid, core.membership.ring, self._number, asked_again, ()))
         if all(entry.nodeid in self._members for entry in node.configuration.nodes):
             node.emit(Broadcast(data))
             return

@@ -58,8 +58,8 @@ class KeptOut:
         """To be called at each new ring: one that follows a failure to receive is this node's own, and no packet of it
         has been sent yet."""
         core = self._node.ring.core
-        failures, self._failures = self._failures, core.failures_to_receive
-        if core.failures_to_receive == failures or not self._too_small or len(core.memb) > 1:
+        failures, self._failures = self._failures, core.membership.failures_to_receive
+        if core.membership.failures_to_receive == failures or not self._too_small or len(core.membership.memb) > 1:
             return
         node = self._node
         node.log(
@@ -68,7 +68,8 @@ class KeptOut:
         node.log("err", "TOTEM", f"to do: {self._remedy}")
         self._until = node.now + self._wait_s
         self._wait_s = min(2 * self._wait_s, AGAIN_MAX_S)
-        core.silent = node.gate.shut = True
+        core.membership.keep_silent(True)
+        node.gate.shut = True
         node.timers.set("kept out", self._until, lambda: self._end(Cause(CauseKind.MTU_TRIED)))
 
     def status(self) -> dict[str, object] | None:
@@ -84,7 +85,8 @@ class KeptOut:
         node = self._node
         self._until = None
         node.timers.cancel("kept out")
-        node.ring.core.silent = node.gate.shut = False
+        node.ring.core.membership.keep_silent(False)
+        node.gate.shut = False
         node.log("notice", "TOTEM", f"looking for the others again: {cause}")
         node.ring.gather_again(cause, node.now)
 

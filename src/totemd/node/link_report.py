@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterator
 
 from totemd.ids import NodeId
 from totemd.node.nodelist_report import RingWarning
-from totemd.totem.cuts import Cut
+from totemd.totem.detector.cuts import Cut
 
 DEAF = "deaf"
 """The first node of such a warning does not hear the others."""

@@ -69,9 +69,9 @@ def _sync(name: str, text: str) -> Metric:
 
 def _token_age_ms(node: "Node") -> int:
     core = node.ring.core
-    if core.token_deadline == inf or core.state is State.GATHER:  # there is no token now
+    if core.ordering.token_deadline == inf or core.membership.state is State.GATHER:  # there is no token now
         return 0
-    return max(int((node.now - core.token_seen_at) * 1000), 0)
+    return max(int((node.now - core.ordering.token_seen_at) * 1000), 0)
 
 
 def _seems_cut_off(node: "Node") -> int:

@@ -151,7 +151,7 @@ class Node:
         upcalls = Upcalls()
         parameters = self.ring_parameters(configuration.totem)
         self.ring = Ring(self.nodeid, parameters, stored_ring_seq, upcalls, random, emit, ring_seq_margin)
-        self.ring.core.hearing.votes = configuration.local.quorum_votes
+        self.ring.core.detector.hearing.votes = configuration.local.quorum_votes
         self.groups = Groups(self.ring, self, self.ring.payload_size)
         upcalls.connect(self.groups)
         self.beats = Beats(self)
@@ -171,7 +171,7 @@ class Node:
             lambda level, text: self.log(level, "SYNC", text),
             self._can_at_once,
         )
-        self.ring.core.announced |= FEATURE_AT_ONCE | FEATURE_GAPS
+        self.ring.core.membership.announce(FEATURE_AT_ONCE | FEATURE_GAPS)
         self._make_sessions(own_uid)
         self.settings = LiveSettings(self)
         self._reloads.publish(configuration)
@@ -356,7 +356,7 @@ class Node:
     def use_token(self, now: float) -> None:
         """To be called when a batch of inputs has been handled: what waits for the token is sent, if the token rests
         here, or the token is asked for."""
-        if self.ring.core.wanted:
+        if self.ring.core.lending.wanted:
             self.now = now
             self.ring.use_token(now)
 
@@ -378,7 +378,7 @@ class Node:
 
     def has_all_up_to(self, seq: int) -> bool:
         """Whether no message up to `seq` can still be on its way here: then a token needs not wait for the others."""
-        return seq <= self.ring.core.aru
+        return seq <= self.ring.core.ordering.aru
 
     def handle_timer(self, now: float) -> None:
         """Do what is due."""
@@ -706,7 +706,7 @@ class Node:
             self.api.queue_became_ready()
 
     def _can_at_once(self, members: tuple[NodeId, ...]) -> bool:
-        return self.ring.core.direct.all_announced(FEATURE_AT_ONCE, members)
+        return self.ring.core.membership.all_announced(FEATURE_AT_ONCE, members)
 
     def _synchronized(self, ring: RingId) -> None:
         self.groups.synchronization_completed()

@@ -292,7 +292,7 @@ class Nodelists:
             # It cannot know: it does not hear this ring. Its word counts for as long as it is heard.
             self._stated[nodeid] = stated[0], now
             return
-        if self._node.ring.core.nodelist and now - self._shown_at >= SHOW_AGAIN_S:
+        if self._node.ring.core.membership.nodelist and now - self._shown_at >= SHOW_AGAIN_S:
             self._shown_at = now
             address = next((where for where, known in self._node.gate.known.items() if known == nodeid), None)
             packet = self._node.ring.shown()
@@ -519,7 +519,7 @@ class Nodelists:
         self._statement = self._statement.stated(unconfirmed=self._must_confirm)
         data = b"" if self._managed else encode_nodelist(self._statement)
         room = self._configuration.totem.netmtu_bytes - JOIN_ROOM - 8 * len(self._statement.nodes)
-        self._node.ring.core.nodelist = data if len(data) <= room else b""
+        self._node.ring.core.membership.state_nodelist(data if len(data) <= room else b"")
 
     def _confirm(self, nodeid: NodeId, nodelist: Nodelist) -> None:
         digest, listed = nodelist.digest, self._configuration.node(nodeid) is not None

@@ -66,7 +66,7 @@ class Rekeying:
 
     def _has_gone_over(self, nodeid: NodeId) -> None:
         """That node closes by the new one. A real one in the ring waits for nobody, and soon forgets the old one."""
-        is_real = not self._node.ring.core.direct.features.get(nodeid)
+        is_real = not self._node.ring.core.membership.features.get(nodeid)
         if is_real and self._node.in_ring(nodeid):
             self._use_next()
 

@@ -52,7 +52,7 @@ class Reporter:
         self.history = History(host, lambda: node.now + node.clock_ahead_s(), self._takes_part)
         self.history.on_stored = lambda error: self.disk("write", error)
         self._repetitions = Repetitions(host)
-        node.ring.core.announced |= FEATURE_HISTORY
+        node.ring.core.membership.announce(FEATURE_HISTORY)
         # Since the last ring that has synchronized
         self._cause: Cause | None = None
         self._left: dict[NodeId, Departure] = {}
@@ -75,7 +75,7 @@ class Reporter:
         self.history.watch(self)
 
     def _takes_part(self, nodeid: NodeId) -> bool:
-        return bool(self._node.ring.core.direct.features.get(nodeid, 0) & FEATURE_HISTORY)
+        return bool(self._node.ring.core.membership.features.get(nodeid, 0) & FEATURE_HISTORY)
 
     def _note(
         self, what: str, kind: EventKind, text: str, nodes: Collection[NodeId], details: Mapping[str, object]
@@ -126,7 +126,7 @@ class Reporter:
         if change.kind is MembershipKind.REGULAR:
             self._joined.update(change.joined)
         elif change.left:
-            self._cuts = sorted(self._node.ring.core.hearing.cuts)
+            self._cuts = sorted(self._node.ring.core.detector.hearing.cuts)
 
     def synchronized(self) -> None:
         """The members agree on everything: the ring is worth a word."""

@@ -77,14 +77,18 @@ def warnings(node: "Node") -> Iterator[RingWarning]:
 def _links(node: "Node") -> Iterator[RingWarning]:
     """Links that keep nodes apart."""
     core = node.ring.core
-    yield from link_warnings(node.nodeid, core.memb, core.hearing.rings, core.hearing.present_cuts)
-    yield from latent_warnings(core.roll_call.cuts(node.now))
+    yield from link_warnings(
+        node.nodeid, core.membership.memb, core.detector.hearing.rings, core.detector.hearing.present_cuts
+    )
+    yield from latent_warnings(core.detector.roll_call.cuts(node.now))
 
 
 def _silences(node: "Node") -> Iterator[RingWarning]:
     """Members that differ in how long they are waited for."""
     core = node.ring.core
-    return silence_warnings({nodeid: silence_of(core.direct.features.get(nodeid, 0)) for nodeid in core.memb})
+    return silence_warnings(
+        {nodeid: silence_of(core.membership.features.get(nodeid, 0)) for nodeid in core.membership.memb}
+    )
 
 
 def refusals(node: "Node", members: tuple[int, ...]) -> list[dict[str, object]]:

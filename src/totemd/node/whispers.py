@@ -27,15 +27,15 @@ class Whispers:
         """Send it now. False: that node is in no ring with this one, or does not know how, or it is too long."""
         node, core = self._node, self._node.ring.core
         if (
-            core.state is not State.OPERATIONAL
+            core.membership.state is not State.OPERATIONAL
             or node.synchronizing
-            or nodeid not in core.memb
+            or nodeid not in core.membership.memb
             or nodeid == node.nodeid
             # Both came together.
-            or not core.direct.features.get(nodeid, 0) & FEATURE_BEATS
+            or not core.membership.features.get(nodeid, 0) & FEATURE_BEATS
         ):
             return False
-        packet = encode_whisper(Whisper(node.nodeid, core.ring, pid, group, data))
+        packet = encode_whisper(Whisper(node.nodeid, core.membership.ring, pid, group, data))
         if len(packet) > node.netmtu_bytes - IP_UDP_HEADERS[True]:
             return False
         node.emit(Unicast(nodeid, packet))

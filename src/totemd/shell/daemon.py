@@ -55,7 +55,7 @@ from totemd.shell.stalls import Stalls
 from totemd.shell.state import StateDirectory
 from totemd.shell.transport import Transport
 from totemd.totem.effects import AskMachines, Broadcast, LastWill, Log, PersistRingSeq, Unicast
-from totemd.totem.stored_number import stored_at_start
+from totemd.totem.membership.stored_number import stored_at_start
 
 if TYPE_CHECKING:
     from totemd.node.knet_links import KnetMaker

@@ -17,7 +17,7 @@ from totemd.shell.qb_door import QbDoor
 from totemd.shell.short_way import Ready, ShortWay, library
 from totemd.shell.stalls import Stalls
 from totemd.shell.transport import BATCH_MAX, Transport
-from totemd.totem.resting import is_busy
+from totemd.totem.lending.resting import is_busy
 
 if TYPE_CHECKING:
     from totemd.shell.knet_transport import KnetTransport
@@ -135,11 +135,11 @@ class Driver:
                 and now < self._deadline
                 and node.pass_plain_token(token[0], token[1], now)
             ):
-                if self._output or qb.unannounced or transport.unsent or core.wanted or core.parked:
+                if self._output or qb.unannounced or transport.unsent or core.lending.wanted or core.lending.parked:
                     self.pump()
-                elif core.merge_deadline < self._deadline:
+                elif core.membership.merge_deadline < self._deadline:
                     # That one and the parked token's come nearer.
-                    self._deadline = core.merge_deadline
+                    self._deadline = core.membership.merge_deadline
             elif messages_alone:
                 self._receive_messages(now)
             else:
@@ -156,7 +156,7 @@ class Driver:
     def pump(self) -> None:
         """After each input: write to clients, and have it seen when the node wants to be called."""
         node = self._node
-        if node.ring.core.wanted:
+        if node.ring.core.lending.wanted:
             node.use_token(self._clock())
         self._qb.flush()
         if self._output or self._resumable:
@@ -235,7 +235,7 @@ class Driver:
             if node.alike.take(data, source, now):
                 self._follow(source)
                 # Nothing came nearer by it, and most clients need no more than to be told.
-                if node.ring.core.wanted or qb.has_work or self._output:
+                if node.ring.core.lending.wanted or qb.has_work or self._output:
                     self.pump()
                 elif qb.unannounced:
                     qb.announce()

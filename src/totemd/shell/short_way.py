@@ -24,8 +24,8 @@ from totemd.qb.session import QbSession
 from totemd.shell.qb_connection import UNDONE_MESSAGE, MemoryChannel, Place
 from totemd.shell.segments import parts
 from totemd.shell.transport import Transport
-from totemd.totem.plain import next_token
-from totemd.totem.plain_messages import room_in_a_row
+from totemd.totem.ordering.plain import next_token
+from totemd.totem.ordering.plain_messages import room_in_a_row
 from totemd.wire.packets import MCAST_NUMBERS_BEGIN
 
 TAKEN_MAX: Final = 40
@@ -97,7 +97,7 @@ class ShortWay:
             MCAST_HEADER_SIZE,
             known.data_at,
             known.source,
-            core.aru + 1,
+            core.ordering.aru + 1,
             self._taken_max,
             room_in_a_row(core),
             CHUNK_HEADER.pack(size, CHUNK_COMMITTED) + head,

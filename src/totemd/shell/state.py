@@ -15,7 +15,7 @@ from totemd.errors import MachineError
 from totemd.ids import NodeId
 from totemd.limits import STATE_FILE_BYTES_MAX
 from totemd.totem.core import RING_SEQ_MAX
-from totemd.totem.stored_number import stored_at_start
+from totemd.totem.membership.stored_number import stored_at_start
 
 _RING_SEQ = struct.Struct("=Q")
 

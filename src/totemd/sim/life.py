@@ -39,7 +39,7 @@ from totemd.sim.replicated import CONFIGURATION_EFFECTS, Replicated, stored_on
 from totemd.sim.stores import SimulatedStore
 from totemd.totem.core import State
 from totemd.totem.effects import AskMachines, Broadcast, LastWill, Log, PersistRingSeq, Unicast
-from totemd.totem.stored_number import stored_at_start
+from totemd.totem.membership.stored_number import stored_at_start
 
 if TYPE_CHECKING:
     from totemd.sim.world import World

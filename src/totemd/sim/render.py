@@ -152,28 +152,32 @@ def configuration_line(change: RingMembership) -> str:
 
 def state_line(core: Core) -> str:
     """The ring's state: what is agreed on or installed, and how far the order has come."""
-    parts = [f"{core.state.value} ring={ring_text(core.ring)} memb={nodes_text(core.memb)}"]
-    if tuple(sorted(core.proc)) != core.memb or core.failed:
-        parts.append(f"proc={nodes_text(sorted(core.proc))} failed={nodes_text(sorted(core.failed))}")
-    parts.append(f"aru={core.aru} high={core.high} delivered={core.high_delivered}")
-    if core.direct.holding:
+    parts = [
+        f"{core.membership.state.value} ring={ring_text(core.membership.ring)} memb={nodes_text(core.membership.memb)}"
+    ]
+    if tuple(sorted(core.membership.proc)) != core.membership.memb or core.membership.failed:
+        parts.append(
+            f"proc={nodes_text(sorted(core.membership.proc))} failed={nodes_text(sorted(core.membership.failed))}"
+        )
+    parts.append(f"aru={core.ordering.aru} high={core.ordering.high} delivered={core.ordering.high_delivered}")
+    if core.lending.holding:
         parts.append("has the token")
-    if core.saved:
-        parts.append(f"old={ring_text(core.old_ring)}:{core.old_aru}/{core.old_high}")
+    if core.membership.saved:
+        parts.append(f"old={ring_text(core.membership.old_ring)}:{core.ordering.old_aru}/{core.ordering.old_high}")
     return " ".join(parts)
 
 
 def timers_line(core: Core) -> str:
     """The timers that run, and in how many milliseconds they are due."""
     timers = {
-        "token": core.token_deadline,
-        "retransmit": core.retransmit_deadline,
-        "hold": core.hold_deadline,
-        "merge": core.merge_deadline,
-        "join": core.join_deadline,
-        "consensus": core.consensus_deadline,
-        "heartbeat": core.heartbeat_deadline,
-        "ask": core.direct.ask_deadline,
+        "token": core.ordering.token_deadline,
+        "retransmit": core.ordering.retransmit_deadline,
+        "hold": core.lending.hold_deadline,
+        "merge": core.membership.merge_deadline,
+        "join": core.membership.join_deadline,
+        "consensus": core.membership.consensus_deadline,
+        "heartbeat": core.ordering.heartbeat_deadline,
+        "ask": core.lending.ask_deadline,
     }
     parts = [f"{name}={(deadline - core.now) * 1000:.0f}ms" for name, deadline in timers.items() if deadline != inf]
     return " ".join(parts) or "-"

@@ -12,7 +12,7 @@ from totemd.sim.network import Network
 from totemd.sim.wills import say
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import State
-from totemd.totem.gather import enter_gather
+from totemd.totem.membership.gather import enter_gather
 
 if TYPE_CHECKING:
     from totemd.sim.life import Life
@@ -243,11 +243,11 @@ def _accuse(world: "World", life: "Life", nodeid: float) -> None:
 
     def lie() -> None:
         if accused != core.me and (
-            (core.state is State.OPERATIONAL and core.settled and accused in core.memb)
-            or (core.state is State.GATHER and accused in core.proc)
+            (core.membership.state is State.OPERATIONAL and core.membership.settled and accused in core.membership.memb)
+            or (core.membership.state is State.GATHER and accused in core.membership.proc)
         ):
             core.now = life.node.now
-            core.failed[accused] = None
+            core.membership.failed[accused] = None
             enter_gather(core, Cause(CauseKind.SILENT, (accused,)))
 
     life.call(lie)

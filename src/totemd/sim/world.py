@@ -639,7 +639,9 @@ class World:
             return False
         if any(life.store is not None and not life.store.settled for life in living):
             return False
-        if self._has_kills and any(life.node.ring.core.high_delivered != life.node.ring.core.high for life in living):
+        if self._has_kills and any(
+            life.node.ring.core.ordering.high_delivered != life.node.ring.core.ordering.high for life in living
+        ):
             # It may be an order to end, which waits to be safe.
             return False
         if any(life.node.ring.has_queued or life.node.groups.waits_for_token() for life in living):
@@ -662,15 +664,15 @@ class World:
             core = life.node.ring.core
             unfinished_max = 2 * len(self.hosts) * REASSEMBLY_SIZE_MAX
             for name, value, bound in (
-                ("window", len(core.window), 16384),
-                ("recovery window", len(core.recovery_window), 16384),
-                ("recovery queue", len(core.recovery_queue), 16384),
+                ("window", len(core.ordering.window), 16384),
+                ("recovery window", len(core.ordering.recovery_window), 16384),
+                ("recovery queue", len(core.membership.recovery_queue), 16384),
                 # A message that was sent in part is queued again when the ring changes.
-                ("queue", len(core.queue), core.queue_max + MESSAGE_SIZE_MAX // core.payload_size + 64),
-                ("transitional queue", len(core.transitional_queue), core.queue_max),
-                ("miss counts", len(core.miss_counts), 16384),
-                ("consensus sets", len(core.proc) + len(core.failed), 2 * len(self.hosts)),
-                ("newcomers", len(core.newcomers), len(self.hosts)),
+                ("queue", len(core.ordering.queue), core.queue_max + MESSAGE_SIZE_MAX // core.payload_size + 64),
+                ("transitional queue", len(core.ordering.transitional_queue), core.queue_max),
+                ("miss counts", len(core.ordering.miss_counts), 16384),
+                ("consensus sets", len(core.membership.proc) + len(core.membership.failed), 2 * len(self.hosts)),
+                ("newcomers", len(core.membership.newcomers), len(self.hosts)),
                 ("loopback", len(core.loopback), 256),
                 ("unfinished messages", life.node.groups.reassembly.unfinished_bytes, unfinished_max),
                 ("held effects", life.held_effects, HELD_EFFECTS_MAX),

@@ -11,19 +11,21 @@ from math import inf
 from totemd.config.model import TotemParameters
 from totemd.errors import BadPacket
 from totemd.ids import NodeId, RingId
-from totemd.totem import apart, commit, delivery, direct, gaps, gather, missing, recovery, stored_number, suspicion
 from totemd.totem.api import Upper
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import RING_SEQ_MARGIN, Core, Random, State
+from totemd.totem.detector import apart, missing, suspicion
 from totemd.totem.effects import RingEffect
-from totemd.totem.farewell import Farewell
-from totemd.totem.plain import visit_plainly
-from totemd.totem.plain_messages import take_in_order
+from totemd.totem.lending import direct
+from totemd.totem.membership import commit, gather, recovery, stored_number
+from totemd.totem.membership.farewell import Farewell
+from totemd.totem.ordering import circulation, gaps, receiving
+from totemd.totem.ordering.plain import visit_plainly
+from totemd.totem.ordering.plain_messages import take_in_order
+from totemd.totem.ordering.token import handle_token
 from totemd.totem.stats import RingStats
-from totemd.totem.token import handle_token
 from totemd.wire.packets import (
     ENCAPSULATED,
-    GUARANTEE_SAFE,
     Alive,
     CommitToken,
     Gap,
@@ -73,17 +75,17 @@ class Ring:
     @property
     def state(self) -> State:
         """The paper's state."""
-        return self._core.state
+        return self._core.membership.state
 
     @property
     def ring(self) -> RingId:
         """The ring installed or being tried."""
-        return self._core.ring
+        return self._core.membership.ring
 
     @property
     def members(self) -> tuple[NodeId, ...]:
         """Members of the last installed ring, ascending; empty before the first."""
-        return self._core.memb
+        return self._core.membership.memb
 
     @property
     def stats(self) -> RingStats:
@@ -104,12 +106,12 @@ class Ring:
     def send_queue_free(self) -> int:
         """Packets that the current queue still takes."""
         core = self._core
-        return 0 if core.state is State.LEFT else max(0, core.queue_max - len(core.current_queue()))
+        return 0 if core.membership.state is State.LEFT else max(0, core.queue_max - len(core.ordering.current_queue()))
 
     @property
     def has_queued(self) -> bool:
         """Whether packets wait to be sent."""
-        return bool(self._core.current_queue())
+        return bool(self._core.ordering.current_queue())
 
     # Inputs
 
@@ -117,7 +119,7 @@ class Ring:
         """Begin life: look for others."""
         core = self._core
         core.now = now
-        core.look_around_until = now + core.parameters.join_timeout_s
+        core.membership.look_around_until = now + core.parameters.join_timeout_s
         stored_number.begin(core)
         gather.enter_gather(core, Cause(CauseKind.STARTED))
         self._run_loopback()
@@ -131,8 +133,10 @@ class Ring:
     def _wake(self, now: float) -> None:
         core = self._core
         core.now = now
-        if core.state is not State.OPERATIONAL and core.state is not State.LEFT:
-            core.note_sleep(min(min(core.join_deadline, core.retransmit_deadline), core.alone_deadline))
+        if core.membership.state is not State.OPERATIONAL and core.membership.state is not State.LEFT:
+            core.note_sleep(
+                min(min(core.membership.join_deadline, core.ordering.retransmit_deadline), core.detector.alone_deadline)
+            )
 
     def receive_plain_messages(
         self,
@@ -166,30 +170,27 @@ class Ring:
         """Queue a packet for the total order; False if the queue is full. The layer above has one packet per
         `payload_size` bytes at most. `goes_on`: the next packet continues its message."""
         core = self._core
-        queue = core.current_queue()
-        if len(queue) >= core.queue_max or core.state is State.LEFT:
+        queue = core.ordering.current_queue()
+        if len(queue) >= core.queue_max or core.membership.state is State.LEFT:
             return False
         queue.append((payload, safe, goes_on))
-        core.want_token()
+        direct.want_token(core)
         return True
 
     def restart_unfinished(self, preface: bytes) -> None:
         """Send a message that has been sent in part from its first packet on again, after the packet `preface`. For
         the change of rings: the new members have not heard the first part."""
-        core = self._core
-        if core.started:
-            core.current_queue().extendleft(reversed([(preface, False, False), *core.started]))
-            core.started = []
+        self._core.ordering.restart_unfinished(preface)
 
     def request_token(self) -> None:
         """Something waits for the token's next visit: do not leave it parked."""
-        self._core.want_token()
+        direct.want_token(self._core)
 
     def use_token(self, now: float) -> None:
         """To be called when a batch of inputs has been handled: the token is used, or asked for, if that is needed. A
         driver that does not call it is given a deadline."""
         core = self._core
-        if core.wanted:
+        if core.lending.wanted:
             core.now = now
             direct.use_token(core)
             self._run_loopback()
@@ -198,22 +199,18 @@ class Ring:
         """Synchronization is complete: ordinary packets may flow. What the transitional queue still holds goes first,
         rather than to wait for the next membership change."""
         core = self._core
-        core.waiting_trans_ack = False
-        if core.transitional_queue:
-            core.queue.extendleft(reversed(core.transitional_queue))
-            core.transitional_queue.clear()
-        if core.queue:
-            core.want_token()
+        core.ordering.synchronized()
+        if core.ordering.queue:
+            direct.want_token(core)
 
     def leave(self, now: float, gone: Callable[[], None] = lambda: None) -> None:
         """Say goodbye; from here on the ring does nothing else. `gone` is called when the others have heard it, or have
         had the time to."""
         core = self._core
         core.now = now
-        if core.state is State.LEFT:
+        if core.membership.state is State.LEFT:
             return
         others = gather.candidates(core) - {core.me}
-        core.change_state(State.LEFT)
         self._stop()
         self._farewell = Farewell(core, others, gone)
 
@@ -222,28 +219,29 @@ class Ring:
         """Whether members that are no totemd nodes may be in RECOVERY now. What has them gather then also has them end,
         if the token of that ring still gets to them."""
         core = self._core
-        forming = core.state in (State.COMMIT, State.RECOVERY) or (core.state is State.OPERATIONAL and not core.settled)
-        return forming and not all(core.silences(core.new_memb))
+        forming = core.membership.state in (State.COMMIT, State.RECOVERY) or (
+            core.membership.state is State.OPERATIONAL and not core.membership.settled
+        )
+        return forming and not all(core.silences(core.membership.new_memb))
 
     def abandon(self) -> None:
         """Stop without a word, as a crash would."""
         core = self._core
-        if core.state is not State.LEFT:
-            core.change_state(State.LEFT)
+        if core.membership.state is not State.LEFT:
             self._stop()
 
     def gather_again(self, cause: Cause, now: float) -> None:
         """Renew the membership on request (interface up again, operator's wish)."""
         core = self._core
         core.now = now
-        if core.state is State.OPERATIONAL:
+        if core.membership.state is State.OPERATIONAL:
             gather.enter_gather(core, cause)
             self._run_loopback()
 
     def hand_will_over(self) -> None:
         """Once more, for it has to be sealed anew."""
-        if self._core.will is not None:
-            self._core.emit(self._core.will)
+        if self._core.membership.will is not None:
+            self._core.emit(self._core.membership.will)
 
     def exclude(self, nodes: Collection[NodeId], now: float) -> None:
         """Form no ring with these nodes from here on; one that is installed goes on."""
@@ -261,26 +259,28 @@ class Ring:
     def shown(self) -> bytes | None:
         """The packet that shows the ring and its nodelist; None if another node speaks for it."""
         core = self._core
-        if core.state is not State.OPERATIONAL or not core.is_representative:
+        if core.membership.state is not State.OPERATIONAL or not core.membership.is_representative:
             return None
         core.stats.memb_merge_detect_tx += 1
-        return encode_merge_detect(MergeDetect(core.me, core.me, core.ring, core.nodelist, apart.whom_we_hear(core)))
+        return encode_merge_detect(
+            MergeDetect(core.me, core.me, core.membership.ring, core.membership.nodelist, apart.whom_we_hear(core))
+        )
 
     def watch_reach(self, on_reach: Callable[[Collection[NodeId] | None], None]) -> None:
         """Have `on_reach` told while others may go on without this node: with the members that it reaches, and None
         once that is over."""
-        self._core.on_reach = on_reach
+        self._core.detector.on_reach = on_reach
 
     @property
     def notices_silence(self) -> bool:
         """Whether its members tell machines that are silent from those that are gone."""
-        return self._core.late_s != inf
+        return self._core.detector.late_s != inf
 
     def expect_silence(self, nodeid: NodeId, seconds: float, now: float) -> None:
         """Wait for a node that says it may be silent for so long."""
         core = self._core
         core.now = now
-        core.pauses[nodeid] = now + seconds
+        core.detector.pauses[nodeid] = now + seconds
 
     def machine_answered(self, nodeid: NodeId, now: float, *, has_daemon: bool) -> None:
         """The machine of a node is there; one without a daemon says so only when it is given something for it."""
@@ -292,66 +292,74 @@ class Ring:
         core = self._core
         core.now = now
         stored_number.is_durable(core)
-        token, core.withheld_token = core.withheld_token, None
-        if token is not None and core.state is not State.LEFT:
-            core.loopback.append(token)
-            self._run_loopback()
+        self._run_loopback()
 
     def set_parameters(self, parameters: TotemParameters) -> None:
         """Take over reloaded timeouts; they count from the next time each timer starts."""
         core = self._core
         core.set_parameters(parameters)
-        core.wanted = core.wanted or core.parked or core.direct.holding
+        core.lending.reconsider()
 
     def next_deadline(self) -> float:
         """When `handle_timer` wants to be called; -inf for at once, inf for never."""
         core = self._core
-        if core.loopback or core.wanted:
+        if core.loopback or core.lending.wanted:
             return -inf
         # Two at a time: compiled code compares them in place, and this is asked for after most inputs.
-        ring = min(min(core.retransmit_deadline, core.token_deadline), min(core.hold_deadline, core.merge_deadline))
-        forming = min(min(core.join_deadline, core.consensus_deadline), core.heartbeat_deadline)
-        token = min(min(core.late_deadline, core.alone_deadline), core.direct.ask_deadline)
-        others = min(min(core.hearing.show_deadline, core.suspicion.learn_deadline), core.roll_call.deadline)
+        ring = min(
+            min(core.ordering.retransmit_deadline, core.ordering.token_deadline),
+            min(core.lending.hold_deadline, core.membership.merge_deadline),
+        )
+        forming = min(
+            min(core.membership.join_deadline, core.membership.consensus_deadline), core.ordering.heartbeat_deadline
+        )
+        token = min(min(core.detector.late_deadline, core.detector.alone_deadline), core.lending.ask_deadline)
+        others = min(
+            min(core.detector.hearing.show_deadline, core.detector.suspicion.learn_deadline),
+            core.detector.roll_call.deadline,
+        )
         return min(min(ring, forming), min(token, others))
 
     def handle_timer(self, now: float) -> None:
         """Do what is due at `now`."""
         core = self._core
         self._wake(now)
-        if core.token_deadline <= now or core.heartbeat_deadline <= now:
-            if core.state is State.OPERATIONAL and (until := max(core.pauses.values(), default=0.0)) > now:
+        if core.ordering.token_deadline <= now or core.ordering.heartbeat_deadline <= now:
+            if (
+                core.membership.state is State.OPERATIONAL
+                and (until := max(core.detector.pauses.values(), default=0.0)) > now
+            ):
                 # First it is found out who is gone then.
-                core.token_deadline, core.heartbeat_deadline = until + JUDGED_S, inf
+                core.ordering.token_deadline, core.ordering.heartbeat_deadline = until + JUDGED_S, inf
             else:
                 self._token_lost()
-        if core.consensus_deadline <= now:
+        if core.membership.consensus_deadline <= now:
             gather.consensus_expired(core)
-        if core.join_deadline <= now:
-            core.join_deadline = inf
-            if core.state is State.GATHER:
+        if core.membership.join_deadline <= now:
+            core.membership.join_deadline = inf
+            if core.membership.state is State.GATHER:
                 gather.send_join(core)
             elif self._farewell is not None:
                 self._farewell.handle_timer()
-        if core.hold_deadline <= now:
+        if core.lending.hold_deadline <= now:
             direct.rest_ends(core)
-        if core.direct.ask_deadline <= now:
+        if core.lending.ask_deadline <= now:
             direct.ask_again(core)
-        if core.retransmit_deadline <= now:
-            core.resend_token()
-        if core.merge_deadline <= now:
+        if core.ordering.retransmit_deadline <= now:
+            circulation.resend_token(core)
+        if core.membership.merge_deadline <= now:
             self._show_ring()
-        if core.hearing.show_deadline <= now:
+        if core.detector.hearing.show_deadline <= now:
             apart.show_again(core)
-        if core.late_deadline <= now:
-            (missing.look if core.state is State.GATHER else suspicion.look)(core)
-        if core.alone_deadline <= now:
+        if core.detector.late_deadline <= now:
+            (missing.look if core.membership.state is State.GATHER else suspicion.look)(core)
+        if core.detector.alone_deadline <= now:
             suspicion.look_in_gather(core)
-        if core.suspicion.learn_deadline <= now:
+        if core.detector.suspicion.learn_deadline <= now:
             suspicion.learn(core)
-        if core.roll_call.deadline <= now:
+        if core.detector.roll_call.deadline <= now:
             apart.speak(core)
-        if core.wanted:
+        if core.lending.wanted:
             direct.use_token(core)
         self._run_loopback()
 
@@ -371,7 +379,7 @@ class Ring:
 
     def _handle(self, packet: Packet) -> None:
         core = self._core
-        if core.state is State.LEFT:
+        if core.membership.state is State.LEFT:
             if self._farewell is not None:
                 self._farewell.receive(packet)
             return
@@ -380,7 +388,7 @@ class Ring:
         elif isinstance(packet, Mcast):
             self._mcast(packet)
         elif isinstance(packet, HoldCancel):
-            self._hold_cancel(packet)
+            direct.handle_hold_cancel(core, packet)
         elif isinstance(packet, Join):
             gather.handle_join(core, packet)
         elif isinstance(packet, CommitToken):
@@ -401,126 +409,88 @@ class Ring:
     def _mcast(self, message: Mcast) -> None:
         core = self._core
         core.stats.mcast_rx += 1
-        if message.ring != core.ring:
+        if message.ring != core.membership.ring:
             if message.encapsulated != ENCAPSULATED:
                 gather.note_installed(core, message.system_from, message.ring.seq)
             self._foreign(message.system_from, message.ring, "message")
             return
-        if core.state is State.OPERATIONAL or (core.state is State.GATHER and not core.saved):
-            if core.window.add(message.seq, message):
-                self._new_message(message)
-        elif core.state is State.RECOVERY and core.recovery_window.add(message.seq, message):
-            core.high = max(core.high, message.seq)
-            core.miss_counts.pop(message.seq, None)
-            core.aru = core.recovery_window.contiguous_from(core.aru)
-            if core.recovery_queue:
-                recovery.note_recovered(core, message)
-
-    def _new_message(self, message: Mcast) -> None:
-        core = self._core
-        core.miss_counts.pop(message.seq, None)
-        if message.guarantee == GUARANTEE_SAFE:
-            core.direct.safe_high = max(core.direct.safe_high, message.seq)
-        if core.ring.rep == core.me:
-            core.direct.senders.add(message.system_from)
-        if message.seq > core.high:
-            gaps.ask(core, message.system_from, message.seq - 1)
-            core.high = message.seq
-            direct.note_message(core, message.system_from, message.seq)
-        delivery.advance_aru(core)
-        if core.state is not State.OPERATIONAL:
-            return
-        delivery.deliver(core)
-        if core.direct.called and core.aru < core.high and core.state is State.OPERATIONAL:
-            direct.note_gap(core)
+        receiving.handle_message(core, message)
 
     def _foreign(self, sender: NodeId, ring: RingId, what: str) -> None:
         """Somebody near is in another ring: gather, so that the two become one."""
         core = self._core
-        if core.state not in (State.OPERATIONAL, State.GATHER) or sender in core.barred:
+        if core.membership.state not in (State.OPERATIONAL, State.GATHER) or sender in core.membership.barred:
             return
-        if core.state is State.GATHER:
-            core.hearing.note_ring(sender)
-        if sender in core.memb and ring.seq < core.ring.seq:
+        if core.membership.state is State.GATHER:
+            core.detector.hearing.note_ring(sender)
+        if sender in core.membership.memb and ring.seq < core.membership.ring.seq:
             # A member of this ring was in that one before: an old packet that is late, not another ring.
             return
-        if ring == core.over[0] and core.now < core.over[1]:
+        if ring == core.membership.over[0] and core.now < core.membership.over[1]:
             # Its sender may have left since. If not, it goes on to speak.
             return
         if gather.is_late(core, sender, ring.seq) or apart.is_kept_apart(core, sender):
             return
-        if core.state is State.OPERATIONAL:
+        if core.membership.state is State.OPERATIONAL:
             gather.meet(core, sender, Cause(CauseKind.OTHER_RING, (sender,), (what, ring)))
-        elif sender not in core.proc:
-            core.proc.setdefault(sender)
+        elif sender not in core.membership.proc:
+            core.membership.proc.setdefault(sender)
             gather.enter_gather(core, Cause(CauseKind.NODE_HEARD, (sender,), (what,)))
 
     def _merge_detect(self, packet: MergeDetect) -> None:
         core = self._core
         core.stats.memb_merge_detect_rx += 1
         apart.note_heard(core, packet)
-        if packet.ring != core.ring:
+        if packet.ring != core.membership.ring:
             gather.note_installed(core, packet.system_from, packet.ring.seq)
             self._foreign(packet.system_from, packet.ring, "merge detect")
-
-    def _hold_cancel(self, packet: HoldCancel) -> None:
-        core = self._core
-        core.stats.token_hold_cancel_rx += 1
-        if packet.ring != core.ring:
-            return
-        core.seq_unchanged = 0
-        direct.request_lap(core)
 
     def _commit_token(self, token: CommitToken) -> None:
         core = self._core
         core.stats.memb_commit_token_rx += 1
-        if core.state is State.GATHER:
+        if core.membership.state is State.GATHER:
             commit.handle_commit_token_in_gather(core, token)
-        elif core.state is State.COMMIT:
+        elif core.membership.state is State.COMMIT:
             if commit.is_complete(core, token):
                 recovery.enter_recovery(core, token)
-        elif core.state is State.RECOVERY:
+        elif core.membership.state is State.RECOVERY:
             recovery.handle_commit_token_in_recovery(core, token)
 
     # Timers
 
     def _show_ring(self) -> None:
         core = self._core
-        core.merge_deadline = inf
-        core.shown_until = core.now + core.show_s
+        core.membership.ring_was_shown(core.now + core.show_s)
         self.show()
 
     def _token_lost(self) -> None:
         core = self._core
-        core.token_deadline = core.heartbeat_deadline = inf
+        core.ordering.token_deadline = core.ordering.heartbeat_deadline = inf
         timeout_ms = round(core.parameters.token_timeout_s * 1000)
-        if core.state is State.OPERATIONAL:
+        if core.membership.state is State.OPERATIONAL:
             core.stats.operational_token_lost += 1
             core.log("warning", f"the token was lost: not seen for {timeout_ms} ms")
             gather.enter_gather(core, Cause(CauseKind.TOKEN_LOST, (), (timeout_ms,)))
-        elif core.state is State.GATHER:
+        elif core.membership.state is State.GATHER:
             core.stats.gather_token_lost += 1
             gather.consensus_expired(core)
-            if core.token_deadline != inf:
-                core.token_deadline = inf
+            if core.ordering.token_deadline != inf:
+                core.ordering.token_deadline = inf
                 gather.enter_gather(core, Cause(CauseKind.NO_PROPOSAL))
-        elif core.state is State.COMMIT:
+        elif core.membership.state is State.COMMIT:
             core.stats.commit_token_lost += 1
-            core.attempts_lost += 1
+            core.membership.attempts_lost += 1
             gather.enter_gather(core, Cause(CauseKind.TOKEN_LOST_IN_COMMIT))
-        elif core.state is State.RECOVERY:
+        elif core.membership.state is State.RECOVERY:
             core.stats.recovery_token_lost += 1
-            core.attempts_lost += 1
-            gather.restore_old_ring(core)
+            core.membership.attempts_lost += 1
             gather.enter_gather(core, Cause(CauseKind.TOKEN_LOST_IN_RECOVERY))
 
     def _stop(self) -> None:
         core = self._core
         core.loopback.clear()
-        core.withheld_token = core.token_copy = None
-        core.wanted = core.parked = False
-        core.direct.reset()
-        core.retransmit_deadline = core.token_deadline = core.hold_deadline = core.merge_deadline = inf
-        core.join_deadline = core.consensus_deadline = core.heartbeat_deadline = inf
-        core.hearing.show_deadline = core.late_deadline = core.suspicion.learn_deadline = inf
-        core.alone_deadline = core.roll_call.deadline = inf
+        core.membership.stop()
+        core.ordering.suspend()
+        core.lending.suspend()
+        core.detector.hearing.show_deadline = core.detector.late_deadline = core.detector.suspicion.learn_deadline = inf
+        core.detector.alone_deadline = core.detector.roll_call.deadline = inf

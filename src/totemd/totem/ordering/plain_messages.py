@@ -10,8 +10,8 @@ from collections.abc import Callable, Sequence
 from totemd.ids import NodeId
 from totemd.limits import MCAST_HEADER_SIZE, SEQUENCE_WINDOW
 from totemd.totem.core import Core, State
-from totemd.totem.delivery import deliver
-from totemd.totem.direct import note_message
+from totemd.totem.lending.direct import note_message
+from totemd.totem.ordering.delivery import deliver
 from totemd.wire.packets import (
     GUARANTEE_AGREED,
     ORDINARY,
@@ -30,15 +30,16 @@ def take_in_order(
 ) -> int:
     """Take as many of `datagrams` from `begin` on as are such messages of members, each from its sender's own address
     (`node_of`); gives how many. The first that is left has changed nothing."""
-    if core.state is not State.OPERATIONAL:
+    membership, ordering = core.membership, core.ordering
+    if membership.state is not State.OPERATIONAL:
         return 0
-    ring, window, direct, memb = core.ring, core.window, core.direct, core.memb
+    ring, window, lending, memb = membership.ring, ordering.window, core.lending, membership.memb
     rep, ring_seq = ring.rep, ring.seq
     at_home = rep == core.me
     items = window.items
-    seq = core.aru
+    seq = ordering.aru
     end = min(len(datagrams), begin + window.released + SEQUENCE_WINDOW - 1 - seq)
-    if core.high != seq:
+    if ordering.high != seq:
         return 0
     at = begin
     known: NodeId | str | None = None
@@ -64,16 +65,16 @@ def take_in_order(
         seq = number
         items[seq] = Mcast(sender, ORDINARY, sender, seq, this_seqno, ring, guarantee, data)
         if at_home:
-            direct.senders.add(sender)
-        if direct.loan_out or direct.holding:
+            lending.note_sender(sender)
+        if lending.loan_out or lending.holding:
             note_message(core, sender, seq)
         else:
-            direct.holder = sender
+            lending.note_holder(sender)
         at += 1
     taken = at - begin
     if taken:
         core.stats.mcast_rx += taken
-        core.aru = core.high = seq
+        ordering.aru = ordering.high = seq
         deliver(core)
     return taken
 
@@ -81,42 +82,44 @@ def take_in_order(
 def room_in_a_row(core: Core) -> int:
     """How many messages in a row `take_next` would take if nothing else happened, and nothing would follow from them
     but their delivery."""
-    direct, aru = core.direct, core.aru
+    ordering = core.ordering
+    lending, aru = core.lending, ordering.aru
     if (
-        core.state is not State.OPERATIONAL
-        or not core.high_delivered == core.high == aru
+        core.membership.state is not State.OPERATIONAL
+        or not ordering.high_delivered == ordering.high == aru
         or core.loopback
-        or core.wanted
-        or direct.loan_out
-        or direct.holding
+        or core.lending.wanted
+        or lending.loan_out
+        or lending.holding
     ):
         return 0
-    return core.window.released + SEQUENCE_WINDOW - 1 - aru
+    return ordering.window.released + SEQUENCE_WINDOW - 1 - aru
 
 
 def take_next(core: Core, sender: NodeId, data: bytes, now: float) -> bool:
     """Take one message as `take_in_order` does, but have the caller deliver it. All that may be wrong with it are its
     numbers: the rest is known to be plain, of this ring and that member. False, and nothing has changed, if it is not
     the next, or something before it is not delivered yet."""
-    window, direct, seq = core.window, core.direct, core.aru + 1
+    membership, ordering = core.membership, core.ordering
+    window, lending, seq = ordering.window, core.lending, ordering.aru + 1
     number, this_seqno = unpack_mcast_numbers(data)
     if (
         number != seq
-        or core.high_delivered + 1 != seq
-        or core.high + 1 != seq
-        or core.state is not State.OPERATIONAL
+        or ordering.high_delivered + 1 != seq
+        or ordering.high + 1 != seq
+        or membership.state is not State.OPERATIONAL
         or seq >= window.released + SEQUENCE_WINDOW
         or core.loopback
     ):
         return False
     core.now = now
-    window.items[seq] = Mcast(sender, ORDINARY, sender, seq, this_seqno, core.ring, GUARANTEE_AGREED, data)
-    if core.ring.rep == core.me:
-        direct.senders.add(sender)
-    if direct.loan_out or direct.holding:
+    window.items[seq] = Mcast(sender, ORDINARY, sender, seq, this_seqno, membership.ring, GUARANTEE_AGREED, data)
+    if membership.ring.rep == core.me:
+        lending.note_sender(sender)
+    if lending.loan_out or lending.holding:
         note_message(core, sender, seq)
     else:
-        direct.holder = sender
+        lending.note_holder(sender)
     core.stats.mcast_rx += 1
-    core.aru = core.high = core.high_delivered = seq
+    ordering.aru = ordering.high = ordering.high_delivered = seq
     return True

@@ -18,37 +18,43 @@ NO_WILL: Final = LastWill(b"", repeat=False)
 def encode_leave(core: Core, ring_seq: int, features: int = 0) -> bytes:
     """This node's leave. Only itself stands in the failed list, because peers stop (assert) when a list leaves nobody
     over."""
-    proc = tuple(nodeid for nodeid in core.proc if nodeid != core.me and nodeid not in core.failed)
+    proc = tuple(
+        nodeid for nodeid in core.membership.proc if nodeid != core.me and nodeid not in core.membership.failed
+    )
     return encode_join(Join(LEAVE_SENDER, core.me, ring_seq, proc, (core.me,), features))
 
 
 def renew_will(core: Core) -> None:
     """Hand the will over anew if what this node says of the membership has changed."""
     will = _will(core)
-    if will != core.will:
-        core.will = will
+    if will != core.membership.will:
+        core.membership.will = will
         core.emit(will)
 
 
 def _will(core: Core) -> LastWill:
-    others = [nodeid for nodeid in core.proc if nodeid != core.me and nodeid not in core.failed]
-    is_alone = core.state is not State.GATHER and not others
+    membership = core.membership
+    others = [nodeid for nodeid in membership.proc if nodeid != core.me and nodeid not in membership.failed]
+    is_alone = membership.state is not State.GATHER and not others
     # Before its first ring a node knows too little of the others, and its number may be that of its next life.
-    if is_alone or core.silent or core.state is State.LEFT or not (core.saved or core.memb):
+    if is_alone or membership.silent or membership.state is State.LEFT or not (membership.saved or membership.memb):
         return NO_WILL
     features = FEATURE_LAST_WILL | (FEATURE_DIRECT_TOKEN if core.parameters.direct_token else 0)
-    data = encode_leave(core, core.shown_seq, features)
+    data = encode_leave(core, membership.shown_seq, features)
     # A real node that has a new ring already would leave it to hear us again.
-    return LastWill(data, repeat=all(core.direct.features.get(nodeid) for nodeid in others))
+    return LastWill(data, repeat=all(membership.features.get(nodeid) for nodeid in others))
 
 
 def counts(core: Core, will: Join) -> bool:
     """Whether a will is of a node that is in sight, of the life that spoke last, and new. A node that starts again
     begins with a higher ring number than it had: so a copy that comes late cannot harm it."""
+    membership = core.membership
     sender = will.system_from
-    newest = max(core.shown_seqs.get(sender, 0), core.wills.get(sender, -1) + 1)
-    if sender not in core.proc or will.ring_seq < newest:
+    newest = max(membership.shown_seqs.get(sender, 0), membership.wills.get(sender, -1) + 1)
+    if sender not in membership.proc or will.ring_seq < newest:
         return False
-    if core.is_credible(will.ring_seq) and (sender in core.wills or len(core.wills) < PROCESSOR_COUNT_MAX):
-        core.wills[sender] = will.ring_seq
+    if membership.is_credible(will.ring_seq) and (
+        sender in membership.wills or len(membership.wills) < PROCESSOR_COUNT_MAX
+    ):
+        membership.wills[sender] = will.ring_seq
     return True

@@ -7,8 +7,15 @@ machine is as silent, need not be waited for as long as the consensus timeout sa
 from typing import Final
 
 from totemd.totem.core import STOOD_STILL_S, Core
-from totemd.totem.gather import SILENT_JOINS, candidates, join_interval_s
-from totemd.totem.suspicion import DEAD_BY_ONE_S, ask_machines, give_up, rested_s, still_counting, waited_for_until
+from totemd.totem.detector.suspicion import (
+    DEAD_BY_ONE_S,
+    ask_machines,
+    give_up,
+    rested_s,
+    still_counting,
+    waited_for_until,
+)
+from totemd.totem.membership.gather import SILENT_JOINS, candidates, join_interval_s
 from totemd.wire.packets import Sign
 
 LOOK_AGAIN_S: Final = 0.1
@@ -19,29 +26,30 @@ ASKED_TIMES: Final = 2
 
 def look(core: Core) -> None:
     """GATHER goes on for longer than it takes who is there to agree."""
-    suspicion, now = core.suspicion, core.now
-    stood_still = now - core.late_deadline > STOOD_STILL_S
-    core.late_deadline = now + LOOK_AGAIN_S
+    membership, detector = core.membership, core.detector
+    suspicion, now = detector.suspicion, core.now
+    stood_still = now - detector.late_deadline > STOOD_STILL_S
+    detector.late_deadline = now + LOOK_AGAIN_S
     if stood_still:
         # What the others said meanwhile may be waiting to be read.
         suspicion.asked_at = now
         if not suspicion.stood_still:
-            if core.alone_deadline <= now:
-                core.reach(still_counting(core, core.proc))
-            core.alone_deadline = max(core.alone_deadline, now + LOOK_AGAIN_S)
+            if detector.alone_deadline <= now:
+                core.reach(still_counting(core, membership.proc))
+            detector.alone_deadline = max(detector.alone_deadline, now + LOOK_AGAIN_S)
     suspicion.stood_still = stood_still
-    said = core.hearing.counts(core.proc)
+    said = detector.hearing.counts(membership.proc)
     if suspicion.said is not None:
         suspicion.heard.update({nodeid: now for nodeid, _ in said - suspicion.said if nodeid != core.me})
     suspicion.said = said
     nodes = candidates(core)
-    missing = nodes - core.consensus
+    missing = nodes - membership.consensus
     since = {nodeid: max(suspicion.asked_at, suspicion.heard.get(nodeid, 0.0)) for nodeid in sorted(nodes - {core.me})}
     unheard = [nodeid for nodeid, at in since.items() if now - at > SILENT_JOINS * join_interval_s(core)]
     silent = [nodeid for nodeid in unheard if nodeid in missing]
     # Also those that had agreed before this node went deaf.
-    hears_nobody = len(unheard) == len(since) and len(core.memb) > 2
-    if not silent or len(silent) < len(missing) or hears_nobody or not missing.issubset(core.memb):
+    hears_nobody = len(unheard) == len(since) and len(membership.memb) > 2
+    if not silent or len(silent) < len(missing) or hears_nobody or not missing.issubset(membership.memb):
         return
     ask_machines(core, silent)
     gone_at, bound_s = now, core.silence_bound_s(nodes) + rested_s(silent)

@@ -8,9 +8,9 @@ from math import inf
 from typing import Final
 
 from totemd.ids import NodeId
-from totemd.totem.commit import RING_SEQ_STEP
 from totemd.totem.core import Core
-from totemd.totem.last_will import counts, encode_leave, renew_will
+from totemd.totem.membership.commit import RING_SEQ_STEP
+from totemd.totem.membership.last_will import counts, encode_leave, renew_will
 from totemd.wire.packets import Join, Packet
 
 ANSWER_S: Final = 0.01
@@ -39,8 +39,8 @@ class Farewell:
         if not isinstance(packet, Join) or self._gone is None or (packet.is_will and not counts(core, packet)):
             return
         sender = packet.system_from
-        if core.is_credible(packet.ring_seq):
-            core.token_ring_seq = max(core.token_ring_seq, packet.ring_seq)
+        if core.membership.is_credible(packet.ring_seq):
+            core.membership.token_ring_seq = max(core.membership.token_ring_seq, packet.ring_seq)
         if packet.is_leave:
             # It goes, too, and perhaps has told nobody of us.
             self._unheard.discard(sender)
@@ -64,14 +64,14 @@ class Farewell:
         if not self._unheard or self._times == TIMES:
             self._end()
             return
-        core.join_deadline = core.now + ANSWER_S * (1 << self._times)
+        core.membership.join_deadline = core.now + ANSWER_S * (1 << self._times)
         self._times += 1
         # The number is that of a proposal that may be on its way: whoever waits for its commit token listens to nothing
         # older.
-        core.broadcast(encode_leave(core, core.token_ring_seq + RING_SEQ_STEP), to_self=False)
+        core.broadcast(encode_leave(core, core.membership.token_ring_seq + RING_SEQ_STEP), to_self=False)
 
     def _end(self) -> None:
-        self._core.join_deadline = inf
+        self._core.membership.join_deadline = inf
         gone, self._gone = self._gone, None
         if gone is not None:
             renew_will(self._core)

@@ -4,10 +4,11 @@ from math import inf
 from typing import Final
 
 from totemd.ids import NO_RING, RingId
-from totemd.totem import stored_number
 from totemd.totem.core import Core, State
-from totemd.totem.last_will import renew_will
-from totemd.totem.sequence import MASK
+from totemd.totem.membership import stored_number
+from totemd.totem.membership.last_will import renew_will
+from totemd.totem.ordering.circulation import send_token, start_token_timers
+from totemd.totem.ordering.sequence import MASK
 from totemd.wire.packets import CommitEntry, CommitToken, encode_commit_token
 
 RING_SEQ_STEP = 4
@@ -30,16 +31,18 @@ _EMPTY = CommitEntry(NO_RING, 0, 0, 0)
 
 def propose(core: Core) -> None:
     """Make the commit token of a new ring of all candidates; only its representative may."""
-    members = tuple(sorted(nodeid for nodeid in core.proc if nodeid not in core.failed))
-    ring = RingId(core.me, core.token_ring_seq + RING_SEQ_STEP)
+    membership = core.membership
+    members = tuple(sorted(nodeid for nodeid in membership.proc if nodeid not in membership.failed))
+    ring = RingId(core.me, membership.token_ring_seq + RING_SEQ_STEP)
     enter_commit(core, CommitToken(core.me, 0, ring, 0, members, (_EMPTY,) * len(members)))
 
 
 def handle_commit_token_in_gather(core: Core, token: CommitToken) -> None:
     """Accept a proposal that is newer than all we know and has exactly the members that we agreed on."""
-    members = {nodeid for nodeid in core.proc if nodeid not in core.failed}
+    membership = core.membership
+    members = {nodeid for nodeid in membership.proc if nodeid not in membership.failed}
     proposed = set(token.members)
-    if token.ring.seq <= core.ring.seq or not core.is_credible(token.ring.seq):
+    if token.ring.seq <= membership.ring.seq or not membership.is_credible(token.ring.seq):
         return
     if token.ring.rep != token.members[0] or token.memb_index >= len(token.members):
         return
@@ -47,32 +50,32 @@ def handle_commit_token_in_gather(core: Core, token: CommitToken) -> None:
         return
     if proposed == members:
         enter_commit(core, token)
-    elif (members - proposed or proposed & core.failed.keys()) and token.ring.seq > core.refused_ring_seq:
+    elif (members - proposed or proposed & membership.failed.keys()) and token.ring.seq > membership.refused_ring_seq:
         _refuse(core, token)
 
 
 def _refuse(core: Core, token: CommitToken) -> None:
     """We see nodes that the proposal lacks, or know some of its nodes to be gone, and views only grow. Those who wait
     in COMMIT for the proposal listen to no join that is older than it, so ours is to be as new."""
-    core.refused_ring_seq = token.ring.seq
-    core.token_ring_seq = max(core.token_ring_seq, token.ring.seq)
-    core.join_deadline = core.now
+    membership = core.membership
+    membership.refused_ring_seq = token.ring.seq
+    membership.token_ring_seq = max(membership.token_ring_seq, token.ring.seq)
+    membership.join_deadline = core.now
 
 
 def enter_commit(core: Core, token: CommitToken) -> None:
     """Fill in our entry, see that the ring's number is durable, pass the token on."""
+    membership = core.membership
     core.stats.commit_entered += 1
-    core.change_state(State.COMMIT)
-    if not core.saved:
+    membership.change_state(State.COMMIT)
+    if not membership.saved:
         # The attempt is about the last installed ring, however many attempts fail.
-        core.saved = True
-        core.old_ring = core.ring
-        core.old_aru = core.aru
-        core.old_high = core.high
-        core.old_safe_up_to = core.safe_up_to
-    core.new_memb = token.members
+        membership.saved = True
+        membership.old_ring = membership.ring
+        core.ordering.save()
+    membership.new_memb = token.members
     attempt_s = max(ATTEMPT_S, core.silence_bound_s(token.members) - HEARD_AGAIN_S)
-    core.attempt_s = attempt_s * (1 << min(core.attempts_lost, ATTEMPTS_DOUBLED))
+    membership.attempt_s = attempt_s * (1 << min(membership.attempts_lost, ATTEMPTS_DOUBLED))
     index = token.memb_index
     filled = CommitToken(
         core.me,
@@ -82,13 +85,12 @@ def enter_commit(core: Core, token: CommitToken) -> None:
         token.members,
         _fill_in(core, token.entries, index),
     )
-    core.join_deadline = core.consensus_deadline = inf
-    core.ring = token.ring
-    core.token_ring_seq = max(core.token_ring_seq, token.ring.seq)
-    core.trc = core.pbl = core.cbl = 0
+    membership.join_deadline = membership.consensus_deadline = inf
+    membership.ring = token.ring
+    membership.token_ring_seq = max(membership.token_ring_seq, token.ring.seq)
     # Before the token leaves: a restart must never claim this number again.
     stored_number.claim(core, token.ring.seq)
-    if core.reached is not None:
+    if core.detector.reached is not None:
         core.reach(token.members)
     pass_on(core, filled)
     renew_will(core)
@@ -96,31 +98,38 @@ def enter_commit(core: Core, token: CommitToken) -> None:
 
 def pass_on(core: Core, token: CommitToken) -> None:
     """Send it to the next member; and again soon, if nobody minds copies."""
+    membership = core.membership
     core.stats.memb_commit_token_tx += 1
-    core.send_token(core.successor(token.members), encode_commit_token(token))
-    core.start_token_timers()
-    core.commit_answer_s = inf
+    send_token(core, membership.successor(token.members), encode_commit_token(token))
+    start_token_timers(core)
+    membership.commit_answer_s = inf
     if all(core.silences(token.members)):
-        core.commit_answer_s = COPY_S + COPY_PER_MEMBER_S * len(token.members)
-        core.retransmit_deadline = min(core.retransmit_deadline, core.now + core.commit_answer_s)
+        membership.commit_answer_s = COPY_S + COPY_PER_MEMBER_S * len(token.members)
+        core.ordering.retransmit_at(min(core.ordering.retransmit_deadline, core.now + membership.commit_answer_s))
 
 
 def is_complete(core: Core, token: CommitToken) -> bool:
     """Whether this is the proposal that we know, filled in by all, with what we said ourselves."""
-    if token.ring != core.ring or token.memb_index != len(token.members) or token.members != core.new_memb:
+    membership = core.membership
+    if token.ring != membership.ring or token.memb_index != len(token.members) or token.members != membership.new_memb:
         return False
     mine = token.entries[token.members.index(core.me)]
-    return (mine.ring, mine.aru, mine.high_delivered) == (core.old_ring, core.old_aru, core.high_delivered)
+    return (mine.ring, mine.aru, mine.high_delivered) == (
+        membership.old_ring,
+        core.ordering.old_aru,
+        core.ordering.high_delivered,
+    )
 
 
 def _fill_in(core: Core, entries: tuple[CommitEntry, ...], index: int) -> tuple[CommitEntry, ...]:
     """Our entry at `index`; among those of our old ring, whoever has less than the best is marked as lacking."""
-    core.received_flg = core.old_aru == core.old_high
-    mine = CommitEntry(core.old_ring, core.old_aru, core.high_delivered, int(core.received_flg))
+    membership, ordering = core.membership, core.ordering
+    membership.received_flg = ordering.old_aru == ordering.old_high
+    mine = CommitEntry(membership.old_ring, ordering.old_aru, ordering.high_delivered, int(membership.received_flg))
     known = [*entries[:index], mine]
-    best = max(entry.aru for entry in known if entry.ring == core.old_ring)
+    best = max(entry.aru for entry in known if entry.ring == membership.old_ring)
     for position, entry in enumerate(known):
-        if entry.ring == core.old_ring and entry.aru < best:
+        if entry.ring == membership.old_ring and entry.aru < best:
             known[position] = CommitEntry(entry.ring, entry.aru, entry.high_delivered, 0)
-    core.received_flg = bool(known[index].received_flg)
+    membership.received_flg = bool(known[index].received_flg)
     return (*known, *entries[index + 1 :])

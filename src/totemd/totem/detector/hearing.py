@@ -8,7 +8,7 @@ from typing import Final
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
 from totemd.limits import PROCESSOR_COUNT_MAX
-from totemd.totem.cuts import Cut, hindrance, rings
+from totemd.totem.detector.cuts import Cut, hindrance, rings
 from totemd.wire.hearing import (
     CAREFUL,
     CHOSEN,

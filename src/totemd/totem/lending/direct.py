@@ -1,0 +1,395 @@
+"""The direct token: what rests is lent to who asks for it (protocol/, chapter "The direct token").
+
+In a ring whose members all know how, the token of an idle ring rests with the representative after one rotation without
+news. Who has the resting token multicasts at once, within the representative's visit, which has not ended; who does not
+have it asks for it. The token rotates again before anything depends on that: to show what everybody has, to repair, to
+make SAFE messages safe, and whenever several nodes want to send.
+"""
+
+from math import inf
+from typing import Final
+
+from totemd.ids import NodeId
+from totemd.limits import SEQUENCE_WINDOW
+from totemd.totem.core import Core, State
+from totemd.totem.lending.resting import has_rested, in_force, release, set_rest_timer
+from totemd.totem.ordering import gaps
+from totemd.totem.ordering.circulation import send_token, start_token_timers
+from totemd.totem.ordering.delivery import advance_aru, deliver
+from totemd.totem.ordering.flow import visit_packets, window_packets
+from totemd.totem.ordering.sending import send_queued
+from totemd.totem.ordering.sequence import MASK, precedes, precedes_or_equals
+from totemd.wire.packets import (
+    HoldCancel,
+    Lap,
+    TokenAsk,
+    TokenLoan,
+    TokenTaken,
+    encode_hold_cancel,
+    encode_token_ask,
+    encode_token_loan,
+    encode_token_taken,
+)
+
+PACKETS_MAX: Final = 512
+"""Multicasts between two rotations."""
+
+BYTES_MAX: Final = 1 << 20
+"""And bytes: every receiver's buffer holds so much."""
+
+ASKS_MAX: Final = 3
+"""After so many without an answer the token is made to rotate."""
+
+HOPS_MAX: Final = 2
+"""How often an ask is passed on."""
+
+US_PER_S: Final = 1_000_000
+
+
+def packets_max(core: Core) -> int:
+    """Multicasts between two rotations."""
+    return min(PACKETS_MAX, BYTES_MAX // core.payload_size)
+
+
+def want_token(core: Core) -> None:
+    """Note that something here waits for the token."""
+    lending = core.lending
+    if core.parameters.direct_token and (lending.parked or lending.holding or lending.called):
+        # The token is asked for when the whole input has been handled: there may be more to send.
+        lending.wanted = True
+    else:
+        cancel_hold(core)
+
+
+def cancel_hold(core: Core) -> None:
+    """Make the token rotate, if it rests."""
+    lending = core.lending
+    if not lending.held:
+        return
+    lending.held = lending.called = False
+    core.stats.token_hold_cancel_tx += 1
+    core.broadcast(encode_hold_cancel(HoldCancel(core.me, core.membership.ring)), to_self=True)
+
+
+def handle_hold_cancel(core: Core, packet: HoldCancel) -> None:
+    """Let the token rotate for a member that wants to send."""
+    core.stats.token_hold_cancel_rx += 1
+    if packet.ring == core.membership.ring:
+        core.ordering.expect_traffic()
+        request_lap(core)
+
+
+def use_token(core: Core) -> None:
+    """Something here waits for the token: use it if it rests here, else ask for it if that is needed."""
+    ordering, lending = core.ordering, core.lending
+    lending.wanted = False
+    if core.membership.state is not State.OPERATIONAL or ordering.token_deadline <= core.now:
+        return
+    if lending.holding or (lending.parked and lending.restable):
+        _use(core)
+    elif ordering.current_queue() or core.upper.waits_for_token():
+        if lending.parked:
+            # It asks for messages, and cannot rest.
+            ordering.expect_traffic()
+            release(core)
+        else:
+            _ask(core)
+
+
+def _use(core: Core) -> None:
+    """Send what waits, deliver it, and decide where the token goes."""
+    lending = core.lending
+    upper = core.upper
+    awaited = upper.waits_for_token()
+    if awaited:
+        upper.token_received()
+    queue = core.ordering.current_queue()
+    is_rare = has_rested(core)
+    sent = _send(core) if queue else 0
+    # What came into the queue just now has been sent, or is `left`.
+    lending.wanted = False
+    left = bool(queue)
+    if sent:
+        deliver(core)
+    if (sent or awaited) and core.membership.state is State.OPERATIONAL:
+        upper.token_sent()
+    if core.membership.state is not State.OPERATIONAL:
+        return
+    if lending.parked and not in_force(core):
+        release(core)
+        return
+    if len(lending.asks) + left > 1:
+        lending.lap_due = Lap.BUSY
+    elif lending.lap_due is Lap.NONE and (
+        (left and not sent)
+        or lending.seq >= lending.base + packets_max(core)
+        or lending.safe_high > lending.base
+        or not core.parameters.direct_token
+        or not lending.unreached.isdisjoint(lending.asks)
+    ):
+        lending.lap_due = Lap.ONE
+    if lending.lap_due is not Lap.NONE:
+        _rotate(core)
+    elif lending.asks:
+        _give(core, next(iter(lending.asks)))
+    elif lending.parked and lending.favourite and lending.favourite not in lending.unreached:
+        _give(core, lending.favourite)
+    elif sent or lending.hold_deadline == inf:
+        # What was delivered may have been answered.
+        lending.wanted = lending.wanted or left
+        set_rest_timer(core, is_rare=is_rare)
+
+
+def _send(core: Core) -> int:
+    """Multicast from the queue with the next numbers; gives how many."""
+    ordering, lending = core.ordering, core.lending
+    parameters = core.parameters
+    allowed = min(
+        visit_packets(parameters, wide=lending.in_ring),
+        lending.base + packets_max(core) - lending.seq,
+        ordering.window.released + SEQUENCE_WINDOW // 2 - lending.seq,
+    )
+    if not lending.in_ring:
+        # Others count what this visit sends.
+        allowed = min(
+            allowed, parameters.max_messages_packets - ordering.trc, parameters.window_size_packets - lending.fcc
+        )
+    seq, sent = send_queued(core, ordering.window, lending.seq, allowed, operational=True)
+    advance_aru(core)
+    core.stats.direct_mcast_tx += sent
+    if lending.parked and sent:
+        _account(core, seq)
+        lending.favourite = 0
+    lending.seq = seq
+    return sent
+
+
+def _account(core: Core, seq: int) -> None:
+    """The parked token counts mcasts up to `seq` as this visit's. Its fcc stays within the window, for a greater one
+    would keep everybody from sending for a rotation."""
+    lending = core.lending
+    window = window_packets(core.parameters, wide=lending.in_ring)
+    counted = min(seq - lending.seq, max(0, window - lending.fcc))
+    lending.fcc += counted
+    core.ordering.count_sent(counted, seq)
+
+
+def rest_ends(core: Core) -> None:
+    """It is time for a rotation."""
+    lending = core.lending
+    lending.hold_deadline = inf
+    if lending.parked:
+        release(core)
+    elif lending.holding:
+        lending.lap_due = Lap.ONE
+        _rotate(core)
+
+
+def request_lap(core: Core) -> None:
+    """Somebody wants a rotation after the one that goes on, or as soon as the resting token can."""
+    lending = core.lending
+    lending.cancelled = True
+    if lending.parked:
+        release(core)
+    elif lending.holding:
+        lending.lap_due = max(lending.lap_due, Lap.ONE)
+        lending.wanted = True
+
+
+def note_gap(core: Core) -> None:
+    """A message is missing here: without a rotation nobody would know, but for a member that was just asked."""
+    if core.now < core.ordering.gap_awaited_until:
+        return
+    if core.lending.holding or core.lending.parked:
+        request_lap(core)
+    else:
+        cancel_hold(core)
+
+
+def _rotate(core: Core) -> None:
+    if core.lending.parked:
+        release(core)
+    else:
+        _give(core, core.membership.ring.rep)
+
+
+def _give(core: Core, nodeid: NodeId) -> None:
+    """Lend the token, hand it over or give it back."""
+    lending = core.lending
+    token_seq = (core.ordering.my_token_seq + 1) & MASK
+    rested_s = core.now + core.rest_s - lending.rest_end
+    age_us = min(max(0, int(rested_s * US_PER_S)), MASK)
+    loan = TokenLoan(core.me, core.membership.ring, token_seq, lending.seq, lending.base, age_us, lending.lap_due)
+    if core.membership.ring.rep == core.me:
+        lending.lent = True
+        lending.held = True
+    lending.parked = lending.holding = False
+    lending.hold_deadline = inf
+    lending.asks.clear()
+    lending.holder = nodeid
+    lending.loan_out = True
+    lending.given_to, lending.given_seq, lending.given_token_seq = nodeid, lending.seq, token_seq
+    core.stats.token_loan_tx += 1
+    core.detector.token_passed_at = core.now
+    send_token(core, nodeid, encode_token_loan(loan))
+    core.ordering.retransmit_at(core.now + core.loan_answer_s)
+
+
+def handle_loan(core: Core, loan: TokenLoan) -> None:
+    """The resting token comes here."""
+    membership, ordering, lending = core.membership, core.ordering, core.lending
+    core.stats.token_loan_rx += 1
+    if ordering.discard_tokens or loan.ring != membership.ring or membership.state is not State.OPERATIONAL:
+        return
+    if precedes_or_equals(loan.token_seq, ordering.my_token_seq):
+        core.stats.duplicate_tokens += 1
+        core.unicast(loan.sender, encode_token_taken(TokenTaken(core.me, membership.ring, loan.token_seq)))
+        return
+    at_home = membership.ring.rep == core.me
+    known = lending.seq if at_home else ordering.passed_seq
+    if (
+        loan.sender not in membership.memb
+        or loan.sender == core.me
+        or (at_home and not lending.lent)
+        or not known <= loan.seq <= ordering.window.released + SEQUENCE_WINDOW
+        or loan.base > loan.seq
+    ):
+        core.stats.implausible_tokens += 1
+        return
+    ordering.take_loan(loan.token_seq)
+    start_token_timers(core)
+    ordering.retransmit_at(inf)
+    lending.ask_deadline = lending.hold_deadline = inf
+    lending.loan_out = False
+    lending.holder = core.me
+    lending.lap_due = loan.lap
+    if at_home:
+        core.stats.token_return_rx += 1
+        alone = loan.sender == lending.given_to and loan.token_seq == (lending.given_token_seq + 1) & MASK
+        lending.favourite = loan.sender if alone and loan.seq > lending.given_seq else 0
+        lending.lent = False
+        lending.parked = True
+        _account(core, loan.seq)
+    else:
+        lending.holding = True
+        lending.base = loan.base
+        lending.rest_end = core.now + core.rest_s - loan.age_us / US_PER_S
+    lending.seq = loan.seq
+    gaps.ask(core, loan.sender, loan.seq)
+    if lending.lap_due is Lap.NONE and (lending.cancelled or ordering.aru < loan.seq):
+        lending.lap_due = Lap.ONE
+    lending.wanted = True
+
+
+def handle_taken(core: Core, taken: TokenTaken) -> None:
+    """What was given away had arrived: no need to send it again."""
+    lending = core.lending
+    if (
+        taken.ring == core.membership.ring
+        and lending.loan_out
+        and taken.sender == lending.given_to
+        and taken.token_seq == lending.given_token_seq
+    ):
+        _has_arrived(core)
+
+
+def note_message(core: Core, sender: NodeId, seq: int) -> None:
+    """A message that is new here, and the last one so far: whoever sent it had the token then."""
+    lending = core.lending
+    if sender not in core.membership.memb:
+        return
+    lending.holder = sender
+    if lending.loan_out and seq > lending.given_seq:
+        _has_arrived(core)
+    if lending.holding and seq > lending.seq:
+        # Who has the token gives the numbers: it cannot be here, whoever said that it is.
+        lending.holding = False
+        core.stats.implausible_tokens += 1
+        lending.hold_deadline = inf
+        lending.wanted = bool(core.ordering.current_queue())
+
+
+def _has_arrived(core: Core) -> None:
+    core.lending.loan_out = False
+    core.ordering.retransmit_at(inf)
+
+
+# Asking for it
+
+
+def _ask(core: Core) -> None:
+    lending = core.lending
+    if not lending.called or not in_force(core):
+        cancel_hold(core)
+        return
+    if core.membership.ring.rep == core.me and not lending.lent:
+        return
+    if lending.ask_deadline == inf:
+        lending.asks_sent = 0
+        _send_ask(core, lending.holder)
+
+
+def _send_ask(core: Core, nodeid: NodeId) -> None:
+    membership, lending = core.membership, core.lending
+    lending.asks_sent += 1
+    lending.ask_deadline = core.now + core.loan_answer_s / 2
+    if nodeid == core.me or nodeid not in membership.memb:
+        nodeid = membership.ring.rep
+    if nodeid != core.me:
+        core.stats.token_ask_tx += 1
+        core.unicast(
+            nodeid, encode_token_ask(TokenAsk(core.me, membership.ring, core.me, core.ordering.my_token_seq, 0))
+        )
+
+
+def ask_again(core: Core) -> None:
+    """No answer yet."""
+    lending = core.lending
+    lending.ask_deadline = inf
+    if not core.ordering.current_queue() and not core.upper.waits_for_token():
+        return
+    if lending.asks_sent < ASKS_MAX and lending.called and in_force(core):
+        _send_ask(core, lending.holder if core.membership.ring.rep == core.me else core.membership.ring.rep)
+    else:
+        lending.held = True
+        cancel_hold(core)
+
+
+def handle_ask(core: Core, ask: TokenAsk) -> None:
+    """Somebody wants the resting token."""
+    membership, lending = core.membership, core.lending
+    core.stats.token_ask_rx += 1
+    if ask.ring != membership.ring or membership.state is not State.OPERATIONAL or ask.asker == core.me:
+        return
+    if ask.asker not in membership.memb or ask.sender not in membership.memb:
+        return
+    at_home = membership.ring.rep == core.me
+    if lending.parked and not (lending.restable and in_force(core)):
+        core.ordering.expect_traffic()
+        release(core)
+    elif lending.parked or lending.holding:
+        if not (at_home and precedes(ask.token_seq, lending.lap_token_seq)):
+            lending.asks[ask.asker] = ask.token_seq
+            lending.wanted = True
+    elif (at_home and not lending.lent) or (ask.sender == membership.ring.rep and lending.ask_deadline != inf):
+        # It rotates; or it is on its way here.
+        lending.asks[ask.asker] = ask.token_seq
+    else:
+        _forward(core, ask)
+
+
+def _forward(core: Core, ask: TokenAsk) -> None:
+    """Pass an ask on to who has the token; if it runs after the token in vain, a rotation serves the asker."""
+    membership = core.membership
+    rep = membership.ring.rep
+    target = core.lending.holder
+    elsewhere = (core.me, ask.asker, ask.sender)
+    if target in elsewhere or target not in membership.memb:
+        target = rep
+    if ask.hops < HOPS_MAX and target not in elsewhere:
+        core.stats.token_ask_tx += 1
+        core.unicast(
+            target, encode_token_ask(TokenAsk(core.me, membership.ring, ask.asker, ask.token_seq, ask.hops + 1))
+        )
+    else:
+        cancel_hold(core)

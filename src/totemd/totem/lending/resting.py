@@ -1,0 +1,222 @@
+"""Where the direct token rests: the representative's side of its rotations (protocol/, chapter "The direct token").
+
+The token of an idle ring rests with the representative after one rotation without news. Released, it says what has been
+sent meanwhile as if the representative had sent it.
+"""
+
+from math import inf
+from typing import Final
+
+from totemd.ids import NodeId
+from totemd.limits import SEQUENCE_WINDOW
+from totemd.totem.core import LAP_ANSWER_S, LATE_S, Core, State
+from totemd.totem.ordering.circulation import (
+    begin_lap,
+    end_lap,
+    forward_token,
+    start_heartbeat_timer,
+    start_token_timers,
+)
+from totemd.totem.ordering.sequence import MASK, precedes
+from totemd.wire.packets import DIRECT_LAP, PLAIN_TOKEN_SIZE, Lap, pack_plain_token, token_target, unpack_plain_token
+
+QUIET_S: Final = 0.005
+"""How long messages that no rotation has shown may wait for more of them."""
+
+RARE_QUIET_S: Final = 0.001
+"""The same for the first ones after a rest of the difference or more: where messages are so rare each gets a rotation
+anyway, and that is what mends its loss."""
+
+QUIET_MEMBERS: Final = 16
+QUIET_PER_MEMBER_S: Final = 0.003
+"""With more members they wait that much longer for each: a rotation then takes as long as QUIET_S, and one behind every
+message would leave no processor to the messages."""
+
+RESTING_SEQ_MAX: Final = 0x70000000 - 2 * SEQUENCE_WINDOW
+"""Near the end of the numbers the token only rotates: a visit then renews the ring."""
+
+BUSY_LAPS: Final = 4
+"""The token goes on rotating until so many rotations in a row were not worth it."""
+
+HURRIED_LAPS: Final = 2
+"""After a token that was held up: those whom it had passed before have it late in the first one."""
+
+VISITS_PER_LOAN: Final = 4
+"""To ask for the token and get it costs about as much as so many visits: a rotation pays if it has more packets than
+that would have sent, of several senders."""
+
+
+def in_force(core: Core) -> bool:
+    """Whether this node may use the resting token so. All members know how, and none is being synchronized here."""
+    return (
+        core.lending.in_ring
+        and core.parameters.direct_token
+        and core.membership.settled
+        and not core.ordering.waiting_trans_ack
+        and core.membership.state is State.OPERATIONAL
+    )
+
+
+def is_busy(core: Core) -> bool:
+    """Whether the token could rest, but rotates: several members send."""
+    return not core.lending.called and in_force(core)
+
+
+def note_visit(core: Core, target: int) -> int:
+    """The rotating token is here, has been used, and says `target`; gives what it says from here on."""
+    membership, lending = core.membership, core.lending
+    if membership.state is not State.OPERATIONAL:
+        return target
+    lending.ask_deadline = inf
+    lending.loan_out = lending.holding = lending.lent = False
+    lending.wanted = bool(core.ordering.current_queue())
+    if membership.ring.rep == core.me:
+        was_busy = (
+            len(lending.senders) > 1
+            and core.ordering.passed_seq - lending.lap_base > len(membership.memb) // VISITS_PER_LOAN
+        )
+        lending.busy_laps = BUSY_LAPS if was_busy else max(0, lending.busy_laps - 1)
+        if in_force(core) and not lending.busy_laps:
+            return DIRECT_LAP
+        return 0 if target == DIRECT_LAP else target
+    lending.asks.clear()
+    lending.cancelled = False
+    lending.holder = membership.ring.rep
+    lending.called = target == DIRECT_LAP
+    if lending.called:
+        lending.held = True
+    return target
+
+
+def pass_on(core: Core, data: bytes, seq: int, aru: int, *, asks_nothing: bool = True) -> None:
+    """Send the token to the next member; the representative of an idle ring keeps it instead."""
+    start_token_timers(core)
+    if core.membership.ring.rep == core.me:
+        end_lap(core)
+        stays = _stays(core, seq, aru)
+        if not _hurries(core) and (core.lending.held or (stays and asks_nothing)):
+            _keep(core, data, seq, aru)
+            return
+        _start_lap(core, data, seq)
+    core.lending.parked = False
+    forward_token(core, data)
+    start_heartbeat_timer(core)
+
+
+def _hurries(core: Core) -> bool:
+    """Whether members may have had the token much later than they should. Their time without quorum comes nearer by as
+    much until the visit after that ([LATE-9]), so that follows at once."""
+    lending = core.lending
+    was_held_up = core.detector.late_s != inf and core.now - core.detector.alone_since > LATE_S
+    lending.hurried_laps = HURRIED_LAPS if was_held_up else max(0, lending.hurried_laps - 1)
+    return lending.hurried_laps > 0
+
+
+def _stays(core: Core, seq: int, aru: int) -> bool:
+    """Whether nothing needs the next rotation: nobody lacks what was there when the last one began, all SAFE messages
+    are safe everywhere, and nobody has more to send, but for one."""
+    ordering, lending = core.ordering, core.lending
+    lending.safe_laps = lending.safe_laps + 1 if ordering.window.released >= lending.safe_high else 0
+    if not lending.called or lending.cancelled or not in_force(core):
+        return False
+    if (
+        lending.busy_laps
+        or not lending.lap_base <= aru <= seq <= RESTING_SEQ_MAX
+        or seq > ordering.window.released + SEQUENCE_WINDOW // 2
+        or lending.safe_laps < 2
+    ):
+        return False
+    # Who asked before its visit has been served.
+    for asker in [asker for asker, seen in lending.asks.items() if precedes(seen, lending.lap_token_seq)]:
+        del lending.asks[asker]
+    wanting = len(lending.asks) + bool(ordering.current_queue())
+    return aru == seq if not wanting else wanting == 1
+
+
+def _keep(core: Core, data: bytes, seq: int, aru: int) -> None:
+    ordering, lending = core.ordering, core.lending
+    lending.parked = True
+    ordering.keep_token(core.membership.successor(core.membership.new_memb), data)
+    lending.holder = core.me
+    lending.seq, lending.base = seq, min(ordering.last_seq, aru)
+    lending.lap_due = Lap.NONE
+    # The first members have been waiting since the rotation began.
+    begin = core.now if core.detector.late_s == inf else min(core.now, ordering.lap_begun_at + LAP_ANSWER_S)
+    lending.rest_end = begin + core.rest_s
+    lending.hold_deadline = inf
+    set_rest_timer(core)
+    # Somebody may have asked for it; and its timers are news to the driver.
+    lending.wanted = lending.wanted or in_force(core)
+    lending.restable = len(data) == PLAIN_TOKEN_SIZE
+    if lending.restable:
+        fields = unpack_plain_token(data)
+        lending.target = fields[1]
+        lending.aru, lending.aru_addr = fields[4], fields[5]
+        lending.backlog, lending.fcc, lending.retrans_flg = fields[8:11]
+
+
+def _start_lap(core: Core, data: bytes, seq: int) -> None:
+    lending = core.lending
+    lending.called = token_target(data) == DIRECT_LAP
+    lending.cancelled = False
+    lending.lap_base = seq
+    lending.lap_token_seq = (core.ordering.my_token_seq + 1) & MASK
+    lending.senders.clear()
+    core.stats.laps += 1
+    begin_lap(core)
+
+
+def release(core: Core) -> None:
+    """The representative has its parked token rotate: its visit ends here."""
+    lending = core.lending
+    if core.ordering.token_copy is None:
+        return
+    if lending.lap_due is Lap.BUSY:
+        lending.busy_laps = BUSY_LAPS
+    data = _made_anew(core) if lending.restable else core.ordering.token_copy[1]
+    lending.parked = False
+    lending.hold_deadline = inf
+    core.detector.token_passed_at = core.now
+    _start_lap(core, data, lending.seq)
+    lending.lap_due = Lap.NONE
+    forward_token(core, data)
+
+
+def show_aru(core: Core, aru: int, aru_addr: NodeId, seq: int) -> tuple[int, NodeId]:
+    """What a token with the last number `seq` says of who has what, from this node's visit on: [ORD-13]."""
+    if precedes(core.ordering.aru, aru) or aru_addr in (core.me, 0) or aru_addr not in core.membership.new_memb:
+        aru = core.ordering.aru
+        aru_addr = 0 if aru == seq else core.me
+    return aru, aru_addr
+
+
+def _made_anew(core: Core) -> bytes:
+    """The parked token with all that has been sent since, as if this node had sent it."""
+    lending = core.lending
+    target = lending.target
+    if in_force(core):
+        target = 0 if lending.busy_laps else DIRECT_LAP
+    elif target == DIRECT_LAP:
+        target = 0
+    aru, aru_addr = show_aru(core, lending.aru, lending.aru_addr, lending.seq)
+    ring = core.membership.ring
+    return pack_plain_token(
+        core.me, target, lending.seq, (core.ordering.my_token_seq + 1) & MASK, aru, aru_addr, ring.rep, ring.seq,
+        lending.backlog, lending.fcc, lending.retrans_flg,
+    )  # fmt: skip
+
+
+def has_rested(core: Core) -> bool:
+    """Whether the last rotation was a while ago, and nothing was sent since."""
+    lending = core.lending
+    return lending.seq == lending.base and core.now + core.rest_s - lending.rest_end >= QUIET_S - RARE_QUIET_S
+
+
+def set_rest_timer(core: Core, *, is_rare: bool = False) -> None:
+    """When the token has to rotate at the latest."""
+    lending = core.lending
+    quiet_s = max(
+        RARE_QUIET_S if is_rare else QUIET_S, QUIET_PER_MEMBER_S * (len(core.membership.memb) - QUIET_MEMBERS)
+    )
+    quiet_end = inf if lending.seq == lending.base else core.now + quiet_s
+    lending.hold_deadline = min(lending.rest_end, quiet_end)

@@ -1,0 +1,229 @@
+"""The variables of the membership protocol, with their invariants."""
+
+from collections import deque
+from collections.abc import Iterable
+from enum import Enum
+from math import inf
+from typing import Final
+
+from totemd.ids import NO_RING, NodeId, RingId
+from totemd.limits import PROCESSOR_COUNT_MAX
+from totemd.totem.causes import Cause, CauseKind
+from totemd.totem.effects import LastWill
+from totemd.wire.packets import Mcast
+
+RING_SEQ_USUAL: Final = 1 << 48
+"""No cluster gets this far: a membership change uses four ring numbers."""
+
+RING_SEQ_STRIDE: Final = 1 << 32
+"""How far a number beyond that may lie above all that were seen; 2**30 such steps lead to the end of the numbers."""
+
+RING_SEQ_MAX: Final = 1 << 62
+"""No honest ring number is near this; accepting one would use the numbers up for good."""
+
+RING_SEQ_MARGIN: Final = 1024
+"""How far ahead of their use numbers are stored: the disk may take as long as a hundred attempts to form a ring."""
+
+
+class State(Enum):
+    """The states of the Totem paper, and LEFT: the node has sent its leave and takes no further part."""
+
+    OPERATIONAL = "operational"
+    GATHER = "gather"
+    COMMIT = "commit"
+    RECOVERY = "recovery"
+    LEFT = "left"
+
+
+TRANSITIONS: Final = {
+    State.OPERATIONAL: {State.GATHER, State.LEFT},
+    State.GATHER: {State.GATHER, State.COMMIT, State.LEFT},
+    State.COMMIT: {State.GATHER, State.RECOVERY, State.LEFT},
+    State.RECOVERY: {State.GATHER, State.OPERATIONAL, State.LEFT},
+    State.LEFT: set[State](),
+}
+
+
+class Membership:
+    """Names follow the specification. Deadlines are inf while their timer is off."""
+
+    def __init__(self, me: NodeId, stored_ring_seq: int, ring_seq_margin: int) -> None:
+        self.me = me
+        self.state = State.OPERATIONAL
+        self.cause = Cause(CauseKind.STARTED)
+        # The installed ring. The +1 tells a restarted node from its previous incarnation.
+        self.ring = RingId(me, stored_ring_seq + 1)
+        self.old_ring = NO_RING
+        self.memb: tuple[NodeId, ...] = ()
+        self.settled = True
+        """Whether all members are known to have installed the ring, as the token's next visit shows."""
+        self.barred: frozenset[NodeId] = frozenset()
+        """Members that may not be in another ring with this node."""
+        self.over: tuple[RingId, float] = NO_RING, 0.0
+        """The previous ring, and until when its packets may still be in flight."""
+        self.newcomers: dict[NodeId, Cause] = {}
+        """Nodes heard in other rings before this one settled, with the cause to report."""
+        # Gather. Sets that are sent keep their order of arrival, as dict keys.
+        self.proc: dict[NodeId, None] = {}
+        self.failed: dict[NodeId, None] = {}
+        self.untold: dict[NodeId, float] = {}
+        self.consensus: set[NodeId] = set()
+        self.leavers: set[NodeId] = set()
+        self.crashed: set[NodeId] = set()
+        """Nodes whose last will was heard since the last installation."""
+        self.look_around_until = 0.0
+        """A node that has just started forms no ring of its own before this: the others may be about to answer."""
+        self.failed_to_receive = False
+        self.failures_to_receive = 0
+        # What other nodes have said
+        self.features: dict[NodeId, int] = {}
+        """The features in each node's last join."""
+        self.shown_seqs: dict[NodeId, int] = {}
+        """The ring number in each node's last join."""
+        self.wills: dict[NodeId, int] = {}
+        """The ring number in each node's last will."""
+        self.farewells: dict[NodeId, tuple[int, float]] = {}
+        """The ring number in each node's last leave, and until when an older packet from it counts as late."""
+        self.installed_seqs: dict[NodeId, tuple[int, float]] = {}
+        """The number of another ring that a node has installed, and until when an earlier join may still arrive."""
+        # What this node says
+        self.nodelist = b""
+        """The nodelist that is appended to joins."""
+        self.announced = 0
+        """Features that the layers above the ring announce in joins."""
+        self.silent = False
+        """Whether nothing is multicast: the others would look for this node, which cannot be in their ring."""
+        self.will: LastWill | None = None
+        """The last will that the crash notifier holds."""
+        # Ring numbers
+        self.token_ring_seq = self.ring.seq
+        self.refused_ring_seq = 0
+        """The newest proposal that arrived with other members than were agreed on."""
+        self.ring_seq_margin = ring_seq_margin
+        self.durable_ring_seq = stored_ring_seq
+        """What the disk holds at least, whatever happens."""
+        self.asked_ring_seq = stored_ring_seq
+        """What the disk will hold when it has answered."""
+        self.storing = False
+        """Whether the ring's number is not on the disk yet."""
+        self.withheld_token: bytes | None = None
+        """A token that this node has sent to itself meanwhile."""
+        # Commit and recovery
+        self.saved = False
+        """Whether a ring has been tried since the last installation."""
+        self.new_memb: tuple[NodeId, ...] = ()
+        self.trans: tuple[NodeId, ...] = ()
+        self.largest_part: tuple[NodeId, ...] = ()
+        """The members of `new_memb` that come from the largest previous ring."""
+        self.deliver_from: frozenset[NodeId] = frozenset()
+        self.commit_seq = 0
+        """The token_seq with which the complete commit token was passed on."""
+        self.commit_answer_s = inf
+        """How soon the commit token is sent again; inf: only after the usual retransmit timeout."""
+        self.attempt_s = inf
+        self.attempts_lost = 0
+        self.recovery_queue: deque[Mcast] = deque()
+        self.recovered: set[int] = set()
+        """Old messages that have been sent again on the ring that is being tried."""
+        self.install_seq = 0
+        self.retrans_flg_count = 0
+        self.set_retrans_flg = False
+        self.rotation_counter = 0
+        self.originated = False
+        self.received_flg = True
+        # Timers
+        self.join_deadline = inf
+        self.consensus_deadline = inf
+        self.merge_deadline = inf
+        self.shown_until = 0.0
+        """This representative sends its next merge detect no sooner."""
+
+    def check(self) -> None:
+        """Assert the invariants; they hold between any two inputs."""
+        assert self.failed.keys() <= self.proc.keys(), "a failed node is not in proc"
+        assert len(self.proc) <= PROCESSOR_COUNT_MAX + 1, "proc grows without bound"
+        assert not self.memb or self.me in self.memb, "this node is not in its own ring"
+        assert self.old_ring.seq <= self.ring.seq <= self.token_ring_seq, "ring numbers go back"
+        assert self.durable_ring_seq <= self.asked_ring_seq, "the disk holds a number that was not asked for"
+        if self.state is State.OPERATIONAL and self.memb:
+            assert self.memb == self.new_memb, "an operational ring has other members than were committed"
+            assert not self.failed, "an operational ring has failed members"
+            assert not self.saved, "an operational ring still refers to the previous one"
+        elif self.state is State.GATHER:
+            assert self.join_deadline != inf, "a node that gathers would not send its join again"
+        elif self.state in (State.COMMIT, State.RECOVERY):
+            assert self.saved, "the previous ring was not saved for recovery"
+            assert self.me in self.new_memb, "this node tries a ring without itself"
+
+    @property
+    def is_representative(self) -> bool:
+        """Whether this node proposed the ring."""
+        return self.ring.rep == self.me
+
+    @property
+    def has_left(self) -> bool:
+        """Whether the node has stopped; a delivered message may be the order to."""
+        return self.state is State.LEFT
+
+    @property
+    def shown_seq(self) -> int:
+        """The ring number in this node's joins."""
+        return max(self.ring.seq, self.refused_ring_seq)
+
+    def is_credible(self, ring_seq: int) -> bool:
+        """Whether a peer may mean this ring number. Believing any would let one packet use the numbers up for good."""
+        return ring_seq < max(self.token_ring_seq, RING_SEQ_USUAL) + RING_SEQ_STRIDE
+
+    def all_announced(self, feature: int, nodes: Iterable[NodeId]) -> bool:
+        """Whether the last join of each of the nodes announced the feature."""
+        return all(self.features.get(nodeid, 0) & feature for nodeid in nodes)
+
+    def successor(self, members: tuple[NodeId, ...]) -> NodeId:
+        """Return the member after this node; members ascend and the last is followed by the first."""
+        return members[(members.index(self.me) + 1) % len(members)]
+
+    def change_state(self, state: State) -> None:
+        """Enter `state`; a transition that the table lacks is a bug."""
+        if state not in TRANSITIONS[self.state]:
+            raise AssertionError(f"no transition from {self.state.value} to {state.value}")
+        self.state = state
+
+    def stop(self) -> None:
+        """Leave the protocol for good."""
+        self.change_state(State.LEFT)
+        self.withheld_token = None
+        self.join_deadline = self.consensus_deadline = self.merge_deadline = inf
+
+    def announce(self, features: int) -> None:
+        """Announce further features in joins."""
+        self.announced |= features
+
+    def state_nodelist(self, nodelist: bytes) -> None:
+        """Append this nodelist to joins and merge detects; empty: none."""
+        self.nodelist = nodelist
+
+    def keep_silent(self, silent: bool) -> None:
+        """Stop or resume multicasting."""
+        self.silent = silent
+
+    def withhold_token(self, data: bytes) -> None:
+        """Keep a token to this node itself until the ring's number is on the disk."""
+        self.withheld_token = data
+
+    def back_off_commit(self) -> float:
+        """Double and return the wait before the commit token is sent again."""
+        self.commit_answer_s *= 2
+        return self.commit_answer_s
+
+    def ring_is_idle(self, show_at: float) -> None:
+        """Schedule the representative's merge detect."""
+        if self.merge_deadline == inf and self.ring.rep == self.me:
+            self.merge_deadline = max(show_at, self.shown_until)
+
+    def ring_is_busy(self) -> None:
+        """Cancel the merge detect: messages show the ring to other nodes."""
+        self.merge_deadline = inf
+
+    def ring_was_shown(self, until: float) -> None:
+        """Note a merge detect; the next one is not sent before `until`."""
+        self.merge_deadline, self.shown_until = inf, until

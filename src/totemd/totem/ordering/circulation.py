@@ -1,0 +1,132 @@
+"""Sending the token, its timers, and the search for a lost one (protocol/, chapter "Ordering", [ORD-34])."""
+
+from math import inf
+from typing import Final
+
+from totemd.ids import NodeId
+from totemd.totem.core import Core, State
+from totemd.totem.detector.state import token_seen
+from totemd.totem.ordering.state import LAP_ANSWER_S, LAP_PATIENCE
+from totemd.wire.packets import PacketType
+
+LAP_GROWS: Final = 2
+"""The expected rotation time grows by this factor at most: one stalled node says nothing about the next rotation."""
+SEARCHES_ALIKE: Final = 4
+SEARCHES_DOUBLED: Final = 10
+"""The wait between searches doubles after every SEARCHES_ALIKE of them, at most SEARCHES_DOUBLED times."""
+SEARCH_S: Final = 0.1
+"""The longest wait in a ring with a failure detector: the ring has to resume as soon as a short outage ends."""
+
+
+def send_token(core: Core, nodeid: NodeId, data: bytes) -> None:
+    """Send a token and keep it, byte for byte, for retransmission."""
+    core.ordering.token_copy = (nodeid, data)
+    core.unicast(nodeid, data)
+
+
+def forward_token(core: Core, data: bytes) -> None:
+    """Send the rotating token to the next member."""
+    core.stats.orf_token_tx += 1
+    send_token(core, core.membership.successor(core.membership.new_memb), data)
+
+
+def start_heartbeat_timer(core: Core) -> None:
+    """Start corosync's second loss timer, if it is configured [MEM-16]."""
+    if core.heartbeat_timeout_s is not None:
+        core.ordering.heartbeat_deadline = core.now + core.heartbeat_timeout_s
+
+
+def resend_token(core: Core) -> None:
+    """Send the stored token again."""
+    membership, ordering = core.membership, core.ordering
+    if ordering.token_copy is None:
+        return
+    _warn_of_late_token(core)
+    core.unicast(*ordering.token_copy)
+    answer_s = core.parameters.token_retransmit_timeout_s
+    if core.lending.loan_out:
+        answer_s = core.loan_answer_s
+    elif membership.commit_answer_s != inf and ordering.token_copy[1][3] == PacketType.COMMIT_TOKEN:
+        answer_s = min(answer_s, membership.back_off_commit())
+    elif membership.is_representative and membership.state is not State.COMMIT:
+        ordering.searches += 1
+        answer_s = min(answer_s, _search_again_s(core))
+    ordering.retransmit_deadline = core.now + answer_s
+
+
+def _search_again_s(core: Core) -> float:
+    """A search gets lost as easily as the token did: in a large ring it takes several."""
+    answer_s = _lap_answer_s(core)
+    again_s: float = answer_s * (1 << min(core.ordering.searches // SEARCHES_ALIKE, SEARCHES_DOUBLED))
+    return again_s if core.detector.late_s == inf else min(again_s, max(SEARCH_S, answer_s))
+
+
+def _lap_answer_s(core: Core) -> float:
+    """Return how long the representative waits for the token before it sends it again."""
+    return min(LAP_PATIENCE * core.ordering.lap_s, core.parameters.token_retransmit_timeout_s)
+
+
+def begin_lap(core: Core) -> None:
+    """Note that the representative starts a rotation."""
+    ordering = core.ordering
+    ordering.lap_begun_at = core.now
+    ordering.searches = 0
+    ordering.retransmit_deadline = core.now + _lap_answer_s(core)
+
+
+def end_lap(core: Core) -> None:
+    """Note that the token is back at the representative."""
+    ordering = core.ordering
+    ordering.found_at = core.now if ordering.searches else -inf
+    # A token that was searched for may have been lost, so its time says nothing about the next rotation.
+    if ordering.lap_begun_at != inf and not ordering.searches:
+        took_s = min(core.now - ordering.lap_begun_at, ordering.lap_s * LAP_GROWS)
+        ordering.lap_s = max(LAP_ANSWER_S / LAP_PATIENCE, took_s)
+
+
+def handle_copy(core: Core) -> None:
+    """Handle a copy of the token that was here last: a search, which members forward until it is back at the
+    representative."""
+    ordering = core.ordering
+    if core.membership.is_representative:
+        # A copy soon after a search shows that the token was only slow. Later ones come from members that wait for the
+        # next token, or that were stalled and forward all that queued up.
+        retransmit_s = core.parameters.token_retransmit_timeout_s
+        if core.now - ordering.found_at < retransmit_s / 2:
+            ordering.found_at = -inf
+            ordering.lap_s = min(ordering.lap_s * LAP_GROWS, retransmit_s)
+    elif ordering.token_copy is not None and core.now - ordering.copied_at > LAP_ANSWER_S / 2:
+        # A member that was stalled finds many copies; forwarding one is enough.
+        ordering.copied_at = core.now
+        core.unicast(*ordering.token_copy)
+
+
+def _warn_of_late_token(core: Core) -> None:
+    """Warn once when the token has been away for the configured part of its timeout."""
+    ordering = core.ordering
+    # The timer that runs, not the one that a new configuration wants.
+    timeout_s = ordering.token_deadline - ordering.token_seen_at
+    away_s = core.now - ordering.token_seen_at
+    percent = core.parameters.token_warning_percent
+    if percent and not ordering.token_warned and away_s >= timeout_s * percent / 100:
+        ordering.token_warned = True
+        text = f"the token has not been seen for {away_s * 1000:.0f} ms; it is lost after {timeout_s * 1000:.0f} ms"
+        core.log("warning", text)
+
+
+def start_token_timers(core: Core) -> None:
+    """Count the token's absence from now."""
+    membership, ordering = core.membership, core.ordering
+    now, recorder = core.now, core.recorder
+    if now >= recorder.ends_at:
+        recorder.turn(now)
+    recorder.visits += 1
+    if now - ordering.token_seen_at > recorder.longest_s and ordering.token_seen_at:
+        recorder.longest_s = now - ordering.token_seen_at
+    token_seen(core)
+    ordering.token_seen_at = now
+    ordering.token_deadline = now + core.parameters.token_timeout_s
+    if not membership.settled or membership.state is not State.OPERATIONAL:
+        ordering.token_deadline = min(ordering.token_deadline, now + membership.attempt_s)
+    ordering.token_warned = False
+    ordering.retransmit_deadline = now + core.parameters.token_retransmit_timeout_s

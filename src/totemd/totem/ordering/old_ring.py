@@ -1,0 +1,49 @@
+"""Delivery of the previous ring's last messages, when a new ring is installed (protocol/, chapter "Recovery")."""
+
+from totemd.totem.core import Core
+from totemd.totem.membership.recovery import unwrap
+from totemd.wire.packets import ENCAPSULATED, GUARANTEE_SAFE
+
+
+def take_over_recovered(core: Core) -> int:
+    """Put recovered messages into the old ring's window; gives the last recovery message's number on the new ring."""
+    ordering = core.ordering
+    last = 0
+    for seq, message in ordering.recovery_window.held(0, ordering.aru):
+        if message.encapsulated != ENCAPSULATED:
+            continue
+        last = seq
+        inner = unwrap(message)
+        if inner is not None and inner.ring == core.membership.old_ring and ordering.window.add(inner.seq, inner):
+            ordering.old_high = max(ordering.old_high, inner.seq)
+    return last
+
+
+def deliver_in_old_configuration(core: Core) -> int:
+    """Deliver what the old configuration can still vouch for: all up to the first hole, except from the first SAFE
+    message on that was never shown to be everywhere. Gives the last number before the first hole."""
+    ordering = core.ordering
+    contiguous = min(ordering.window.contiguous_from(ordering.high_delivered), ordering.old_high)
+    while ordering.high_delivered < contiguous:
+        message = ordering.window.get(ordering.high_delivered + 1)
+        if message is None or (
+            message.guarantee == GUARANTEE_SAFE and ordering.high_delivered >= ordering.old_safe_up_to
+        ):
+            break
+        ordering.high_delivered += 1
+        core.upper.packet_delivered(message.sender, message.payload)
+        if core.membership.has_left:
+            break
+    return contiguous
+
+
+def deliver_in_transitional_configuration(core: Core, contiguous: int) -> None:
+    """Deliver the rest: all up to the first hole, and beyond it what members of the transitional membership sent
+    (a message of somebody else might depend on one that is lost)."""
+    ordering = core.ordering
+    for seq, message in ordering.window.held(ordering.high_delivered, ordering.old_high):
+        if seq <= contiguous or message.system_from in core.membership.deliver_from:
+            core.upper.packet_delivered(message.sender, message.payload)
+            if core.membership.has_left:
+                return
+    ordering.high_delivered = ordering.old_high

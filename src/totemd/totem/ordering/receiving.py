@@ -1,0 +1,41 @@
+"""Messages that arrive for the ring that is installed or being recovered (protocol/, chapter "Ordering")."""
+
+from totemd.totem.core import Core, State
+from totemd.totem.lending import direct
+from totemd.totem.membership.recovery import note_recovered
+from totemd.totem.ordering import delivery, gaps
+from totemd.wire.packets import GUARANTEE_SAFE, Mcast
+
+
+def handle_message(core: Core, message: Mcast) -> None:
+    """Store a message of this ring, and deliver what has become deliverable."""
+    membership, ordering = core.membership, core.ordering
+    state = membership.state
+    if state is State.OPERATIONAL or (state is State.GATHER and not membership.saved):
+        if ordering.window.add(message.seq, message):
+            _new_message(core, message)
+    elif state is State.RECOVERY and ordering.recovery_window.add(message.seq, message):
+        ordering.high = max(ordering.high, message.seq)
+        ordering.miss_counts.pop(message.seq, None)
+        ordering.aru = ordering.recovery_window.contiguous_from(ordering.aru)
+        if membership.recovery_queue:
+            note_recovered(core, message)
+
+
+def _new_message(core: Core, message: Mcast) -> None:
+    membership, ordering, lending = core.membership, core.ordering, core.lending
+    ordering.miss_counts.pop(message.seq, None)
+    if message.guarantee == GUARANTEE_SAFE:
+        lending.note_safe(message.seq)
+    if membership.is_representative:
+        lending.note_sender(message.system_from)
+    if message.seq > ordering.high:
+        gaps.ask(core, message.system_from, message.seq - 1)
+        ordering.high = message.seq
+        direct.note_message(core, message.system_from, message.seq)
+    delivery.advance_aru(core)
+    if membership.state is not State.OPERATIONAL:
+        return
+    delivery.deliver(core)
+    if lending.called and ordering.aru < ordering.high and membership.state is State.OPERATIONAL:
+        direct.note_gap(core)

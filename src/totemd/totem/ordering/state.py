@@ -1,0 +1,189 @@
+"""The variables of the total order and of the token, with their invariants."""
+
+from collections import deque
+from math import inf
+from typing import Final, TypeAlias
+
+from totemd.ids import NodeId
+from totemd.limits import SEQUENCE_WINDOW
+from totemd.totem.ordering.window import Window
+
+LAP_ANSWER_S: Final = 0.025
+"""The shortest time that the representative waits for a rotating token before it sends it again [ORD-34]."""
+LAP_PATIENCE: Final = 2
+"""It waits this many times as long as it expects a rotation to take."""
+
+UNSET_TOKEN_SEQ: Final = 0xFFFFFFFF
+
+Outgoing: TypeAlias = tuple[bytes, bool, bool]
+"""A packet to be sent, whether it is SAFE, and whether the next one continues its message."""
+
+
+class Ordering:
+    """Names follow the specification. Deadlines are inf while their timer is off."""
+
+    def __init__(self) -> None:
+        # Received messages
+        self.window = Window()
+        self.recovery_window = Window()
+        self.aru = 0
+        self.high = 0
+        self.high_delivered = 0
+        self.last_aru = 0
+        self.safe_up_to = 0
+        # The last installed ring, while another one is being formed
+        self.old_aru = 0
+        self.old_high = 0
+        self.old_safe_up_to = 0
+        # Retransmission
+        self.miss_counts: dict[int, int] = {}
+        self.unserved: dict[int, tuple[float, int]] = {}
+        """Requests in the token for messages that this node lacks too: since when, and in how many visits in a row."""
+        self.resent: set[int] = set()
+        """The messages that were retransmitted at the last visit with requests."""
+        self.gap_high = 0
+        """The last message that a member was asked for directly."""
+        self.gap_awaited_until = -inf
+        # Sending and flow control
+        self.queue: deque[Outgoing] = deque()
+        self.transitional_queue: deque[Outgoing] = deque()
+        self.started: list[Outgoing] = []
+        """The packets already sent of a message whose last packet is still queued."""
+        self.waiting_trans_ack = True
+        self.this_seqno = 0
+        self.trc = 0
+        self.pbl = 0
+        self.cbl = 0
+        # The token
+        self.discard_tokens = True
+        self.my_token_seq = UNSET_TOKEN_SEQ
+        self.token_copy: tuple[NodeId, bytes] | None = None
+        self.token_warned = False
+        self.token_seen_at = 0.0
+        """When the token or a commit token was last here; meaningless before the first."""
+        self.progress_at = 0.0
+        """When the token last showed a new message."""
+        self.calm_visits = 0
+        """Visits in a row at which the token had neither a new message nor a request."""
+        self.seq_unchanged = 0
+        self.last_seq = 0
+        """The token's seq when it last arrived."""
+        self.passed_seq = 0
+        """The token's seq when it last left, including this node's messages."""
+        self.aru_count = 0
+        # Searching for a lost token
+        self.lap_begun_at = inf
+        """When this representative last started a rotation."""
+        self.searches = 0
+        """How often it has sent the token again since."""
+        self.lap_s = LAP_ANSWER_S / LAP_PATIENCE
+        """How long the next rotation is expected to take."""
+        self.copied_at = -inf
+        """When this member last forwarded a search."""
+        self.found_at = -inf
+        """When a token that was searched for came back; reset when a copy of it arrives too."""
+        # Timers
+        self.token_deadline = inf
+        self.retransmit_deadline = inf
+        self.heartbeat_deadline = inf
+
+    def check(self, *, operational: bool) -> None:
+        """Assert the invariants; they hold between any two inputs."""
+        assert self.aru <= self.high, "aru is above the highest message"
+        assert len(self.window) < SEQUENCE_WINDOW, "the window holds too many messages"
+        assert self.window.released <= self.high_delivered, "a message was released before its delivery"
+        if operational:
+            assert self.high_delivered <= self.aru, "a message was delivered after a gap"
+            assert self.aru + 1 not in self.window, "aru stops before a message that is here"
+            assert not self.discard_tokens, "an operational ring discards tokens"
+            assert self.token_deadline != inf, "an operational ring would not notice a lost token"
+
+    def current_queue(self) -> deque[Outgoing]:
+        """Return the queue that the token sends from and that new packets go to."""
+        return self.transitional_queue if self.waiting_trans_ack else self.queue
+
+    def restart_unfinished(self, preface: bytes) -> None:
+        """Queue a partly sent message again from its first packet, after the packet `preface`."""
+        if self.started:
+            self.current_queue().extendleft(reversed([(preface, False, False), *self.started]))
+            self.started = []
+
+    # Changes of the ring
+
+    def suspend(self) -> None:
+        """Stop handling tokens: the node gathers, or has left."""
+        self.discard_tokens = True
+        self.token_copy = None
+        self.gap_high, self.gap_awaited_until = 0, -inf
+        self.lap_begun_at = self.retransmit_deadline = self.token_deadline = self.heartbeat_deadline = inf
+
+    def save(self) -> None:
+        """Remember the position in the last installed ring, for recovery."""
+        self.old_aru, self.old_high, self.old_safe_up_to = self.aru, self.high, self.safe_up_to
+
+    def restore(self) -> None:
+        """Return to the position in the last installed ring: a recovery has failed."""
+        self.aru, self.high = self.old_aru, self.old_high
+
+    def begin_recovery(self, now: float) -> None:
+        """Start numbering the messages of a new ring."""
+        self.discard_tokens = False
+        self.recovery_window = Window()
+        self._forget_requests()
+        self.progress_at = now
+        self.my_token_seq = UNSET_TOKEN_SEQ
+        self.trc = self.pbl = self.cbl = 0
+        self.aru = self.high = self.last_aru = self.safe_up_to = 0
+        self.aru_count = self.seq_unchanged = self.last_seq = self.passed_seq = 0
+
+    def begin_ring(self, last_recovered: int) -> None:
+        """Continue in the new ring after its recovery messages."""
+        self.window, self.recovery_window = self.recovery_window, Window()
+        self.window.release(last_recovered)
+        self.high_delivered = last_recovered
+        self.last_aru = self.safe_up_to = self.old_safe_up_to = 0
+        self._forget_requests()
+
+    def _forget_requests(self) -> None:
+        self.miss_counts.clear()
+        self.unserved = {}
+        self.calm_visits = 0
+
+    def await_synchronization(self) -> None:
+        """Send only synchronization messages from now on."""
+        self.waiting_trans_ack = True
+
+    def synchronized(self) -> None:
+        """Let ordinary packets flow, after those that the transitional queue still holds."""
+        self.waiting_trans_ack = False
+        self.queue.extendleft(reversed(self.transitional_queue))
+        self.transitional_queue.clear()
+
+    # The token
+
+    def expect_token_by(self, deadline: float) -> None:
+        """Move the token loss timer, and stop the heartbeat timer if that is due sooner."""
+        self.token_deadline = deadline
+        self.heartbeat_deadline = inf
+
+    def retransmit_at(self, deadline: float) -> None:
+        """Set when the stored token is sent again; inf: never."""
+        self.retransmit_deadline = deadline
+
+    def keep_token(self, successor: NodeId, data: bytes) -> None:
+        """Store the token without sending it: it rests here."""
+        self.token_copy = successor, data
+        self.heartbeat_deadline = inf
+
+    def expect_traffic(self) -> None:
+        """Count the ring as busy, so that the token keeps rotating."""
+        self.seq_unchanged = 0
+
+    def take_loan(self, token_seq: int) -> None:
+        """Count a lent token as the newest one seen."""
+        self.my_token_seq = token_seq
+
+    def count_sent(self, packets: int, seq: int) -> None:
+        """Count packets that were sent with the resting token as part of this node's visit."""
+        self.trc += packets
+        self.passed_seq = seq
