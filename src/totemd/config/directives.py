@@ -189,7 +189,13 @@ _TOTEM = (
     _text("totem", "block_unlisted_ips", "yes", _EFFECTIVE, _YES_NO, otherwise="yes"),
     _text("totem", "cancel_token_hold_on_retransmit", "no", _EFFECTIVE, _YES_NO, otherwise="no"),
     _text("totem", "direct_token", "yes", _EFFECTIVE, _YES_NO),
-    _integer("totem", "silence", "1000 ms, in a virtual machine 5000 ms", _EFFECTIVE, span=(0, 60000)),
+    _integer(
+        "totem",
+        "silence",
+        "token; in a managed cluster without token 1000 ms, in a guest 5000 ms",
+        _EFFECTIVE,
+        span=(0, 60000),
+    ),
 )
 
 _INTERFACE = (

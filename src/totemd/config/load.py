@@ -12,7 +12,7 @@ from totemd.config.document import Document
 from totemd.config.entries import lines_of, read_entries
 from totemd.config.identity import read_cluster_id, read_removed
 from totemd.config.logs import read_logging, read_system
-from totemd.config.model import JOIN_PORT_DEFAULT, Configuration, TotemParameters, TransportKind
+from totemd.config.model import JOIN_PORT_DEFAULT, Configuration, TimeoutSource, TotemParameters, TransportKind
 from totemd.config.nodes import find_local, read_nodes
 from totemd.config.quorum import read_quorum
 from totemd.config.sealing import read_seal
@@ -24,11 +24,7 @@ NETMTU_MIN = 256
 NETMTU_MAX = 65507
 """Bytes of `totem.netmtu`: two headers and a useful payload; what one UDP datagram carries over IPv4."""
 
-SILENCE_S: Final = 1.0
-SILENCE_OF_GUESTS_S: Final = 5.0
 SILENCE_MIN_S: Final = 0.5
-"""`totem.silence`: a machine that runs is never silent for so long. One that is a guest stands still while its host
-saves or moves it."""
 
 _NO_FILES: dict[str, str] = {}
 
@@ -141,8 +137,16 @@ def _read_totem(
     cancel = section.flag("cancel_token_hold_on_retransmit")
     direct = section.flag("direct_token", default=True)
     silence = section.number("silence")
-    silence_s = (SILENCE_OF_GUESTS_S if is_guest else SILENCE_S) if silence is None else silence / 1000
-    if 0 < silence_s < SILENCE_MIN_S:
-        raise section.error("silence", f"found {silence} ms; at least {SILENCE_MIN_S * 1000:.0f} ms are allowed, or 0")
-    parameters = timing.parameters(times, netmtu=netmtu, cancel_hold=cancel, direct_token=direct, silence_s=silence_s)
+    if silence is None:
+        managed = TimeoutSource.MANAGED_GUEST if is_guest else TimeoutSource.MANAGED
+        default = TimeoutSource.TOKEN if read_cluster_id(document) is None else managed
+        silence_s, source = timing.failure_timeout(times, raw, default)
+    else:
+        silence_s, source = silence / 1000, TimeoutSource.SILENCE
+        if 0 < silence_s < SILENCE_MIN_S:
+            text = f"found {silence} ms; at least {SILENCE_MIN_S * 1000:.0f} ms are allowed, or 0"
+            raise section.error("silence", text)
+    parameters = timing.parameters(
+        times, netmtu=netmtu, cancel_hold=cancel, direct_token=direct, silence_s=silence_s, silence_source=source
+    )
     return parameters, times

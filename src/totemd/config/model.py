@@ -80,6 +80,15 @@ class SealSettings:
     keyfile: str
 
 
+class TimeoutSource(Enum):
+    """Where the failure timeout comes from. Clients see the values."""
+
+    SILENCE = "silence"
+    TOKEN = "token"
+    MANAGED = "managed"
+    MANAGED_GUEST = "managed_guest"
+
+
 @record
 class TotemParameters:
     """Timeouts and constants of the ring, derived as corosync derives them (corosync.conf(5), section totem)."""
@@ -105,8 +114,9 @@ class TotemParameters:
     cancel_token_hold_on_retransmit: bool = False
     direct_token: bool = True
     silence_s: float = 0.0
-    """How long this machine may be silent before others go on without it; 0: as long as the token and consensus
-    timeouts say."""
+    """The failure timeout: how long a node may be silent before the others go on without it. 0: there is no failure
+    detector and no quorum lease, and the token and consensus timeouts decide as in corosync."""
+    silence_source: TimeoutSource = TimeoutSource.SILENCE
 
 
 class TransportKind(Enum):

@@ -5,7 +5,7 @@ All numbers here are those of the file: milliseconds and counts. `parameters` tu
 
 from collections.abc import Iterator, Mapping
 
-from totemd.config.model import TotemParameters
+from totemd.config.model import TimeoutSource, TotemParameters
 from totemd.limits import NET_MTU_DEFAULT, SEQUENCE_WINDOW
 
 DEFAULTS = {
@@ -34,6 +34,10 @@ TIMEOUT_MIN_MS = 30
 HOLD_MIN_MS = 14
 TIMEOUT_MAX_MS = 2**32 - 1
 
+MANAGED_FAILURE_TIMEOUT_S = {TimeoutSource.MANAGED: 1.0, TimeoutSource.MANAGED_GUEST: 5.0}
+"""Defaults in a managed cluster. A guest is paused while its hypervisor saves or migrates it."""
+FAILURE_TIMEOUT_MAX_S = 86400.0
+
 _WITH_MINIMUM = ("max_network_delay", "token", "token_retransmit", "join", "consensus", "merge", "downcheck")
 _MESSAGES_BYTES_MAX = 256000
 
@@ -52,6 +56,19 @@ def derive(raw: Mapping[str, int], node_count: int) -> dict[str, int]:
     values["hold"] = _given(raw, "hold") or int(values["token_retransmit"] * 0.8 - 10)
     values["consensus"] = _given(raw, "consensus") or int(1.2 * token)
     return values
+
+
+def failure_timeout(
+    values: Mapping[str, int], raw: Mapping[str, int], default: TimeoutSource
+) -> tuple[float, TimeoutSource]:
+    """Return the failure timeout in seconds, and its source, for a file without `silence`.
+
+    It is the effective token timeout, so that a file means what it means to corosync. Only a managed cluster has a
+    `default` of its own, which an explicit `token` overrides.
+    """
+    if default in MANAGED_FAILURE_TIMEOUT_S and not _given(raw, "token"):
+        return MANAGED_FAILURE_TIMEOUT_S[default], default
+    return min(values["token"] / 1000, FAILURE_TIMEOUT_MAX_S), TimeoutSource.TOKEN
 
 
 def _given(raw: Mapping[str, int], key: str) -> int:
@@ -101,6 +118,7 @@ def parameters(
     cancel_hold: bool = False,
     direct_token: bool = True,
     silence_s: float = 0.0,
+    silence_source: TimeoutSource = TimeoutSource.SILENCE,
 ) -> TotemParameters:
     """The ring's parameters from a derived set; `netmtu` in bytes, 0 for the default."""
     return TotemParameters(
@@ -125,4 +143,5 @@ def parameters(
         cancel_token_hold_on_retransmit=cancel_hold,
         direct_token=direct_token,
         silence_s=silence_s,
+        silence_source=silence_source,
     )

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from totemd.config import timing
 from totemd.config.directives import SCHEMA
 from totemd.config.logs import logging_of
-from totemd.config.model import CmapEntry, CmapType
+from totemd.config.model import CmapEntry, CmapType, TimeoutSource
 from totemd.config.reload import judge_quorum
 from totemd.config.schema import typed
 from totemd.errors import ConfigError, ServiceError
@@ -82,12 +82,16 @@ class LiveSettings:
             node.log("err", "CONFIG", f"totem.{problem[0]}: {problem[1]}; the values before stay in force")
             return
         before = node.configuration.totem
+        silence_s, source = before.silence_s, before.silence_source
+        if source is not TimeoutSource.SILENCE:
+            silence_s, source = timing.failure_timeout(values, raw, source)
         after = timing.parameters(
             values,
             netmtu=before.netmtu_bytes,
             cancel_hold=before.cancel_token_hold_on_retransmit,
             direct_token=before.direct_token,
-            silence_s=before.silence_s,
+            silence_s=silence_s,
+            silence_source=source,
         )
         node.configuration = replace(node.configuration, totem=after)
         node.ring.set_parameters(node.ring_parameters(after))
