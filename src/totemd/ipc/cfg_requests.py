@@ -1,4 +1,4 @@
-"""Requests that act on nodes: kill, shutdown, pause, reload."""
+"""Requests that act on nodes: kill, shutdown, pause, readmit, reload."""
 
 from typing import TYPE_CHECKING, Final
 
@@ -58,6 +58,11 @@ def _pause(session: "Session", ident: int, given: Arguments) -> object:
     return LATER
 
 
+def _readmit(session: "Session", ident: int, given: Arguments) -> object:
+    session.services.readmissions.request(given["nodeid"])
+    return {}
+
+
 CFG_REQUESTS = (
     Request(
         "kill",
@@ -66,5 +71,6 @@ CFG_REQUESTS = (
     ),
     Request("shutdown", (Argument("kind", choice(*_SHUTDOWN_KINDS), False, "request"),), _shutdown),
     Request("pause", (Argument("seconds", integer(1, PAUSE_MAX_S)),), _pause),
+    Request("readmit", (Argument("nodeid", NODE_ID),), _readmit, administrative=True),
     Request("reload", (Argument("local", BOOLEAN, False, False),), _reload),
 )

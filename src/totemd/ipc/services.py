@@ -17,6 +17,7 @@ from totemd.services.cpg import Cpg
 from totemd.services.history.service import History
 from totemd.services.pauses import Pauses
 from totemd.services.quorum import Quorum
+from totemd.services.readmissions import Readmissions
 from totemd.services.votequorum.service import VoteQuorum
 
 if TYPE_CHECKING:
@@ -48,6 +49,7 @@ class Services:
         quorum: Quorum,
         votequorum: VoteQuorum | None,
         pauses: Pauses,
+        readmissions: Readmissions,
         history: History | None = None,
     ) -> None:
         self.node = node
@@ -58,6 +60,7 @@ class Services:
         self.quorum = quorum
         self.votequorum = votequorum
         self.pauses = pauses
+        self.readmissions = readmissions
         self.history = history
         self.shared_buffers: SharedBuffers = NoSharedBuffers()
         """The shell puts its own here."""

@@ -9,12 +9,14 @@ from typing import Final
 
 from totemd.ids import NodeId
 from totemd.knet.link import Link, Wire
+from totemd.wire.heartbeat import STALLED
 from totemd.wire.packets import PacketType
 
 DOUBT_S: Final = 0.5
 """How long after the ring has missed something all links are used."""
 
 _TYPE: Final = 3
+_FLAGS: Final = 4
 _TOKENS: Final = (PacketType.ORF_TOKEN, PacketType.COMMIT_TOKEN, PacketType.TOKEN_LOAN)
 
 
@@ -45,7 +47,7 @@ class Watch:
         """To be told of each packet before it leaves."""
         kind = packet[_TYPE]
         if nodeid is None:
-            if kind == PacketType.ALIVE:
+            if kind == PacketType.HEARTBEAT and packet[_FLAGS] & STALLED:
                 self._doubt(now)
         elif kind in _TOKENS:
             if packet is self._last_token:

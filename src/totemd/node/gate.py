@@ -143,7 +143,16 @@ class Gate:
         proc = tuple(nodeid for nodeid in join.proc_list if nodeid in self._may_join)
         failed = tuple(nodeid for nodeid in join.failed_list if nodeid in self._may_join)
         return Join(
-            join.sender, join.system_from, join.ring_seq, proc, failed, join.features, join.nodelist, clipped=True
+            join.sender,
+            join.system_from,
+            join.ring_seq,
+            proc,
+            failed,
+            join.features,
+            join.nodelist,
+            b"",
+            True,
+            join.flags,
         )
 
     def _check(self, packet: Packet, claimed: NodeId) -> None:

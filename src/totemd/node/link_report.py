@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterator
 
 from totemd.ids import NodeId
 from totemd.node.nodelist_report import RingWarning
-from totemd.totem.detector.cuts import Cut
+from totemd.totem.detector.blame import Cut
 
 DEAF = "deaf"
 """The first node of such a warning does not hear the others."""
@@ -17,12 +17,11 @@ LOOK_AT = "look at cables, switches and packet filters between"
 
 
 def link_warnings(
-    me: NodeId, members: Collection[NodeId], rings: Collection[Collection[NodeId]], cuts: Collection[Cut]
+    me: NodeId, members: Collection[NodeId], cuts: Collection[Cut], *, here: bool
 ) -> Iterator[RingWarning]:
-    """For each node that cuts keep out of a ring: whom it does not hear, and who does not hear it. `rings` are those
-    that were chosen, the largest first."""
+    """For each node that cuts keep out of a ring: whom it does not hear, and who does not hear it. `here`: this
+    node's ring is the main one."""
     apart = [cut for cut in cuts if (cut[0] in members) != (cut[1] in members)]
-    here = next((me in ring for ring in rings), True)
     outside = {nodeid for cut in apart for nodeid in cut if (nodeid in members) != here}
     for nodeid in sorted(outside):
         who = "this node" if nodeid == me else "it"

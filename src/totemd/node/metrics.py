@@ -134,7 +134,7 @@ METRICS: Final = (
     _ring("token_loan_rx", "tokens received so", mapped=False),
     _ring("token_return_rx", "tokens given back to this node", mapped=False),
     _ring("direct_mcast_tx", "packets of messages multicast without a visit of the rotating token", mapped=False),
-    _ring("alive_tx", "packets sent because the token was late", mapped=False),
+    _ring("alive_tx", "heartbeats sent: the ring made no progress, or a node was on probation", mapped=False),
     _ring("laps", "rotations that this node began as the ring's representative", mapped=False),
     Metric(
         "ring.gather_cause", _COUNTER, "searches for members begun, by what began them",

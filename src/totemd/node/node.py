@@ -47,6 +47,7 @@ from totemd.node.sync_watchdog import SyncWatchdog
 from totemd.node.timers import Timers
 from totemd.node.unlisted_peers import UnlistedPeers
 from totemd.node.upcalls import Upcalls
+from totemd.node.voting import NodeVoting
 from totemd.node.whispers import Whispers
 from totemd.qb.sessions import QbSessions
 from totemd.services import FURTHER_SERVICES
@@ -57,6 +58,7 @@ from totemd.services.cpg import Cpg
 from totemd.services.links import Network, OneLink
 from totemd.services.pauses import PAUSE_FUNCTION, Pauses
 from totemd.services.quorum import Quorum, QuorumView
+from totemd.services.readmissions import READMIT_FUNCTION, Readmissions
 from totemd.services.votequorum.service import VoteQuorum
 from totemd.sync.api import Synchronizable
 from totemd.sync.engine import SyncEngine
@@ -151,7 +153,8 @@ class Node:
         upcalls = Upcalls()
         parameters = self.ring_parameters(configuration.totem)
         self.ring = Ring(self.nodeid, parameters, stored_ring_seq, upcalls, random, emit, ring_seq_margin)
-        self.ring.core.detector.hearing.votes = configuration.local.quorum_votes
+        self.voting = NodeVoting(self, restarted=stored_ring_seq > 0)
+        self.ring.use_voting(self.voting)
         self.groups = Groups(self.ring, self, self.ring.payload_size)
         upcalls.connect(self.groups)
         self.beats = Beats(self)
@@ -213,6 +216,7 @@ class Node:
             self.cfg.on_crypto_reconfig = self.knet.rekeying.ordered
         self.cpg = Cpg(ServiceHost(self, "CPG"))
         self.pauses = Pauses(ServiceHost(self, "PAUSE"), self.ring, self._pause_announced)
+        self.readmissions = Readmissions(ServiceHost(self, "TOTEM"), self.ring)
         self.quorum = Quorum(ServiceHost(self, "QUORUM"), has_provider=configuration.quorum.provider is not None)
         self.votequorum: VoteQuorum | None = None
         services: list[Service] = [self.cmap, self.cfg, self.cpg, self.quorum]
@@ -226,7 +230,6 @@ class Node:
                 unlisted_votes=lambda members: self.nodelists.unlisted_votes(members),
             )
             services.append(self.votequorum)
-            self.ring.watch_reach(self.votequorum.doubt)
         self.changes: ReplicatedConfiguration | None = None
         """The replicated configuration of a managed cluster."""
         self.trials: LinkTrials | None = None
@@ -261,6 +264,7 @@ class Node:
             quorum=self.quorum,
             votequorum=self.votequorum,
             pauses=self.pauses,
+            readmissions=self.readmissions,
             history=None if self.reporter is None else self.reporter.history,
         )
         self.nodelists = Nodelists(self, self._nodelists_agree)
@@ -284,6 +288,7 @@ class Node:
             self.reporter.started()
         if self.votequorum is not None:
             self.votequorum.start()
+        self.voting.start()
         self.envelope.start(now)
         if self.knet is None:
             self.ring.start(now)
@@ -300,6 +305,7 @@ class Node:
             )
             self._pauses.add(int((now + self.clock_ahead_s()) * 1000), late * 1000)
         self.now = now
+        self.ring.check_lease(now)
         alone = len(datagrams) == 1
         if alone:
             data, sender = datagrams[0]
@@ -532,10 +538,7 @@ class Node:
         """Whether this node's ring has quorum; by a majority of the votes listed if nobody provides quorum."""
         if self.votequorum is not None:
             return self.votequorum.quorate
-        votes = self.configuration.votes
-        members = () if self.membership is None else self.membership.members
-        expected = max(self.configuration.quorum.expected_votes, sum(votes.values()))
-        return 2 * sum(votes.get(nodeid, 0) for nodeid in members) > expected
+        return self.voting.claims_quorum()
 
     def use_nodelist(self, configuration: Configuration, before: Configuration, *, at_once: bool) -> None:
         """Form rings with the nodes of `configuration` and listen to no others; to members that are gone from it until
@@ -654,6 +657,8 @@ class Node:
                 self.cfg.rounds.receive(sender, body)
             elif header.function == PAUSE_FUNCTION:
                 self.pauses.receive(sender, body)
+            elif header.function == READMIT_FUNCTION:
+                self.readmissions.receive(sender, body)
             else:
                 self.nodelists.receive(sender, body)
         elif header.service == ServiceId.HISTORY and self.reporter is not None:

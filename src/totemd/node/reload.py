@@ -71,7 +71,7 @@ class Reloads:
         node.configuration = plan.configuration
         node.nodelists.configured(plan.configuration)
         node.ring.set_parameters(node.ring_parameters(plan.configuration.totem))
-        node.ring.core.detector.hearing.votes = plan.configuration.local.quorum_votes
+        node.voting.store_bound(plan.configuration.totem.silence_s)
         node.access.settings = plan.configuration.access
         if node.votequorum is not None:
             listed = plan.configuration.votes if node.changes is not None else None

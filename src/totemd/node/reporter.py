@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from totemd import __version__
 from totemd.ids import NodeId
 from totemd.node import status
+from totemd.node.detector_report import cuts_of
 from totemd.node.host import ServiceHost
 from totemd.node.links_told import LINK_DOWN
 from totemd.node.nodelist_report import RingWarning
@@ -126,7 +127,7 @@ class Reporter:
         if change.kind is MembershipKind.REGULAR:
             self._joined.update(change.joined)
         elif change.left:
-            self._cuts = sorted(self._node.ring.core.detector.hearing.cuts)
+            self._cuts = sorted(cuts_of(self._node.ring.core, change.left))
 
     def synchronized(self) -> None:
         """The members agree on everything: the ring is worth a word."""

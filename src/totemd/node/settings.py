@@ -95,6 +95,7 @@ class LiveSettings:
         )
         node.configuration = replace(node.configuration, totem=after)
         node.ring.set_parameters(node.ring_parameters(after))
+        node.voting.store_bound(silence_s)
         for key, value in values.items():
             if node.cmap.find(f"runtime.config.totem.{key}") is not None:
                 node.cmap.publish(f"runtime.config.totem.{key}", CmapEntry(CmapType.U32, value))

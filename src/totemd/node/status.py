@@ -5,11 +5,11 @@ from typing import TYPE_CHECKING
 
 from totemd.config.model import Configuration, NodeEntry
 from totemd.ipc.events import cause_map, ring_map
-from totemd.node.link_report import latent_warnings, link_warnings
+from totemd.node import detector_report
+from totemd.node.link_report import latent_warnings
 from totemd.node.nodelist_report import RingWarning
 from totemd.node.silence_report import silence_warnings
 from totemd.services.votequorum.forced import Forced
-from totemd.wire.packets import silence_of
 
 if TYPE_CHECKING:
     from totemd.node.node import Node
@@ -38,6 +38,10 @@ def status(node: "Node") -> dict[str, object]:
             {"kind": warning.kind, "nodes": list(warning.nodes), "text": warning.text} for warning in warnings(node)
         ],
         "kept_out": node.kept_out.status(),
+        "failure_timeout": detector_report.failure_timeout(node.ring.core),
+        "lease": detector_report.lease(node.ring.core, node.now),
+        "quarantined": detector_report.quarantined(node.ring.core, node.now),
+        "excluded_by": detector_report.excluded_by(node.ring.core, node.now),
         "provider": node.configuration.quorum.provider,
         "quorate": node.quorum.get_quorate(),
         "votes": {
@@ -77,18 +81,13 @@ def warnings(node: "Node") -> Iterator[RingWarning]:
 def _links(node: "Node") -> Iterator[RingWarning]:
     """Links that keep nodes apart."""
     core = node.ring.core
-    yield from link_warnings(
-        node.nodeid, core.membership.memb, core.detector.hearing.rings, core.detector.hearing.present_cuts
-    )
+    yield from detector_report.warnings(core, node.now)
     yield from latent_warnings(core.detector.roll_call.cuts(node.now))
 
 
 def _silences(node: "Node") -> Iterator[RingWarning]:
     """Members that differ in how long they are waited for."""
-    core = node.ring.core
-    return silence_warnings(
-        {nodeid: silence_of(core.membership.features.get(nodeid, 0)) for nodeid in core.membership.memb}
-    )
+    return silence_warnings(node.ring.core.detector.timeouts)
 
 
 def refusals(node: "Node", members: tuple[int, ...]) -> list[dict[str, object]]:

@@ -1,5 +1,5 @@
-"""Announced pauses: a node says that its machine is about to stand still, and is waited for (protocol/, chapter "Late
-tokens")."""
+"""Announced pauses: a node says that its machine is about to stand still, and is waited for (protocol/, chapter
+"Failure detection")."""
 
 from collections.abc import Callable
 from struct import Struct
@@ -12,6 +12,10 @@ from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 
 PAUSE_MAX_S: Final = 60
 """All messages stand still meanwhile."""
+
+LOOK_S: Final = 0.02
+LOOKS: Final = 150
+"""How often the announcing node looks whether the leases cover its pause, before it answers anyway."""
 
 PAUSE_FUNCTION: Final = 2
 _SECONDS: Final = Struct("<H")
@@ -27,6 +31,9 @@ class SilentRing(Protocol):
     def expect_silence(self, nodeid: NodeId, seconds: float, now: float) -> None:
         """Wait for a node that says it may be silent for so long."""
 
+    def pause_is_granted(self) -> bool:
+        """Whether the leases cover the pause that this node has announced."""
+
 
 class Pauses:
     """Of all members."""
@@ -39,12 +46,13 @@ class Pauses:
         self._host = host
         self._ring = ring
         self._callers: list[Callable[[], None]] = []
+        self._granting: list[Callable[[], None]] = []
 
     def announce(self, seconds: int, done: Callable[[], None]) -> None:
         """Have the others wait for this node, for so many seconds from when `done` is called: from then on all members
         know it. ServiceError: NOT_SUPPORTED (some would not), TRY_AGAIN."""
         if not self._ring.notices_silence:
-            text = "not all members of this ring know announced pauses (corosync does not, nor totemd 0.1.0)"
+            text = "not all members of this ring know announced pauses (corosync and older versions of totemd do not)"
             raise ServiceError(Code.NOT_SUPPORTED, f"{text}, or this node is alone")
         header = encode_service_header(ServiceId.NODELISTS, PAUSE_FUNCTION, SERVICE_HEADER_SIZE + _SECONDS.size)
         if self._host.sync_in_progress or not self._host.multicast(header + _SECONDS.pack(seconds), safe=True):
@@ -61,4 +69,13 @@ class Pauses:
         self._ring.expect_silence(sender, seconds, self._host.now)
         self._announced(sender, seconds)
         if sender == self._host.nodeid and self._callers:
-            self._callers.pop(0)()
+            self._granting.append(self._callers.pop(0))
+            self._answer(LOOKS)
+
+    def _answer(self, looks: int) -> None:
+        if looks and not self._ring.pause_is_granted():
+            self._host.set_timer("granted", LOOK_S, lambda: self._answer(looks - 1))
+            return
+        callers, self._granting = self._granting, []
+        for done in callers:
+            done()

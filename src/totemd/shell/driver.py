@@ -126,6 +126,8 @@ class Driver:
                 first = ready[0][0]
                 if first == transport.token_descriptor:
                     token = transport.receive_token()
+                    # A grant counts from a time at which its packet had arrived.
+                    now = clock()
                 elif first == transport.data_descriptor:
                     messages_alone = len(ready) == 1 and now < self._deadline
             # Most visits of the token end here.
@@ -190,7 +192,7 @@ class Driver:
                 self._read_at = self._clock()
             if way.left:
                 datagrams, way.left = way.left, []
-                self._take(datagrams, exhausted=False, now=self._clock())
+                self._take(datagrams, exhausted=False)
             elif qb.unannounced or qb.has_work:
                 self.pump()
         if ready is None or (way is not None and way.taken < ROW_MIN):
@@ -215,6 +217,7 @@ class Driver:
                 wanting.append(entry)
         if tokens or data or token is not None:
             self._receive(token, now, tokens=tokens, data=data)
+            now = self._clock()
         if self._deadline <= now:
             self._deadline = self._node.next_deadline()
             if self._deadline <= now:
@@ -240,7 +243,7 @@ class Driver:
                 elif qb.unannounced:
                     qb.announce()
                 return
-        self._take(datagrams, exhausted, now)
+        self._take(datagrams, exhausted)
         if datagrams and node.alike.is_expected(*datagrams[-1]):
             self._follow(datagrams[-1][1])
         else:
@@ -255,11 +258,11 @@ class Driver:
         datagrams, exhausted = self._transport.receive(self._node.has_all_up_to, token, tokens=tokens, data=data)
         if exhausted and self._batching is not None:
             self._batching.all_read(now)
-        self._take(datagrams, exhausted, now)
+        self._take(datagrams, exhausted)
 
-    def _take(self, datagrams: list[Datagram], exhausted: bool, now: float) -> None:
+    def _take(self, datagrams: list[Datagram], exhausted: bool) -> None:
         if datagrams:
-            self._node.receive_datagrams(datagrams, now, exhausted=exhausted)
+            self._node.receive_datagrams(datagrams, self._clock(), exhausted=exhausted)
             self.pump()
         else:
             # The seal may have heard something of its own.

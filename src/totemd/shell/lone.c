@@ -387,7 +387,7 @@ static PyObject *result(PyObject *taken, const struct epoll_event *events, int f
 		PyList_SET_ITEM(states, index, Py_BuildValue("(nii)", clients[index].at, (int)clients[index].undone,
 							     clients[index].behind));
 	passed = relay->after < 0 ? Py_NewRef(Py_None)
-				  : Py_BuildValue("(ndy#y#)", relay->after, monotonic() - relay->at, relay->received,
+				  : Py_BuildValue("(ndy#y#)", relay->after, relay->at, relay->received,
 						  (Py_ssize_t)TOKEN_SIZE, relay->sent, (Py_ssize_t)TOKEN_SIZE);
 	/* It takes them all, and is NULL if one is missing. */
 	return Py_BuildValue("(NNNiNN)", taken, ready, left, error, states, passed);
@@ -427,7 +427,7 @@ PyDoc_STRVAR(take_doc,
 "Gives the datagrams taken; what else the epoll has found; a datagram that was read and is no such message, as (data,\n"
 "source, bytes of each if there are several in it), or None; the errno of the socket, or 0; of each client the new\n"
 "offset, what is left to do, and of how many of the last messages: 0 nothing, 1 the bytes in its stream, 2 those and\n"
-"the semaphore, 3 everything; and of the token, if it was passed on, after how many datagrams and how long ago (s) that\n"
+"the semaphore, 3 everything; and of the token, if it was passed on, after how many datagrams and when (CLOCK_MONOTONIC) that\n"
 "was, as it came, and as it went.");
 
 static PyObject *take(PyObject *module, PyObject *arguments)

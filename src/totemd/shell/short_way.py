@@ -9,6 +9,7 @@ The node is told of all of them together before anything else happens.
 
 import os
 import select
+import time
 from collections.abc import Callable
 from importlib import import_module
 from typing import Final, TypeAlias
@@ -36,6 +37,9 @@ SPREAD: Final = 16
 CLIENTS_MAX: Final = 16
 """Clients of this node that the library writes to."""
 
+READING_S: Final = 0.001
+READINGS_MAX: Final = 8
+
 Ready: TypeAlias = list[tuple[int, int]]
 _Passed: TypeAlias = tuple[int, float, bytes, bytes]
 _Result: TypeAlias = tuple[
@@ -57,6 +61,15 @@ def library() -> _Take | None:
     except ImportError:
         return None
     return take
+
+
+def _by_clock(monotonic_s: float, clock: Callable[[], float]) -> float:
+    """Convert a time of CLOCK_MONOTONIC. Leases count from it, so a stall between the two readings must not move it."""
+    for _ in range(READINGS_MAX):
+        before, system = clock(), time.monotonic()
+        if clock() - before < READING_S:
+            break
+    return before - (system - monotonic_s)
 
 
 class ShortWay:
@@ -108,8 +121,8 @@ class ShortWay:
         told = 0
         if passed is not None and token is not None:
             self.taken += 1
-            told, ago_s, received, sent = passed
-            at = max(clock() - ago_s, self._node.now)
+            told, passed_at, received, sent = passed
+            at = max(_by_clock(passed_at, clock), self._node.now)
             if told:
                 self._node.alike.were_taken(known, datagrams[:told], at)
             self._transport.gone = sent

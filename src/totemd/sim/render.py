@@ -25,10 +25,12 @@ from totemd.node.effects import (
 from totemd.totem.api import RingMembership
 from totemd.totem.core import Core
 from totemd.totem.effects import AskMachines, Broadcast, LastWill, Log, PersistRingSeq, Unicast
+from totemd.wire.heartbeat import Heartbeat, Probe
 from totemd.wire.packets import (
     ENCAPSULATED,
     GUARANTEE_SAFE,
-    NOT_HEARD,
+    JOIN_FRESH,
+    JOIN_LEASE,
     Alive,
     Beat,
     CommitEntry,
@@ -68,7 +70,8 @@ def packet_line(packet: Packet) -> str:
     if isinstance(packet, Join):
         kind = "will" if packet.is_will else "leave" if packet.is_leave else "join"
         sets = f"proc={nodes_text(packet.proc_list)} failed={nodes_text(packet.failed_list)}"
-        return f"{kind} from={packet.system_from} {sets} seq={packet.ring_seq}"
+        flags = f" flags={packet.flags}" if packet.flags & ~(JOIN_LEASE | JOIN_FRESH) else ""
+        return f"{kind} from={packet.system_from} {sets} seq={packet.ring_seq}{flags}"
     if isinstance(packet, CommitToken):
         entries = " ".join(_entry_text(entry) for entry in packet.entries)
         place = f"{packet.memb_index}/{len(packet.members)}"
@@ -83,8 +86,12 @@ def packet_line(packet: Packet) -> str:
     if isinstance(packet, Gap):
         return f"gap ring={ring_text(packet.ring)} first={packet.first} count={packet.count}"
     if isinstance(packet, Alive):
-        seen = " ".join("-" if age_ms == NOT_HEARD else f"{age_ms}ms" for age_ms, _ in packet.seen)
-        return f"alive ring={ring_text(packet.ring)} token={packet.token_age_ms}ms seen=[{seen}]"
+        return f"alive ring={ring_text(packet.ring)}"
+    if isinstance(packet, Heartbeat):
+        reports = " ".join(f"{r.nodeid}:{r.condition}/{r.flags}/{r.grant_ms}ms" for r in packet.reports)
+        return f"heartbeat from={packet.sender} ring={ring_text(packet.ring)} flags={packet.flags} [{reports}]"
+    if isinstance(packet, Probe):
+        return f"probe from={packet.sender} number={packet.number} padding={packet.padding}"
     if isinstance(packet, Beat):
         heard = " ".join(f"{number}" for number, _, _ in packet.heard)
         return f"beat from={packet.sender} ring={ring_text(packet.ring)} number={packet.number} heard=[{heard}]"

@@ -29,6 +29,10 @@ class CauseKind(Enum):
     TOKEN_LOST_IN_RECOVERY = "token_lost_in_recovery"
     NO_ANSWER = "no_answer"
     SILENT = "silent"
+    SICK = "sick"
+    ISOLATED = "isolated"
+    REFUSED = "refused"
+    READMITTED = "readmitted"
     NO_PROPOSAL = "no_proposal"
     RECOVERY_STALLED = "recovery_stalled"
     SYNC_STALLED = "sync_stalled"
@@ -62,7 +66,11 @@ _WORDS: Final = {
     CauseKind.TOKEN_LOST_IN_COMMIT: "the token was lost while committing",
     CauseKind.TOKEN_LOST_IN_RECOVERY: "the token was lost in recovery",
     CauseKind.NO_ANSWER: "no answer from node {nodes}",
-    CauseKind.SILENT: "node {nodes} is gone: its machine is silent, or has no daemon",
+    CauseKind.SILENT: "node {nodes} is down: nobody has heard it for the failure timeout",
+    CauseKind.SICK: "node {nodes} keeps stalling the ring",
+    CauseKind.ISOLATED: "the quorum lease lapsed: no answer from node {nodes}",
+    CauseKind.REFUSED: "node {nodes} keeps this node in quarantine",
+    CauseKind.READMITTED: "node {nodes} is reachable again",
     CauseKind.NO_PROPOSAL: "the agreed ring was never proposed",
     CauseKind.RECOVERY_STALLED: "the recovery makes no progress",
     CauseKind.SYNC_STALLED: "synchronization got no further",
@@ -105,6 +113,8 @@ class Departure(Enum):
     """Its daemon ended without one, as its last will says."""
     CUT_OFF = "cut_off"
     """It is there, and a link is broken: no ring is possible with it."""
+    QUARANTINED = "quarantined"
+    """It is running, and its links are lossy, slow, flapping or drop some packets."""
     NO_DAEMON = "no_daemon"
     """Its machine answers that it has no daemon."""
     UNRESPONSIVE = "unresponsive"
@@ -120,11 +130,12 @@ def describe(cause: Cause, joined: tuple[NodeId, ...], departures: Mapping[NodeI
     parts = [str(cause)]
     if joined:
         parts.append(f"joined: {', '.join(map(str, joined))}")
-    said = (Departure.LEFT, Departure.CRASHED, Departure.CUT_OFF)
+    said = (Departure.LEFT, Departure.CRASHED, Departure.CUT_OFF, Departure.QUARANTINED)
     for words, ways in (
         ("left with a goodbye", (Departure.LEFT,)),
         ("crashed", (Departure.CRASHED,)),
         ("a link is broken, no ring is possible with", (Departure.CUT_OFF,)),
+        ("quarantined", (Departure.QUARANTINED,)),
         ("no longer answers", tuple(way for way in Departure if way not in said)),
     ):
         nodes = [nodeid for nodeid, departure in departures.items() if departure in ways]

@@ -5,36 +5,22 @@ The modules of the parts are functions over one `Core`; `ring.Ring` dispatches t
 """
 
 from collections import deque
-from collections.abc import Callable, Collection
-from math import inf
+from collections.abc import Callable
 from typing import Final, TypeAlias
 
 from totemd.config.model import TotemParameters
 from totemd.ids import NodeId
 from totemd.limits import MCAST_HEADER_SIZE, SEND_QUEUE_BYTES
 from totemd.totem.api import Upper
-from totemd.totem.detector.hearing import SHOW_S
-from totemd.totem.detector.state import LATE_S, REST_S, STOOD_STILL_S, Detector, late_after_s, note_sleep
+from totemd.totem.detector.state import Detector
 from totemd.totem.effects import Broadcast, Log, RingEffect, Unicast
 from totemd.totem.lending.state import Lending
 from totemd.totem.membership.state import RING_SEQ_MARGIN, RING_SEQ_MAX, Membership, State
-from totemd.totem.ordering.state import LAP_ANSWER_S, Ordering
+from totemd.totem.ordering.state import Ordering
 from totemd.totem.recorder import Recorder
 from totemd.totem.stats import RingStats
-from totemd.wire.packets import silence_of
 
-__all__ = [
-    "LAP_ANSWER_S",
-    "LATE_S",
-    "REST_S",
-    "RING_SEQ_MARGIN",
-    "RING_SEQ_MAX",
-    "STOOD_STILL_S",
-    "Core",
-    "Random",
-    "State",
-    "late_after_s",
-]
+__all__ = ["RING_SEQ_MARGIN", "RING_SEQ_MAX", "Core", "Random", "State"]
 
 Random: TypeAlias = Callable[[], float]
 """A source of numbers in [0, 1); randomness comes from outside, like time."""
@@ -43,8 +29,6 @@ LOAN_RETRANSMITS: Final = 10
 """How often a lent token is sent again within the token's retransmit timeout."""
 LOAN_ANSWER_S: Final = 0.05
 """The longest wait for a sign that it has arrived."""
-
-ALONE_SHARE: Final = 0.75
 
 
 class Core:
@@ -72,7 +56,7 @@ class Core:
         self.membership = Membership(nodeid, stored_ring_seq, ring_seq_margin)
         self.ordering = Ordering()
         self.lending = Lending()
-        self.detector = Detector(nodeid)
+        self.detector = Detector(nodeid, parameters.silence_s)
         self.set_parameters(parameters)
 
     def set_parameters(self, parameters: TotemParameters) -> None:
@@ -98,12 +82,13 @@ class Core:
         membership.check()
         self.ordering.check(operational=operational)
         self.lending.check(operational=operational, representative=membership.is_representative)
+        self.detector.check(membership.memb, operational=operational)
 
     @property
     def rest_s(self) -> float:
         """How long the token of an idle ring rests."""
         hold_s = self.parameters.token_hold_timeout_s
-        return hold_s if self.detector.late_s == inf else min(REST_S, hold_s)
+        return min(self.detector.timing.rest_s, hold_s) if self.detector.guards else hold_s
 
     def log(self, level: str, text: str) -> None:
         """Queue a log line."""
@@ -125,29 +110,3 @@ class Core:
             self.membership.withhold_token(data)
         else:
             self.loopback.append(data)
-
-    # Late tokens
-
-    @property
-    def show_s(self) -> float:
-        return 0.0 if self.detector.late_s == inf else min(SHOW_S, self.parameters.token_hold_timeout_s)
-
-    @property
-    def alone_at(self) -> float:
-        return self.detector.alone_at
-
-    def reach(self, nodes: Collection[NodeId] | None) -> None:
-        self.detector.reach(nodes)
-
-    def note_sleep(self, due: float) -> None:
-        note_sleep(self, due)
-
-    def may_have_waited(self, read_at: float) -> bool:
-        return self.detector.woke_at <= read_at <= self.detector.woke_at + STOOD_STILL_S
-
-    def silences(self, nodes: Collection[NodeId]) -> list[float]:
-        return [silence_of(self.membership.features.get(nodeid, 0)) for nodeid in nodes]
-
-    def silence_bound_s(self, nodes: Collection[NodeId]) -> float:
-        silences = self.silences(nodes)
-        return late_after_s(len(silences)) + max(*silences, self.detector.suspicion.silence_s) if all(silences) else inf

@@ -12,21 +12,22 @@ from totemd.config.model import TotemParameters
 from totemd.errors import BadPacket
 from totemd.ids import NodeId, RingId
 from totemd.totem.api import Upper
-from totemd.totem.causes import Cause, CauseKind
+from totemd.totem.causes import Cause
 from totemd.totem.core import RING_SEQ_MARGIN, Core, Random, State
-from totemd.totem.detector import apart, missing, suspicion
+from totemd.totem.detector import grants, heartbeats, rings, watch
+from totemd.totem.detector.state import Voting
 from totemd.totem.effects import RingEffect
 from totemd.totem.lending import direct
-from totemd.totem.membership import commit, gather, recovery, stored_number
+from totemd.totem.membership import commit, gather, recovery, showing, stored_number, timeouts
 from totemd.totem.membership.farewell import Farewell
 from totemd.totem.ordering import circulation, gaps, receiving
 from totemd.totem.ordering.plain import visit_plainly
 from totemd.totem.ordering.plain_messages import take_in_order
 from totemd.totem.ordering.token import handle_token
 from totemd.totem.stats import RingStats
+from totemd.wire.heartbeat import Heartbeat, Probe
 from totemd.wire.packets import (
     ENCAPSULATED,
-    Alive,
     CommitToken,
     Gap,
     HoldCancel,
@@ -39,11 +40,7 @@ from totemd.wire.packets import (
     TokenLoan,
     TokenTaken,
     decode_packet,
-    encode_merge_detect,
 )
-
-JUDGED_S = 0.5
-"""How long after an announced pause at most it is known that a node is gone."""
 
 LOOPBACK_STEPS = 4
 """Own packets handled per input; a lone node's token would otherwise keep the caller for its whole idle time."""
@@ -119,24 +116,14 @@ class Ring:
         """Begin life: look for others."""
         core = self._core
         core.now = now
-        core.membership.look_around_until = now + core.parameters.join_timeout_s
-        stored_number.begin(core)
-        gather.enter_gather(core, Cause(CauseKind.STARTED))
+        gather.start(core)
         self._run_loopback()
 
     def receive(self, packet: Packet, now: float) -> None:
         """A packet from another node."""
-        self._wake(now)
+        self._core.now = now
         self._handle(packet)
         self._run_loopback()
-
-    def _wake(self, now: float) -> None:
-        core = self._core
-        core.now = now
-        if core.membership.state is not State.OPERATIONAL and core.membership.state is not State.LEFT:
-            core.note_sleep(
-                min(min(core.membership.join_deadline, core.ordering.retransmit_deadline), core.detector.alone_deadline)
-            )
 
     def receive_plain_messages(
         self,
@@ -222,7 +209,7 @@ class Ring:
         forming = core.membership.state in (State.COMMIT, State.RECOVERY) or (
             core.membership.state is State.OPERATIONAL and not core.membership.settled
         )
-        return forming and not all(core.silences(core.membership.new_memb))
+        return forming and not all(core.membership.features.get(nodeid) for nodeid in core.membership.new_memb)
 
     def abandon(self) -> None:
         """Stop without a word, as a crash would."""
@@ -261,31 +248,59 @@ class Ring:
         core = self._core
         if core.membership.state is not State.OPERATIONAL or not core.membership.is_representative:
             return None
-        core.stats.memb_merge_detect_tx += 1
-        return encode_merge_detect(
-            MergeDetect(core.me, core.me, core.membership.ring, core.membership.nodelist, apart.whom_we_hear(core))
-        )
+        return showing.merge_detect(core)
 
-    def watch_reach(self, on_reach: Callable[[Collection[NodeId] | None], None]) -> None:
-        """Have `on_reach` told while others may go on without this node: with the members that it reaches, and None
-        once that is over."""
-        self._core.detector.on_reach = on_reach
+    def use_voting(self, voting: Voting) -> None:
+        """Connect the quorum service, before `start`."""
+        self._core.detector.use_voting(voting)
 
     @property
     def notices_silence(self) -> bool:
-        """Whether its members tell machines that are silent from those that are gone."""
-        return self._core.detector.late_s != inf
+        """Whether the ring has a failure detector and a quorum lease."""
+        return self._core.detector.guards
+
+    def check_lease(self, now: float) -> None:
+        """Withdraw quorum if the lease has lapsed. To be called before other inputs: the node may have been stalled."""
+        core = self._core
+        if now >= core.detector.lease_deadline:
+            core.now = now
+            grants.report(core)
+
+    def assume_previous_grants(self, bound_s: float, now: float) -> None:
+        """Honour what the previous incarnation may have granted, for a failure timeout and pause of `bound_s`."""
+        self._core.now = now
+        grants.assume_previous_grants(self._core, bound_s)
+
+    def needed_bound_s(self, now: float) -> float:
+        """Return the failure timeout and pause that a restarted daemon would have to wait for."""
+        self._core.now = now
+        return grants.needed_bound_s(self._core)
+
+    def bound_stored(self, seconds: float, now: float) -> None:
+        """Note that a restarted daemon will wait for a failure timeout and pause of so many seconds."""
+        self._core.now = now
+        grants.bound_stored(self._core, seconds)
 
     def expect_silence(self, nodeid: NodeId, seconds: float, now: float) -> None:
         """Wait for a node that says it may be silent for so long."""
-        core = self._core
-        core.now = now
-        core.detector.pauses[nodeid] = now + seconds
+        self._core.now = now
+        grants.expect_pause(self._core, nodeid, seconds)
+
+    def pause_is_granted(self) -> bool:
+        """Whether the leases cover the pause that this node has announced."""
+        return grants.pause_is_granted(self._core)
+
+    def is_quarantined(self, nodeid: NodeId) -> bool:
+        """Whether a node has to pass a probation before it may join."""
+        return nodeid in self._core.detector.quarantine.cases
+
+    def readmit(self, nodeid: NodeId, now: float) -> None:
+        """End a node's quarantine wait."""
+        self._core.detector.quarantine.readmit(nodeid, now)
 
     def machine_answered(self, nodeid: NodeId, now: float, *, has_daemon: bool) -> None:
         """The machine of a node is there; one without a daemon says so only when it is given something for it."""
-        self._core.now = now
-        suspicion.machine_answered(self._core, nodeid, has_daemon=has_daemon)
+        self._core.detector.hosts.answered(nodeid, has_daemon=has_daemon)
 
     def effects_performed(self, now: float) -> None:
         """The disk has answered, and nothing waits for it any more."""
@@ -313,53 +328,40 @@ class Ring:
         forming = min(
             min(core.membership.join_deadline, core.membership.consensus_deadline), core.ordering.heartbeat_deadline
         )
-        token = min(min(core.detector.late_deadline, core.detector.alone_deadline), core.lending.ask_deadline)
-        others = min(
-            min(core.detector.hearing.show_deadline, core.detector.suspicion.learn_deadline),
-            core.detector.roll_call.deadline,
-        )
+        detector = core.detector
+        token = min(detector.deadline, core.lending.ask_deadline)
+        others = min(detector.hosts.survey_deadline, detector.roll_call.deadline)
         return min(min(ring, forming), min(token, others))
 
     def handle_timer(self, now: float) -> None:
         """Do what is due at `now`."""
         core = self._core
-        self._wake(now)
-        if core.ordering.token_deadline <= now or core.ordering.heartbeat_deadline <= now:
-            if (
-                core.membership.state is State.OPERATIONAL
-                and (until := max(core.detector.pauses.values(), default=0.0)) > now
-            ):
-                # First it is found out who is gone then.
-                core.ordering.token_deadline, core.ordering.heartbeat_deadline = until + JUDGED_S, inf
-            else:
-                self._token_lost()
-        if core.membership.consensus_deadline <= now:
-            gather.consensus_expired(core)
-        if core.membership.join_deadline <= now:
-            core.membership.join_deadline = inf
-            if core.membership.state is State.GATHER:
-                gather.send_join(core)
-            elif self._farewell is not None:
+        membership, ordering, lending, detector = core.membership, core.ordering, core.lending, core.detector
+        core.now = now
+        if detector.deadline <= now:
+            watch.run(core)
+        if ordering.token_deadline <= now or ordering.heartbeat_deadline <= now:
+            timeouts.token_expired(core)
+        if membership.consensus_deadline <= now:
+            timeouts.consensus_expired(core)
+        if membership.join_deadline <= now:
+            if self._farewell is not None:
                 self._farewell.handle_timer()
-        if core.lending.hold_deadline <= now:
+            else:
+                gather.send_join(core)
+        if lending.hold_deadline <= now:
             direct.rest_ends(core)
-        if core.lending.ask_deadline <= now:
+        if lending.ask_deadline <= now:
             direct.ask_again(core)
-        if core.ordering.retransmit_deadline <= now:
+        if ordering.retransmit_deadline <= now:
             circulation.resend_token(core)
-        if core.membership.merge_deadline <= now:
-            self._show_ring()
-        if core.detector.hearing.show_deadline <= now:
-            apart.show_again(core)
-        if core.detector.late_deadline <= now:
-            (missing.look if core.membership.state is State.GATHER else suspicion.look)(core)
-        if core.detector.alone_deadline <= now:
-            suspicion.look_in_gather(core)
-        if core.detector.suspicion.learn_deadline <= now:
-            suspicion.learn(core)
-        if core.detector.roll_call.deadline <= now:
-            apart.speak(core)
-        if core.lending.wanted:
+        if membership.merge_deadline <= now:
+            showing.show_idle_ring(core)
+        if detector.hosts.survey_deadline <= now:
+            rings.survey_hosts(core)
+        if detector.roll_call.deadline <= now:
+            showing.answer_roll_call(core)
+        if lending.wanted:
             direct.use_token(core)
         self._run_loopback()
 
@@ -401,49 +403,21 @@ class Ring:
             direct.handle_taken(core, packet)
         elif isinstance(packet, Gap):
             gaps.handle_gap(core, packet)
-        elif isinstance(packet, Alive):
-            suspicion.handle_alive(core, packet)
+        elif isinstance(packet, Heartbeat):
+            watch.handle_heartbeat(core, packet)
+        elif isinstance(packet, Probe):
+            heartbeats.receive_probe(core, packet)
         elif isinstance(packet, MergeDetect):
-            self._merge_detect(packet)
+            showing.handle_merge_detect(core, packet)
 
     def _mcast(self, message: Mcast) -> None:
         core = self._core
         core.stats.mcast_rx += 1
         if message.ring != core.membership.ring:
-            if message.encapsulated != ENCAPSULATED:
-                gather.note_installed(core, message.system_from, message.ring.seq)
-            self._foreign(message.system_from, message.ring, "message")
+            installed = message.encapsulated != ENCAPSULATED
+            showing.handle_other_ring(core, message.system_from, message.ring, "message", installed=installed)
             return
         receiving.handle_message(core, message)
-
-    def _foreign(self, sender: NodeId, ring: RingId, what: str) -> None:
-        """Somebody near is in another ring: gather, so that the two become one."""
-        core = self._core
-        if core.membership.state not in (State.OPERATIONAL, State.GATHER) or sender in core.membership.barred:
-            return
-        if core.membership.state is State.GATHER:
-            core.detector.hearing.note_ring(sender)
-        if sender in core.membership.memb and ring.seq < core.membership.ring.seq:
-            # A member of this ring was in that one before: an old packet that is late, not another ring.
-            return
-        if ring == core.membership.over[0] and core.now < core.membership.over[1]:
-            # Its sender may have left since. If not, it goes on to speak.
-            return
-        if gather.is_late(core, sender, ring.seq) or apart.is_kept_apart(core, sender):
-            return
-        if core.membership.state is State.OPERATIONAL:
-            gather.meet(core, sender, Cause(CauseKind.OTHER_RING, (sender,), (what, ring)))
-        elif sender not in core.membership.proc:
-            core.membership.proc.setdefault(sender)
-            gather.enter_gather(core, Cause(CauseKind.NODE_HEARD, (sender,), (what,)))
-
-    def _merge_detect(self, packet: MergeDetect) -> None:
-        core = self._core
-        core.stats.memb_merge_detect_rx += 1
-        apart.note_heard(core, packet)
-        if packet.ring != core.membership.ring:
-            gather.note_installed(core, packet.system_from, packet.ring.seq)
-            self._foreign(packet.system_from, packet.ring, "merge detect")
 
     def _commit_token(self, token: CommitToken) -> None:
         core = self._core
@@ -456,41 +430,10 @@ class Ring:
         elif core.membership.state is State.RECOVERY:
             recovery.handle_commit_token_in_recovery(core, token)
 
-    # Timers
-
-    def _show_ring(self) -> None:
-        core = self._core
-        core.membership.ring_was_shown(core.now + core.show_s)
-        self.show()
-
-    def _token_lost(self) -> None:
-        core = self._core
-        core.ordering.token_deadline = core.ordering.heartbeat_deadline = inf
-        timeout_ms = round(core.parameters.token_timeout_s * 1000)
-        if core.membership.state is State.OPERATIONAL:
-            core.stats.operational_token_lost += 1
-            core.log("warning", f"the token was lost: not seen for {timeout_ms} ms")
-            gather.enter_gather(core, Cause(CauseKind.TOKEN_LOST, (), (timeout_ms,)))
-        elif core.membership.state is State.GATHER:
-            core.stats.gather_token_lost += 1
-            gather.consensus_expired(core)
-            if core.ordering.token_deadline != inf:
-                core.ordering.token_deadline = inf
-                gather.enter_gather(core, Cause(CauseKind.NO_PROPOSAL))
-        elif core.membership.state is State.COMMIT:
-            core.stats.commit_token_lost += 1
-            core.membership.attempts_lost += 1
-            gather.enter_gather(core, Cause(CauseKind.TOKEN_LOST_IN_COMMIT))
-        elif core.membership.state is State.RECOVERY:
-            core.stats.recovery_token_lost += 1
-            core.membership.attempts_lost += 1
-            gather.enter_gather(core, Cause(CauseKind.TOKEN_LOST_IN_RECOVERY))
-
     def _stop(self) -> None:
         core = self._core
         core.loopback.clear()
         core.membership.stop()
         core.ordering.suspend()
         core.lending.suspend()
-        core.detector.hearing.show_deadline = core.detector.late_deadline = core.detector.suspicion.learn_deadline = inf
-        core.detector.alone_deadline = core.detector.roll_call.deadline = inf
+        core.detector.stop()

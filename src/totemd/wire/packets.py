@@ -9,7 +9,6 @@ packets: ignored on receipt, zero when sent, except that a token carries it on u
 from collections.abc import Callable
 from enum import IntEnum
 from itertools import pairwise
-from math import ceil
 from struct import Struct
 from typing import Final, TypeAlias
 
@@ -18,6 +17,7 @@ from totemd.ids import NodeId, RingId
 from totemd.limits import MCAST_HEADER_SIZE, PROCESSOR_COUNT_MAX, RETRANSMIT_ENTRIES_MAX
 from totemd.record import record
 from totemd.wire.hearing import heard_size, table_size
+from totemd.wire.heartbeat import Heartbeat, Probe, pack_heartbeat, pack_probe, unpack_heartbeat, unpack_probe
 
 MAGIC: Final = 0xC070
 MAGIC_SWAPPED: Final = 0x70C0
@@ -43,6 +43,8 @@ class PacketType(IntEnum):
     BEAT = 68
     WHISPER = 69
     GAP = 70
+    HEARTBEAT = 71
+    PROBE = 72
 
 
 ENCAPSULATED: Final = 1
@@ -51,6 +53,7 @@ GUARANTEE_AGREED: Final = 0
 GUARANTEE_SAFE: Final = 1
 
 _HEADER: Final = Struct("<HbbbII")
+HEADER_SIZE: Final = _HEADER.size
 _TOKEN: Final = Struct("<HbbbIIIIIIIQIIii")
 _RTR_ITEM: Final = Struct("<IQI")
 _MCAST: Final = Struct("<HbbbIIIIiIQIi")
@@ -89,20 +92,22 @@ FEATURE_AT_ONCE: Final = 64
 FEATURE_GAPS: Final = 128
 """The sender answers who tells it of a gap."""
 
-_SILENCE_SHIFT: Final = 8
-_SILENCE_GRAIN_S: Final = 0.25
-SILENCE_MAX_S: Final = 255 * _SILENCE_GRAIN_S
+# Header byte 4 of a join, which corosync and older versions leave 0 and ignore.
+JOIN_LEASE: Final = 1
+"""The sender takes part in failure detection and the quorum lease."""
+JOIN_WAITS: Final = 2
+"""The sender does not agree yet: an excluded node still holds its grant."""
+JOIN_UNILATERAL: Final = 4
+"""No majority backs the sender's failed list."""
+JOIN_QUORATE: Final = 8
+JOIN_FRESH: Final = 16
+"""The sender has not been in a ring with others since it started."""
+JOIN_FLAGS: Final = 31
 
-
-def silence_feature(seconds: float) -> int:
-    """How long the sender's machine may be silent [LATE-1], as the upper half of the features; 0: it takes no part."""
-    return ceil(min(seconds, SILENCE_MAX_S) / _SILENCE_GRAIN_S) << _SILENCE_SHIFT
-
-
-def silence_of(features: int) -> float:
-    """The same, read."""
-    return (features >> _SILENCE_SHIFT) * _SILENCE_GRAIN_S
-
+LEASES_MAGIC: Final = b"tot;"
+"""How the list of failure timeouts after a commit token begins."""
+LEASE_WITHHELD: Final = 1 << 31
+"""The member owes a grant to a node outside the ring, and withholds its vote."""
 
 DIRECT_LAP: Final = 0x0D12EC70
 """Header field target_nodeid of a token that the representative will keep at the end of this rotation."""
@@ -154,7 +159,7 @@ class MergeDetect:
     nodelist: bytes = b""
     """As in a join."""
     heard: bytes = b""
-    """Whom the sender hears outside of its ring (`wire.hearing`); empty: it does not say."""
+    """The nodes that the sender hears (`wire.hearing`); empty: it does not say."""
 
 
 @record
@@ -179,9 +184,11 @@ class Join:
     nodelist: bytes = b""
     """The nodelist that it states; empty if it cannot, or does not."""
     hearing: bytes = b""
-    """The table of who hears whom, as far as the sender knows (`wire.hearing`); empty likewise."""
+    """The reachability table that older versions append (`wire.hearing`); it is not used."""
     clipped: bool = False
     """Nodes that may not be in the receiver's ring were taken out of the lists: the sender has not agreed on these."""
+    flags: int = 0
+    """JOIN_ bits. They count only in a join with an announcement."""
 
     @property
     def is_leave(self) -> bool:
@@ -214,6 +221,9 @@ class CommitToken:
     memb_index: int
     members: tuple[NodeId, ...]
     entries: tuple[CommitEntry, ...]
+    leases: tuple[int, ...] = ()
+    """For each member its failure timeout in ms, plus LEASE_WITHHELD; 0 until it has filled that in. Empty if a member
+    does not take part in the quorum lease."""
 
 
 @record
@@ -271,22 +281,9 @@ class Gap:
     count: int
 
 
-class Sign(IntEnum):
-    """What a member's machine says when its daemon is asked after."""
-
-    UNKNOWN = 0
-    """Nothing, as always."""
-    ANSWERS = 1
-    """It is there, whatever its daemon does."""
-    SILENT = 2
-    """Nothing, though it has answered before."""
-    REFUSES = 3
-    """It has no daemon."""
-
-
 @record
 class Alive:
-    """While the token is late: its sender is there, and says whom else it has heard."""
+    """The heartbeat of older versions. It is decoded so that it does not count as an error, and otherwise ignored."""
 
     sender: NodeId
     ring: RingId
@@ -345,6 +342,8 @@ Packet: TypeAlias = (
     | Alive
     | Beat
     | Whisper
+    | Heartbeat
+    | Probe
 )
 
 
@@ -472,14 +471,16 @@ def encode_hold_cancel(packet: HoldCancel) -> bytes:
 def _decode_join(data: bytes) -> Join:
     if len(data) < _JOIN.size:
         raise BadPacket("join truncated", f"{len(data)} bytes")
-    (_, _, _, _, sender, _, system_from, procs, failed, ring_seq) = _JOIN.unpack_from(data)
+    (_, _, _, flags, sender, _, system_from, procs, failed, ring_seq) = _JOIN.unpack_from(data)
     if procs > PROCESSOR_COUNT_MAX or failed > PROCESSOR_COUNT_MAX:
         raise BadPacket("join lists too long", f"{procs} and {failed}")
     end = _JOIN.size + 4 * (procs + failed)
     if len(data) < end:
         raise BadPacket("join truncated", f"{len(data)} bytes, {procs} and {failed} entries")
     nodes = Struct(f"<{procs + failed}I").unpack_from(data, _JOIN.size)
-    return Join(sender, system_from, ring_seq, nodes[:procs], nodes[procs:], *_decode_tail(data, end, procs))
+    features, nodelist, hearing = _decode_tail(data, end, procs)
+    flags = flags & JOIN_FLAGS if features else 0
+    return Join(sender, system_from, ring_seq, nodes[:procs], nodes[procs:], features, nodelist, hearing, False, flags)
 
 
 def _decode_tail(data: bytes, offset: int, nodes: int | None) -> tuple[int, bytes, bytes]:
@@ -520,7 +521,7 @@ def encode_announcement(features: int) -> bytes:
 def encode_join(join: Join) -> bytes:
     """The datagram of a join or leave."""
     head = _JOIN.pack(
-        MAGIC, VERSION, 3, 0, join.sender, 0, join.system_from,
+        MAGIC, VERSION, 3, join.flags, join.sender, 0, join.system_from,
         len(join.proc_list), len(join.failed_list), join.ring_seq,
     )  # fmt: skip
     nodes = (*join.proc_list, *join.failed_list)
@@ -545,7 +546,10 @@ def _decode_commit_token(data: bytes) -> CommitToken:
         CommitEntry(RingId(r, s), aru, high, flag)
         for r, s, aru, high, flag in _COMMIT_ENTRY.iter_unpack(data[addresses_end:end])
     )
-    return CommitToken(sender, token_seq, RingId(rep, seq), memb_index, members, entries)
+    leases: tuple[int, ...] = ()
+    if data[end : end + len(LEASES_MAGIC)] == LEASES_MAGIC and len(data) >= end + len(LEASES_MAGIC) + 4 * count:
+        leases = Struct(f"<{count}I").unpack_from(data, end + len(LEASES_MAGIC))
+    return CommitToken(sender, token_seq, RingId(rep, seq), memb_index, members, entries, leases)
 
 
 def encode_commit_token(token: CommitToken) -> bytes:
@@ -558,7 +562,8 @@ def encode_commit_token(token: CommitToken) -> bytes:
     entries = b"".join(
         _COMMIT_ENTRY.pack(e.ring.rep, e.ring.seq, e.aru, e.high_delivered, e.received_flg) for e in token.entries
     )
-    return head + Struct(f"<{count}I").pack(*token.members) + entries
+    leases = LEASES_MAGIC + Struct(f"<{count}I").pack(*token.leases) if token.leases else b""
+    return head + Struct(f"<{count}I").pack(*token.members) + entries + leases
 
 
 def _decode_ask(data: bytes) -> TokenAsk:
@@ -679,6 +684,27 @@ def encode_whisper(whisper: Whisper) -> bytes:
     return head + whisper.group + whisper.data
 
 
+def _decode_heartbeat(data: bytes) -> Heartbeat:
+    (_, _, _, flags, sender, _) = _HEADER.unpack_from(data)
+    return unpack_heartbeat(sender, flags & 0x7F, data[HEADER_SIZE:])
+
+
+def encode_heartbeat(heartbeat: Heartbeat) -> bytes:
+    """The datagram of a heartbeat."""
+    return _HEADER.pack(MAGIC, VERSION, PacketType.HEARTBEAT, heartbeat.flags, heartbeat.sender, 0) + pack_heartbeat(
+        heartbeat
+    )
+
+
+def _decode_probe(data: bytes) -> Probe:
+    return unpack_probe(_HEADER.unpack_from(data)[4], data[HEADER_SIZE:])
+
+
+def encode_probe(probe: Probe) -> bytes:
+    """The datagram of a probe."""
+    return _HEADER.pack(MAGIC, VERSION, PacketType.PROBE, 0, probe.sender, 0) + pack_probe(probe)
+
+
 _DECODERS: Final[dict[int, Callable[[bytes], Packet]]] = {
     PacketType.ORF_TOKEN: _decode_token,
     PacketType.MCAST: _decode_mcast,
@@ -693,6 +719,8 @@ _DECODERS: Final[dict[int, Callable[[bytes], Packet]]] = {
     PacketType.ALIVE: _decode_alive,
     PacketType.BEAT: _decode_beat,
     PacketType.WHISPER: _decode_whisper,
+    PacketType.HEARTBEAT: _decode_heartbeat,
+    PacketType.PROBE: _decode_probe,
 }
 
 

@@ -23,6 +23,10 @@ _WAYS: Final = {
     Departure.MACHINE_SILENT: ("is silent, and so is its machine", "are silent, and so are their machines"),
     Departure.SILENT: ("is silent", "are silent"),
     Departure.CUT_OFF: ("is cut off", "are cut off"),
+    Departure.QUARANTINED: (
+        "is quarantined: its links stalled the ring",
+        "are quarantined: their links stalled the ring",
+    ),
 }
 
 

@@ -16,6 +16,7 @@ from totemd.services.votequorum.arithmetic import (
     may_give_device,
     may_have_votes,
     recalculate,
+    tally,
 )
 from totemd.services.votequorum.device import QuorumDevice
 from totemd.services.votequorum.electorate import Electorate, VoterState, configured_device_votes, first_electorate
@@ -146,9 +147,10 @@ class VoteQuorum:
         """The most that a member has said to expect in this ring."""
         self._window_is_over = False
         self._doubtful = False
-        """Whether quorum may have gone to others."""
-        self._reached: Collection[NodeId] | None = None
-        """See `doubt`."""
+        """Whether the votes that the lease lets this node count are too few."""
+        self._granted: Collection[NodeId] | None = None
+        self._withheld: Collection[NodeId] = ()
+        """See `count_only`."""
         self._formed: tuple[RingId, tuple[NodeId, ...]] = NO_RING, ()
         """The ring that may still synchronize."""
         self._verdict = QuorumView(False, *self._formed)
@@ -165,23 +167,43 @@ class VoteQuorum:
         """The verdict that others are told."""
         return self._electorate.quorate and not self._doubtful
 
-    def doubt(self, reached: Collection[NodeId] | None) -> None:
-        """The token is away for so long that others may have a ring without this node, which reaches only these; None:
-        it is back, or there is a new ring. Where a ring of those would not be quorate, neither is this node."""
-        doubtful = False
-        self._reached = reached
-        if reached is not None and (self._electorate.quorate or self._host.sync_in_progress):
-            members = tuple(sorted({self._host.nodeid, *reached}))
-            doubtful = not enter_configuration(self._electorate, members).quorate
+    @property
+    def claims_quorum(self) -> bool:
+        """The verdict that clients were told last."""
+        return self._verdict.quorate
+
+    def would_be_quorate(self, members: Collection[NodeId]) -> bool:
+        """Whether these members would have quorum by themselves."""
+        electorate, me = self._electorate, self._host.nodeid
+        alone = enter_configuration(electorate, tuple(sorted({me, *members})))
+        if me in members:
+            return alone.quorate
+        return alone.quorate and tally(alone).votes - electorate.own.votes >= alone.quorum
+
+    def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
+        """Count only the votes of the members whose grants this node holds; None: of all. The `withheld` members still
+        owe their votes to a node outside the ring."""
+        self._granted, self._withheld = granted, tuple(withheld)
+        if self._weigh_lease():
+            if not self._host.sync_in_progress:
+                self._publish()
+            elif self._doubtful:
+                self._retract()
+
+    def _weigh_lease(self) -> bool:
+        """Decide whether the lease is too short of votes; return whether that has changed."""
+        granted, doubtful = self._granted, False
+        if granted is not None and (self._electorate.quorate or self._host.sync_in_progress):
+            if 2 * self._electorate.quorum <= self._expected:
+                # With two_node or lowered votes, two sides can have quorum anyway: withholding would protect nothing.
+                granted = {*granted, *self._withheld}
+            doubtful = not self.would_be_quorate(granted)
         if doubtful == self._doubtful:
-            return
+            return False
         self._doubtful = doubtful
-        if doubtful:
-            self._host.log("warning", "no quorum: too few other nodes are heard, and they may go on without this one")
-        if not self._host.sync_in_progress:
-            self._publish()
-        elif doubtful:
-            self._retract()
+        if doubtful and self._verdict.quorate:
+            self._host.log("warning", "no quorum: the lease has lapsed, and other nodes may go on without this one")
+        return True
 
     def _retract(self) -> None:
         """Quorum is lost while services synchronize."""
@@ -485,6 +507,7 @@ class VoteQuorum:
         self.nodelists_changed()
         if self._counts_too_much() or self._counts_otherwise() or self._stood_last_in_vain():
             self._expect_as_configured()
+        self._weigh_lease()
         self._publish()
         if self._electorate.ends_waiting:
             self.announce()
@@ -537,11 +560,9 @@ class VoteQuorum:
 
     def _lost_device_vote(self) -> None:
         """The device may have given it to others. This counts at once, and not when the others have been told."""
-        if self._reached is not None:
-            self.doubt(self._reached)
-        elif not self._host.sync_in_progress:
+        if not self._host.sync_in_progress:
             self._adopt(recalculate(self._electorate))
-        elif not recalculate(self._electorate).quorate:
+        elif not recalculate(self._electorate).quorate or (self._weigh_lease() and self._doubtful):
             self._retract()
 
     def announce(self, *, device: bool = False) -> None:
@@ -628,7 +649,7 @@ class VoteQuorum:
             self._host.log("warning", "last_man_standing needs nodes of one vote each; it is off from here on")
         if after.own.expected_votes != before.own.expected_votes:
             self._push(ExpectedVotesChanged(after.own.expected_votes))
-        if after.quorate != before.quorate and not self._host.sync_in_progress:
+        if not self._host.sync_in_progress and (self._weigh_lease() or after.quorate != before.quorate):
             self._publish()
 
     def _publish(self) -> None:

@@ -5,7 +5,7 @@ from math import inf
 from typing import Final
 
 from totemd.ids import NodeId
-from totemd.totem.detector.cuts import Cut
+from totemd.totem.detector.blame import Cut
 
 INTERVAL_PER_MEMBER_S: Final = 10.0
 """So one packet in ten seconds is on the wire, however many members there are."""

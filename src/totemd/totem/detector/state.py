@@ -1,97 +1,155 @@
-"""The variables of failure detection."""
+"""The variables of the failure detector, and what it needs to know about votes."""
 
-from collections.abc import Callable, Collection
+from collections.abc import Collection, Mapping
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Protocol
 
-from totemd.ids import NodeId
-from totemd.totem.detector.hearing import Hearing
+from totemd.ids import NO_RING, NodeId
+from totemd.totem.detector.hosts import Hosts
+from totemd.totem.detector.lease import Lease
+from totemd.totem.detector.link import Link
+from totemd.totem.detector.quarantine import Quarantine
 from totemd.totem.detector.roll_call import RollCall
-from totemd.totem.detector.suspicion_state import Suspicion
-from totemd.totem.membership.state import State
-from totemd.totem.ordering.state import LAP_ANSWER_S
-
-if TYPE_CHECKING:
-    from totemd.totem.core import Core
-
-REST_S: Final = 0.3
-LATE_S: Final = 0.1
-LATE_PER_MEMBER_S: Final = 0.001
-STOOD_STILL_S: Final = 0.1
+from totemd.totem.detector.timing import Timing
 
 
-def late_after_s(members: int) -> float:
-    """How long the token stays away from a member of a ring before it is late."""
-    return REST_S + LATE_S + LATE_PER_MEMBER_S * members
+class Voting(Protocol):
+    """The quorum service, as the detector sees it."""
+
+    def votes(self) -> Mapping[NodeId, int]:
+        """Return the configured votes of all listed nodes."""
+
+    def suffice(self, members: Collection[NodeId]) -> bool:
+        """Return whether these members of the installed ring would be quorate by themselves."""
+
+    def claims_quorum(self) -> bool:
+        """Return whether this node claims quorum now."""
+
+    def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
+        """Count only the votes of the `granted` members from now on; None: those of all members."""
+
+    def store_bound(self, seconds: float) -> None:
+        """Store durably that this node may make grants for a failure timeout and pause of so many seconds, and call
+        `Ring.bound_stored` then."""
 
 
-def _ignore(nodes: Collection[NodeId] | None) -> None:
-    """Nobody relies on this ring."""
+class NoVoting:
+    """For a ring without a quorum service above it."""
+
+    def votes(self) -> Mapping[NodeId, int]:
+        return {}
+
+    def suffice(self, members: Collection[NodeId]) -> bool:
+        return False
+
+    def claims_quorum(self) -> bool:
+        return False
+
+    def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
+        """Nobody counts."""
+
+    def store_bound(self, seconds: float) -> None:
+        """Nothing is stored."""
 
 
 class Detector:
-    """Of one node."""
+    """Deadlines are inf while their timer is off."""
 
-    def __init__(self, me: NodeId) -> None:
-        self.hearing = Hearing(me)
+    def __init__(self, me: NodeId, timeout_s: float) -> None:
+        self.voting: Voting = NoVoting()
+        self.lease = Lease(me)
+        self.quarantine = Quarantine()
+        self.hosts = Hosts()
         self.roll_call = RollCall(me)
-        self.suspicion = Suspicion()
-        self.late_s = self.late_deadline = self.alone_deadline = inf
-        self.suspecting = self.stood_still = self.has_slept = False
+        self.links: dict[NodeId, Link] = {}
+        # The installed ring
+        self.ring = NO_RING
+        self.timeouts: dict[NodeId, float] = {}
+        """The failure timeout that each member wants; empty in a ring without a lease."""
+        self.timing = Timing(timeout_s, 1)
+        self.guards = False
+        """Whether the ring has a lease and more than one member."""
         self.pauses: dict[NodeId, float] = {}
-        self.woke_at = self.token_passed_at = -inf
-        self.alone_since = 0.0
-        self.reached: frozenset[NodeId] | None = None
-        self.on_reach: Callable[[Collection[NodeId] | None], None] = _ignore
+        """Until when members may be silent that have announced a pause."""
+        self.pause_granted_at = inf
+        """Since when this node's grants cover the announced pauses."""
+        self.gone: set[NodeId] = set()
+        """Members whose leave or last will has released this node's grant."""
+        # The lease
+        self.counted: frozenset[NodeId] | None = None
+        """What the quorum service was told last."""
+        self.lease_deadline = inf
+        """No grant that is counted expires before this."""
+        self.stored_bound_s = 0.0
+        """The longest failure timeout and pause that a restarted daemon would wait for."""
+        # Progress
+        self.progress_at = 0.0
+        """When the token last showed that the ring works."""
+        self.visited_at = -inf
+        """When the token last visited a settled ring."""
+        self.token_aru = 0
+        self.assess_at = inf
+        """When the cause of a stall is looked for next."""
+        self.judge_evidence_at = -inf
+        """When the evidence against excluded nodes is updated next."""
+        self.marks: dict[NodeId, list[float]] = {}
+        """When each node was found to be the cause of a stall."""
+        self.suspects: list[NodeId] = []
+        """The nodes that explain the current stall."""
+        # Heartbeats
+        self.deadline = inf
+        self.active = False
+        """Whether heartbeats are being sent."""
+        self.answer_until = -inf
+        self.measure_until = -inf
+        """Heartbeats and probes continue for a while after a stall, to collect evidence."""
+        self.judge_after = -inf
+        """Nobody is given up before this: peers need time to answer, also after this node has been stalled."""
+        self.send_at = -inf
+        self.sent_at = -inf
+        self.number = 0
+        self.sent: dict[int, float] = {}
+        """When the last heartbeats were sent, by their numbers."""
 
-    @property
-    def alone_at(self) -> float:
-        return self.alone_since + self.late_s + self.suspicion.silence_s
+    def check(self, members: tuple[NodeId, ...], *, operational: bool) -> None:
+        """Assert the invariants; they hold between any two inputs."""
+        self.lease.check()
+        assert self.lease.members in ((), members), "the lease is of another ring"
+        assert not self.guards or self.deadline != inf, "nothing would notice a failure"
+        assert self.counted is None or self.active, "missing grants are not asked for"
+        assert not (operational and self.lease.forfeited), "an operational ring has no claim"
+        assert self.quarantine.cases.keys().isdisjoint(members), "a member is in quarantine"
 
-    def reach(self, nodes: Collection[NodeId] | None) -> None:
-        reached = None if nodes is None else frozenset(nodes)
-        if reached is not None and self.reached is not None:
-            reached &= self.reached
-        if reached != self.reached:
-            self.reached = reached
-            self.on_reach(reached)
+    def use_voting(self, voting: Voting) -> None:
+        """Connect the quorum service."""
+        self.voting = voting
 
+    def link(self, nodeid: NodeId, now: float) -> Link:
+        """Return the link from a node."""
+        if nodeid not in self.links:
+            self.links[nodeid] = Link(now)
+        return self.links[nodeid]
 
-def note_sleep(core: "Core", due: float) -> None:
-    detector = core.detector
-    silence_s = detector.suspicion.silence_s
-    if core.now - due > STOOD_STILL_S and silence_s and core.now >= detector.pauses.get(core.me, 0.0):
-        detector.stood_still, detector.woke_at = True, core.now
-        if core.now - due > silence_s:
-            detector.has_slept = True
-            detector.reach(())
+    def is_majority(self, nodes: Collection[NodeId]) -> bool:
+        """Whether the nodes have more than half of the configured votes, so that no other vote is needed."""
+        votes = self.voting.votes()
+        return 2 * sum([votes.get(nodeid, 0) for nodeid in nodes]) > sum(votes.values())
 
+    def note_progress(self, now: float, aru: int, seq: int) -> None:
+        """Note what the token of a settled ring shows. The ring works if nobody lacks a message, or lacks fewer."""
+        self.visited_at = now
+        if aru == seq or aru != self.token_aru:
+            self.token_aru = aru
+            self.progress_at = now
+            # A timer that is already due has to run: this node may have been stalled, and its lease may have lapsed.
+            if self.guards and not self.active and now < self.deadline:
+                self.deadline = self.lease_deadline = now + self.timing.late_s
 
-def token_seen(core: "Core") -> None:
-    detector, now = core.detector, core.now
-    due_at = core.ordering.token_seen_at + REST_S + LAP_ANSWER_S
-    note_sleep(core, detector.late_deadline)
-    detector.alone_since = min(now, due_at)
-    detector.late_deadline = now + detector.late_s
-    if detector.stood_still:
-        detector.stood_still = False
-        detector.alone_since = core.ordering.token_seen_at
-        _doubt_token(core)
-    elif (
-        detector.alone_at < detector.late_deadline
-        and now > max(detector.pauses.values(), default=-inf) + detector.late_s
-    ):
-        _doubt_token(core)
-    detector.suspecting = False
-    if detector.has_slept:
-        detector.has_slept = False
-    elif detector.reached is not None and core.membership.state is State.OPERATIONAL:
-        detector.reach(None)
+    def wake(self, now: float) -> None:
+        """Run the detector at once, unless it is running."""
+        if not self.active:
+            self.deadline = now
 
-
-def _doubt_token(core: "Core") -> None:
-    detector = core.detector
-    alone_at = max(detector.alone_at, detector.suspicion.counted_on_until)
-    detector.late_deadline = min(detector.late_deadline, max(alone_at, core.now))
-    if alone_at <= core.now and core.membership.state is State.OPERATIONAL and core.membership.settled:
-        detector.has_slept = True
+    def stop(self) -> None:
+        """Stop all timers: the node has left."""
+        self.deadline = self.lease_deadline = self.hosts.survey_deadline = self.roll_call.deadline = inf

@@ -12,7 +12,7 @@ from typing import Final
 from totemd.ids import NodeId
 from totemd.limits import SEQUENCE_WINDOW
 from totemd.totem.core import Core, State
-from totemd.totem.lending.resting import has_rested, in_force, release, set_rest_timer
+from totemd.totem.lending.resting import US_PER_S, has_rested, in_force, release, set_rest_timer
 from totemd.totem.ordering import gaps
 from totemd.totem.ordering.circulation import send_token, start_token_timers
 from totemd.totem.ordering.delivery import advance_aru, deliver
@@ -42,8 +42,6 @@ ASKS_MAX: Final = 3
 
 HOPS_MAX: Final = 2
 """How often an ask is passed on."""
-
-US_PER_S: Final = 1_000_000
 
 
 def packets_max(core: Core) -> int:
@@ -230,7 +228,6 @@ def _give(core: Core, nodeid: NodeId) -> None:
     lending.loan_out = True
     lending.given_to, lending.given_seq, lending.given_token_seq = nodeid, lending.seq, token_seq
     core.stats.token_loan_tx += 1
-    core.detector.token_passed_at = core.now
     send_token(core, nodeid, encode_token_loan(loan))
     core.ordering.retransmit_at(core.now + core.loan_answer_s)
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from totemd.ids import NodeId
 from totemd.limits import SEQUENCE_WINDOW
-from totemd.totem.core import LAP_ANSWER_S, LATE_S, Core, State
+from totemd.totem.core import Core, State
 from totemd.totem.ordering.circulation import (
     begin_lap,
     end_lap,
@@ -18,7 +18,10 @@ from totemd.totem.ordering.circulation import (
     start_token_timers,
 )
 from totemd.totem.ordering.sequence import MASK, precedes
+from totemd.totem.ordering.state import LAP_ANSWER_S
 from totemd.wire.packets import DIRECT_LAP, PLAIN_TOKEN_SIZE, Lap, pack_plain_token, token_target, unpack_plain_token
+
+US_PER_S: Final = 1_000_000
 
 QUIET_S: Final = 0.005
 """How long messages that no rotation has shown may wait for more of them."""
@@ -39,7 +42,7 @@ BUSY_LAPS: Final = 4
 """The token goes on rotating until so many rotations in a row were not worth it."""
 
 HURRIED_LAPS: Final = 2
-"""After a token that was held up: those whom it had passed before have it late in the first one."""
+"""Rotations without a rest after a token that was held up: it takes two to renew the leases."""
 
 VISITS_PER_LOAN: Final = 4
 """To ask for the token and get it costs about as much as so many visits: a rotation pays if it has more packets than
@@ -104,10 +107,10 @@ def pass_on(core: Core, data: bytes, seq: int, aru: int, *, asks_nothing: bool =
 
 
 def _hurries(core: Core) -> bool:
-    """Whether members may have had the token much later than they should. Their time without quorum comes nearer by as
-    much until the visit after that ([LATE-9]), so that follows at once."""
-    lending = core.lending
-    was_held_up = core.detector.late_s != inf and core.now - core.detector.alone_since > LATE_S
+    """Whether the token has to rotate again at once, because the last rotation was slow and the leases are old."""
+    lending, detector = core.lending, core.detector
+    slow_s = detector.timing.late_s - detector.timing.rest_s
+    was_held_up = detector.guards and core.now - detector.lease.lap_begun_at > slow_s
     lending.hurried_laps = HURRIED_LAPS if was_held_up else max(0, lending.hurried_laps - 1)
     return lending.hurried_laps > 0
 
@@ -136,12 +139,13 @@ def _stays(core: Core, seq: int, aru: int) -> bool:
 def _keep(core: Core, data: bytes, seq: int, aru: int) -> None:
     ordering, lending = core.ordering, core.lending
     lending.parked = True
+    lending.kept_at = core.now
     ordering.keep_token(core.membership.successor(core.membership.new_memb), data)
     lending.holder = core.me
     lending.seq, lending.base = seq, min(ordering.last_seq, aru)
     lending.lap_due = Lap.NONE
     # The first members have been waiting since the rotation began.
-    begin = core.now if core.detector.late_s == inf else min(core.now, ordering.lap_begun_at + LAP_ANSWER_S)
+    begin = min(core.now, ordering.lap_begun_at + LAP_ANSWER_S) if core.detector.guards else core.now
     lending.rest_end = begin + core.rest_s
     lending.hold_deadline = inf
     set_rest_timer(core)
@@ -176,7 +180,7 @@ def release(core: Core) -> None:
     data = _made_anew(core) if lending.restable else core.ordering.token_copy[1]
     lending.parked = False
     lending.hold_deadline = inf
-    core.detector.token_passed_at = core.now
+    core.detector.lease.token_released(core.now)
     _start_lap(core, data, lending.seq)
     lending.lap_due = Lap.NONE
     forward_token(core, data)
@@ -198,11 +202,15 @@ def _made_anew(core: Core) -> bytes:
         target = 0 if lending.busy_laps else DIRECT_LAP
     elif target == DIRECT_LAP:
         target = 0
+    retrans_flg = lending.retrans_flg
+    if core.detector.visited_at == lending.kept_at:
+        # See `token.note_rotation`.
+        retrans_flg = min(int((core.now - lending.kept_at) * US_PER_S), MASK >> 1)
     aru, aru_addr = show_aru(core, lending.aru, lending.aru_addr, lending.seq)
     ring = core.membership.ring
     return pack_plain_token(
         core.me, target, lending.seq, (core.ordering.my_token_seq + 1) & MASK, aru, aru_addr, ring.rep, ring.seq,
-        lending.backlog, lending.fcc, lending.retrans_flg,
+        lending.backlog, lending.fcc, retrans_flg,
     )  # fmt: skip
 
 

@@ -23,45 +23,6 @@ class Lending:
         self.hold_deadline = inf
         self.reset()
 
-    def suspend(self) -> None:
-        """Drop the token: the node gathers, or has left."""
-        self.held = self.parked = self.wanted = False
-        self.hold_deadline = inf
-        self.reset()
-
-    def note_idleness(self, *, held: bool) -> None:
-        """Record whether the ring has been idle long enough for the token to rest."""
-        self.held = held
-
-    def note_traffic(self) -> None:
-        """Stop the rest timer: the token has shown a new message."""
-        self.hold_deadline = inf
-
-    def note_safe(self, seq: int) -> None:
-        """Record a SAFE message: the token has to rotate until it is safe everywhere."""
-        if seq > self.safe_high:
-            self.safe_high = seq
-
-    def note_sender(self, nodeid: NodeId) -> None:
-        """Record that a node has multicast in this rotation."""
-        self.senders.add(nodeid)
-
-    def note_holder(self, nodeid: NodeId) -> None:
-        """Record who has sent the newest message, and so had the token."""
-        self.holder = nodeid
-
-    def reconsider(self) -> None:
-        """Decide again what to do with a token that rests here: the configuration has changed."""
-        self.wanted = self.wanted or self.parked or self.holding
-
-    def loan_was_lost(self) -> None:
-        """Stop lending to the node that the last loan went to."""
-        self.unreached.add(self.given_to)
-
-    def is_reachable(self, nodeid: NodeId) -> None:
-        """Lend to this node again."""
-        self.unreached.discard(nodeid)
-
     def check(self, *, operational: bool, representative: bool) -> None:
         """Assert the invariants; they hold between any two inputs."""
         assert not (self.parked and (self.holding or self.lent)), "the token is in two places"
@@ -88,6 +49,8 @@ class Lending:
         """The resting token's."""
         self.base = 0
         """Everybody has the messages up to here, as a rotation has shown."""
+        self.kept_at = inf
+        """When the representative parked the token."""
         self.rest_end = inf
         """When the token has to rotate again."""
         self.lap_due = Lap.NONE
@@ -121,7 +84,45 @@ class Lending:
         """Who has multicast since."""
         self.busy_laps = 0
         """How many rotations have to follow before the token may rest: several nodes wanted to send."""
-        self.safe_high: int = 0
+        self.safe_high = 0
         """The highest number of a SAFE message."""
         self.safe_laps = 0
         """Rotations since all of them were shown to be everywhere."""
+
+    def suspend(self) -> None:
+        """Drop the token: the node gathers, or has left."""
+        self.held = self.parked = self.wanted = False
+        self.hold_deadline = inf
+        self.reset()
+
+    def note_idleness(self, *, held: bool) -> None:
+        """Record whether the ring has been idle long enough for the token to rest."""
+        self.held = held
+
+    def note_traffic(self) -> None:
+        """Stop the rest timer: the token has shown a new message."""
+        self.hold_deadline = inf
+
+    def note_safe(self, seq: int) -> None:
+        """Record a SAFE message: the token has to rotate until it is safe everywhere."""
+        self.safe_high = max(self.safe_high, seq)
+
+    def note_sender(self, nodeid: NodeId) -> None:
+        """Record that a node has multicast in this rotation."""
+        self.senders.add(nodeid)
+
+    def note_holder(self, nodeid: NodeId) -> None:
+        """Record who has sent the newest message, and so had the token."""
+        self.holder = nodeid
+
+    def reconsider(self) -> None:
+        """Decide again what to do with a token that rests here: the configuration has changed."""
+        self.wanted = self.wanted or self.parked or self.holding
+
+    def loan_was_lost(self) -> None:
+        """Stop lending to the node that the last loan went to."""
+        self.unreached.add(self.given_to)
+
+    def is_reachable(self, nodeid: NodeId) -> None:
+        """Lend to this node again."""
+        self.unreached.discard(nodeid)

@@ -3,24 +3,18 @@
 from math import inf
 from typing import Final
 
+from totemd.config.timing import FAILURE_TIMEOUT_MAX_S
 from totemd.ids import NO_RING, RingId
 from totemd.totem.core import Core, State
+from totemd.totem.detector import grants
 from totemd.totem.membership import stored_number
 from totemd.totem.membership.last_will import renew_will
 from totemd.totem.ordering.circulation import send_token, start_token_timers
 from totemd.totem.ordering.sequence import MASK
-from totemd.wire.packets import CommitEntry, CommitToken, encode_commit_token
+from totemd.wire.packets import LEASE_WITHHELD, CommitEntry, CommitToken, encode_commit_token
 
 RING_SEQ_STEP = 4
 """How far a new ring's sequence number lies above the highest one that any of its members has seen."""
-
-ATTEMPT_S: Final = 0.5
-"""How long the token of a new ring is waited for at least."""
-HEARD_AGAIN_S: Final = 0.8
-"""And how much less than a machine that is silent: so its members hear each other before they have to think that they
-are alone."""
-ATTEMPTS_DOUBLED: Final = 8
-"""So often a ring that got no token has the next one wait twice as long: the machines may just be busy."""
 
 COPY_S: Final = 0.025
 COPY_PER_MEMBER_S: Final = 0.001
@@ -34,7 +28,8 @@ def propose(core: Core) -> None:
     membership = core.membership
     members = tuple(sorted(nodeid for nodeid in membership.proc if nodeid not in membership.failed))
     ring = RingId(core.me, membership.token_ring_seq + RING_SEQ_STEP)
-    enter_commit(core, CommitToken(core.me, 0, ring, 0, members, (_EMPTY,) * len(members)))
+    leases = (0,) * len(members) if membership.without_lease.isdisjoint(members) else ()
+    enter_commit(core, CommitToken(core.me, 0, ring, 0, members, (_EMPTY,) * len(members), leases))
 
 
 def handle_commit_token_in_gather(core: Core, token: CommitToken) -> None:
@@ -49,7 +44,9 @@ def handle_commit_token_in_gather(core: Core, token: CommitToken) -> None:
     if token.members[token.memb_index] != core.me:
         return
     if proposed == members:
-        enter_commit(core, token)
+        # A token that is ignored is sent again.
+        if grants.waits_until(core, members) <= core.now:
+            enter_commit(core, token)
     elif (members - proposed or proposed & membership.failed.keys()) and token.ring.seq > membership.refused_ring_seq:
         _refuse(core, token)
 
@@ -74,8 +71,6 @@ def enter_commit(core: Core, token: CommitToken) -> None:
         membership.old_ring = membership.ring
         core.ordering.save()
     membership.new_memb = token.members
-    attempt_s = max(ATTEMPT_S, core.silence_bound_s(token.members) - HEARD_AGAIN_S)
-    membership.attempt_s = attempt_s * (1 << min(membership.attempts_lost, ATTEMPTS_DOUBLED))
     index = token.memb_index
     filled = CommitToken(
         core.me,
@@ -84,14 +79,13 @@ def enter_commit(core: Core, token: CommitToken) -> None:
         index + 1,
         token.members,
         _fill_in(core, token.entries, index),
+        _fill_in_lease(core, token),
     )
     membership.join_deadline = membership.consensus_deadline = inf
     membership.ring = token.ring
     membership.token_ring_seq = max(membership.token_ring_seq, token.ring.seq)
     # Before the token leaves: a restart must never claim this number again.
     stored_number.claim(core, token.ring.seq)
-    if core.detector.reached is not None:
-        core.reach(token.members)
     pass_on(core, filled)
     renew_will(core)
 
@@ -103,7 +97,7 @@ def pass_on(core: Core, token: CommitToken) -> None:
     send_token(core, membership.successor(token.members), encode_commit_token(token))
     start_token_timers(core)
     membership.commit_answer_s = inf
-    if all(core.silences(token.members)):
+    if token.leases:
         membership.commit_answer_s = COPY_S + COPY_PER_MEMBER_S * len(token.members)
         core.ordering.retransmit_at(min(core.ordering.retransmit_deadline, core.now + membership.commit_answer_s))
 
@@ -119,6 +113,22 @@ def is_complete(core: Core, token: CommitToken) -> bool:
         core.ordering.old_aru,
         core.ordering.high_delivered,
     )
+
+
+def _fill_in_lease(core: Core, token: CommitToken) -> tuple[int, ...]:
+    """Add this node's failure timeout, and whether it withholds its vote. Without one the ring has no lease."""
+    if not token.leases or not core.parameters.silence_s:
+        return ()
+    own = round(core.parameters.silence_s * 1000)
+    if core.detector.lease.owes(token.members) > core.now:
+        own |= LEASE_WITHHELD
+    return (*token.leases[: token.memb_index], own, *token.leases[token.memb_index + 1 :])
+
+
+def timeouts_of(token: CommitToken) -> tuple[float, ...]:
+    """Return the failure timeout of each member of a complete token, in seconds."""
+    timeouts = tuple([min((lease & ~LEASE_WITHHELD) / 1000, FAILURE_TIMEOUT_MAX_S) for lease in token.leases])
+    return timeouts if all(timeouts) else ()
 
 
 def _fill_in(core: Core, entries: tuple[CommitEntry, ...], index: int) -> tuple[CommitEntry, ...]:

@@ -7,30 +7,30 @@ from typing import Final
 from totemd.ids import NodeId
 from totemd.limits import PROCESSOR_COUNT_MAX
 from totemd.totem.causes import Cause, CauseKind
-from totemd.totem.core import ALONE_SHARE, Core, State
-from totemd.totem.detector import apart, untold
+from totemd.totem.core import Core, State
+from totemd.totem.detector import admission, evidence, grants, heartbeats, rings
 from totemd.totem.membership import commit, stored_number
 from totemd.totem.membership.last_will import counts, renew_will
-from totemd.wire.packets import Join
-
-_TOKEN_LOST = (
-    CauseKind.TOKEN_LOST,
-    CauseKind.TOKEN_LOST_IN_COMMIT,
-    CauseKind.TOKEN_LOST_IN_RECOVERY,
-    CauseKind.NO_PROPOSAL,
+from totemd.wire.packets import (
+    FEATURE_DIRECT_TOKEN,
+    JOIN_FRESH,
+    JOIN_LEASE,
+    JOIN_QUORATE,
+    JOIN_UNILATERAL,
+    JOIN_WAITS,
+    Join,
+    encode_join,
 )
 
-HEARD_S: Final = 0.2
-"""Within this, and two more joins, others are heard who gather, too."""
-
-ANSWERED_S: Final = 0.3
-"""Within this all have answered who are there, if all goes well."""
-
-SILENT_JOINS: Final = 3.5
-"""Whoever was not heard for so many joins of its own is silent."""
-
-JOIN_CROWD = 8
+JOIN_CROWD: Final = 8
 """For every so many nodes in sight, joins are repeated by one join timeout more seldom."""
+
+
+def start(core: Core) -> None:
+    """Begin a new incarnation by looking for other nodes."""
+    core.membership.look_around_until = core.now + core.parameters.join_timeout_s
+    stored_number.begin(core)
+    enter_gather(core, Cause(CauseKind.STARTED))
 
 
 def enter_gather(core: Core, cause: Cause) -> None:
@@ -38,35 +38,13 @@ def enter_gather(core: Core, cause: Cause) -> None:
 
     Who reads of the new membership is told the first cause since the last one.
     """
-    membership, ordering, lending, detector = core.membership, core.ordering, core.lending, core.detector
+    membership, ordering, lending = core.membership, core.ordering, core.lending
+    rings.gather_begins(core)
     if membership.state is State.RECOVERY:
         ordering.restore()
-    heard_s = HEARD_S + 2 * join_interval_s(core)
-    if membership.state in (State.COMMIT, State.RECOVERY):
-        detector.suspicion.attempt_counts_until = core.now + heard_s
     elif membership.state is State.OPERATIONAL:
-        core.note_sleep(detector.late_deadline)
         membership.cause = cause
         core.stats.continuous_gather = 0
-        # Others need as long to agree without this node, at least; or to find that it is silent, which it was not yet.
-        agreed_s = ALONE_SHARE * core.parameters.consensus_timeout_s
-        silent_at = core.alone_at
-        detector.alone_deadline = min(core.now + agreed_s, max(core.now + heard_s, silent_at))
-        woke = core.may_have_waited(core.now)
-        if woke:
-            # The others may have been gathering all the while.
-            detector.alone_deadline = min(detector.alone_deadline, max(silent_at, detector.suspicion.counted_on_until))
-        if (
-            detector.suspecting
-            and silent_at < detector.alone_deadline
-            and core.now >= max(detector.pauses.values(), default=0.0)
-        ):
-            # Its time ends while it listens to who gathers, too.
-            core.reach(detector.suspicion.counted_on)
-        detector.suspicion.remember_signs(membership.memb)
-        detector.suspicion.begin(core.now)
-        if woke:
-            detector.suspicion.sure_since = detector.alone_since
     core.log("debug", f"gathering: {cause}")
     again = membership.state is State.GATHER
     stats, kind = core.stats, cause.kind.value
@@ -74,24 +52,17 @@ def enter_gather(core: Core, cause: Cause) -> None:
     stats.continuous_gather += 1
     stats.gather_causes[kind] = stats.gather_causes.get(kind, 0) + 1
     membership.change_state(State.GATHER)
-    if not again or cause.kind is CauseKind.NO_PROPOSAL:
-        detector.hearing.begin(membership.memb, core.now)
-    if cause.kind in _TOKEN_LOST:
-        detector.hearing.careful = True
     ordering.suspend()
     membership.originated = False
     if lending.loan_out and core.now - ordering.token_seen_at > core.parameters.token_retransmit_timeout_s:
         lending.loan_was_lost()
-    detector.late_s = detector.suspicion.learn_deadline = inf
-    if not again:
-        detector.suspicion.ask_anew(core.now)
-        answered_s = 0.0 if membership.saved else ANSWERED_S
-        detector.late_deadline = core.now + answered_s if detector.suspicion.silence_s else inf
     lending.suspend()
     membership.proc.setdefault(core.me)
     membership.consensus = {core.me}
     membership.merge_deadline = inf
     membership.consensus_deadline = core.now + core.parameters.consensus_timeout_s
+    # The votes of failed nodes stop counting before the join releases their grants.
+    grants.report(core)
     if core.parameters.send_join_timeout_s > 0:
         # Spreads the joins of large rings out in time.
         membership.join_deadline = core.now + core.random() * core.parameters.send_join_timeout_s
@@ -110,17 +81,73 @@ def join_interval_s(core: Core) -> float:
 def send_join(core: Core) -> None:
     """Multicast our view, to ourselves too: that is how a lone node agrees with itself."""
     membership = core.membership
-    interval_s = join_interval_s(core)
-    membership.join_deadline = core.now + interval_s
-    if core.detector.hearing.count(core.now, interval_s):
-        apart.look(core)
+    membership.join_deadline = core.now + join_interval_s(core)
     core.stats.memb_join_tx += 1
     renew_will(core)
-    table = core.detector.hearing.table(membership.proc, waits=untold.is_waiting(core))
-    core.broadcast(
-        apart.own_join(core, membership.shown_seq, tuple(membership.proc), tuple(membership.failed), table),
-        to_self=True,
+    membership.waiting = grants.waits_until(core, candidates(core)) > core.now
+    features = membership.announced | (FEATURE_DIRECT_TOKEN if core.parameters.direct_token else 0)
+    proc, failed = tuple(membership.proc), tuple(membership.failed)
+    join = Join(
+        core.me, core.me, membership.shown_seq, proc, failed, features, membership.nodelist, b"", False, _flags(core)
     )
+    core.broadcast(encode_join(join), to_self=True)
+
+
+def _flags(core: Core) -> int:
+    membership = core.membership
+    flags = JOIN_WAITS if membership.waiting else 0
+    if core.parameters.silence_s:
+        flags |= JOIN_LEASE | (JOIN_FRESH if membership.fresh else 0)
+        if membership.unilateral:
+            flags |= JOIN_UNILATERAL
+        elif membership.failed and core.detector.lease.members and admission.is_strict(core):
+            flags |= JOIN_QUORATE
+    return flags
+
+
+def resume(core: Core) -> float:
+    """Agree at once if the grants that this node waited for have ended. Otherwise return when they expire."""
+    membership = core.membership
+    if membership.state is not State.GATHER or not membership.waiting:
+        return inf
+    until = grants.waits_until(core, candidates(core))
+    if until > core.now:
+        return until
+    membership.join_deadline = core.now
+    return inf
+
+
+def give_up(core: Core, cause: Cause, *, unilateral: bool) -> None:
+    """Agree on a ring without the nodes of `cause`; `unilateral`: no majority backs that."""
+    membership = core.membership
+    if not cause.nodes:
+        return
+    membership.failed.update(dict.fromkeys(cause.nodes))
+    membership.unilateral = membership.unilateral or unilateral
+    if membership.state is State.GATHER and core.detector.lease.members:
+        _overtake_proposal(core)
+    enter_gather(core, cause)
+
+
+def _overtake_proposal(core: Core) -> None:
+    """Make this node's joins as new as a proposal that may have got lost: those that wait for it ignore older ones."""
+    membership = core.membership
+    membership.refused_ring_seq = max(membership.refused_ring_seq, membership.token_ring_seq + commit.RING_SEQ_STEP)
+
+
+def add_candidate(core: Core, nodeid: NodeId) -> None:
+    """Add a node to proc. The failure detector counts its silence from now."""
+    if nodeid not in core.membership.proc:
+        core.membership.proc[nodeid] = None
+        heartbeats.note_heard(core, nodeid)
+
+
+def readmit(core: Core, nodes: list[NodeId]) -> None:
+    """Gather with nodes that have passed their probation."""
+    for nodeid in nodes:
+        add_candidate(core, nodeid)
+    if nodes:
+        enter_gather(core, Cause(CauseKind.READMITTED, tuple(nodes)))
 
 
 def candidates(core: Core) -> set[NodeId]:
@@ -136,7 +163,7 @@ def meet(core: Core, sender: NodeId, cause: Cause) -> None:
     """
     membership = core.membership
     if membership.settled:
-        membership.proc.setdefault(sender)
+        add_candidate(core, sender)
         enter_gather(core, cause)
     elif len(membership.newcomers) < PROCESSOR_COUNT_MAX:
         membership.newcomers.setdefault(sender, cause)
@@ -146,11 +173,10 @@ def settle(core: Core) -> None:
     """The token came round once after the installation: all members have installed the ring. Meet who waits."""
     membership = core.membership
     membership.settled = True
-    # This visit has begun to wait for the next one as while the ring formed.
-    core.ordering.token_deadline = core.ordering.token_seen_at + core.parameters.token_timeout_s
     newcomers, membership.newcomers = membership.newcomers, {}
+    for nodeid in newcomers:
+        add_candidate(core, nodeid)
     if newcomers:
-        membership.proc.update(dict.fromkeys(newcomers))
         enter_gather(core, next(iter(newcomers.values())))
 
 
@@ -167,15 +193,8 @@ def handle_join(core: Core, join: Join) -> None:
     membership.token_ring_seq = max(membership.token_ring_seq, join.ring_seq)
     stored_number.look_ahead(core)
     sender = join.system_from
-    if sender != core.me and not join.is_leave:
-        apart.note_heard(core, join)
-        if sender in membership.memb:
-            core.detector.suspicion.heard[sender] = core.now
-            if not core.may_have_waited(core.now):
-                core.detector.suspicion.sure_at[sender] = core.now
-        if apart.is_kept_apart(core, sender, join):
-            apart.tell_why(core, sender)
-            return
+    if sender != core.me and not _note_sender(core, join):
+        return
     if _is_stale(core, join):
         if join.is_leave and sender in membership.memb and membership.state is not State.OPERATIONAL:
             # Others were quicker, and a ring without it is being tried.
@@ -195,39 +214,36 @@ def handle_join(core: Core, join: Join) -> None:
     if join.is_leave:
         (membership.crashed if join.is_will else membership.leavers).add(sender)
         if changed and membership.state is State.GATHER:
-            # A ring with it may have been proposed, and the token may have got lost with it before it came to us.
-            membership.refused_ring_seq = max(
-                membership.refused_ring_seq, membership.token_ring_seq + commit.RING_SEQ_STEP
-            )
+            _overtake_proposal(core)
     if changed or membership.state is not State.GATHER:
         enter_gather(core, _cause(core, join))
-    if sender != core.me and not join.is_leave:
-        _listen(core, join)
-    if membership.untold:
-        untold.listen(core, join, candidates(core))
     # A sender whose view equals ours (now) has agreed, also when its join is what made us equal.
     if join.is_leave or join.clipped:
         return
-    if set(join.proc_list) == membership.proc.keys() and set(join.failed_list) == membership.failed.keys():
+    if join.flags & JOIN_WAITS and sender != core.me:
+        membership.waited_at = core.now
+        membership.consensus.discard(sender)
+    elif set(join.proc_list) == membership.proc.keys() and set(join.failed_list) == membership.failed.keys():
         membership.consensus.add(sender)
         _commit_if_agreed(core)
 
 
-def _listen(core: Core, join: Join) -> None:
-    """Note who hears whom."""
-    hearing = core.detector.hearing
-    hearing.note(join)
-    if join.system_from in core.membership.proc:
-        # Its table may say the same as before: who proposes rings in vain counts from 1 each time.
-        core.detector.suspicion.heard[join.system_from] = core.now
-    if hearing.careful:
-        # The representative waits to be told that each node hears the one before it.
-        ring = sorted(candidates(core))
-        if core.me in ring and hearing.is_news(ring[ring.index(core.me) - 1]):
-            core.membership.join_deadline = core.now
-    if join.system_from in core.lending.unreached and hearing.is_heard_by(join.system_from):
-        core.lending.is_reachable(join.system_from)
-    apart.follow(core, join)
+def _note_sender(core: Core, join: Join) -> bool:
+    """Tell the detector what another node's join or leave shows. Return False if the sender is kept in quarantine."""
+    membership, sender = core.membership, join.system_from
+    if join.is_leave or core.me in join.failed_list:
+        grants.release(core, sender, join.ring_seq, gone=join.is_leave)
+        resume(core)
+    if join.is_leave:
+        return True
+    heartbeats.note_heard(core, sender)
+    if join.flags & JOIN_LEASE:
+        membership.without_lease.discard(sender)
+    elif len(membership.without_lease) < PROCESSOR_COUNT_MAX:
+        membership.without_lease.add(sender)
+    if len(join.proc_list) == 1:
+        core.lending.is_reachable(sender)
+    return not admission.ignores(core, sender, join)
 
 
 def is_late(core: Core, sender: NodeId, ring_seq: int) -> bool:
@@ -288,7 +304,10 @@ def _is_stale(core: Core, join: Join) -> bool:
     if membership.state is State.OPERATIONAL:
         if join.is_leave and sender not in membership.memb:
             return True
-        return core.me in join.failed_list or (sender in membership.memb and join.ring_seq < membership.ring.seq)
+        if sender in membership.memb and join.ring_seq < membership.ring.seq:
+            return True
+        # In a ring with a lease, a node that is excluded acts at once: the others wait for its answer.
+        return core.me in join.failed_list and sender not in core.detector.lease.members
     if membership.state not in (State.COMMIT, State.RECOVERY):
         return False
     if sender not in membership.new_memb:
@@ -334,7 +353,7 @@ def _merge(core: Core, join: Join) -> None:
     is_apart = core.me in join.failed_list and sender != core.me
     for nodeid in (sender,) if is_apart else join.proc_list:
         if nodeid not in membership.proc and len(membership.proc) < PROCESSOR_COUNT_MAX:
-            membership.proc[nodeid] = None
+            add_candidate(core, nodeid)
             # Until it speaks itself: somebody who starts may hear an old will of it before.
             # Not so if the sender has given it up: that raises the sender's number above the will's.
             if nodeid not in join.failed_list:
@@ -342,25 +361,40 @@ def _merge(core: Core, join: Join) -> None:
             if nodeid != sender and is_late(core, nodeid, 0):
                 # It has said goodbye since the sender saw it.
                 membership.failed[nodeid] = None
+            elif nodeid not in join.failed_list and not admission.admit(core, nodeid):
+                membership.failed[nodeid] = None
     if core.me in join.failed_list:
-        # It gave us up, so the two of us cannot be in one ring now.
-        if sender != core.me:
-            untold.give_up(core, sender, core.now)
-            # It may have quorum without this node soon.
-            core.detector.alone_deadline = min(core.detector.alone_deadline, core.now)
-    elif sender in membership.memb:
-        # Only a member knows who of the old ring has gone; a stranger's list is about another ring.
+        # It gave us up, so the two of us cannot be in one ring now. Whoever has no majority behind it yields.
+        if sender != core.me and sender in membership.proc:
+            membership.failed[sender] = None
+            if sender in membership.memb and not join.flags & JOIN_UNILATERAL:
+                membership.unilateral = True
+    elif join.flags & JOIN_UNILATERAL and sender in membership.memb and _is_outvoted(core, join):
+        membership.failed[sender] = None
+    elif sender in membership.memb or (join.flags & JOIN_QUORATE and not admission.is_strict(core)):
+        # Only a member knows who of the old ring has gone; a stranger's list is about another ring, but a
+        # quorate one decides whom it takes in.
         # A leave names none but its sender as failed, and leaves the others out; a will may know less than we do.
         leaves_out = join.is_leave and not join.is_will
         gone = set(membership.memb).difference(join.proc_list) if leaves_out else join.failed_list
         for nodeid in gone:
             if nodeid != core.me and nodeid in membership.proc:
-                if untold.may_be_alive(join):
-                    untold.give_up(core, nodeid, core.now)
                 membership.failed.setdefault(nodeid)
                 if leaves_out and not is_late(core, nodeid, 0):
                     # Its own goodbye may be lost, and what it said in this ring may still be on its way.
                     membership.farewells[nodeid] = membership.ring.seq + 1, core.now + core.parameters.join_timeout_s
+
+
+def _is_outvoted(core: Core, join: Join) -> bool:
+    """Whether the sender alone has given up nodes that answer this one, and a majority is left without the sender."""
+    others = [nodeid for nodeid in evidence.peers(core) if nodeid != join.system_from]
+    answering = evidence.responsive(core, others)
+    if set(answering).isdisjoint(join.failed_list):
+        return False
+    if core.detector.is_majority([core.me, *answering]):
+        return True
+    core.membership.unilateral = True
+    return False
 
 
 def _commit_if_agreed(core: Core) -> None:
@@ -377,22 +411,10 @@ def _commit_if_agreed(core: Core) -> None:
         membership.proc = {core.me: None}
         membership.failed = {}
         commit.propose(core)
-    elif nodes and min(nodes) == core.me and core.detector.hearing.shows_to_work(nodes):
-        membership.consensus.difference_update(_fallen_silent(core, nodes))
-        if not nodes <= membership.consensus or untold.is_waiting(core) or core.detector.hearing.somebody_waits(nodes):
-            return
+    elif nodes and min(nodes) == core.me and grants.waits_until(core, nodes) <= core.now:
         if membership.join_deadline <= core.now:
             send_join(core)
         commit.propose(core)
-
-
-def _fallen_silent(core: Core, nodes: set[NodeId]) -> list[NodeId]:
-    """Members that have agreed long ago, and may have been cut off since: all who pass the commit token on would count
-    on them for their quorum."""
-    if not core.detector.suspicion.silence_s:
-        return []
-    since = core.now - SILENT_JOINS * join_interval_s(core)
-    return [nodeid for nodeid, at in core.detector.suspicion.heard.items() if at < since and nodeid in nodes]
 
 
 def exclude(core: Core, nodes: Collection[NodeId]) -> None:
@@ -406,7 +428,6 @@ def exclude(core: Core, nodes: Collection[NodeId]) -> None:
     for nodeid in here:
         membership.proc.pop(nodeid, None)
         membership.failed.pop(nodeid, None)
-        membership.untold.pop(nodeid, None)
         membership.newcomers.pop(nodeid, None)
         membership.consensus.discard(nodeid)
     if membership.state is State.GATHER and here:
@@ -423,23 +444,3 @@ def fail_to_receive(core: Core) -> None:
     membership.failures_to_receive += 1
     membership.failed.setdefault(core.me)
     enter_gather(core, Cause(CauseKind.FAILED_TO_RECEIVE, (core.me,)))
-
-
-def consensus_expired(core: Core) -> None:
-    """Not everybody agreed in time (they are given up), or all did but the representative never proposed."""
-    membership, detector = core.membership, core.detector
-    membership.consensus_deadline = inf
-    nodes = candidates(core)
-    if nodes <= membership.consensus:
-        membership.consensus = {core.me}
-        core.ordering.expect_token_by(core.now + core.parameters.token_timeout_s)
-        return
-    if detector.hearing.needs_time:
-        membership.consensus_deadline = membership.join_deadline
-        return
-    core.stats.consensus_timeouts += 1
-    silent = sorted(detector.hearing.silent(membership.proc, nodes) or nodes - membership.consensus)
-    core.log("notice", f"no agreement within the consensus timeout; giving up node {', '.join(map(str, silent))}")
-    for nodeid in silent:
-        untold.give_up(core, nodeid, detector.suspicion.heard.get(nodeid, -inf))
-    enter_gather(core, Cause(CauseKind.NO_ANSWER, tuple(silent)))

@@ -3,10 +3,12 @@
 from totemd.errors import BadPacket
 from totemd.ids import NodeId, RingId
 from totemd.totem.core import Core, State
+from totemd.totem.detector import grants, rings
 from totemd.totem.membership import commit
 from totemd.totem.ordering.circulation import begin_lap, forward_token, start_token_timers
 from totemd.totem.ordering.sequence import MASK, precedes
 from totemd.wire.packets import (
+    LEASE_WITHHELD,
     CommitEntry,
     CommitToken,
     Mcast,
@@ -20,6 +22,10 @@ UNSET_ARU = 0xFFFFFFFF
 
 def enter_recovery(core: Core, token: CommitToken) -> None:
     """Pass the complete commit token on and queue every old message that somebody may lack."""
+    timeouts = commit.timeouts_of(token)
+    if not grants.is_covered(core, max(timeouts, default=0.0)):
+        # Another member wants a longer failure timeout, which has to be on the disk first. The token is sent again.
+        return
     membership = core.membership
     core.stats.recovery_entered += 1
     membership.change_state(State.RECOVERY)
@@ -28,8 +34,15 @@ def enter_recovery(core: Core, token: CommitToken) -> None:
     membership.recovered.clear()
     membership.commit_seq = (token.token_seq + 1) & MASK
     commit.pass_on(
-        core, CommitToken(core.me, membership.commit_seq, token.ring, token.memb_index, token.members, token.entries)
+        core,
+        CommitToken(
+            core.me, membership.commit_seq, token.ring, token.memb_index, token.members, token.entries, token.leases
+        ),
     )
+    membership.tried_timeouts = timeouts
+    withheld = [nodeid for nodeid, lease in zip(token.members, token.leases, strict=False) if lease & LEASE_WITHHELD]
+    membership.tried_withheld = tuple(withheld) if timeouts else ()
+    rings.recovery_begins(core)
     _plan(core, dict(zip(token.members, token.entries, strict=True)))
     membership.install_seq = 0
     # Counters of an earlier attempt would let this node install before the others.

@@ -66,18 +66,27 @@ class Membership:
         # Gather. Sets that are sent keep their order of arrival, as dict keys.
         self.proc: dict[NodeId, None] = {}
         self.failed: dict[NodeId, None] = {}
-        self.untold: dict[NodeId, float] = {}
         self.consensus: set[NodeId] = set()
         self.leavers: set[NodeId] = set()
         self.crashed: set[NodeId] = set()
         """Nodes whose last will was heard since the last installation."""
         self.look_around_until = 0.0
         """A node that has just started forms no ring of its own before this: the others may be about to answer."""
+        self.waiting = False
+        """Whether this node's last join said that it waits for a grant to expire."""
+        self.waited_at = -inf
+        """When another node's join last said so."""
+        self.unilateral = False
+        """Whether this node has given up nodes without a majority's backing, since the last installation."""
+        self.fresh = True
+        """Whether this incarnation has not yet been in a ring with others."""
         self.failed_to_receive = False
         self.failures_to_receive = 0
         # What other nodes have said
         self.features: dict[NodeId, int] = {}
         """The features in each node's last join."""
+        self.without_lease: set[NodeId] = set()
+        """Nodes whose last join said that they take no part in failure detection and the lease."""
         self.shown_seqs: dict[NodeId, int] = {}
         """The ring number in each node's last join."""
         self.wills: dict[NodeId, int] = {}
@@ -120,8 +129,10 @@ class Membership:
         """The token_seq with which the complete commit token was passed on."""
         self.commit_answer_s = inf
         """How soon the commit token is sent again; inf: only after the usual retransmit timeout."""
-        self.attempt_s = inf
-        self.attempts_lost = 0
+        self.tried_timeouts: tuple[float, ...] = ()
+        """The failure timeout of each node of `new_memb`; empty if that ring has no lease."""
+        self.tried_withheld: tuple[NodeId, ...] = ()
+        """Those that withhold their votes at first."""
         self.recovery_queue: deque[Mcast] = deque()
         self.recovered: set[int] = set()
         """Old messages that have been sent again on the ring that is being tried."""

@@ -5,7 +5,6 @@ from typing import Final
 
 from totemd.ids import NodeId
 from totemd.totem.core import Core, State
-from totemd.totem.detector.state import token_seen
 from totemd.totem.ordering.state import LAP_ANSWER_S, LAP_PATIENCE
 from totemd.wire.packets import PacketType
 
@@ -58,7 +57,7 @@ def _search_again_s(core: Core) -> float:
     """A search gets lost as easily as the token did: in a large ring it takes several."""
     answer_s = _lap_answer_s(core)
     again_s: float = answer_s * (1 << min(core.ordering.searches // SEARCHES_ALIKE, SEARCHES_DOUBLED))
-    return again_s if core.detector.late_s == inf else min(again_s, max(SEARCH_S, answer_s))
+    return min(again_s, max(SEARCH_S, answer_s)) if core.detector.guards else again_s
 
 
 def _lap_answer_s(core: Core) -> float:
@@ -116,17 +115,13 @@ def _warn_of_late_token(core: Core) -> None:
 
 def start_token_timers(core: Core) -> None:
     """Count the token's absence from now."""
-    membership, ordering = core.membership, core.ordering
-    now, recorder = core.now, core.recorder
+    now, ordering, recorder = core.now, core.ordering, core.recorder
     if now >= recorder.ends_at:
         recorder.turn(now)
     recorder.visits += 1
     if now - ordering.token_seen_at > recorder.longest_s and ordering.token_seen_at:
         recorder.longest_s = now - ordering.token_seen_at
-    token_seen(core)
     ordering.token_seen_at = now
     ordering.token_deadline = now + core.parameters.token_timeout_s
-    if not membership.settled or membership.state is not State.OPERATIONAL:
-        ordering.token_deadline = min(ordering.token_deadline, now + membership.attempt_s)
     ordering.token_warned = False
     ordering.retransmit_deadline = now + core.parameters.token_retransmit_timeout_s

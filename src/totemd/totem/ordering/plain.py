@@ -13,7 +13,7 @@ from totemd.totem.ordering.delivery import deliver, note_received_by_all
 from totemd.totem.ordering.flow import window_packets
 from totemd.totem.ordering.sending import send_queued
 from totemd.totem.ordering.sequence import MASK, precedes_or_equals
-from totemd.totem.ordering.token import RING_SEQ_END, note_idleness, share
+from totemd.totem.ordering.token import RING_SEQ_END, note_idleness, note_rotation, share
 from totemd.wire.packets import PLAIN_TOKEN_HEAD, PLAIN_TOKEN_SIZE, pack_plain_token, unpack_plain_token
 
 
@@ -48,6 +48,7 @@ def visit_plainly(core: Core, data: bytes, sender: NodeId) -> bool:
     upper = core.upper
     core.stats.orf_token_rx += 1
     note_idleness(core, seq)
+    retrans_flg = note_rotation(core, retrans_flg, aru, seq)
     if not aru == ordering.last_aru == ordering.safe_up_to == window.released:
         note_received_by_all(core, aru)
     if awaited := upper.waits_for_token():

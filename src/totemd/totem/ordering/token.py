@@ -9,7 +9,7 @@ from totemd.ids import RingId
 from totemd.limits import RETRANSMIT_ENTRIES_MAX, SEQUENCE_WINDOW
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import Core, State
-from totemd.totem.lending.resting import note_visit, pass_on, show_aru
+from totemd.totem.lending.resting import US_PER_S, note_visit, pass_on, show_aru
 from totemd.totem.membership.gather import enter_gather, fail_to_receive, settle
 from totemd.totem.membership.install import install_ring
 from totemd.totem.membership.recovery import count_rotations
@@ -56,6 +56,7 @@ def handle_token(core: Core, token: OrfToken) -> None:
         core.stats.implausible_tokens += 1
         return
     note_idleness(core, token.seq)
+    retrans_flg = note_rotation(core, token.retrans_flg, token.aru, token.seq)
     if not operational and core.now - ordering.progress_at > 2 * core.parameters.token_timeout_s:
         enter_gather(core, Cause(CauseKind.RECOVERY_STALLED))
         return
@@ -93,7 +94,7 @@ def handle_token(core: Core, token: OrfToken) -> None:
     ordering.my_token_seq = token.token_seq
 
     target = note_visit(core, token.target)
-    retrans_flg, install = token.retrans_flg, False
+    install = False
     if not operational:
         retrans_flg, install = count_rotations(core, retrans_flg, seq, aru)
         if install:
@@ -113,6 +114,20 @@ def handle_token(core: Core, token: OrfToken) -> None:
     core.upper.token_sent()
     if operational and not membership.settled and membership.state is State.OPERATIONAL:
         settle(core)
+
+
+def note_rotation(core: Core, retrans_flg: int, aru: int, seq: int) -> int:
+    """Tell the detector of a visit, and return the retrans_flg to pass on. Once a ring with a lease has settled, that
+    field says for how many microseconds the token has rested at the representative before this rotation."""
+    membership, detector = core.membership, core.detector
+    if membership.state is not State.OPERATIONAL or not membership.settled or not detector.guards:
+        detector.lease.token_arrived(core.now, 0.0)
+        return retrans_flg
+    if membership.ring.rep == core.me:
+        retrans_flg = 0
+    detector.lease.token_arrived(core.now, max(0, retrans_flg) / US_PER_S)
+    detector.note_progress(core.now, aru, seq)
+    return retrans_flg
 
 
 def note_idleness(core: Core, seq: int) -> None:

@@ -1,0 +1,109 @@
+"""Connects the ring's quorum lease to the quorum service and to the disk (protocol/, chapter "Quorum lease")."""
+
+from collections.abc import Collection, Mapping
+from math import ceil
+from struct import Struct
+from typing import TYPE_CHECKING, Final
+
+from totemd.config.timing import FAILURE_TIMEOUT_MAX_S
+from totemd.ids import NodeId
+from totemd.services.pauses import PAUSE_MAX_S
+
+if TYPE_CHECKING:
+    from totemd.config.model import Configuration
+    from totemd.node.node import Node
+
+BOUND_FILE: Final = "lease_bound"
+"""The state file with the longest failure timeout and pause for which this node may have made grants, in ms."""
+_BOUND: Final = Struct("<I")
+_TIMER: Final = "lease bound"
+LOWER_AFTER_S: Final = 10.0
+"""How often a bound above the configured failure timeout is checked for whether it is still needed."""
+
+
+class NodeVoting:
+    """Implements `totem.detector.state.Voting`. Without a quorum provider a majority of the listed votes decides."""
+
+    def __init__(self, node: "Node", *, restarted: bool) -> None:
+        self._node = node
+        self._restarted = restarted
+        self._configuration: Configuration | None = None
+        self._votes: Mapping[NodeId, int] = {}
+        self._granted: Collection[NodeId] | None = None
+        data = node.files.load(BOUND_FILE)
+        stored_ms = _BOUND.unpack(data)[0] if data is not None and len(data) == _BOUND.size else 0
+        self._asked_s: float = min(stored_ms / 1000, FAILURE_TIMEOUT_MAX_S + PAUSE_MAX_S)
+        """What the disk holds, or will when it has answered."""
+        self._stored_s = self._asked_s
+
+    def start(self) -> None:
+        """Honour the grants of the previous incarnation, and store the configured failure timeout for the next."""
+        node = self._node
+        bound_s = max(self._stored_s, node.configuration.totem.silence_s)
+        if self._restarted and bound_s:
+            node.ring.assume_previous_grants(bound_s, node.now)
+        node.ring.bound_stored(self._stored_s, node.now)
+        self.store_bound(bound_s)
+
+    def votes(self) -> Mapping[NodeId, int]:
+        configuration = self._node.nodelists.in_force
+        if configuration is not self._configuration:
+            self._configuration, self._votes = configuration, configuration.votes
+        return self._votes
+
+    def suffice(self, members: Collection[NodeId]) -> bool:
+        node = self._node
+        if node.votequorum is not None:
+            return node.votequorum.would_be_quorate(members)
+        votes = node.configuration.votes
+        expected = max(node.configuration.quorum.expected_votes, sum(votes.values()))
+        return 2 * sum(votes.get(nodeid, 0) for nodeid in members) > expected
+
+    def claims_quorum(self) -> bool:
+        node = self._node
+        if node.votequorum is not None:
+            # While services synchronize, the verdict of the previous ring stands.
+            return node.votequorum.claims_quorum
+        members = () if node.membership is None else node.membership.members
+        return self.suffice(members if self._granted is None else self._granted)
+
+    def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
+        self._granted = granted
+        if self._node.votequorum is not None:
+            self._node.votequorum.count_only(granted, withheld)
+
+    def store_bound(self, seconds: float) -> None:
+        if seconds > self._asked_s:
+            self._write(seconds)
+        self._plan_lowering()
+
+    def _write(self, seconds: float) -> None:
+        node, milliseconds = self._node, ceil(seconds * 1000)
+        self._asked_s = milliseconds / 1000
+
+        def stored(error: str | None) -> None:
+            if error is not None:
+                text = f"cannot store {BOUND_FILE}: {error}; after a restart this node may vote too early"
+                node.log("err", "TOTEM", text)
+            self._note_stored(min(milliseconds / 1000, self._asked_s))
+
+        # Until the disk has answered it may hold either value.
+        self._note_stored(min(self._stored_s, self._asked_s))
+        node.files.persist(BOUND_FILE, _BOUND.pack(milliseconds), stored)
+
+    def _note_stored(self, seconds: float) -> None:
+        if seconds != self._stored_s:
+            self._stored_s = seconds
+            self._node.ring.bound_stored(seconds, self._node.now)
+
+    def _plan_lowering(self) -> None:
+        node = self._node
+        if self._asked_s > node.configuration.totem.silence_s + 0.001:
+            node.timers.set(_TIMER, node.now + LOWER_AFTER_S, self._lower)
+
+    def _lower(self) -> None:
+        """Shorten the wait after a restart once the long grants have expired."""
+        needed_s = self._node.ring.needed_bound_s(self._node.now)
+        if needed_s < self._asked_s - 0.001:
+            self._write(needed_s)
+        self._plan_lowering()

@@ -1,0 +1,46 @@
+"""An operator ends a node's quarantine wait on all members (protocol/, chapter "Quarantine")."""
+
+from struct import Struct
+from typing import Final, Protocol
+
+from totemd.errors import BadPacket, Code, ServiceError
+from totemd.ids import NodeId
+from totemd.services.base import Host, ServiceId
+from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
+
+READMIT_FUNCTION: Final = 3
+_NODEID: Final = Struct("<I")
+
+
+class QuarantiningRing(Protocol):
+    """What this needs of the ring."""
+
+    def is_quarantined(self, nodeid: NodeId) -> bool:
+        """Return whether the ring keeps the node out."""
+
+    def readmit(self, nodeid: NodeId, now: float) -> None:
+        """End the node's wait."""
+
+
+class Readmissions:
+    """Each member keeps its own record of quarantined nodes, so the request goes through the total order."""
+
+    def __init__(self, host: Host, ring: QuarantiningRing) -> None:
+        self._host = host
+        self._ring = ring
+
+    def request(self, nodeid: NodeId) -> None:
+        """End the wait of a node. ServiceError: NOT_EXIST (it is not quarantined), TRY_AGAIN."""
+        if not self._ring.is_quarantined(nodeid):
+            raise ServiceError(Code.NOT_EXIST, f"node {nodeid} is not quarantined by this ring")
+        header = encode_service_header(ServiceId.NODELISTS, READMIT_FUNCTION, SERVICE_HEADER_SIZE + _NODEID.size)
+        if self._host.sync_in_progress or not self._host.multicast(header + _NODEID.pack(nodeid)):
+            raise ServiceError(Code.TRY_AGAIN, "the ring is synchronizing, or the send queue is full")
+
+    def receive(self, sender: NodeId, message: bytes) -> None:
+        """Handle a member's request."""
+        if len(message) < SERVICE_HEADER_SIZE + _NODEID.size:
+            raise BadPacket("readmission truncated", f"{len(message)} bytes")
+        (nodeid,) = _NODEID.unpack_from(message, SERVICE_HEADER_SIZE)
+        self._host.log("notice", f"the quarantine wait of node {nodeid} was ended on node {sender}")
+        self._ring.readmit(nodeid, self._host.now)

@@ -1,0 +1,163 @@
+"""Who is kept out of the ring, and when it may return (protocol/, chapter "Quarantine").
+
+Both sides of a split keep a case for each node of the other. Neither starts a gather until nobody objects.
+"""
+
+from math import inf
+from typing import Final
+
+from totemd.ids import NodeId
+from totemd.totem.core import Core
+from totemd.totem.detector import evidence
+from totemd.totem.detector.quarantine import Case, Reason
+from totemd.wire.heartbeat import OBJECTS, PROBED, WAITING, Condition
+from totemd.wire.packets import JOIN_FRESH, JOIN_LEASE, Join
+
+IDLE_S: Final = 1.0
+"""How often heartbeats tell an excluded node that it has to wait."""
+
+_BROKEN: Final = (Condition.SILENT, Condition.DEAF, Condition.NO_UNICAST)
+"""No ring works over such a link, however much a vote is needed."""
+
+
+def is_strict(core: Core) -> bool:
+    """Whether this ring has quorum without the excluded nodes. If not, their votes are needed and nobody waits."""
+    return core.detector.is_majority(core.membership.memb) and core.detector.voting.claims_quorum()
+
+
+def is_waiting(core: Core, case: Case) -> bool:
+    """Whether the quarantine wait of a node still applies."""
+    return core.now < case.not_before and is_strict(core)
+
+
+def is_on_probation(core: Core, nodeid: NodeId, case: Case) -> bool:
+    """Whether the links of an excluded node are to be tested now."""
+    if not case.is_present(core.now) or is_waiting(core, case):
+        return False
+    return not is_refused_by(core, nodeid, core.now, WAITING)
+
+
+def is_refused_by(core: Core, nodeid: NodeId, now: float, flag: int = OBJECTS) -> bool:
+    """Whether a node of another ring has recently said that it objects to this one."""
+    link = core.detector.links.get(nodeid)
+    said = None if link is None or now - link.heartbeat_at > 2 * IDLE_S else link.reports.get(core.me)
+    return said is not None and bool(said.flags & flag)
+
+
+def bars(core: Core, nodeid: NodeId) -> bool:
+    """Whether this node refuses a ring with a node that others propose: it has to wait, or fails its probation."""
+    case = core.detector.quarantine.cases.get(nodeid)
+    if case is None or case.admitted or core.now < case.passed_until:
+        return False
+    if is_waiting(core, case):
+        return True
+    condition = core.detector.link(nodeid, core.now).condition(core.now, core.detector.timing)
+    return condition not in (Condition.GOOD, Condition.UNKNOWN) if is_strict(core) else condition in _BROKEN
+
+
+def objects(core: Core, nodeid: NodeId) -> bool:
+    """Whether this node ignores an excluded node's attempts to join."""
+    case = core.detector.quarantine.cases.get(nodeid)
+    if case is None or case.admitted or core.now < case.passed_until:
+        return False
+    return is_strict(core) or bars(core, nodeid)
+
+
+def ignores(core: Core, sender: NodeId, join: Join | None = None) -> bool:
+    """Whether a packet from outside the ring must not start or change a gather."""
+    detector = core.detector
+    case = detector.quarantine.cases.get(sender)
+    if case is None or case.admitted:
+        return False
+    if join is not None and not join.flags & JOIN_LEASE:
+        # It could not take part in a probation.
+        detector.quarantine.close(sender, core.now)
+        return False
+    if join is not None and join.flags & JOIN_FRESH and case.reason is Reason.SILENT:
+        detector.quarantine.forgive(sender, core.now)
+        return False
+    note_present(core, sender)
+    invited = join is not None and core.me in join.proc_list and core.me not in join.failed_list
+    if invited and not objects(core, sender):
+        case.admitted = True
+    return not case.admitted
+
+
+def admit(core: Core, nodeid: NodeId) -> bool:
+    """Accept a node that another one has made a candidate, unless it is barred."""
+    if bars(core, nodeid):
+        return False
+    if nodeid in core.detector.quarantine.cases:
+        core.detector.quarantine.cases[nodeid].admitted = True
+    return True
+
+
+def note_present(core: Core, nodeid: NodeId) -> None:
+    """Record a sign of life from an excluded node."""
+    case = core.detector.quarantine.cases.get(nodeid)
+    if case is not None:
+        case.heard_at = core.now
+        core.detector.wake(core.now)
+
+
+def judge_probations(core: Core) -> None:
+    """Update the probation of every excluded node that is present."""
+    detector, now, timing = core.detector, core.now, core.detector.timing
+    strict = is_strict(core)
+    members = [nodeid for nodeid in core.membership.memb if nodeid != core.me]
+    for nodeid, case in detector.quarantine.cases.items():
+        if case.admitted or not is_on_probation(core, nodeid, case):
+            case.clean_since = inf
+            continue
+        link, said = detector.link(nodeid, now), evidence.report_of(core, nodeid, core.me)
+        condition = link.condition(now, timing)
+        if said is None:
+            clean = False
+        elif strict:
+            clean = condition is Condition.GOOD and said.condition == Condition.GOOD
+        else:
+            clean = condition not in _BROKEN and said.condition not in _BROKEN
+        case.clean_since = min(case.clean_since, now) if clean else inf
+        if said is not None and clean and link.carries(full_size=False) and now - link.answered_at <= timing.lease_s:
+            proven = link.carries(full_size=True) and said.flags & PROBED
+            if not strict or (proven and now - case.clean_since >= case.probation_s(timing)):
+                case.passed_until = now + timing.lease_s
+        if now >= detector.judge_evidence_at:
+            _update_evidence(core, nodeid, case, members)
+    if now >= detector.judge_evidence_at:
+        detector.judge_evidence_at = now + timing.timeout_s
+
+
+def _update_evidence(core: Core, nodeid: NodeId, case: Case, members: list[NodeId]) -> None:
+    measured = evidence.paths(core, [*members, nodeid])
+    faults = evidence.faults_of(nodeid, measured)
+    reason = evidence.reason_for(nodeid, measured)
+    # A node that is heard at times and silent at others keeps the reason for which it was excluded.
+    if faults and (reason is not Reason.SILENT or case.reason in (Reason.SILENT, Reason.CUT)):
+        case.evidence = faults
+        if reason is not Reason.SILENT and case.reason is not Reason.FLAPPING:
+            case.reason = reason
+
+
+def ready_to_return(core: Core) -> list[NodeId]:
+    """Admit and return the excluded nodes to which nobody objects. Those about to pass are waited for, so that a whole
+    partition returns in one membership change."""
+    now, timing, cases = core.now, core.detector.timing, core.detector.quarantine.cases
+    ready = [nodeid for nodeid, case in cases.items() if now < case.passed_until and _is_welcome(core, nodeid)]
+    if not ready:
+        return []
+    longest_s = max([now - cases[nodeid].clean_since - cases[nodeid].probation_s(timing) for nodeid in ready])
+    others = [case for nodeid, case in cases.items() if nodeid not in ready and case.clean_since != inf]
+    if others and is_strict(core) and longest_s < timing.late_s:
+        return []
+    for nodeid in ready:
+        cases[nodeid].admitted = True
+    return ready
+
+
+def _is_welcome(core: Core, nodeid: NodeId) -> bool:
+    said = evidence.report_of(core, nodeid, core.me)
+    if said is None or said.flags & OBJECTS:
+        return False
+    reports = [evidence.report_of(core, member, nodeid) for member in core.membership.memb if member != core.me]
+    return not any(report is not None and report.flags & OBJECTS for report in reports)

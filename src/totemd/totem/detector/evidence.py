@@ -1,0 +1,99 @@
+"""What this node and its peers have measured, put together (protocol/, chapter "Failure detection")."""
+
+from collections import Counter
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from totemd.ids import NodeId
+from totemd.totem.core import Core
+from totemd.totem.detector.blame import Cut, Measurement
+from totemd.totem.detector.quarantine import Reason
+from totemd.wire.heartbeat import Condition, PeerReport
+
+_CONDITIONS: Final = {int(condition): condition for condition in Condition if condition is not Condition.UNKNOWN}
+
+_REASONS: Final = {
+    Condition.SLOW: Reason.DELAY,
+    Condition.LOSSY: Reason.LOSS,
+    Condition.NO_UNICAST: Reason.UNICAST,
+    Condition.NO_LARGE: Reason.MTU,
+}
+
+
+def peers(core: Core) -> list[NodeId]:
+    """Return the other members, or candidates while a ring forms, but for those known to have no failure detector."""
+    membership = core.membership
+    return [
+        nodeid
+        for nodeid in membership.proc
+        if nodeid != core.me and nodeid not in membership.failed and nodeid not in membership.without_lease
+    ]
+
+
+def responsive(core: Core, nodes: Collection[NodeId]) -> list[NodeId]:
+    """Return those of the nodes that have recently answered this one, by a heartbeat or by passing the token."""
+    detector = core.detector
+    since = core.now - detector.timing.responsive_s
+    by_token = core.membership.new_memb if detector.lease.lap_begun_at >= since else ()
+    return [nodeid for nodeid in nodes if nodeid in by_token or detector.link(nodeid, core.now).answered_at >= since]
+
+
+def report_of(core: Core, reporter: NodeId, about: NodeId) -> PeerReport | None:
+    """Return what one node currently says about another."""
+    link = core.detector.links.get(reporter)
+    return None if link is None else link.report_on(about, core.now, core.detector.timing)
+
+
+def is_silent_to_all(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> bool:
+    """Whether neither this node nor any of the witnesses hears a node, and the token does not get past it."""
+    detector = core.detector
+    if core.now - detector.visited_at <= detector.timing.silent_s:
+        return False
+    if not detector.link(nodeid, core.now).is_silent(core.now, detector.timing):
+        return False
+    reports = [report_of(core, witness, nodeid) for witness in witnesses if witness != nodeid]
+    return all(report is None or report.condition in (Condition.SILENT, Condition.UNKNOWN) for report in reports)
+
+
+def paths(core: Core, nodes: Collection[NodeId]) -> dict[Cut, Measurement]:
+    """Return what is known of the paths among this node and the given ones."""
+    detector, now = core.detector, core.now
+    found: dict[Cut, Measurement] = {}
+    deaf: list[Cut] = []
+
+    def add(speaker: NodeId, listener: NodeId, condition: int, loss: float, round_trip_s: float) -> None:
+        if condition == Condition.DEAF:
+            deaf.append((listener, speaker))
+        elif condition in _CONDITIONS:
+            strain = min(1.0, max(loss, round_trip_s / detector.timing.slow_s))
+            found[speaker, listener] = Measurement(_CONDITIONS[condition], loss, round_trip_s, strain)
+
+    for nodeid in nodes:
+        link = detector.link(nodeid, now)
+        add(nodeid, core.me, link.condition(now, detector.timing), link.loss, link.round_trip_s)
+        for about in (core.me, *nodes):
+            report = link.report_on(about, now, detector.timing)
+            if report is not None and about != nodeid:
+                add(about, nodeid, report.condition, report.loss_percent / 100, report.round_trip_ms / 1000)
+    for cut in deaf:
+        # The listener's own report says more, if it has one.
+        if cut not in found or not found[cut].is_faulty:
+            found[cut] = Measurement(Condition.SILENT, 1.0, 0.0, 1.0)
+    return found
+
+
+def faults_of(nodeid: NodeId, measured: Mapping[Cut, Measurement]) -> dict[Cut, Measurement]:
+    """Return the faulty paths from and to a node."""
+    return {cut: path for cut, path in measured.items() if nodeid in cut and path.is_faulty}
+
+
+def reason_for(nodeid: NodeId, measured: Mapping[Cut, Measurement]) -> Reason:
+    """Name what is wrong with the links of a node."""
+    faults = faults_of(nodeid, measured).values()
+    reasons = Counter([_REASONS[path.condition] for path in faults if path.condition in _REASONS])
+    if reasons:
+        return reasons.most_common(1)[0][0]
+    is_heard = any(
+        nodeid == cut[1] or path.condition is not Condition.SILENT for cut, path in measured.items() if nodeid in cut
+    )
+    return Reason.CUT if faults and is_heard else Reason.SILENT

@@ -1,0 +1,135 @@
+"""Connects the lease to the ring and the quorum service (protocol/, chapter "Quorum lease")."""
+
+from collections.abc import Collection
+from math import inf
+from typing import Final
+
+from totemd.ids import NodeId
+from totemd.totem.core import Core, State
+from totemd.totem.detector.timing import Timing
+
+PAUSE_EXCHANGE_S: Final = 1.0
+"""How long heartbeats are sent after a pause was announced, to exchange the longer grants."""
+
+
+def assume_previous_grants(core: Core, bound_s: float) -> None:
+    """Honour the grants that the previous incarnation may have made, for a failure timeout and pause of `bound_s`."""
+    listed = core.detector.voting.votes()
+    until = core.now + Timing(bound_s, len(listed)).lease_s
+    core.detector.lease.restarted(listed.keys(), until, core.membership.ring.seq)
+
+
+def report(core: Core) -> None:
+    """Tell the quorum service which votes count now, and note when that may change."""
+    detector, lease, now = core.detector, core.detector.lease, core.now
+    counted: frozenset[NodeId] | None = None
+    detector.lease_deadline = inf
+    if lease.members:
+        granted = lease.granted(now).difference(core.membership.failed)
+        if core.me in lease.withheld and detector.is_majority(granted):
+            lease.release_outsiders()
+            granted = lease.granted(now).difference(core.membership.failed)
+        counted = None if len(granted) == len(lease.members) else frozenset(granted)
+        changes = [*lease.held_until().values(), lease.owes(lease.members)]
+        detector.lease_deadline = min([at for at in changes if at > now], default=inf)
+        detector.deadline = min(detector.deadline, detector.lease_deadline)
+    if counted != detector.counted:
+        detector.counted = counted
+        detector.voting.count_only(counted, () if lease.forfeited else lease.withheld)
+    if counted is None:
+        return
+    detector.wake(now)
+    forming = core.membership.state is not State.OPERATIONAL
+    if forming and not lease.forfeited and not detector.voting.claims_quorum():
+        lease.forfeit()
+
+
+def may_grant(core: Core, holder: NodeId) -> bool:
+    """Whether a member is still in this node's view: one that is being excluded gets no further grants."""
+    membership = core.membership
+    return membership.state is State.OPERATIONAL or (holder in membership.proc and holder not in membership.failed)
+
+
+def length_s(core: Core, holder: NodeId, asked_at: float) -> float:
+    """Return the length of a grant. It covers the holder's announced pause, and this node's own if the others need its
+    vote, as far as a restarted daemon would still honour it."""
+    detector = core.detector
+    if not detector.pauses:
+        return detector.timing.lease_s
+    until = detector.pauses.get(holder, 0.0)
+    if not detector.voting.suffice([nodeid for nodeid in core.membership.memb if nodeid != core.me]):
+        until = max(until, detector.pauses.get(core.me, 0.0))
+    pause_s = min(until - asked_at, detector.stored_bound_s - detector.timing.timeout_s)
+    return detector.timing.lease_s + max(0.0, pause_s)
+
+
+def release(core: Core, holder: NodeId, ring_seq: int, *, gone: bool = False) -> None:
+    """End the promise to a node that has left, or has stopped counting on this one, in ring `ring_seq` or later."""
+    if core.detector.lease.release(holder, ring_seq) and gone and holder in core.membership.memb:
+        core.detector.gone.add(holder)
+
+
+def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
+    """Return until when this node delays a ring of the candidates.
+
+    Safety does not need the wait, because a vote that is owed elsewhere is withheld. But a quorate node that waits
+    stays quorate, and the excluded side has learnt of the split by the time the new ring is installed.
+    """
+    detector = core.detector
+    until = detector.lease.owes(candidates)
+    if until <= core.now or not detector.voting.claims_quorum():
+        return -inf
+    members = [nodeid for nodeid in core.membership.memb if nodeid in candidates]
+    return until if detector.is_majority(candidates) or detector.voting.suffice(members) else -inf
+
+
+def is_covered(core: Core, bound_s: float) -> bool:
+    """Whether grants for a failure timeout and pause of `bound_s` may be made. If not, the disk is asked first."""
+    if bound_s > max(core.detector.stored_bound_s, core.parameters.silence_s):
+        core.detector.voting.store_bound(bound_s)
+    return bound_s <= max(core.detector.stored_bound_s, core.parameters.silence_s)
+
+
+def needed_bound_s(core: Core) -> float:
+    """Return the failure timeout and pause that cover all grants which are outstanding, or can be made now."""
+    detector = core.detector
+    timing = detector.timing
+    pause_s = max(0.0, max(detector.pauses.values(), default=0.0) - core.now)
+    outstanding_s = detector.lease.owes(()) - core.now - (timing.lease_s - timing.timeout_s)
+    tried_s = max(core.membership.tried_timeouts, default=0.0)
+    return max(core.parameters.silence_s, tried_s, timing.timeout_s + pause_s, outstanding_s)
+
+
+def bound_stored(core: Core, seconds: float) -> None:
+    """Note what a restarted daemon would wait for."""
+    core.detector.stored_bound_s = seconds
+    if core.detector.pauses:
+        _exchange_longer_grants(core)
+
+
+def expect_pause(core: Core, nodeid: NodeId, seconds: float) -> None:
+    """Wait for a member that may be silent for so long."""
+    core.detector.pauses[nodeid] = core.now + seconds
+    core.detector.pause_granted_at = inf
+    if core.detector.guards:
+        _exchange_longer_grants(core)
+
+
+def _exchange_longer_grants(core: Core) -> None:
+    detector = core.detector
+    if is_covered(core, detector.timing.timeout_s + max(detector.pauses.values()) - core.now):
+        detector.pause_granted_at = min(detector.pause_granted_at, core.now)
+    detector.measure_until = max(detector.measure_until, core.now + PAUSE_EXCHANGE_S)
+    detector.wake(core.now)
+
+
+def pause_is_granted(core: Core) -> bool:
+    """Whether this node may pause now without loss of quorum: it holds grants that last until the end of its pause, and
+    all members have received its own."""
+    detector = core.detector
+    until = detector.pauses.get(core.me, -inf)
+    return all(
+        held_until >= until
+        and detector.link(nodeid, core.now).answered_at > detector.pause_granted_at + detector.timing.interval_s
+        for nodeid, held_until in detector.lease.held_until().items()
+    )

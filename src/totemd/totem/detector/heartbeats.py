@@ -1,0 +1,130 @@
+"""Sending and receiving heartbeats and probes (protocol/, chapter "Failure detection")."""
+
+from collections.abc import Collection
+from math import inf
+from typing import Final
+
+from totemd.ids import NodeId
+from totemd.limits import MCAST_HEADER_SIZE
+from totemd.totem.core import Core
+from totemd.totem.detector import admission, grants
+from totemd.totem.detector.link import HEARTBEAT_NUMBERS, PROBE_NUMBERS, Link
+from totemd.wire import heartbeat as wire
+from totemd.wire.heartbeat import Condition, Heartbeat, PeerReport, Probe
+from totemd.wire.packets import HEADER_SIZE, encode_heartbeat, encode_probe
+
+SENT_MAX: Final = 256
+"""Heartbeats whose time is remembered; an echo of an older one is ignored."""
+FULL_SIZE_MAX: Final = 9000
+"""knet's packets may be far larger than any link's MTU; this much makes it send a full datagram."""
+U16_MAX: Final = 0xFFFF
+
+
+def send(core: Core, flags: int, about: Collection[NodeId], probed: Collection[NodeId]) -> None:
+    """Multicast a heartbeat that reports on the nodes `about`. Those in `probed`, and those that ask, get a probe."""
+    detector, now = core.detector, core.now
+    # A random first number keeps echoes that are meant for the previous incarnation from matching.
+    detector.number = (detector.number or int(core.random() * HEARTBEAT_NUMBERS)) % (HEARTBEAT_NUMBERS - 1) + 1
+    detector.sent[detector.number] = detector.sent_at = now
+    if len(detector.sent) > SENT_MAX:
+        del detector.sent[next(iter(detector.sent))]
+    reports = []
+    for nodeid in about:
+        link = detector.link(nodeid, now)
+        said = link.report_on(core.me, now, detector.timing)
+        if nodeid in probed or (said is not None and said.flags & wire.PROBING):
+            _send_probe(core, nodeid, link)
+        reports.append(_report(core, nodeid, link, wire.PROBING if nodeid in probed else 0))
+    room = (core.payload_size - wire.HEAD_SIZE) // wire.REPORT_SIZE
+    for first in range(0, max(1, len(reports)), room):
+        core.stats.alive_tx += 1
+        heartbeat = Heartbeat(core.me, flags, detector.ring, detector.number, tuple(reports[first : first + room]))
+        core.broadcast(encode_heartbeat(heartbeat), to_self=False)
+
+
+def _send_probe(core: Core, nodeid: NodeId, link: Link) -> None:
+    if core.membership.silent:
+        return
+    link.probes_sent = (link.probes_sent + 1) % PROBE_NUMBERS
+    full = min(core.payload_size + MCAST_HEADER_SIZE, FULL_SIZE_MAX) - HEADER_SIZE - wire.PROBE_SIZE
+    core.unicast(nodeid, encode_probe(Probe(core.me, link.probes_sent, 0 if link.probes_sent % 2 else full)))
+
+
+def _report(core: Core, nodeid: NodeId, link: Link, flags: int) -> PeerReport:
+    detector, now = core.detector, core.now
+    echo = held_ms = grant_ms = 0
+    if (now - link.heartbeat_at) * 1000 < U16_MAX:
+        echo, held_ms = link.heartbeats.newest, int((now - link.heartbeat_at) * 1000)
+        length_s = grants.length_s(core, nodeid, link.heartbeat_at)
+        if grants.may_grant(core, nodeid) and detector.lease.grant(nodeid, link.heartbeat_at + length_s, now):
+            grant_ms = int(length_s * 1000)
+    if link.carries(full_size=False) and link.carries(full_size=True):
+        flags |= wire.PROBED
+    if nodeid in detector.gone:
+        flags |= wire.GONE
+    if detector.hosts.has_stalled_daemon(nodeid):
+        flags |= wire.HOST_ANSWERS
+    case = detector.quarantine.cases.get(nodeid)
+    if case is not None and admission.objects(core, nodeid):
+        flags |= wire.OBJECTS | (wire.WAITING if admission.is_waiting(core, case) else 0)
+    round_trip_ms = min(int(link.round_trip_s * 1000), U16_MAX)
+    condition = link.condition(now, detector.timing)
+    loss = round(link.loss * 100)
+    return PeerReport(nodeid, echo, held_ms, grant_ms, link.probes_sent, round_trip_ms, loss, condition, flags)
+
+
+def receive(core: Core, heartbeat: Heartbeat) -> None:
+    """Record what a heartbeat shows and grants."""
+    detector, now, sender = core.detector, core.now, heartbeat.sender
+    link = detector.link(sender, now)
+    if now - link.heartbeat_at > detector.timing.lease_s:
+        link.forget()
+    note_heard(core, sender)
+    if link.heartbeats.note(heartbeat.number, arrived=True):
+        link.heartbeat_at, link.reports = now, {}
+    elif heartbeat.number != link.heartbeats.newest:
+        return
+    # Each ring that the sender has installed with this node in it has renewed the promise.
+    grants.release(core, sender, heartbeat.ring.seq - 1)
+    listed = detector.voting.votes()
+    for report in heartbeat.reports:
+        if report.nodeid in listed:
+            link.reports[report.nodeid] = report
+        if report.nodeid == core.me:
+            _take_own_report(core, heartbeat, link, report)
+        elif report.flags & wire.GONE:
+            grants.release(core, report.nodeid, heartbeat.ring.seq, gone=True)
+        elif report.flags & wire.PROBING and report.condition != Condition.SILENT and sender in core.membership.memb:
+            admission.note_present(core, report.nodeid)
+    admission.note_present(core, sender)
+    if heartbeat.flags & wire.ASKS:
+        detector.answer_until = now + detector.timing.silent_s
+        detector.wake(now)
+    if heartbeat.flags & wire.URGENT:
+        detector.send_at = min(detector.send_at, detector.sent_at + detector.timing.interval_s / 8)
+        detector.deadline = min(detector.deadline, detector.send_at)
+
+
+def _take_own_report(core: Core, heartbeat: Heartbeat, link: Link, report: PeerReport) -> None:
+    if report.flags & wire.PROBING or report.probes != link.probes.newest:
+        link.probes.expect(report.probes)
+    sent_at = core.detector.sent.get(report.echo, -inf)
+    if sent_at == -inf:
+        return
+    link.answered(sent_at, core.now - sent_at - report.held_ms / 1000)
+    core.lending.is_reachable(heartbeat.sender)
+    if report.grant_ms:
+        core.detector.lease.receive_grant(heartbeat.sender, heartbeat.ring.seq, sent_at, report.grant_ms / 1000)
+        if core.detector.counted is not None:
+            grants.report(core)
+
+
+def receive_probe(core: Core, probe: Probe) -> None:
+    """Record that a probe has arrived."""
+    core.detector.link(probe.sender, core.now).probes.note(probe.number, arrived=True)
+
+
+def note_heard(core: Core, sender: NodeId) -> None:
+    """Record that a node's daemon is running."""
+    core.detector.link(sender, core.now).heard_at = core.now
+    core.detector.hosts.daemon_heard(sender)

@@ -1,0 +1,168 @@
+"""The quorum lease (protocol/, chapter "Quorum lease"; protocol/lease.pml is its model).
+
+A *grant* is a promise by one member to another: "until this time my vote counts for no ring without you".
+
+    holder   claims quorum only while it holds unexpired grants from enough votes (`granted`)
+    grantor  grants nothing in a ring, not even to itself, while a node outside it holds its promise (`owes`)
+
+Why two sides never claim quorum at once: suppose A and B do, and A is not in B's ring. Both hold grants from a
+majority, so some node G has granted to both. G granted to B only when it owed nothing to A, and grants only to members
+of its ring, so A's grant had ended for G by then. It had ended for A even earlier, because A counts from a moment
+before G received its packet. So A does not hold that grant, which is a contradiction.
+
+The argument needs clocks whose rates differ by less than DRIFT, and nothing else: no bound on delay, loss or stalls.
+The token carries grants implicitly: when it returns, every member has handled it since it left.
+"""
+
+from collections.abc import Collection
+from math import inf
+from typing import Final
+
+from totemd.ids import NodeId
+
+DRIFT: Final = 0.01
+"""A holder counts a grant as shorter by this share."""
+
+
+class Lease:
+    """The grants that one node holds and has given. Times are those of its own clock."""
+
+    def __init__(self, me: NodeId) -> None:
+        self._me = me
+        self.members: tuple[NodeId, ...] = ()
+        """Of the installed ring; empty if that ring has no lease."""
+        self.withheld: set[NodeId] = set()
+        """Members that owed a grant outside the ring when it formed, and have not granted since."""
+        self.forfeited = False
+        """Whether no grant counts until the next ring."""
+        self._ring_seq = 0
+        self._held: dict[NodeId, float] = {}
+        self._given: dict[NodeId, tuple[float, int]] = {}
+        """Until when each holder may count on this node, and the number of the newest ring in which it was granted."""
+        # The ring whose token circulates: the installed one, or one in recovery.
+        self._token_members: tuple[NodeId, ...] = ()
+        self._token_ring_seq = 0
+        self._token_length_s = 0.0
+        self._passed_at = -inf
+        self._visited_at = -inf
+        self._rested_s = 0.0
+        self.lap_begun_at = -inf
+        """All members have handled the token since this moment."""
+
+    def check(self) -> None:
+        """Assert the invariants."""
+        assert self.withheld.issubset(self.members), "a node outside the ring withholds its vote"
+        assert self._held.keys() <= set(self.members), "a grant from outside the ring is held"
+        assert self.lap_begun_at <= self._passed_at, "the token proves more than this node has sent"
+
+    # The token
+
+    def token_begins(self, members: tuple[NodeId, ...], ring_seq: int, length_s: float) -> None:
+        """Let the token of a new ring carry grants among `members`; none if that is empty."""
+        self._record_token()
+        self._token_members, self._token_ring_seq, self._token_length_s = members, ring_seq, length_s
+        self._passed_at = self.lap_begun_at = -inf
+
+    def token_arrived(self, now: float, rested_s: float) -> None:
+        """Note a visit of the rotating token, which has rested at the representative for at least `rested_s`."""
+        self.lap_begun_at = self._passed_at
+        self._passed_at = self._visited_at = now
+        self._rested_s = rested_s
+
+    def token_released(self, now: float) -> None:
+        """Note that the token leaves only now, after a rest."""
+        self._passed_at = now
+
+    def _record_token(self) -> None:
+        """Enter the grants of the token's last visit, which is kept cheap, into the tables."""
+        if self._visited_at != -inf:
+            for nodeid in self._token_members:
+                # Members further on in the rotation last passed the token before its rest.
+                begin = self._visited_at - self._rested_s if nodeid > self._me else self._visited_at
+                self._promise(nodeid, begin + self._token_length_s, self._token_ring_seq)
+            self._visited_at = -inf
+        if self._token_ring_seq == self._ring_seq:
+            for nodeid in self.members:
+                self._hold(nodeid, self.lap_begun_at, self._token_length_s)
+
+    # The grantor
+
+    def restarted(self, nodes: Collection[NodeId], until: float, ring_seq: int) -> None:
+        """Assume that the previous incarnation has granted to all `nodes`, in rings below `ring_seq`."""
+        for nodeid in nodes:
+            self._promise(nodeid, until, ring_seq)
+
+    def grant(self, holder: NodeId, until: float, now: float) -> bool:
+        """Make a promise to a member, if that is allowed."""
+        if holder not in self.members or self.owes(self.members) > now:
+            return False
+        self._promise(holder, until, self._ring_seq)
+        return True
+
+    def _promise(self, holder: NodeId, until: float, ring_seq: int) -> None:
+        if holder != self._me:
+            known_until, known_seq = self._given.get(holder, (-inf, 0))
+            self._given[holder] = max(until, known_until), max(ring_seq, known_seq)
+
+    def promised_until(self, holder: NodeId) -> float:
+        """Return until when a node may count on this one."""
+        self._record_token()
+        return self._given[holder][0] if holder in self._given else -inf
+
+    def owes(self, ring: Collection[NodeId]) -> float:
+        """Return until when a node outside `ring` may count on this one."""
+        self._record_token()
+        return max([until for holder, (until, _) in self._given.items() if holder not in ring], default=-inf)
+
+    def release(self, holder: NodeId, ring_seq: int) -> bool:
+        """End the promise to a node that no longer counts on this one, as it has said in ring `ring_seq`. Return False
+        for a statement that is older than the promise."""
+        self._record_token()
+        if holder in self._given and ring_seq < self._given[holder][1]:
+            return False
+        self._given.pop(holder, None)
+        return True
+
+    def release_outsiders(self) -> None:
+        """End the promises to nodes outside the ring. Allowed when the other members' grants alone are a majority,
+        which proves that no outsider has one."""
+        self._record_token()
+        self._given = {holder: promise for holder, promise in self._given.items() if holder in self.members}
+
+    # The holder
+
+    def install(self, members: tuple[NodeId, ...], ring_seq: int, withheld: Collection[NodeId]) -> None:
+        """Count the grants of a new ring from now on."""
+        self._record_token()
+        self.members, self._ring_seq, self.withheld = members, ring_seq, set(withheld)
+        self._held = {nodeid: until for nodeid, until in self._held.items() if nodeid in members}
+        self.forfeited = False
+
+    def receive_grant(self, grantor: NodeId, ring_seq: int, asked_at: float, length_s: float) -> None:
+        """Take a grant, made in ring `ring_seq`, that answers the heartbeat which this node sent at `asked_at`."""
+        if grantor in self.members:
+            self._hold(grantor, asked_at, length_s)
+            if ring_seq >= self._ring_seq:
+                self.withheld.discard(grantor)
+
+    def _hold(self, grantor: NodeId, begin: float, length_s: float) -> None:
+        self._held[grantor] = max(begin + length_s * (1 - DRIFT), self._held.get(grantor, -inf))
+
+    def held_until(self) -> dict[NodeId, float]:
+        """Return when the grant of each other member ends, whether it counts or is withheld."""
+        self._record_token()
+        return {nodeid: self._held.get(nodeid, -inf) for nodeid in self.members if nodeid != self._me}
+
+    def granted(self, now: float) -> set[NodeId]:
+        """Return the members whose votes this node may count, itself included."""
+        if self.forfeited:
+            return set()
+        if self._me in self.withheld and self.owes(self.members) <= now:
+            self.withheld.discard(self._me)
+        valid = {nodeid for nodeid, until in self.held_until().items() if until > now}
+        return (valid | {self._me}) - self.withheld
+
+    def forfeit(self) -> None:
+        """Give up the claim for this ring: the lease has lapsed while the next ring forms, and others may have had a
+        quorum in between."""
+        self.forfeited = True

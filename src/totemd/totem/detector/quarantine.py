@@ -1,0 +1,107 @@
+"""The record of nodes that a ring went on without, and when they may return (protocol/, chapter "Quarantine")."""
+
+from enum import Enum
+from math import inf
+from typing import Final
+
+from totemd.ids import NodeId
+from totemd.totem.detector.blame import Cut, Measurement
+from totemd.totem.detector.timing import Timing
+
+FIRST_WAIT_S: Final = 5.0
+WAIT_MAX_S: Final = 300.0
+"""The wait doubles with each strike. It is shorter in proportion where the failure timeout is below a second."""
+FORGIVEN_AFTER_S: Final = 300.0
+"""One strike is forgiven for every such time that a node has been back."""
+PROBATION_HEARTBEATS: Final = 10
+PROBATION_DOUBLED: Final = 4
+"""A probation lasts so many heartbeats, and doubles with each further strike, so many times."""
+PRESENT_S: Final = 5.0
+"""A running node shows itself within this time: an idle ring sends a merge detect every 2 s."""
+
+
+class Reason(Enum):
+    """Why a node is excluded. Clients see the values."""
+
+    SILENT = "silent"
+    FLAPPING = "flapping"
+    LOSS = "loss"
+    DELAY = "delay"
+    MTU = "mtu"
+    UNICAST = "unicast"
+    CUT = "cut"
+
+
+class Case:
+    """One excluded node."""
+
+    def __init__(self, reason: Reason, now: float) -> None:
+        self.reason = reason
+        self.evidence: dict[Cut, Measurement] = {}
+        """Its faulty links: at the eviction, and later those that fail its probation."""
+        self.since = now
+        self.strikes = 0
+        self.not_before = now
+        self.heard_at = -inf
+        """When this node or another member last heard it."""
+        self.clean_since = inf
+        """Since when its probation has been without a fault."""
+        self.passed_until = -inf
+        """Until when its probation counts as passed."""
+        self.admitted = False
+        """Whether it is a candidate for the ring that is being formed."""
+
+    def is_present(self, now: float) -> bool:
+        """Whether the node is running and can be heard."""
+        return now - self.heard_at <= PRESENT_S
+
+    def probation_s(self, timing: Timing) -> float:
+        """Return how long its links have to be clean."""
+        return PROBATION_HEARTBEATS * timing.interval_s * (1 << min(max(0, self.strikes - 1), PROBATION_DOUBLED))
+
+
+class Quarantine:
+    """The excluded nodes, and the strikes of those that have returned."""
+
+    def __init__(self) -> None:
+        self.cases: dict[NodeId, Case] = {}
+        self._records: dict[NodeId, tuple[int, float]] = {}
+        """Of nodes that have returned: their strikes, and when they returned."""
+
+    def exclude(self, nodeid: NodeId, reason: Reason, now: float) -> Case:
+        """Keep a node out until it has passed a probation."""
+        case = Case(reason, now)
+        if nodeid in self.cases:
+            case.strikes = self.cases[nodeid].strikes
+        elif nodeid in self._records:
+            strikes, returned_at = self._records.pop(nodeid)
+            case.strikes = max(0, strikes - int((now - returned_at) / FORGIVEN_AFTER_S))
+        self.cases[nodeid] = case
+        return case
+
+    def strike(self, nodeid: NodeId, now: float, timing: Timing) -> None:
+        """Make an excluded node wait. Falling silent once costs no wait: it may be a reboot, or a cable."""
+        case = self.cases[nodeid]
+        case.strikes += 1
+        if case.strikes > 1 or case.reason is not Reason.SILENT:
+            wait_s = FIRST_WAIT_S * min(1.0, timing.timeout_s) * (1 << min(case.strikes - 1, 16))
+            case.not_before = now + min(wait_s, WAIT_MAX_S)
+
+    def close(self, nodeid: NodeId, now: float) -> None:
+        """End the exclusion of a node, and remember its strikes."""
+        case = self.cases.pop(nodeid, None)
+        if case is not None and case.strikes:
+            self._records[nodeid] = case.strikes, now
+
+    def forgive(self, nodeid: NodeId, now: float) -> None:
+        """End the exclusion of a node that was silent because it had crashed, and take that strike back."""
+        case = self.cases[nodeid]
+        case.strikes = max(0, case.strikes - 1)
+        self.close(nodeid, now)
+
+    def readmit(self, nodeid: NodeId, now: float) -> None:
+        """End the wait of a node and forget its strikes. It still has to pass a short probation."""
+        self._records.pop(nodeid, None)
+        if nodeid in self.cases:
+            self.cases[nodeid].strikes = 0
+            self.cases[nodeid].not_before = now

@@ -1,0 +1,52 @@
+"""Totem's own timers: the token and the consensus timeout (protocol/, chapter "Membership").
+
+In a ring with a failure detector they are the last resort, for a stall that its measurements do not explain.
+"""
+
+from math import inf
+
+from totemd.totem.causes import Cause, CauseKind
+from totemd.totem.core import Core, State
+from totemd.totem.detector import watch
+from totemd.totem.membership.gather import candidates, enter_gather
+
+
+def token_expired(core: Core) -> None:
+    """Gather, because the token has not come in time."""
+    membership, ordering, stats = core.membership, core.ordering, core.stats
+    if watch.postpones(core):
+        ordering.expect_token_by(core.now + core.detector.timing.interval_s)
+        return
+    ordering.expect_token_by(inf)
+    if membership.state is State.OPERATIONAL:
+        timeout_ms = round(core.parameters.token_timeout_s * 1000)
+        stats.operational_token_lost += 1
+        core.log("warning", f"the token was lost: not seen for {timeout_ms} ms")
+        enter_gather(core, Cause(CauseKind.TOKEN_LOST, (), (timeout_ms,)))
+    elif membership.state is State.GATHER:
+        stats.gather_token_lost += 1
+        consensus_expired(core)
+        if ordering.token_deadline != inf:
+            enter_gather(core, Cause(CauseKind.NO_PROPOSAL))
+    elif membership.state is State.COMMIT:
+        stats.commit_token_lost += 1
+        enter_gather(core, Cause(CauseKind.TOKEN_LOST_IN_COMMIT))
+    elif membership.state is State.RECOVERY:
+        stats.recovery_token_lost += 1
+        enter_gather(core, Cause(CauseKind.TOKEN_LOST_IN_RECOVERY))
+
+
+def consensus_expired(core: Core) -> None:
+    """Give up the nodes that have not agreed in time. If all have, wait a token timeout for the proposal."""
+    membership = core.membership
+    missing = sorted(candidates(core) - membership.consensus)
+    if watch.postpones(core):
+        membership.consensus_deadline = core.now + core.detector.timing.interval_s
+    elif not missing:
+        membership.consensus_deadline = inf
+        membership.consensus = {core.me}
+        core.ordering.expect_token_by(core.now + core.parameters.token_timeout_s)
+    else:
+        core.stats.consensus_timeouts += 1
+        core.log("notice", f"no agreement within the consensus timeout; giving up node {', '.join(map(str, missing))}")
+        watch.give_up(core, Cause(CauseKind.NO_ANSWER, tuple(missing)))
