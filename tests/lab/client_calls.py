@@ -8,14 +8,16 @@ import inspect
 import json
 from collections.abc import Iterator
 from importlib import import_module
+from importlib.util import find_spec
 from typing import Any
 
-MODULES = ("", ".blocking", ".config_records", ".errors", ".records", ".requests")
+MODULES = ("", ".blocking", ".config_records", ".errors", ".records", ".requests", ".files", ".metrics")
+"""The first release lacks the last two."""
 
 
 def offered() -> Iterator[tuple[str, Any]]:
     """Public functions, classes and their methods, with dotted names."""
-    for module in (import_module(f"totemd.client{name}") for name in MODULES):
+    for module in (import_module(f"totemd.client{name}") for name in MODULES if find_spec(f"totemd.client{name}")):
         own = [name for name, value in vars(module).items() if getattr(value, "__module__", None) == module.__name__]
         for name in {*own, *getattr(module, "__all__", ())}:
             value = getattr(module, name)

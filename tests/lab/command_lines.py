@@ -5,6 +5,7 @@ python command_lines.py PROGRAM <LINES, a JSON list of lists of words; prints a 
 Each is run by a process of its own, forked from this one, which has imported what they need.
 """
 
+import gc
 import json
 import os
 import pkgutil
@@ -52,8 +53,10 @@ def main() -> None:
     """The command."""
     program, lines = sys.argv[1], json.load(sys.stdin)
     # What is imported here the children of this process need not import.
-    for module in pkgutil.iter_modules(totemd.cli.__path__, "totemd.cli."):
-        import_module(module.name)
+    for module in pkgutil.walk_packages(totemd.cli.__path__, "totemd.cli."):
+        if not module.name.startswith("totemd.cli.web."):
+            import_module(module.name)
+    gc.freeze()
     print(json.dumps([run(program, words) for words in lines]))
 
 

@@ -7,6 +7,8 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Any
 
+from totemd_lab.released import Ended
+
 
 @dataclass(frozen=True)
 class Kept:
@@ -16,10 +18,15 @@ class Kept:
     """The value differs from run to run, with all below it; types stay. "Record.name" is that of one kind of record."""
     growing: Collection[str] = ()
     """Lists to which later versions add."""
+    optional: Collection[str] = ()
+    """Values that depend on timing: they are free, and None as long as there is nothing to report."""
 
     def missing(self, before: Any, now: Any, at: str = "", *, free: bool = False) -> list[str]:
         """What of `before` is not in `now`, a line for each place."""
         name = at.rpartition(".")[2]
+        if name in self.optional and None in (before, now):
+            return []
+        free = free or name in self.optional
         if type(before) is not type(now):
             return [f"{at}: {before!r} was a {type(before).__name__}, now {now!r}"]
         if isinstance(before, dict):
@@ -39,9 +46,21 @@ class Kept:
         return [] if free or before == now else [f"{at}: was {before!r}, now {now!r}"]
 
 
+MEASURED = ("hearing", "latency_ms", "lost_from_percent", "lost_to_percent", "heard_ago_s")
+"""Link measurements, for `Kept.optional`."""
+
+
 def json_lines(text: str) -> list[Any]:
     """What `totemctl --json` has printed, line by line. What a command says that it has run is left as it is."""
     return [json.loads(line) if line[:1] in ("[", "{") else line for line in text.splitlines()]
+
+
+def changed_json(words: str, before: Ended, now: Ended, kept: Kept, *, free: bool = False) -> list[str]:
+    """Compare two runs of `totemctl --json WORDS`; one line for each difference that would break a script."""
+    if before.status != now.status:
+        return [f"totemctl {words}: ended with {before.status}, now with {now.status}: {now.errors}"]
+    lost = kept.missing(json_lines(before.out), json_lines(now.out), free=free)
+    return [f"totemctl --json {words}: {one}" for one in lost]
 
 
 def missing_lines(before: str, now: str) -> list[str]:

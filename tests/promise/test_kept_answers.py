@@ -27,6 +27,15 @@ def test_a_name_that_is_gone() -> None:
     assert KEPT.missing(BEFORE, {key: value for key, value in BEFORE.items() if key != "name"}) != []
 
 
+def test_an_optional_value_may_be_none_but_keeps_its_name_and_type() -> None:
+    kept = Kept(optional=("latency",))
+    assert kept.missing({"latency": 0.5}, {"latency": None}) == []
+    assert kept.missing({"latency": None}, {"latency": 0.5}) == []
+    assert kept.missing({"latency": 0.5}, {"latency": 0.7}) == []
+    assert len(kept.missing({"latency": 0.5}, {"latency": "0.5"})) == 1
+    assert len(kept.missing({"latency": None}, {})) == 1
+
+
 def test_lines_that_scripts_read() -> None:
     before = "Nodes: 3\nDate: today\nQuorate: Yes\n"
     assert missing_lines(before, "More: 1\nNodes: 3\nDate: today\nQuorate: Yes\n") == []

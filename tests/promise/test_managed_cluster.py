@@ -1,22 +1,16 @@
-"""A managed cluster, made by the released totemd's own commands, lives on with the present one.
+"""A managed cluster, made by the first release's own commands, lives on with the present one.
 
 The tests are its story: each begins with the cluster that the one before has left.
 """
 
 import re
 from collections.abc import Iterator
-from contextlib import ExitStack
-from dataclasses import replace
-from pathlib import Path
 
 import pytest
+from managed import agreed, apply, change, edited, history_of, left, restart
 
-from kept_answers import Kept, json_lines
-from totemd.client import blocking
-from totemd.client.config_records import HistoryEntry
-from totemd.seal.keys import KeyRing
-from totemd_lab.clients import one_order
-from totemd_lab.machines import Machine, Machines, cluster_of, settled, ticket, wait_until
+from kept_answers import Kept, changed_json
+from totemd_lab.machines import Machine, Machines, cluster_of, ticket
 from totemd_lab.released import PRESENT, Ended, Installed
 
 REFUSED_JOINER: str | None = "install the member's version here"
@@ -44,10 +38,10 @@ COMMANDS = (
 
 
 @pytest.fixture(scope="module")
-def machines(released: Installed, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
+def machines(first_release: Installed, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
     """Three released nodes at first."""
     # Short, because the path of a Unix socket may have 107 bytes.
-    made = Machines(tmp_path_factory.mktemp("m"), released.python)
+    made = Machines(tmp_path_factory.mktemp("m"), first_release.python)
     try:
         cluster_of(made, "hake", "ling", "tope")
         yield made
@@ -56,9 +50,9 @@ def machines(released: Installed, tmp_path_factory: pytest.TempPathFactory) -> I
 
 
 @pytest.fixture(scope="module")
-def said(machines: Machines, released: Installed) -> list[Ended]:
+def said(machines: Machines, first_release: Installed) -> list[Ended]:
     """What the released commands did with released members."""
-    return answers(machines.all["hake"], released)
+    return answers(machines.all["hake"], first_release)
 
 
 def answers(machine: Machine, by: Installed) -> list[Ended]:
@@ -68,83 +62,8 @@ def answers(machine: Machine, by: Installed) -> list[Ended]:
     return by.run("totemctl", [[*options, *command.format(**words).split()] for command in COMMANDS])
 
 
-def edited(machine: Machine) -> Path:
-    """A file with what is in force but for another token time-out, which no version had before."""
-    text = machine.config.read_text()
-    token_ms = int(re.findall(r"\btoken: (\d+)", text)[0]) + 1
-    file = machine.directory / "edited.conf"
-    file.write_text(re.sub(r"\btoken: \d+", f"token: {token_ms}", text))
-    return file
-
-
 def members(machines: Machines) -> list[Machine]:
     return [machine for machine in machines.all.values() if machine.running]
-
-
-def restart(machine: Machine, among: list[Machine], installed: Installed) -> None:
-    """As an upgrade does it: on the node's own files, while the others go on."""
-    others = [other for other in among if other is not machine]
-    kept = (machine.state / "identity").read_bytes(), machine.key.read_bytes()
-    machine.stop()
-    left(others)
-    machine.python = installed.python
-    machine.start()
-    agreed(among)
-    assert ((machine.state / "identity").read_bytes(), machine.key.read_bytes()) == kept
-
-
-def left(others: list[Machine]) -> None:
-    """These alone are the ring, with quorum."""
-
-    def alone() -> bool:
-        found = [machine.status() for machine in others]
-        return all(status["quorate"] and len(status["members"]) == len(others) for status in found)
-
-    wait_until(alone, 20, others[0].log_tail())
-
-
-def agreed(among: list[Machine]) -> None:
-    """All are members with one configuration, one history and one key, and have one order of messages."""
-    settled(among)
-    with ExitStack() as opened:
-        clients = [opened.enter_context(blocking.connect(machine.socket)) for machine in among]
-        wait_until(lambda: is_one_history(list(map(history, clients))), 10, "one history")
-        one_order(clients)
-    assert len({KeyRing.parse(machine.key.read_bytes()).sending for machine in among}) == 1
-
-
-def is_one_history(found: list[list[HistoryEntry]]) -> bool:
-    """Whether they say the same; each node's begins when it joined."""
-    youngest = min(map(len, found))
-    return all(entries[-youngest:] == found[0][-youngest:] for entries in found)
-
-
-def history(client: blocking.BlockingClient) -> list[HistoryEntry]:
-    """The changes that a node knows, and what became of them. Who was away has not got all their texts."""
-    return [replace(entry, has_text=False) for entry in client.config_history()]
-
-
-def history_of(machine: Machine) -> list[HistoryEntry]:
-    with blocking.connect(machine.socket) as client:
-        return history(client)
-
-
-def apply(machine: Machine, among: list[Machine]) -> None:
-    """A change of the configuration that `machine` makes is in force on all of these."""
-    file = edited(machine)
-    machine.run("config", "apply", str(file), "-m", f"made on {machine.name}")
-    (token,) = re.findall(r"\btoken: \d+\n", file.read_text())
-    wait_until(lambda: all(token in one.config.read_text() for one in among), 10, machine.log_tail())
-
-
-def change(machine: Machine, among: list[Machine]) -> None:
-    """The same of all members; what was changed earlier is still known."""
-    before = history_of(machine)
-    apply(machine, among)
-    agreed(among)
-    *earlier, last = history_of(machine)
-    assert earlier == before
-    assert (last.what, last.outcome) == (f"made on {machine.name}", "committed")
 
 
 def test_a_present_node_joins_released_members(machines: Machines, said: list[Ended]) -> None:
@@ -193,25 +112,21 @@ def test_it_is_upgraded_node_by_node(machines: Machines) -> None:
 
 @pytest.mark.parametrize("version", ["released", "present"])
 def test_scripts_get_the_same_json_and_exit_statuses(
-    machines: Machines, said: list[Ended], released: Installed, version: str
+    machines: Machines, said: list[Ended], first_release: Installed, version: str
 ) -> None:
     """Names and types; the values are those of another moment."""
-    found = answers(machines.all["hake"], released if version == "released" else PRESENT)
+    found = answers(machines.all["hake"], first_release if version == "released" else PRESENT)
     broken = []
     for words, before, now in zip(COMMANDS, said, found, strict=True):
-        if before.status != now.status:
-            broken.append(f"totemctl cluster {words}: ended with {before.status}, now with {now.status}: {now.errors}")
-        else:
-            lost = Kept().missing(json_lines(before.out), json_lines(now.out), free=True)
-            broken += [f"totemctl --json cluster {words}: {one}" for one in lost]
+        broken += changed_json(f"cluster {words}", before, now, Kept(), free=True)
     assert not broken, "\n".join(broken)
 
 
-def test_a_node_goes_back_and_catches_up(machines: Machines, released: Installed) -> None:
+def test_a_node_goes_back_and_catches_up(machines: Machines, first_release: Installed) -> None:
     """On what the present daemon has stored, and with what present members have changed while it was away."""
     among = hake, ling, tope, rudd = members(machines)
     text = ticket(ling)
-    restart(ling, among, released)
+    restart(ling, among, first_release)
     change(ling, among)
     ling.stop()
     left([hake, tope, rudd])
@@ -224,7 +139,7 @@ def test_a_node_goes_back_and_catches_up(machines: Machines, released: Installed
     agreed([*among, pike])
 
 
-def test_a_released_node_joins_present_members(machines: Machines, released: Installed) -> None:
+def test_a_released_node_joins_present_members(machines: Machines, first_release: Installed) -> None:
     among = members(machines)
     for machine in among:
         if machine.python != PRESENT.python:

@@ -21,9 +21,11 @@ def lost(name: str, awaited: bool, calls: list[tuple[int, list[str]]]) -> str | 
     return None if inspect.iscoroutinefunction(value) is awaited else f"{name}: was awaited: {awaited}"
 
 
-def test_programs_can_call_all_that_they_could(released: Installed) -> None:
+def test_programs_can_call_all_that_they_could(released: Installed, first_release: Installed) -> None:
     before = json.loads(released.script("client_calls.py"))
     assert {"totemd.client:Client.status", "totemd.client.blocking:BlockingClient.status"} <= set(before)
+    if released != first_release:
+        assert {"totemd.client:Files.put", "totemd.client:AsyncFiles.put", "totemd.client.files:put"} <= set(before)
     broken = list(filter(None, (lost(name, *facts) for name, facts in before.items())))
     assert not broken, "\n".join(broken)
 

@@ -4,8 +4,6 @@ import json
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from totemd_lab.configuration import Member, RingSettings, corosync_conf
 from totemd_lab.released import PRESENT, Installed
 
@@ -41,12 +39,19 @@ def includes(now: list[int], before: list[int]) -> bool:
     return now[0] <= before[0] and before[1] <= now[1]
 
 
-@pytest.mark.parametrize("words", ["totemd", "totemctl cluster"])
-def test_options_and_arguments_go_on_being_understood(released: Installed, words: str) -> None:
-    program, *more = words.split()
-    before = understood(released, program, *more)
-    assert before["options"]
-    assert not (found := lost(before, understood(PRESENT, program, *more), program)), "\n".join(found)
+GROUPS = ("cluster", "files", "web", "alerts")
+"""totemctl builds the parser of a group of commands only if the command line names it."""
+
+
+def test_options_and_arguments_go_on_being_understood(released: Installed) -> None:
+    programs = sorted(path.name for path in (released.environment / "bin").glob("totem*"))
+    assert {"totemd", "totemctl"} <= set(programs)
+    found = []
+    for program in programs:
+        before = understood(released, program, *GROUPS)
+        assert before["options"]
+        found += lost(before, understood(PRESENT, program, *GROUPS), program)
+    assert not found, "\n".join(found)
 
 
 CONFIGURATIONS = {

@@ -1,22 +1,24 @@
 """Programs and command lines written against the released totemd are told the same by the present one.
 
 What is right is not written down here: the released client and totemctl ask a ring of released daemons, and then the
-same is asked on the same ring of present ones, by the released programs and by the present.
+same is asked on the same ring of present ones, by the released programs and by the present. The present
+programs also ask daemons of the second release.
 """
 
 import json
-from collections.abc import Iterator, Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import cache, lru_cache
 from pathlib import Path
 from typing import Any
 
 import pytest
+from by_hand import run_by, wait_quorate
 
-from kept_answers import Kept, blurred, json_lines, missing_lines
+from kept_answers import MEASURED, Kept, blurred, changed_json, missing_lines
 from totemd_lab.configuration import RingSettings
-from totemd_lab.nodes import TotemdNode
-from totemd_lab.released import PRESENT, Ended, Installed
+from totemd_lab.released import FIRST_RELEASE, PRESENT, SECOND_RELEASE, Ended, Installed
 from totemd_lab.ring import Lab, free_udp_port
 
 FREE = (
@@ -30,6 +32,8 @@ FREE = (
     "uptime_s",
     "Membership.joined",
     "Membership.reason",
+    "Membership.cause",
+    "warnings",
 )
 GROWING = ("features", "entries")
 
@@ -105,12 +109,13 @@ class Ring:
 
     def __init__(self, directory: Path, installed: Installed, port: int) -> None:
         self.lab = Lab(directory, "TTT", RingSettings("udpu", port=port, token_ms=2000), bridged=False)
-        nodes = [node for node in self.lab.nodes if isinstance(node, TotemdNode)]
-        for node in nodes:
-            node.python = installed.python
-        self.socket = str(nodes[0].socket)
+        for node in self.lab.nodes:
+            run_by(node, installed)
+        self.socket = str(self.lab.node(1).socket)
+
+    def start(self) -> None:
         self.lab.start()
-        self.lab.wait_formed()
+        wait_quorate(self.lab, self.lab.nodes)
 
     def tour(self, by: Installed) -> Any:
         """What the program with the client of `by` is told."""
@@ -125,60 +130,73 @@ class Ring:
 
 @dataclass(frozen=True)
 class Said:
-    """What was right when it was released."""
+    """What the programs of one version are told by a ring."""
 
     tour: Any
     texts: list[Ended]
     objects: list[Ended]
 
-
-@pytest.fixture(scope="module")
-def port() -> int:
-    return free_udp_port()
-
-
-@pytest.fixture(scope="module")
-def said(released: Installed, port: int, tmp_path_factory: pytest.TempPathFactory) -> Said:
-    """What the released programs are told by released daemons."""
-    ring = Ring(tmp_path_factory.mktemp("r"), released, port)
-    with closing(ring.lab):
-        return Said(ring.tour(released), ring.answers(released, TEXTS), ring.answers(released, LINES, "--json"))
+    @classmethod
+    def ask(cls, ring: Ring, by: Installed) -> "Said":
+        return cls(ring.tour(by), ring.answers(by, TEXTS), ring.answers(by, LINES, "--json"))
 
 
 @pytest.fixture(scope="module")
-def ring(said: Said, port: int, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ring]:
-    """The same ring of present daemons."""
-    ring = Ring(tmp_path_factory.mktemp("p"), PRESENT, port)
-    with closing(ring.lab):
-        yield ring
+def said(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[Installed, Installed], Said]]:
+    """Ask the daemons of one version with the programs of another, once for each pair.
+
+    All rings have the same addresses and port, so only one runs at a time.
+    """
+    port = free_udp_port()
+    with ExitStack() as running:
+
+        @lru_cache(maxsize=1)
+        def ring_of(daemons: Installed) -> Ring:
+            running.close()
+            ring = Ring(tmp_path_factory.mktemp("r"), daemons, port)
+            running.callback(ring.lab.close)
+            ring.start()
+            return ring
+
+        yield cache(lambda daemons, by: Said.ask(ring_of(daemons), by))
 
 
-@pytest.fixture(params=["released", "present"])
-def by(request: pytest.FixtureRequest, released: Installed) -> Installed:
-    """Who asks."""
-    return released if request.param == "released" else PRESENT
+@pytest.fixture(
+    scope="module",
+    params=[
+        pytest.param((FIRST_RELEASE, "released on present"), id="47938df-released-on-present"),
+        pytest.param((FIRST_RELEASE, "present on present"), id="47938df-present-on-present"),
+        pytest.param((SECOND_RELEASE, "present on released"), id="7ea02d0-present-on-released"),
+        pytest.param((SECOND_RELEASE, "released on present"), id="7ea02d0-released-on-present"),
+        pytest.param((SECOND_RELEASE, "present on present"), id="7ea02d0-present-on-present"),
+    ],
+)
+def compared(
+    request: pytest.FixtureRequest, said: Callable[[Installed, Installed], Said], first_release, second_release
+) -> tuple[Said, Said]:
+    """What a release tells its own programs, and the answers of another pair of programs and daemons."""
+    commit, pair = request.param
+    released = first_release if commit == FIRST_RELEASE else second_release
+    by, daemons = (released if version == "released" else PRESENT for version in pair.split(" on "))
+    return said(released, released), said(daemons, by)
 
 
-def test_a_program_is_told_the_same(said: Said, ring: Ring, by: Installed) -> None:
-    broken = Kept(FREE, GROWING).missing(said.tour, ring.tour(by))
+def test_a_program_is_told_the_same(compared: tuple[Said, Said]) -> None:
+    before, now = compared
+    broken = Kept(FREE, GROWING, MEASURED).missing(before.tour, now.tour)
     assert not broken, "\n".join(broken)
 
 
-def test_scripts_read_the_same_lines(said: Said, ring: Ring, by: Installed) -> None:
+def test_scripts_read_the_same_lines(compared: tuple[Said, Said]) -> None:
     broken = []
-    for line, before, now in zip(TEXTS, said.texts, ring.answers(by, TEXTS), strict=True):
+    for line, before, now in zip(TEXTS, *(said.texts for said in compared), strict=True):
         old, new = (blurred(ended.out, [*ALWAYS_BLURRED, *line.blur]) for ended in (before, now))
         broken += [f"totemctl {line.words}: no line {lost!r} any more" for lost in missing_lines(old, new)]
     assert not broken, "\n".join(broken)
 
 
-def test_scripts_get_the_same_json_and_exit_statuses(said: Said, ring: Ring, by: Installed) -> None:
+def test_scripts_get_the_same_json_and_exit_statuses(compared: tuple[Said, Said]) -> None:
     broken = []
-    for line, before, now in zip(LINES, said.objects, ring.answers(by, LINES, "--json"), strict=True):
-        if before.status != now.status:
-            broken.append(f"totemctl {line.words}: ended with {before.status}, now with {now.status}: {now.errors}")
-        else:
-            kept = Kept([*FREE, *line.free], GROWING)
-            lost = kept.missing(json_lines(before.out), json_lines(now.out))
-            broken += [f"totemctl --json {line.words}: {one}" for one in lost]
+    for line, before, now in zip(LINES, *(said.objects for said in compared), strict=True):
+        broken += changed_json(line.words, before, now, Kept([*FREE, *line.free], GROWING, MEASURED))
     assert not broken, "\n".join(broken)

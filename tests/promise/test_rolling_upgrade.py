@@ -1,61 +1,72 @@
-"""A ring of released nodes becomes one of present nodes, node by node, and back: nobody notices but by what is new."""
+"""A hand-configured ring of released nodes is upgraded and downgraded node by node, while clients use it."""
 
-import os
+import re
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from dataclasses import replace
 
 import pytest
+from by_hand import check_logs, ordered, ring_settings, run_by, wait_quorate
+from replicas import Replica, check_equal, wait_writable
+from traffic import traffic
 
-from totemd_lab.clients import connect, one_order
-from totemd_lab.configuration import RingSettings
+from totemd_lab.clients import connect
 from totemd_lab.nodes import Node, TotemdNode
-from totemd_lab.released import PRESENT, Installed
-from totemd_lab.ring import Lab, free_udp_port, wait_until
+from totemd_lab.released import FIRST_RELEASE, PRESENT, SECOND_RELEASE, Installed
+from totemd_lab.ring import Lab, wait_until
 
-SETTINGS = {
-    "open": RingSettings("udp", token_ms=1000, token_coefficient_ms=0),
-    "sealed": RingSettings("udpu", token_ms=1000, token_coefficient_ms=0, totem={"secauth": "on"}),
-}
+pytestmark = pytest.mark.parametrize(
+    ("released", "settings"),
+    # The managed upgrade covers encrypted rings of the second release.
+    [(FIRST_RELEASE, "open"), (FIRST_RELEASE, "sealed"), (SECOND_RELEASE, "open")],
+    indirect=["released"],
+    ids=lambda value: value[:7],
+)
 
 
-@pytest.fixture(params=list(SETTINGS))
-def lab(request: pytest.FixtureRequest, released: Installed, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
+@pytest.fixture
+def lab(settings: str, released: Installed, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
     """Three released nodes, one ring, configured by hand."""
     directory = tmp_path_factory.mktemp("u")
-    settings = replace(SETTINGS[request.param], port=free_udp_port())
-    if "secauth" in settings.totem:
-        key = directory / "key"
-        key.write_bytes(os.urandom(128))
-        key.chmod(0o600)
-        settings = replace(settings, totem={**settings.totem, "keyfile": str(key)})
-    with closing(Lab(directory, "TTT", settings, bridged=False)) as lab:
+    with closing(Lab(directory, "TTT", ring_settings(settings, directory), bridged=False)) as lab:
         for node in lab.nodes:
             run_by(node, released)
         lab.start()
-        assert lab.wait_formed().quorate
+        wait_quorate(lab, lab.nodes)
         yield lab
 
 
-def run_by(node: Node, installed: Installed) -> None:
-    """From its next start on."""
-    assert isinstance(node, TotemdNode)
-    node.python = installed.python
+@pytest.fixture
+def replicas(lab: Lab, released: Installed, first_release: Installed) -> Iterator[dict[Node, Replica]]:
+    """A file store on each node, if the release has one."""
+    found = {node: Replica(node.socket, node.directory) for node in lab.nodes if released != first_release}
+    with ExitStack() as started:
+        for replica in found.values():
+            started.callback(replica.kill)
+            replica.start(released)
+        wait_writable(found.values())
+        yield found
 
 
-def restart(lab: Lab, nodeid: int, installed: Installed) -> None:
-    """As an upgrade does it: on the node's own files, while the others go on."""
-    node = lab.node(nodeid)
-    assert node.terminate() == 0
-    assert lab.wait_formed().quorate
-    run_by(node, installed)
-    lab.start([node])
-    assert lab.wait_formed().members == (1, 2, 3)
-
-
-def ordered(lab: Lab) -> None:
-    with ExitStack() as clients:
-        one_order([clients.enter_context(connect(node)) for node in lab.nodes])
+def restart(lab: Lab, replicas: dict[Node, Replica], node: Node, installed: Installed) -> None:
+    """Restart a node with another version, on its own files, while the others carry traffic."""
+    others = [other for other in lab.nodes if other is not node]
+    stores = [replicas[other].socket for other in others if replicas]
+    with traffic([other.socket for other in others], stores) as running:
+        if replicas:
+            replicas[node].stop()
+        assert node.terminate() == 0
+        wait_quorate(lab, others)
+        running.wait_progress()
+        run_by(node, installed)
+        lab.start([node])
+        if replicas:
+            replicas[node].start(installed)
+        wait_quorate(lab, lab.nodes)
+        wait_writable(replicas.values())
+    for replica in replicas.values():
+        running.check_stored(replica.socket)
+    ordered(lab)
 
 
 def tell(node: Node, words: str) -> None:
@@ -98,19 +109,31 @@ def token_of(node: Node) -> object:
         return client.cmap_get("runtime.config.totem.token").value
 
 
-def test_a_ring_is_upgraded_node_by_node_and_one_goes_back(lab: Lab, released: Installed) -> None:
+def check_last_will(lab: Lab, crashing: Node, witness: Node) -> None:
+    """A released node understands a present node's last will. The first release logs it as a leave."""
+    mark = len(witness.log_text())
+    crashing.kill()
+    notice = re.compile(rf"(left with a goodbye|crashed): {crashing.nodeid}")
+    assert wait_until(lambda: bool(notice.search(witness.log_text(), mark)), 10), lab.describe()
+    lab.start([crashing])
+    wait_quorate(lab, lab.nodes)
     ordered(lab)
-    for nodeid in (1, 2, 3):
-        restart(lab, nodeid, PRESENT)
-        ordered(lab)
+
+
+def test_a_ring_is_upgraded_and_downgraded_node_by_node(
+    lab: Lab, replicas: dict[Node, Replica], released: Installed
+) -> None:
+    ordered(lab)
+    first, second, third = lab.nodes
+    for node in lab.nodes:
+        restart(lab, replicas, node, PRESENT)
         change_votes(lab)
-        edit_and_reload(lab, 1000 + nodeid)
-    restart(lab, 2, released)
-    ordered(lab)
-    # The last will of a present node is a leave to a released one.
-    lab.node(3).kill()
-    assert wait_until(lambda: "left with a goodbye: 3" in lab.node(2).log_text(), 10), lab.describe()
-    lab.start([lab.node(3)])
-    assert lab.wait_formed().members == (1, 2, 3)
-    ordered(lab)
-    assert "Traceback" not in "".join(node.log_text(whole=True) for node in lab.nodes)
+        edit_and_reload(lab, 1000 + node.nodeid)
+    restart(lab, replicas, second, released)
+    check_last_will(lab, third, second)
+    wait_writable(replicas.values())
+    for node in (first, third):
+        restart(lab, replicas, node, released)
+    if replicas:
+        check_equal(list(replicas.values()))
+    check_logs(lab)

@@ -1,11 +1,12 @@
-"""The released totemd, installed from this repository's history beside the present one.
+"""Released versions of totemd, installed from this repository's history beside the present one.
 
-Its environment lies in the present one, whose libraries it uses, and is made once: what is installed there is a commit,
-which does not change.
+Each has a virtual environment inside the present one, whose libraries it shares. It is created once, because a commit
+does not change.
 """
 
 import fcntl
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -17,8 +18,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
-COMMIT = "47938dfebbdd4cf5eff2210bbaf9a1d833879d1b"
-"""What users have: its programs, its files and its nodes go on working with every later commit."""
+FIRST_RELEASE = "47938dfebbdd4cf5eff2210bbaf9a1d833879d1b"
+SECOND_RELEASE = "7ea02d03b6fd57cd515e70fd9e9323a81ccbcb1e"
+"""Adds the file store, history, metrics and the web UI."""
+
+RELEASES = (FIRST_RELEASE, SECOND_RELEASE)
+"""The commits that users run. Their clients, stored data and nodes must work with every later commit."""
 
 ROOT = Path(__file__).parents[3]
 INSTALL_TIMEOUT_S = 150.0
@@ -69,9 +74,12 @@ class Installed:
 PRESENT = Installed(Path(sys.prefix))
 
 
-def install_released(commit: str = COMMIT) -> Installed:
-    """The released totemd, installed by whoever comes first. Raises NoHistoryError."""
-    directory = PRESENT.environment / f"released-{commit[:12]}"
+def install_released(commit: str, *, plain: bool = False) -> Installed:
+    """Install a commit unless another process already has. Raises NoHistoryError.
+
+    `plain` skips the compilation of the hot modules, which takes minutes.
+    """
+    directory = PRESENT.environment / f"released-{commit[:12]}{'-plain' if plain else ''}"
     installed = Installed(directory / "environment")
     done = directory / "installed"
     directory.mkdir(exist_ok=True)
@@ -80,7 +88,7 @@ def install_released(commit: str = COMMIT) -> Installed:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not done.exists():
             with tempfile.TemporaryDirectory() as scratch:
-                _install(_source(commit, Path(scratch)), installed)
+                _install(_source(commit, Path(scratch)), installed, plain=plain)
             done.touch()
     return installed
 
@@ -100,7 +108,7 @@ def _source(commit: str, scratch: Path) -> Path:
     return scratch / "source"
 
 
-def _install(source: Path, installed: Installed) -> None:
+def _install(source: Path, installed: Installed, *, plain: bool) -> None:
     """By pip, as users do it. The libraries that the present environment has are used, not fetched."""
     venv.create(installed.environment, clear=True, symlinks=True, with_pip=False)
     (packages,) = installed.environment.glob("lib/python*/site-packages")
@@ -108,6 +116,7 @@ def _install(source: Path, installed: Installed) -> None:
     command = [sys.executable, "-m", "pip", "--python", installed.python, "install", "--no-build-isolation"]
     done = subprocess.run(
         [*command, "--disable-pip-version-check", str(source)],
+        env={**os.environ, "TOTEMD_COMPILE": "0"} if plain else None,
         capture_output=True,
         text=True,
         timeout=INSTALL_TIMEOUT_S,

@@ -1,0 +1,43 @@
+"""A managed cluster with files is upgraded from the second release and downgraded again, node by node, under load."""
+
+import pytest
+from managed import Cluster, agreed, change, cluster_with_files, left
+from replicas import check_equal, wait_writable
+from traffic import traffic
+
+from totemd_lab.machines import settled
+from totemd_lab.released import PRESENT, Installed
+
+
+def restart_under_load(cluster: Cluster, index: int, installed: Installed) -> None:
+    """Restart a node's daemon and store with another version, while the others order messages and write files."""
+    node, replica = cluster.nodes[index], cluster.replicas[index]
+    others = [other for other in cluster.nodes if other is not node]
+    stores = [other.socket for other in cluster.replicas if other is not replica]
+    with traffic([other.socket for other in others], stores) as running:
+        replica.stop()
+        node.stop()
+        left(others)
+        running.wait_progress()
+        node.python = installed.python
+        node.start()
+        replica.start(installed)
+        settled(cluster.nodes)
+        wait_writable(cluster.replicas)
+    agreed(cluster.nodes)
+    for one in cluster.replicas:
+        running.check_stored(one.socket)
+    check_equal(cluster.replicas)
+
+
+def test_upgrade_and_downgrade_under_load(second_release: Installed, tmp_path_factory: pytest.TempPathFactory) -> None:
+    """While the cluster is mixed, nodes of both versions change the configuration and the key."""
+    with cluster_with_files(tmp_path_factory.mktemp("g"), second_release, "hake", "ling", "tope") as cluster:
+        hake, _, tope = cluster.nodes
+        for installed in (PRESENT, second_release):
+            restart_under_load(cluster, 0, installed)
+            change(tope, cluster.nodes)
+            restart_under_load(cluster, 1, installed)
+            hake.run("rotate-key")
+            restart_under_load(cluster, 2, installed)
+        assert not any(node.logged("Traceback") for node in cluster.nodes)

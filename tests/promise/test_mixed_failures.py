@@ -1,0 +1,58 @@
+"""A ring of released and present nodes survives the loss of a node and a partition.
+
+Only outcomes are checked, not how long they take: a mixed ring may fall back to the token and consensus timeouts.
+"""
+
+from collections.abc import Iterator
+from contextlib import closing
+
+import pytest
+from by_hand import check_logs, ordered, ring_settings, run_by, wait_quorate
+from traffic import traffic
+
+from totemd_lab import faults
+from totemd_lab.released import PRESENT, Installed
+from totemd_lab.ring import Lab, wait_until
+
+pytestmark = pytest.mark.root
+
+
+@pytest.fixture(params=["open-released", "sealed-present"])
+def lab(
+    request: pytest.FixtureRequest, second_release: Installed, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Lab]:
+    """Node 1 is released and node 2 present. The parameter gives the settings and the failing node 3's version."""
+    settings, version = request.param.split("-")
+    versions = second_release, PRESENT, second_release if version == "released" else PRESENT
+    directory = tmp_path_factory.mktemp("f")
+    with closing(Lab(directory, "TTT", ring_settings(settings, directory))) as lab:
+        for node, installed in zip(lab.nodes, versions, strict=True):
+            run_by(node, installed)
+        lab.start()
+        wait_quorate(lab, lab.nodes)
+        yield lab
+
+
+def test_the_majority_survives_a_power_failure_and_a_partition(lab: Lab) -> None:
+    *majority, victim = lab.nodes
+    with traffic([node.socket for node in majority]) as running:
+        # Neither a last will nor an ICMP error gets out.
+        faults.silence(victim)
+        victim.kill()
+        wait_quorate(lab, majority)
+        running.wait_progress()
+        faults.heal(victim)
+        lab.start([victim])
+        wait_quorate(lab, lab.nodes)
+    ordered(lab)
+
+    with traffic([node.socket for node in majority]) as running:
+        faults.partition(majority, [victim])
+        wait_quorate(lab, majority)
+        assert wait_until(lambda: not lab.wait_formed([victim]).quorate, 20), lab.describe()
+        running.wait_progress()
+        for node in lab.nodes:
+            faults.heal(node)
+        wait_quorate(lab, lab.nodes)
+    ordered(lab)
+    check_logs(lab)
