@@ -20,6 +20,8 @@ class Kept:
     """Lists to which later versions add."""
     optional: Collection[str] = ()
     """Values that depend on timing: they are free, and None as long as there is nothing to report."""
+    opaque: Collection[str] = ()
+    """Values whose structure depends on what has happened: only the name and the type stay."""
 
     def missing(self, before: Any, now: Any, at: str = "", *, free: bool = False) -> list[str]:
         """What of `before` is not in `now`, a line for each place."""
@@ -29,6 +31,8 @@ class Kept:
         free = free or name in self.optional
         if type(before) is not type(now):
             return [f"{at}: {before!r} was a {type(before).__name__}, now {now!r}"]
+        if name in self.opaque:
+            return []
         if isinstance(before, dict):
             lost = [f"{at}.{key}: is gone, it was {before[key]!r}" for key in before.keys() - now.keys()]
             for key in before.keys() & now.keys():

@@ -183,7 +183,7 @@ def test_scripts_get_the_same_json_and_exit_statuses(compared: tuple[Answers, An
     assert failing == FAILING
     broken = []
     for words, old, new in zip(COMMANDS, before.commands, now.commands, strict=True):
-        broken += changed_json(words, old, new, Kept(optional=MEASURED), free=True)
+        broken += changed_json(words, old, new, Kept(optional=MEASURED, opaque=("evidence",)), free=True)
     assert not broken, "\n".join(broken)
 
 

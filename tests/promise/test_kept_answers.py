@@ -36,6 +36,12 @@ def test_an_optional_value_may_be_none_but_keeps_its_name_and_type() -> None:
     assert len(kept.missing({"latency": None}, {})) == 1
 
 
+def test_an_opaque_value_keeps_only_its_name_and_type() -> None:
+    kept = Kept(opaque=("ring",))
+    assert kept.missing(BEFORE, {**BEFORE, "ring": {}}) == []
+    assert len(kept.missing(BEFORE, {**BEFORE, "ring": []})) == 1
+
+
 def test_lines_that_scripts_read() -> None:
     before = "Nodes: 3\nDate: today\nQuorate: Yes\n"
     assert missing_lines(before, "More: 1\nNodes: 3\nDate: today\nQuorate: Yes\n") == []
