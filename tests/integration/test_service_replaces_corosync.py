@@ -1,12 +1,15 @@
 """corosync.service on booted machines with Debian's units: never started beside totemd.service, or totemd itself."""
 
 import re
+import shlex
+import shutil
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from totemd_lab import sbd
 from totemd_lab.booted import BootedMachine, MachineRoom
 from totemd_lab.device import device_section
 from totemd_lab.pacemaker import INSTALLED
@@ -46,6 +49,13 @@ WantedBy=totemd-quorum.target
 RESOURCE = """\
 <primitive id="ip" class="ocf" provider="pacemaker" type="Dummy">
 <operations><op id="look" name="monitor" interval="10s"/></operations></primitive>"""
+
+NO_REBOOT = """\
+[Service]
+ProtectKernelTunables=yes
+ExecStart=
+ExecStart=/bin/sh /lab/out/{script}
+"""
 
 OPTIONS = {"stonith-enabled": "false", "no-quorum-policy": "ignore", "dc-deadtime": "2s"}
 
@@ -166,11 +176,11 @@ def test_in_corosyncs_place(room: MachineRoom) -> None:
     for words in (["disable"], ["enable"], ["disable", "--now"], ["enable", "--now"], ["restart"], ["reload"]):
         told(machine, "systemctl", *words, "corosync.service")
         assert is_totemd(machine, "corosync.service") == (words != ["disable", "--now"])
-    # Killed, it comes back, whatever it has left behind.
+    # After a crash it stays down, as corosync does, and can be started whatever it has left behind.
     killed = running(machine, "corosync.service")
     told(machine, "kill", "-KILL", killed[1])
-    assert wait_until(lambda: running(machine, "corosync.service") not in (killed, ("", "0")), 20), machine.journal()
-    machine.wait_active("corosync.service")
+    assert wait_until(lambda: machine.property("corosync.service", "ActiveState") == "failed", 20), machine.journal()
+    told(machine, "systemctl", "start", "corosync.service")
     told(machine, "systemctl", "start", "corosync-notifyd.service")
     assert machine.systemctl("start", "totemd.service")[0] != 0
     # Once more: for an update, without a stop.
@@ -235,6 +245,41 @@ def test_pacemaker_moves_a_resource(room: MachineRoom) -> None:
     # pacemaker has stopped with it, and before it.
     assert running(stopped, "pacemaker.service") == ("", "0")
     assert wait_until(lambda: place_of_resource(stays) not in (None, there), 60, 0.5), stays.run("crm_mon", "-1")[1]
+
+
+def enable_sbd(machine: BootedMachine) -> sbd.Watchdog:
+    """Install sbd with Debian's unit, and keep it and pacemaker from rebooting this host."""
+    sbd.unpack()
+    shutil.copytree(sbd.UNPACKED, machine.out / "sbd")
+    watchdog = sbd.Watchdog(machine.out / "watchdog")
+    (machine.out / "default").write_text("".join(f"{name}={value}\n" for name, value in sbd.ENVIRONMENT.items()))
+    steps = ["cp sbd/* /usr/sbin", "cp sbd/sbd.service /lab/units", "cp default /etc/default/sbd"]
+    for name, command in {"sbd": sbd.watch_command(Path("/lab/out/watchdog")), "pacemaker": ["pacemakerd"]}.items():
+        (machine.out / f"{name}.sh").write_text(f"exec {shlex.join([*sbd.NO_REBOOT, *command])}\n")
+        (machine.out / f"{name}.conf").write_text(NO_REBOOT.format(script=f"{name}.sh"))
+        steps.append(f"install -D -m 644 {name}.conf /lab/units/{name}.service.d/lab.conf")
+    told(machine, "sh", "-ec", "; ".join(["cd /lab/out", *steps]))
+    told(machine, "systemctl", "enable", "sbd.service")
+    return watchdog
+
+
+def test_a_crash_does_not_disarm_the_watchdog(room: MachineRoom) -> None:
+    """sbd is PartOf=corosync.service. If restarted with it, sbd forgets that the node had quorum and never fences."""
+    machine = boot(room, 1, 2)
+    watchdog = enable_sbd(machine)
+    told(machine, "totemctl", "replace-corosync")
+    told(machine, "systemctl", "start", "pacemaker.service")
+    # The daemon forgets this when it crashes: from then on the node is in a minority.
+    told(machine, "corosync-quorumtool", "-e", "1")
+    assert wait_until(lambda: machine.run("crm_attribute", "-n", "dc-deadtime", "-v", "2s")[0] == 0, 30, 0.5)
+    assert wait_until(lambda: "partition with quorum" in machine.run("crm_mon", "-1")[1], 60, 0.5), machine.journal()
+    fed = watchdog.feeds
+    assert wait_until(lambda: watchdog.feeds > fed + 10, 20), machine.journal()
+    before = running(machine, "sbd.service")
+    told(machine, "kill", "-KILL", running(machine, "corosync.service")[1])
+    assert wait_until(lambda: watchdog.expired() or watchdog.was_disarmed(), 20), machine.journal()
+    assert not watchdog.was_disarmed(), machine.journal()
+    assert running(machine, "sbd.service") == before
 
 
 def place_of_resource(machine: BootedMachine) -> str | None:

@@ -93,12 +93,14 @@ def service_settings(unit: str) -> dict[str, list[str]]:
     return found
 
 
-def test_in_corosyncs_place_only_what_needs_root_is_different() -> None:
+def test_in_corosyncs_place_only_privileges_and_restarts_differ() -> None:
     own, replacing = service_settings("totemd.service"), service_settings("corosync.service")
     assert {name for name in own | replacing if own.get(name) != replacing.get(name)} == {
         *("User", "Group", "CapabilityBoundingSet", "AmbientCapabilities", "SystemCallFilter"),
         *("ExecStart", "ExecStartPre", "RemoveIPC", "LogsDirectory", "ProtectSystem"),
+        *("Restart", "RestartSec", "RestartPreventExitStatus"),
     }
+    assert replacing["Restart"] == ["no"]
 
 
 def test_a_restarted_daemon_takes_nothing_along() -> None:
