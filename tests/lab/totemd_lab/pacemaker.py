@@ -5,6 +5,7 @@ import os
 import re
 import shutil
 import signal
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from totemd_lab.nodes import Node
@@ -24,11 +25,9 @@ chown hacluster:haclient /var/lib/pacemaker/cib/cib.xml
 chmod 600 /var/lib/pacemaker/cib/cib.xml
 """
 
-OPTIONS = (
-    '<crm_config><cluster_property_set id="options">'
-    '<nvpair id="deadtime" name="dc-deadtime" value="2s"/>'
-    "</cluster_property_set></crm_config>"
-)
+CRM_CONFIG = '<crm_config><cluster_property_set id="options">{}</cluster_property_set></crm_config>'
+
+OPTIONS = {"dc-deadtime": "2s"}
 """By default it waits twenty seconds for a coordinator before it elects one."""
 
 PROGRAMS = "/usr/lib/pacemaker/"
@@ -38,11 +37,21 @@ ENVIRONMENT = {"PCMK_logfile": "none", "PCMK_logfacility": "none", "PCMK_stderr"
 class Pacemaker:
     """One node's."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(
+        self,
+        node: Node,
+        *,
+        options: Mapping[str, str] | None = None,
+        environment: Mapping[str, str] | None = None,
+        prefix: Sequence[str] = (),
+    ) -> None:
+        """Start `prefix` + pacemakerd, with further cluster `options` and `environment` variables."""
         self._node = node
         self.log = node.directory / "pacemaker.log"
-        run(node.place, ["sh", "-c", DIRECTORIES.format(options=OPTIONS)])
-        self._process = Process(node.place, ["pacemakerd"], self.log, ENVIRONMENT)
+        properties = {**OPTIONS, **(options or {})}
+        pairs = "".join(f'<nvpair id="{name}" name="{name}" value="{value}"/>' for name, value in properties.items())
+        run(node.place, ["sh", "-c", DIRECTORIES.format(options=CRM_CONFIG.format(pairs))])
+        self._process = Process(node.place, [*prefix, "pacemakerd"], self.log, {**ENVIRONMENT, **(environment or {})})
 
     def command(self, *argv: str) -> str:
         """What one of its commands prints beside the node, whatever its exit status."""
@@ -54,6 +63,11 @@ class Pacemaker:
         text = self.command("crm_mon", "-1")
         found = re.search(r"Online: \[ (.*) \]", text)
         return found[1].split() if found and "Current DC: n" in text else []
+
+    def dc(self) -> str | None:
+        """The name of the designated controller, or None during an election."""
+        found = re.search(r"Current DC: (n\d+)", self.command("crm_mon", "-1"))
+        return found[1] if found else None
 
     def has_quorum(self) -> bool:
         """Whether it believes its partition has quorum."""
