@@ -27,6 +27,16 @@ that a schedule knows and this record has a weight for:
     ghost                         a node that dies as soon as it is in a given phase of forming a ring
     accuse                        a node gives up a member for no reason, as if its detector of failures lied
 
+Network faults of one node (`impairments.py`) last until `cure N` or the calm, and add up:
+
+    drop N IN OUT                 the shares of inbound and outbound packets that are lost
+    delay N IN OUT JITTER         seconds of delay in each direction, plus up to JITTER seconds
+    flap N DOWN UP                nothing passes for DOWN seconds, everything for UP seconds, and so on
+    blackhole N IN OUT            larger IP packets vanish (0: no limit)
+    steal N ANSWERS               another host has its address and gets its unicast, which on udpu and knet is all
+                                  traffic; that host refuses it with ICMP (1) or is silent (0)
+    reject N OUT                  a firewall refuses the ring's port with ICMP, and drops outbound packets (1) or not
+
 On knet, where each node has several links, these name one of them:
 
     cut, mend                     nothing passes on it from some nodes to others (`1>2,2>1`); it is whole again
@@ -105,6 +115,27 @@ class Faults:
     """The nodes keep a history of what happens."""
     lies: bool = False
     """Detectors of failures lie: again and again a node gives up some of the others for no reason."""
+    long_run: bool = False
+    """The run lasts minutes and has production timeouts (`long_runs.py`). The following fields need it."""
+    sick: bool = False
+    """One node is impaired for about a minute and then cured, with `silence 1000`."""
+    drops: int = 0
+    """Weights of the impairments, from here on."""
+    delays: int = 0
+    flaps: int = 0
+    blackholes: int = 0
+    thefts: int = 0
+    firewalls: int = 0
+    restarts: int = 0
+    """Weight of restarts on the other side of a partition."""
+    announcements: int = 0
+    """Weight of announced pauses, with or without a change of sides."""
+    transport: str = ""
+    """udp, udpu or knet; empty: drawn by the seed."""
+    encrypted: bool = False
+    """The ring is always encrypted, not only for some seeds."""
+    replicated: bool = False
+    """The cluster is always managed, not only for some seeds."""
 
 
 _ALL: Final = Faults(
@@ -123,6 +154,25 @@ _ALL: Final = Faults(
     chokes=1,
     losses=2,
     ghosts=3,
+)
+
+_LONG: Final = Faults(long_run=True, counts=(2, 4))
+
+_EVERYTHING: Final = replace(
+    _ALL,
+    long_run=True,
+    counts=(4, 10),
+    wills=2,
+    machines=True,
+    cuts=True,
+    drops=5,
+    delays=5,
+    flaps=5,
+    blackholes=3,
+    thefts=3,
+    firewalls=3,
+    restarts=5,
+    announcements=4,
 )
 
 PRESETS: Final[dict[str, Faults]] = {
@@ -151,18 +201,56 @@ PRESETS: Final[dict[str, Faults]] = {
     "sealed": replace(_ALL, counts=(3, 12), attacks=10, sealed=True),
     "managed": replace(_ALL, counts=(3, 12), disks=4, pauses=4, dislikes=2, managed=True),
     "cluster": replace(_ALL, counts=(3, 12), disks=4, pauses=4, dislikes=2, attacks=6, managed=True, sealed=True),
+    "sick": Faults(long_run=True, sick=True),
+    "lossy": replace(_LONG, drops=3),
+    "delayed": replace(_LONG, delays=3),
+    "flapping": replace(_LONG, flaps=3),
+    "blackhole": replace(_LONG, blackholes=3),
+    "stolen": replace(_LONG, thefts=3),
+    "firewall": replace(_LONG, firewalls=3),
+    "restarts": replace(_LONG, restarts=3),
+    "announced": replace(_LONG, announcements=3),
+    "overlap": replace(_LONG, firewalls=2, restarts=4, announcements=3),
+    "everything": _EVERYTHING,
+    "on-udp": Faults(long_run=True, transport="udp"),
+    "on-udpu": Faults(long_run=True, transport="udpu"),
+    "on-knet": Faults(long_run=True, transport="knet"),
+    "on-encrypted": Faults(long_run=True, encrypted=True),
+    "on-managed": Faults(long_run=True, replicated=True),
 }
 """By name, for `totemctl simulate --faults`."""
 
 
 def preset(names: str) -> Faults:
-    """The faults of that name, or all that several names have, with commas between them. OperatorError names those that
-    exist."""
-    together: dict[str, Any] = {}
+    """The union of the comma-separated fault sets. OperatorError if a name is unknown or the sets do not combine."""
+    chosen = {}
     for name in names.split(","):
         if name not in PRESETS:
             raise OperatorError(f"there are no faults called {name!r}; there are {', '.join(PRESETS)}")
-        for field in fields(Faults):
-            value = getattr(PRESETS[name], field.name)
-            together[field.name] = max(value, together.get(field.name, value))
-    return Faults(**together)
+        chosen[name] = PRESETS[name]
+    together: dict[str, Any] = {
+        field.name: max(getattr(faults, field.name) for faults in chosen.values()) for field in fields(Faults)
+    }
+    union = Faults(**together)
+    if (union.machines or union.cuts) and union not in (PRESETS["machines"], PRESETS["cuts"]):
+        # Alone these two promise that nothing else happens; a long run mixes their faults with others.
+        union = replace(union, long_run=True)
+    conflict = _conflict(union, chosen)
+    if conflict:
+        raise OperatorError(f"cannot combine the fault sets {names}: {conflict}")
+    return union
+
+
+def _conflict(union: Faults, chosen: dict[str, Faults]) -> str:
+    """Why a part of the union would not be played; empty if all of it is."""
+    transports = {"knet" if faults.knet else faults.transport for faults in chosen.values()} - {""}
+    short = [name for name, faults in chosen.items() if faults.nodelists or faults.device or faults.keys or faults.lies]
+    if union.disturbed and union != PRESETS["disturbed"]:
+        return "disturbed checks that healthy nodes are never evicted, so it runs alone"
+    if len(transports) > 1:
+        return f"a ring has one transport, not {' and '.join(sorted(transports))}"
+    if union.attacks and "knet" in transports:
+        return "attacks on the wire are simulated on udp and udpu only; use on-encrypted for an encrypted knet ring"
+    if union.long_run and short:
+        return f"{short[0]} needs a short run, and the other sets need a long one; run it separately"
+    return ""

@@ -249,6 +249,27 @@ class Violation:
 
 
 @record
+class Exemption:
+    """An interval in which a node's claim of quorum may overlap: its daemon did not run, or its clock was wrong."""
+
+    node: NodeId
+    time: float
+    until: float
+    as_grantor: bool = False
+    """The clock ran fast, so the node's grants expired early: this excuses any quorum that it is a member of."""
+
+
+@record
+class Health:
+    """From `time` on these nodes run unstalled and have fault-free links among them."""
+
+    time: float
+    nodes: frozenset[NodeId]
+    progress_from: float
+    """The end of the grace period after the latest fault."""
+
+
+@record
 class Limits:
     """What a history's cluster is allowed, for checkers that depend on it."""
 
@@ -262,3 +283,14 @@ class Limits:
     """After Calm, within this all is one ring and delivered."""
     apart: frozenset[NodeId] = frozenset()
     """Nodes whose files differ from the others' for good: they may be in that ring, or not."""
+    leases: bool = False
+    """All nodes hold quorum by lease, and event times are exact: quorum must never overlap. False (mixed rings, a
+    quorum device, `silence 0`, recordings of real clients) leaves the weaker property "one quorate"."""
+    exemptions: tuple[Exemption, ...] = ()
+    quorum_wait_s: float = 0.0
+    """A synchronized ring with enough votes is quorate within this time."""
+    health: tuple[Health, ...] = ()
+    """In order of time. Empty: unknown, and nothing is asked of a healthy majority."""
+    failure_timeout_s: float = 0.0
+    refusals: tuple[tuple[float, NodeId], ...] = ()
+    """When a node refused a multicast."""

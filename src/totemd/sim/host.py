@@ -86,6 +86,12 @@ class Host:
         """Whether its kernel says something to who asks."""
         return self.is_on and self.link_up and now >= self._stands_until
 
+    def is_degraded(self, now: float) -> bool:
+        """Whether its CPU, disk or interface has a fault."""
+        if self.slowness > 1 or self.disk_delay_s or self.disk_refuses or not self.link_up:
+            return True
+        return now < max(self.choke_until, self.full_until, self.dislikes_until)
+
     def free_at(self, now: float) -> float:
         """When to look again whether the daemon is free; a pause may end sooner than planned."""
         return min(self.busy_until, now + LOOK_AGAIN_S)

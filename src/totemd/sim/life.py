@@ -145,6 +145,15 @@ class Life:
         return votequorum is not None and votequorum.forced.now is not None
 
     @property
+    def awaits_quorum(self) -> bool:
+        """Whether the ring has enough votes but no quorum yet, as while a restarted member withholds its vote."""
+        votequorum = self.node.votequorum
+        if votequorum is None or votequorum.quorate or self.world.schedule.quorum:
+            return False
+        info = votequorum.get_info()
+        return info.total_votes >= info.quorum
+
+    @property
     def writes(self) -> bool:
         """Whether a ring number is on its way to the disk, which may have been slow when it was asked."""
         return self._ring_seq_in_flight is not None
@@ -240,6 +249,7 @@ class Life:
             node.use_token(now)
         except Exception as error:
             world.defect(self, error)
+        world.health.ran(self.nodeid)
         took_s = (TURN_MIN_S + TURN_SPREAD_S * host.random.random()) * host.slowness
         host.busy_until = max(host.busy_until, world.now + took_s)
         self._die_if_due()
@@ -274,6 +284,8 @@ class Life:
         """Plan the next turn."""
         if not self.alive:
             return
+        if self.node.stopping:
+            self.world.health.stopping(self.nodeid)
         now = self.world.now
         at = now if self._inbox or self._tokens else self.host.moment(self.node.next_deadline())
         if at == inf:
@@ -406,6 +418,7 @@ class Life:
         if self.alive:
             self.note(Ended(self.world.now, self.nodeid, self.number, how, reason))
             self.alive = False
+            self.world.health.ended(self.nodeid)
             if self.world.seals is not None:
                 self.world.seals.life_is_over(self)
             if self.host.in_flight_survives:

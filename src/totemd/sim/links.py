@@ -117,7 +117,7 @@ class Links:
             return None
         world.packets += 1
         network, target = self.networks[number], self._places[address][0]
-        for arrival in network.arrivals(life.nodeid, target, world.now):
+        for arrival in world.arrivals(network, life.nodeid, target, data, unicast=True):
             if size <= network.mtu_bytes:
                 world.at(arrival, self._arrive, life.nodeid, target, number, data, world.now)
         return None
@@ -132,6 +132,10 @@ class Links:
     def has_interface(self, nodeid: NodeId, number: int) -> bool:
         """Whether the node's interface on that link is there."""
         return self._world.hosts[nodeid].link_up and (nodeid, number) not in self._away
+
+    def is_unplugged(self, nodeid: NodeId) -> bool:
+        """Whether any interface of the node is away."""
+        return any(away == nodeid for away, _ in self._away)
 
     def have_interfaces(self, one: NodeId, other: NodeId, network: Network) -> bool:
         """Whether both nodes are on that network."""

@@ -8,7 +8,9 @@ from totemd.sim.device import configured_votes
 from totemd.sim.faults import Faults
 from totemd.sim.generate import generate
 from totemd.sim.history import History, Limits, Violation
-from totemd.sim.schedule import Schedule
+from totemd.sim.impairments import IMPAIRMENT_ACTIONS
+from totemd.sim.schedule import LONG_RUN_S, Schedule
+from totemd.sim.timeouts import timeouts_of
 from totemd.sim.trace import Trace
 from totemd.sim.world import World
 
@@ -18,6 +20,9 @@ living nodes that has synchronized, and every message delivered."""
 
 SETTLE_CHANGES_S: Final = 60.0
 """Where the configuration is replicated: proposals in doubt are waited for, and going back is made a version."""
+
+SETTLE_QUARANTINE_S: Final = 330.0
+"""In long runs and after impairments: the longest quarantine and its probation."""
 
 SETTLE_PER_NODE_S: Final = 0.5
 """The same bound's part for each node: all of them may have to be believed dead one after the other."""
@@ -59,14 +64,7 @@ def run_seed(
     bound_s = settle_bound_s(schedule)
     world = World(schedule, trace)
     world.play(bound_s)
-    limits = Limits(
-        quorum_gives_up=quorum_gives_up(schedule),
-        votes=constant_votes(schedule),
-        majority_decides=not schedule.quorum,
-        settle_s=bound_s,
-        apart=world.apart,
-    )
-    violations = [*world.violations, *_own_checks(world), *check_all(world.history, limits)]
+    violations = [*world.violations, *_own_checks(world), *check_all(world.history, limits_of(world))]
     return Outcome(
         seed=schedule.seed,
         schedule=schedule,
@@ -77,6 +75,29 @@ def run_seed(
         packets=world.packets,
         virtual_s=world.now,
         settled_s=world.settled_s,
+    )
+
+
+def limits_of(world: World) -> Limits:
+    """What the checkers may expect of a world that has been played."""
+    schedule = world.schedule
+    timeouts = timeouts_of(schedule)
+    detects = timeouts.failure_s > 0
+    lies = any(action.verb == "accuse" for action in schedule.actions)
+    pause_s = max((float(action.arguments[0]) for action in schedule.actions if action.verb == "announce"), default=0.0)
+    return Limits(
+        quorum_gives_up=quorum_gives_up(schedule),
+        votes=constant_votes(schedule),
+        majority_decides=not schedule.quorum,
+        settle_s=settle_bound_s(schedule),
+        apart=world.apart,
+        leases=detects and not configured_votes(schedule),
+        exemptions=world.health.exemptions,
+        # A ring in which the grants cannot be collected ends at the latest when the token and consensus timeouts do.
+        quorum_wait_s=timeouts.lease_s + pause_s + timeouts.stalled_s,
+        health=tuple(world.health.changes) if detects and not lies else (),
+        failure_timeout_s=timeouts.failure_s,
+        refusals=tuple(world.health.refusals),
     )
 
 
@@ -118,13 +139,14 @@ def _expects_other_votes(world: World) -> list[Violation]:
 
 def settle_bound_s(schedule: Schedule) -> float:
     """Within how many seconds after the calm all must be well."""
-    reloads = (int(float(action.arguments[0])) for action in schedule.actions if action.verb in ("reload", "edit"))
-    token_s = max([schedule.token_ms, *reloads]) / 1000
+    token_s = timeouts_of(schedule).token_s
+    long_run = schedule.calm_s >= LONG_RUN_S or any(action.verb in IMPAIRMENT_ACTIONS for action in schedule.actions)
     forced_s = max((float(action.arguments[1]) for action in schedule.actions if action.verb == "force"), default=0.0)
     return (
         SETTLE_TOKENS * token_s
         + SETTLE_PER_NODE_S * schedule.nodes
         + forced_s
+        + (SETTLE_QUARANTINE_S if long_run else 0.0)
         + (SETTLE_CHANGES_S if schedule.managed else 0.0)
     )
 

@@ -46,6 +46,7 @@ Verbs of faults are described in `faults.py`; those of the workload are:
 from dataclasses import fields
 from typing import Final
 
+from totemd.config.timing import DEFAULTS
 from totemd.errors import ConfigError
 from totemd.ids import NodeId
 from totemd.record import record
@@ -55,6 +56,9 @@ NODES_MAX: Final = 64
 """The largest cluster that is simulated; its rings already take seconds to play."""
 
 LINKS_MAX: Final = 8
+
+LONG_RUN_S: Final = 60.0
+"""A run whose faults last this long is a long run."""
 
 TEXT_MAX: Final = 4 * 1024 * 1024
 """Characters of a schedule file."""
@@ -128,8 +132,13 @@ class Schedule:
 
     @property
     def token_ms(self) -> int:
-        """The token timeout at the start."""
-        return int(dict(self.totem).get("token", "300"))
+        """The effective token timeout at the start."""
+        return int(dict(self.totem).get("token", DEFAULTS["token"])) + self.token_growth_ms
+
+    @property
+    def token_growth_ms(self) -> int:
+        """How much `token_coefficient` adds to the configured token timeout."""
+        return int(dict(self.totem).get("token_coefficient", DEFAULTS["token_coefficient"])) * max(0, self.nodes - 2)
 
     @property
     def managed(self) -> bool:
@@ -190,6 +199,13 @@ ARGUMENTS: Final[dict[str, tuple[bool, int]]] = {
     "lag": (False, 2),
     "narrow": (False, 2),
     "unplug": (True, 2),
+    "drop": (True, 2),
+    "delay": (True, 3),
+    "flap": (True, 2),
+    "blackhole": (True, 2),
+    "steal": (True, 1),
+    "reject": (True, 1),
+    "cure": (True, 0),
 }
 """For each verb: whether it names a node, and how many arguments follow."""
 

@@ -170,10 +170,13 @@ def _interface_seen(world: "World", host: Host, up: bool) -> None:
 
 def _pause(world: "World", host: Host, seconds: float) -> None:
     host.busy_until = max(host.busy_until, world.now + seconds)
+    world.health.stalled(host.nodeid)
 
 
 def _stall(world: "World", host: Host, seconds: float) -> None:
     host.stand(seconds, world.now)
+    if seconds:
+        world.health.stalled(host.nodeid, clock_stops_s=seconds)
 
 
 def _jump(world: "World", host: Host, seconds: float) -> None:
@@ -259,7 +262,10 @@ def _work(world: "World", life: "Life", count: float) -> None:
 
 
 def _send(world: "World", life: "Life", count: float, size: float, safe: float) -> None:
+    accepted = life.process.accepted
     life.process.send(int(count), int(size), bool(safe))
+    if count and life.process.joined and life.process.accepted == accepted:
+        world.health.refusals.append((world.now, life.nodeid))
 
 
 NETWORK_ACTIONS: Final[dict[str, Callable[..., None]]] = {

@@ -40,7 +40,7 @@ def _say(world: "World", life: Life, data: bytes) -> None:
         if target != life.nodeid:
             if world.seals is not None:
                 world.seals.overhear(life, target, data)
-            for arrival in world.network.arrivals(life.nodeid, target, world.now):
+            for arrival in world.arrivals(world.network, life.nodeid, target, data, unicast=False):
                 world.at(arrival, world.arrive, life.nodeid, target, data, world.now, False)
 
 

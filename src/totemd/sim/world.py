@@ -15,10 +15,11 @@ from totemd.config.load import load
 from totemd.config.model import Configuration
 from totemd.errors import ConfigError, ServiceError
 from totemd.ids import NodeId
-from totemd.limits import MESSAGE_SIZE_MAX, REASSEMBLY_SIZE_MAX
+from totemd.limits import IP_UDP_HEADERS, MESSAGE_SIZE_MAX, REASSEMBLY_SIZE_MAX
 from totemd.node.ending import LEAVE_PATIENCE_S
 from totemd.node.held_effects import HELD_EFFECTS_MAX
 from totemd.sim.device import POLL_S, Arbiter, configured_votes, device_lines
+from totemd.sim.health import HealthLog
 from totemd.sim.history import (
     Calm,
     End,
@@ -33,6 +34,7 @@ from totemd.sim.history import (
     Watched,
 )
 from totemd.sim.host import LOOK_AGAIN_S, Host
+from totemd.sim.impairments import IMPAIRMENT_ACTIONS, Impairments
 from totemd.sim.knet_life import KnetLife
 from totemd.sim.life import TAKEN_OUT, Life
 from totemd.sim.links import USED_S, Links, link_address
@@ -179,6 +181,8 @@ class World:
         """The nodelist of each file that does not have all nodes."""
         self._renumbered: dict[NodeId, tuple[NodeId, NodeId]] = {}
         self.network = Network(schedule.seed, schedule.nodes, schedule.path)
+        self.impairments = Impairments(schedule.seed)
+        self.health = HealthLog(self)
         self.links: Links | None = None
         """None: the transport is udp."""
         if schedule.links:
@@ -265,7 +269,9 @@ class World:
         self.run_until(
             max([self.schedule.calm_s, *(action.at_s for action in self.schedule.actions)]) + 2 * LOOK_AGAIN_S
         )
-        if self.run_until(self.schedule.calm_s + settle_s, self.settled):
+        settled = self.run_until(self.schedule.calm_s + settle_s, self.settled)
+        self.health.close()
+        if settled:
             self.settled_s = self.now - self.schedule.calm_s
             self.run_until(self.now + LINGER_S)
             if self.apart:
@@ -359,6 +365,7 @@ class World:
             if self.now >= look_at:
                 look_at = self.now + LOOK_S
                 self._check_bounds()
+                self.health.sample()
                 if self._calm:
                     self._switch_off()
                 if self.steps > STEPS_MAX:
@@ -380,8 +387,19 @@ class World:
         self.packets += 1
         if self.seals is not None:
             self.seals.overhear(self.lives[host.nodeid], target, data)
-        for arrival in self.network.arrivals(host.nodeid, target, self.now):
+        for arrival in self.arrivals(self.network, host.nodeid, target, data, unicast=unicast):
             self.at(arrival, self.arrive, host.nodeid, target, data, self.now, unicast)
+
+    def arrivals(
+        self, network: Network, source: NodeId, target: NodeId, data: bytes, *, unicast: bool
+    ) -> tuple[float, ...]:
+        """When a ring packet that is sent now arrives, given the network and the impairments of both nodes."""
+        arrivals = network.arrivals(source, target, self.now)
+        if not self.impairments.nodes:
+            return arrivals
+        size, unicast = len(data) + IP_UDP_HEADERS[False], unicast or bool(self.schedule.one_socket)
+        delay_s = self.impairments.ring_delay_s(source, target, self.now, size, unicast=unicast)
+        return () if delay_s is None else tuple(arrival + delay_s for arrival in arrivals)
 
     def loses_farewell(self, host: Host, target: NodeId) -> bool:
         """Whether this is a farewell that the target does not hear."""
@@ -391,19 +409,24 @@ class World:
         return False
 
     def ask_machine(self, asker: Life, target: NodeId, *, wants_daemon: bool) -> None:
-        """Its kernel answers, if question and answer get through. Nothing here is random: what else happens stays."""
+        """Probe a host. Its kernel answers if probe and reply get past cuts and the impairments of both nodes."""
         host, life = self.hosts[target], self.lives.get(target)
         pairs = {(asker.nodeid, target), (target, asker.nodeid)}
         # On knet they are asked on all links.
         ways = [network for network in self.networks if not pairs & network.blocked]
         if self.links is not None:
             ways = [network for network in ways if self.links.have_interfaces(asker.nodeid, target, network)]
-        if not ways or not asker.host.link_up or not host.answers(self.now):
+        impairment = self.impairments.of(target)
+        if not ways or not asker.host.link_up or not (impairment.stolen or host.answers(self.now)):
             return
-        back = self.now + 2 * ways[0].path.delay_s
-        self.at(back, asker.hear_of_machine, target, True)
-        if wants_daemon and (life is None or not life.alive):
-            self.at(back, asker.hear_of_machine, target, False)
+        refused = life is None or not life.alive or impairment.stolen or impairment.inbound.filtered
+        asks_daemon = wants_daemon and not self.impairments.of(asker.nodeid).outbound.filtered
+        for has_daemon in (True, False) if asks_daemon and refused else (True,):
+            delay_s = self.impairments.probe_delay_s(asker.nodeid, target, self.now)
+            if delay_s is not None:
+                back = self.now + 2 * ways[0].path.delay_s + delay_s
+                if not (delay_s and back > self.schedule.calm_s + CLEAR_S):
+                    self.at(back, asker.hear_of_machine, target, has_daemon)
 
     def knet_life(self, nodeid: NodeId) -> KnetLife | None:
         """The life of a node whose ring is on knet, if it runs."""
@@ -471,6 +494,11 @@ class World:
             return
         if self.trace is not None:
             self.trace.line(self.now, NETWORK, f"= {action}")
+        self._perform(action, life)
+        if action.verb not in WORKLOAD:
+            self.health.fault(action)
+
+    def _perform(self, action: Action, life: Life | None) -> None:
         if action.verb == "start":
             if life is None or not life.alive:
                 self.start_daemon(self.hosts[action.node])
@@ -485,6 +513,8 @@ class World:
                 self.links.changed()
         elif action.verb in LINK_VERBS:
             self._act_on_link(action)
+        elif action.verb in IMPAIRMENT_ACTIONS or action.verb == "cure":
+            self.impairments.apply(action.verb, action.node, self.now, *map(float, action.arguments))
         elif action.verb in HOST_ACTIONS:
             HOST_ACTIONS[action.verb](self, self.hosts[action.node], *map(float, action.arguments))
         elif action.verb in FILE_ACTIONS:
@@ -532,6 +562,7 @@ class World:
         self._life_count += 1
         self.lives[host.nodeid] = life
         self.note(Started(self.now, host.nodeid, life.number, stored))
+        self.health.started(host.nodeid)
         life.start()
         if self.arbiter is not None:
             self.arbiter.start(life)
@@ -552,6 +583,8 @@ class World:
 
     def _make_calm(self) -> None:
         self._calm = True
+        self.impairments.nodes.clear()
+        self.health.calm()
         for network in self.networks:
             network.calm()
         if self.links is not None:
@@ -636,6 +669,8 @@ class World:
         apart = self.apart
         living = [life for life in self.living if life.nodeid not in apart]
         if not self.whole() or not all(has_settled(life, living) for life in living):
+            return False
+        if any(life.awaits_quorum for life in living):
             return False
         if any(life.store is not None and not life.store.settled for life in living):
             return False

@@ -1,12 +1,11 @@
 """What the members of a ring owe each other when machines fail or stand still, while it is known which of both."""
 
 from collections.abc import Iterator
-from math import inf
 from typing import Final
 
 from totemd.sim.checkers.checker import Finding
 from totemd.sim.checkers.chronicle import Chronicle, Story
-from totemd.sim.history import Calm, Configured, Ended, LifeId, Limits, QuorumChanged, Synchronized
+from totemd.sim.history import Configured, Limits, Synchronized
 from totemd.totem.api import MembershipKind
 
 GONE_S: Final = 2.0
@@ -40,29 +39,6 @@ def healthy_stay(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
                 for nodeid in event.left:
                     if any(_lives(other, event.time) for other in chronicle.by_node.get(nodeid, ())):
                         yield f"ring {event.ring} goes on without node {nodeid}, which lives", event.time
-
-
-def quorum_moves_on(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """A node does not claim quorum any more when others have it without that node."""
-    if limits.quorum_gives_up:
-        return
-    watched_since = min((watch.time for watch in chronicle.watches), default=inf)
-    claims: dict[LifeId, QuorumChanged] = {}
-    for event in chronicle.history:
-        if isinstance(event, Calm):
-            # From then on nodes are told to stop.
-            return
-        if isinstance(event, Ended):
-            claims.pop(event.life, None)
-        elif isinstance(event, QuorumChanged):
-            claims.pop(event.life, None)
-            if not event.quorate:
-                continue
-            claims[event.life] = event
-            for other in claims.values():
-                if event.time > watched_since and other.node not in event.members:
-                    text = f"ring {event.ring} of {event.members} is quorate while node {other.node} still claims it"
-                    yield text, event.time
 
 
 def _lives(story: Story, time: float) -> bool:

@@ -6,7 +6,7 @@ from itertools import pairwise
 
 from totemd.ids import NodeId, RingId
 from totemd.sim.checkers.checker import Finding
-from totemd.sim.checkers.chronicle import Chronicle
+from totemd.sim.checkers.chronicle import Chronicle, Span
 from totemd.sim.history import Ended, LifeId, Limits, QuorumChanged, Synchronized
 
 
@@ -95,9 +95,9 @@ def verdict_in_ring(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def verdict_by_votes(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """In a ring that is synchronized, members are quorate if more than half of all votes are there, and only then. With
-    a quorum option that is sure only where no vote is missing. (Nothing is checked where votes change.) Whoever knows
-    that others have given it up says that it has none; then another ring follows."""
+    """A ring without more than half of all votes is never quorate. A synchronized ring with them is quorate within
+    `limits.quorum_wait_s`, if it lasts that long. With a quorum option this is checked only where no vote is missing,
+    and it is not checked where votes change."""
     total = sum(limits.votes)
     for story in chronicle.stories.values() if total else ():
         for span in story.spans:
@@ -106,16 +106,25 @@ def verdict_by_votes(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
             present = sum(limits.votes[nodeid - 1] for nodeid in span.configured.members)
             if present < total and not limits.majority_decides:
                 continue
-            due = 2 * present > total
-            quorate = due
-            for event in span.events:
-                if isinstance(event, QuorumChanged):
-                    quorate = event.quorate
-                elif isinstance(event, Synchronized):
-                    if quorate is not due and not (due and span is not story.spans[-1]):
-                        text = f"life {story.life} of node {story.node} is {'' if quorate else 'not '}quorate in ring "
-                        yield f"{text}{span.ring}, which has {present} of {total} votes", event.time
-                    break
+            who = f"life {story.life} of node {story.node}"
+            ring = f"ring {span.ring}, which has {present} of {total} votes"
+            claims = [event.time for event in span.events if isinstance(event, QuorumChanged) and event.quorate]
+            if 2 * present <= total:
+                if claims:
+                    yield f"{who} is quorate in {ring}", claims[0]
+            elif (due := _quorum_due(chronicle, span, limits)) is not None and not (claims and claims[0] <= due):
+                yield f"{who} is not quorate in {ring}", due
+
+
+def _quorum_due(chronicle: Chronicle, span: Span, limits: Limits) -> float | None:
+    """When the ring must be quorate; None if it ended before, or a member stalled meanwhile."""
+    begin = next((event.time for event in span.events if isinstance(event, Synchronized)), None)
+    if begin is None or span.configured is None:
+        return None
+    due, members = begin + limits.quorum_wait_s, span.configured.members
+    end = span.transition or span.following or span.story.ended or chronicle.history[-1]
+    stalled = any(each.node in members and each.time <= due and begin <= each.until for each in limits.exemptions)
+    return None if end.time < due or stalled else due
 
 
 def _sorted(members: tuple[NodeId, ...]) -> tuple[NodeId, ...]:

@@ -1,0 +1,118 @@
+"""A connected healthy majority keeps quorum and makes progress, whatever happens to the other nodes."""
+
+from collections import defaultdict
+from collections.abc import Iterator
+from heapq import merge
+from math import ceil, inf
+from typing import Final
+
+from totemd.ids import NodeId, RingId
+from totemd.sim.checkers.checker import Finding
+from totemd.sim.checkers.chronicle import Chronicle
+from totemd.sim.history import Configured, Ended, GroupChanged, Health, Limits, MessageId, QuorumChanged
+from totemd.totem.api import MembershipKind
+
+LATE_SHARE_MAX: Final = 0.05
+
+
+def majority_keeps_quorum(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+    """Healthy nodes that hold a majority of the votes and were quorate together neither lose quorum nor exclude each
+    other."""
+    for event, majority in _with_majority(chronicle, limits):
+        if isinstance(event, Health | Ended) or event.node not in majority:
+            continue
+        where = f"node {event.node} of the healthy majority {tuple(sorted(majority))}"
+        if isinstance(event, QuorumChanged):
+            if not event.quorate:
+                yield f"{where} loses quorum", event.time
+        elif event.kind is MembershipKind.REGULAR and (excluded := majority.difference(event.members)):
+            yield f"{where} installs ring {event.ring} without {tuple(sorted(excluded))}", event.time
+
+
+def majority_makes_progress(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+    """Once the grace period after the last fault is over, 95 % of the healthy majority's messages reach all its nodes
+    within one failure timeout. A multicast that the daemon refuses counts as late."""
+    windows = [window for window in _windows(chronicle, limits) if window[1] < window[2] - limits.failure_timeout_s]
+    if not windows:
+        return
+    arrivals: defaultdict[MessageId, dict[NodeId, float]] = defaultdict(dict)
+    for story in chronicle.stories.values():
+        for delivered in story.delivered():
+            arrivals[delivered.message][story.node] = delivered.time
+    accepted = [message for story in chronicle.stories.values() for message in story.accepted]
+    for majority, begin, end in windows:
+        last = end - limits.failure_timeout_s
+        receivers = majority & _group_members(chronicle, begin, end)
+        sent = [message for message in accepted if message.node in majority and begin <= message.time <= last]
+        refused = sum(nodeid in majority and begin <= time <= last for time, nodeid in limits.refusals)
+        late = refused + sum(
+            any(arrivals[one.message].get(nodeid, inf) > one.time + limits.failure_timeout_s for nodeid in receivers)
+            for one in sent
+        )
+        total = len(sent) + refused
+        if late > ceil(LATE_SHARE_MAX * total):
+            text = f"{late} of {total} messages of the healthy majority {tuple(sorted(majority))} between {begin:.1f} "
+            yield f"{text}and {last:.1f} s were refused or took longer than {limits.failure_timeout_s:g} s", end
+
+
+def _with_majority(
+    chronicle: Chronicle, limits: Limits
+) -> Iterator[tuple[Health | Ended | Configured | QuorumChanged, frozenset[NodeId]]]:
+    """Events, each with the protected majority at that moment; empty if there is none.
+
+    A majority is protected from when its nodes are healthy and quorate in one ring. It shrinks as nodes become faulty,
+    and dissolves when too few votes are left.
+    """
+    if not limits.health or not limits.votes:
+        return
+
+    def if_majority(nodes: frozenset[NodeId]) -> frozenset[NodeId]:
+        return nodes if 2 * sum(limits.votes[nodeid - 1] for nodeid in nodes) > sum(limits.votes) else frozenset()
+
+    healthy = majority = frozenset[NodeId]()
+    quorate_in: dict[NodeId, RingId] = {}
+    events = (event for event in chronicle.history if isinstance(event, Ended | Configured | QuorumChanged))
+    timeline: Iterator[Health | Ended | Configured | QuorumChanged]
+    timeline = iter(merge(limits.health, events, key=lambda event: event.time))
+    for event in timeline:
+        if isinstance(event, Health):
+            healthy = event.nodes
+            majority = if_majority(majority & healthy)
+        elif isinstance(event, QuorumChanged) and event.quorate:
+            quorate_in[event.node] = event.ring
+        else:
+            # A node that is changing rings joins no majority until its next verdict.
+            quorate_in.pop(event.node, None)
+        for ring in set(quorate_in.values()):
+            together = if_majority(frozenset(nodeid for nodeid in healthy if quorate_in.get(nodeid) == ring))
+            if together > majority:
+                majority = together
+        yield event, majority
+
+
+def _windows(chronicle: Chronicle, limits: Limits) -> Iterator[tuple[frozenset[NodeId], float, float]]:
+    """The intervals in which one majority owes progress."""
+    current, since = frozenset[NodeId](), 0.0
+    progress_from = 0.0
+    for event, majority in _with_majority(chronicle, limits):
+        due = event.progress_from if isinstance(event, Health) else progress_from
+        if (majority, due) != (current, progress_from):
+            if current:
+                yield current, max(since, progress_from), event.time
+            current, since, progress_from = majority, event.time, due
+
+
+def _group_members(chronicle: Chronicle, begin: float, end: float) -> set[NodeId]:
+    """The nodes whose process was in the group from `begin` to `end`."""
+    nodes: set[NodeId] = set()
+    for event in chronicle.history:
+        if event.time > end:
+            break
+        if isinstance(event, Ended):
+            nodes.discard(event.node)
+        elif isinstance(event, GroupChanged):
+            if (event.node, event.life) not in event.members:
+                nodes.discard(event.node)
+            elif event.time <= begin:
+                nodes.add(event.node)
+    return nodes

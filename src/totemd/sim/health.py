@@ -1,0 +1,194 @@
+"""Ground truth for the quorum checkers: which nodes were healthy when, and whose claims of quorum were excused.
+
+Everything here is read from the world (hosts, networks, impairments), never from a node's failure detector.
+"""
+
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+from totemd.ids import NodeId
+from totemd.sim.history import Exemption, Health
+from totemd.sim.links import INTERFACE_MTU
+from totemd.sim.network import LATE_MAX_S
+from totemd.sim.schedule import Action
+from totemd.sim.timeouts import timeouts_of
+
+if TYPE_CHECKING:
+    from totemd.sim.world import World
+
+GRACE_TIMEOUTS: Final = 15
+"""Progress is due this many failure timeouts after the onset of a fault."""
+
+CLOCK_RATES: Final = (0.99, 1.01)
+"""Leases tolerate clock rates in this range."""
+
+_NO_ONSET: Final = frozenset({"start", "heal", "mend", "cure", "stay", "watch", "attack"})
+
+
+class HealthLog:
+    """Samples the world after every fault and at regular intervals."""
+
+    def __init__(self, world: "World") -> None:
+        self._world = world
+        self._timeouts = timeouts_of(world.schedule)
+        self.changes: list[Health] = []
+        self.refusals: list[tuple[float, NodeId]] = []
+        """Multicasts that a daemon did not accept."""
+        self._exemptions: list[Exemption] = []
+        self._stalled_since: dict[NodeId, float] = {}
+        self._stopping_since: dict[NodeId, float] = {}
+        self._clock_resumes_at: dict[NodeId, float] = {}
+        self._drifting: dict[NodeId, tuple[float, bool]] = {}
+        """Since when a clock has been off, and whether it is fast."""
+        self._healthy_from: dict[NodeId, float] = {}
+        self._announced_until = 0.0
+        self._progress_from = 0.0
+        self._sampled_at = 0.0
+        self._closed = False
+
+    # Events
+
+    def started(self, nodeid: NodeId) -> None:
+        """A daemon starts; it may withhold its vote for one lease."""
+        self._suspend(nodeid, self._timeouts.lease_s)
+
+    def fault(self, action: Action) -> None:
+        """A schedule action other than workload has been played."""
+        now, wait_s = self._world.now, 0.0
+        if action.verb == "announce":
+            wait_s = float(action.arguments[0])
+            self._announced_until = max(self._announced_until, now + wait_s)
+            self._suspend(action.node, self._recovery_s)
+        elif action.verb in ("pause", "stall"):
+            wait_s = self._timeouts.stalled_s
+        elif action.verb == "jump":
+            self._exemptions.append(Exemption(action.node, now, self._leases_end(now), as_grantor=True))
+            self._suspend(action.node, self._recovery_s)
+        elif action.verb == "drift":
+            self._end_drift(action.node)
+            rate = float(action.arguments[0])
+            if not CLOCK_RATES[0] <= rate <= CLOCK_RATES[1]:
+                self._drifting[action.node] = now, rate > 1
+        if action.verb not in _NO_ONSET:
+            self._onset(wait_s)
+        self.sample()
+
+    def stalled(self, nodeid: NodeId, *, clock_stops_s: float = 0.0) -> None:
+        """A daemon stops running, possibly together with its clock."""
+        now = self._world.now
+        self._stalled_since.setdefault(nodeid, now)
+        if clock_stops_s:
+            resumes_at = self._clock_resumes_at[nodeid] = (
+                max(now, self._clock_resumes_at.get(nodeid, 0)) + clock_stops_s
+            )
+            # An announced pause extends the lease, and none of it has elapsed on the stopped clock.
+            until = resumes_at + self._leases_end(now) - now
+            self._exemptions.append(Exemption(nodeid, now, until))
+            self._suspend(nodeid, resumes_at - now + self._recovery_s)
+        self.sample()
+
+    def ran(self, nodeid: NodeId) -> None:
+        """A daemon has finished a turn."""
+        if nodeid in self._stalled_since:
+            self._exemptions.append(Exemption(nodeid, self._stalled_since.pop(nodeid), self._world.now))
+
+    def stopping(self, nodeid: NodeId) -> None:
+        """A daemon has disconnected its clients, which ends its claim of quorum without a notification."""
+        self._stopping_since.setdefault(nodeid, self._world.now)
+
+    def ended(self, nodeid: NodeId) -> None:
+        """A daemon is gone."""
+        if nodeid in self._stopping_since:
+            self._exemptions.append(Exemption(nodeid, self._stopping_since.pop(nodeid), self._world.now))
+
+    def calm(self) -> None:
+        """All clocks run at the right rate again."""
+        for nodeid in list(self._drifting):
+            self._end_drift(nodeid)
+
+    def close(self) -> None:
+        """Stop judging health: the run has settled or is over."""
+        self.changes.append(Health(self._world.now, frozenset(), inf))
+        self._closed = True
+
+    @property
+    def exemptions(self) -> tuple[Exemption, ...]:
+        """All exemptions, including those that have not ended."""
+        ongoing = (*self._stalled_since.items(), *self._stopping_since.items())
+        return (*self._exemptions, *(Exemption(nodeid, since, inf) for nodeid, since in ongoing))
+
+    def _leases_end(self, now: float) -> float:
+        return max(now, self._announced_until) + self._timeouts.lease_s
+
+    def _end_drift(self, nodeid: NodeId) -> None:
+        if nodeid in self._drifting:
+            since, fast = self._drifting.pop(nodeid)
+            self._exemptions.append(Exemption(nodeid, since, self._leases_end(self._world.now), as_grantor=fast))
+
+    def _onset(self, wait_s: float) -> None:
+        begin = max(self._world.now + wait_s, self._announced_until)
+        self._progress_from = max(self._progress_from, begin + GRACE_TIMEOUTS * self._timeouts.failure_s)
+
+    # Sampling
+
+    @property
+    def _recovery_s(self) -> float:
+        """How long a fault has after-effects: late packets, an eviction under way, a withheld vote."""
+        return 2 * self._timeouts.failure_s + LATE_MAX_S
+
+    def _suspend(self, nodeid: NodeId, seconds: float) -> None:
+        until = max(self._world.now, self._announced_until) + seconds
+        self._healthy_from[nodeid] = max(self._healthy_from.get(nodeid, 0.0), until)
+
+    def sample(self) -> None:
+        """Record the set of healthy nodes if it has changed."""
+        if self._closed:
+            return
+        world = self._world
+        for nodeid in self._badly_connected().union(filter(self._is_faulty, world.lives)):
+            self._suspend(nodeid, self._recovery_s)
+        healthy = frozenset(nodeid for nodeid, since in self._healthy_from.items() if since <= world.now)
+        last = self.changes[-1] if self.changes else Health(0.0, frozenset(), 0.0)
+        time = world.now
+        if last.nodes - healthy:
+            # The fault began at some time since the last sample.
+            time = self._sampled_at
+            self._onset(0.0)
+        if (healthy, self._progress_from) != (last.nodes, last.progress_from):
+            self.changes.append(Health(time, healthy, self._progress_from))
+        self._sampled_at = world.now
+
+    def _is_faulty(self, nodeid: NodeId) -> bool:
+        world = self._world
+        life, host = world.lives[nodeid], world.hosts[nodeid]
+        return (
+            not life.alive
+            or life.leaving
+            or life.node.stopping
+            or life.dies_in is not None
+            or nodeid in self._stalled_since
+            or nodeid in self._drifting
+            or nodeid in world.impairments.nodes
+            or host.is_degraded(world.now)
+            or (world.links is not None and world.links.is_unplugged(nodeid))
+        )
+
+    def _badly_connected(self) -> set[NodeId]:
+        """Nodes that the network's faults allow a majority to exclude.
+
+        That is every node that cannot reach a majority, and both ends of a cut between the remaining nodes.
+        """
+        world = self._world
+        networks, votes = world.networks, world.schedule.votes
+        if any(each.path.loss or each.path.late or each.mtu_bytes < INTERFACE_MTU for each in networks):
+            return set(world.lives)
+        cuts = frozenset().union(*(network.blocked for network in networks))
+        if not cuts:
+            return set()
+        total_cuts = cuts.intersection(*(network.blocked for network in networks))
+
+        def reachable_votes(one: NodeId) -> int:
+            return sum(votes[other - 1] for other in world.hosts if not {(one, other), (other, one)} & total_cuts)
+
+        outside = {nodeid for nodeid in world.hosts if 2 * reachable_votes(nodeid) <= sum(votes)}
+        return outside.union(*(pair for pair in cuts if outside.isdisjoint(pair))) & world.lives.keys()

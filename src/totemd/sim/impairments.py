@@ -1,0 +1,127 @@
+"""Network faults of single nodes: loss, delay, flapping, MTU black holes, stolen addresses and rejecting firewalls.
+
+They apply on top of the network's own behaviour, on all links of the node, and last until `cure` or the calm.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from math import inf
+from random import Random
+from typing import Final
+
+from totemd.ids import NodeId
+
+
+@dataclass(slots=True)
+class Direction:
+    """The faults of a node's inbound or outbound traffic."""
+
+    loss: float = 0.0
+    delay_s: float = 0.0
+    jitter_s: float = 0.0
+    """Each packet is delayed by up to this much more."""
+    mtu_bytes: float = inf
+    filtered: bool = False
+    """A firewall blocks the ring's port."""
+
+
+class Impairment:
+    """The faults of one node. The methods are the schedule's verbs."""
+
+    def __init__(self) -> None:
+        self.inbound = Direction()
+        self.outbound = Direction()
+        self.stolen = False
+        self.thief_answers = False
+        self._flapping: tuple[float, float, float] | None = None
+
+    def drop(self, now: float, inbound: float, outbound: float) -> None:
+        """Lose these shares of the packets."""
+        self.inbound.loss, self.outbound.loss = inbound, outbound
+
+    def delay(self, now: float, inbound_s: float, outbound_s: float, jitter_s: float) -> None:
+        """Delay packets. Jitter applies in both directions and reorders packets."""
+        self.inbound.delay_s, self.outbound.delay_s = inbound_s, outbound_s
+        self.inbound.jitter_s = self.outbound.jitter_s = jitter_s
+
+    def flap(self, now: float, down_s: float, up_s: float) -> None:
+        """Alternate between losing everything and working. The node sees no interface change."""
+        self._flapping = (now, down_s, up_s) if down_s else None
+
+    def blackhole(self, now: float, inbound_bytes: float, outbound_bytes: float) -> None:
+        """Silently drop larger IP packets; 0 means no limit."""
+        self.inbound.mtu_bytes, self.outbound.mtu_bytes = inbound_bytes or inf, outbound_bytes or inf
+
+    def steal(self, now: float, thief_answers: float) -> None:
+        """Route the node's unicast to another host, which either refuses it with ICMP or stays silent."""
+        self.stolen, self.thief_answers = True, bool(thief_answers)
+
+    def reject(self, now: float, drops_outbound: float) -> None:
+        """Refuse the ring's port with ICMP although the daemon runs, and optionally drop what the daemon sends."""
+        self.inbound.filtered, self.outbound.filtered = True, bool(drops_outbound)
+
+    def is_down(self, now: float) -> bool:
+        """Whether a flapping link is in its down phase."""
+        if self._flapping is None:
+            return False
+        since, down_s, up_s = self._flapping
+        return (now - since) % (down_s + up_s) < down_s
+
+
+IMPAIRMENT_ACTIONS: Final[dict[str, Callable[..., None]]] = {
+    "drop": Impairment.drop,
+    "delay": Impairment.delay,
+    "flap": Impairment.flap,
+    "blackhole": Impairment.blackhole,
+    "steal": Impairment.steal,
+    "reject": Impairment.reject,
+}
+
+_SOUND: Final = Impairment()
+
+
+class Impairments:
+    """The impaired nodes of one run. They have their own random numbers, so other traffic is unaffected."""
+
+    def __init__(self, seed: int) -> None:
+        self.nodes: dict[NodeId, Impairment] = {}
+        self._random = Random(f"{seed} impairments").random
+
+    def apply(self, verb: str, nodeid: NodeId, now: float, *arguments: float) -> None:
+        """Play `cure` or a verb of IMPAIRMENT_ACTIONS."""
+        if verb == "cure":
+            self.nodes.pop(nodeid, None)
+        else:
+            IMPAIRMENT_ACTIONS[verb](self.nodes.setdefault(nodeid, Impairment()), now, *arguments)
+
+    def ring_delay_s(self, source: NodeId, target: NodeId, now: float, size: int, *, unicast: bool) -> float | None:
+        """The extra delay of a packet to the ring's port; None if the packet is lost."""
+        sender, receiver = self.nodes.get(source, _SOUND), self.nodes.get(target, _SOUND)
+        if sender.outbound.filtered or receiver.inbound.filtered or (unicast and receiver.stolen):
+            return None
+        if size > min(sender.outbound.mtu_bytes, receiver.inbound.mtu_bytes):
+            return None
+        return self._delay_s(sender, receiver, now)
+
+    def probe_delay_s(self, asker: NodeId, target: NodeId, now: float) -> float | None:
+        """The extra round trip time of a host probe; None if the probe or its ICMP reply is lost."""
+        one, other = self.nodes.get(asker, _SOUND), self.nodes.get(target, _SOUND)
+        if one.stolen or (other.stolen and not other.thief_answers):
+            return None
+        there_s = self._delay_s(one, other, now)
+        back_s = None if there_s is None else self._delay_s(other, one, now + there_s)
+        return None if there_s is None or back_s is None else there_s + back_s
+
+    def of(self, nodeid: NodeId) -> Impairment:
+        """The node's faults, for reading."""
+        return self.nodes.get(nodeid, _SOUND)
+
+    def _delay_s(self, sender: Impairment, receiver: Impairment, now: float) -> float | None:
+        if sender.is_down(now) or receiver.is_down(now):
+            return None
+        total_s = 0.0
+        for direction in (sender.outbound, receiver.inbound):
+            if direction.loss and self._random() < direction.loss:
+                return None
+            total_s += direction.delay_s + (direction.jitter_s and direction.jitter_s * self._random())
+        return total_s
