@@ -251,6 +251,8 @@ def _conflict(union: Faults, chosen: dict[str, Faults]) -> str:
         return f"a ring has one transport, not {' and '.join(sorted(transports))}"
     if union.attacks and "knet" in transports:
         return "attacks on the wire are simulated on udp and udpu only; use on-encrypted for an encrypted knet ring"
+    if (union.managed or union.replicated) and "knet" in transports:
+        return "a managed cluster runs on udp or udpu, not on knet"
     if union.long_run and short:
         return f"{short[0]} needs a short run, and the other sets need a long one; run it separately"
     return ""

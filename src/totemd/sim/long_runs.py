@@ -31,10 +31,11 @@ class LongRunGenerator(Generator):
         if faults.sick and max(nodes[0], SICK_NODES[0]) <= min(nodes[1], SICK_NODES[1]):
             nodes = max(nodes[0], SICK_NODES[0]), min(nodes[1], SICK_NODES[1])
         random = Random(f"ring {seed}")
-        transports = ("udp", "udpu") if faults.attacks else ("udp", "udpu", "knet")
+        managed = faults.managed or faults.replicated
+        transports = ("udp", "udpu") if faults.attacks or managed else ("udp", "udpu", "knet")
         self._transport = "knet" if faults.knet else faults.transport or random.choice(transports)
         self._encrypted = faults.sealed or faults.encrypted or random.random() < 0.15
-        self._managed = faults.managed or faults.replicated or random.random() < 0.25
+        self._managed = managed or (self._transport != "knet" and random.random() < 0.35)
         super().__init__(seed, nodes, replace(faults, knet=self._transport == "knet"))
         if faults.sick or self.random.random() < 0.7:
             self.votes = (1,) * self.count
