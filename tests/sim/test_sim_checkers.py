@@ -26,6 +26,7 @@ from totemd.sim.history import (
     Ended,
     Event,
     GroupChanged,
+    Health,
     History,
     Limits,
     LinksChanged,
@@ -600,15 +601,23 @@ MINIMAL: dict[str, tuple[History, History]] = {
         [*_watched(), _ended(2, 5.0), *_goes_on(1, 6.0)],
         [*_watched(), *_goes_on(1, 6.0)],
     ),
-    "quorum moves on": (
+    "no overlap": (
         [*_watched(2.0), _without_quorum(2, 4.0), *_goes_on(1, 5.0, quorate=True)],
         [*_watched(2.0), *_goes_on(1, 5.0, quorate=True)],
     ),
+    "healthy majority": (_watched(), [*_watched(), _without_quorum(2, 4.0)]),
     "bounds": ([Measured(1.0, 1, 1, "queue", 10, 10)], [Measured(1.0, 1, 1, "queue", 11, 10)]),
 }
 
 
-KNOWN = {"verdict by votes": Limits(votes=(1, 1, 1), majority_decides=True)}
+HEALTHY = Limits(
+    votes=(1, 1), health=(Health(0.0, frozenset({1, 2}), 2.5), Health(9.0, frozenset(), 9.0)), failure_timeout_s=2.0
+)
+KNOWN = {
+    "verdict by votes": Limits(votes=(1, 1, 1), majority_decides=True),
+    "no overlap": Limits(leases=True),
+    "healthy majority": HEALTHY,
+}
 """What has to be known of a cluster for that."""
 
 

@@ -57,8 +57,7 @@ ALL: Final[tuple[Checker, ...]] = (
     Checker("gone in time", "LATE-10", machines.gone_in_time),
     Checker("healthy nodes stay", "LATE-11", machines.healthy_stay),
     Checker("no overlap", "LEASE-1", overlap.no_overlap),
-    Checker("majority keeps quorum", "QUAR-1", majority.majority_keeps_quorum),
-    Checker("majority makes progress", "QUAR-1", majority.majority_makes_progress),
+    Checker("healthy majority", "QUAR-1", majority.healthy_majority),
     Checker("all delivered", "ORD-32", liveness.all_delivered),
     Checker("bounds", "GRP-19", liveness.bounds),
 )

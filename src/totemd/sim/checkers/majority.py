@@ -15,7 +15,13 @@ from totemd.totem.api import MembershipKind
 LATE_SHARE_MAX: Final = 0.05
 
 
-def majority_keeps_quorum(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def healthy_majority(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+    """A connected healthy majority keeps quorum and makes progress. Needs `limits.health` and `limits.votes`."""
+    yield from _keeps_quorum(chronicle, limits)
+    yield from _makes_progress(chronicle, limits)
+
+
+def _keeps_quorum(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
     """Healthy nodes that hold a majority of the votes and were quorate together neither lose quorum nor exclude each
     other."""
     for event, majority in _with_majority(chronicle, limits):
@@ -29,7 +35,7 @@ def majority_keeps_quorum(chronicle: Chronicle, limits: Limits) -> Iterator[Find
             yield f"{where} installs ring {event.ring} without {tuple(sorted(excluded))}", event.time
 
 
-def majority_makes_progress(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def _makes_progress(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
     """Once the grace period after the last fault is over, 95 % of the healthy majority's messages reach all its nodes
     within one failure timeout. A multicast that the daemon refuses counts as late."""
     windows = [window for window in _windows(chronicle, limits) if window[1] < window[2] - limits.failure_timeout_s]

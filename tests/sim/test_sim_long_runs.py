@@ -1,0 +1,26 @@
+"""A few seeds of each fault set with production timeouts. `totemctl simulate` plays more."""
+
+import pytest
+
+from totemd.sim.faults import preset
+from totemd.sim.run import run_seed
+
+SEEDS = {
+    "sick": (0, 1, 4, 5),
+    "overlap": (1, 2, 3, 4),
+    "everything": (0, 2, 5, 7),
+    "lossy,on-knet": (0, 1),
+    "delayed,on-udpu": (0, 1),
+    "flapping,on-managed": (0, 2),
+    "blackhole,on-knet": (0, 2),
+    "stolen,on-udp": (0, 1),
+    "firewall,on-encrypted": (0, 1),
+    "restarts": (0, 2),
+    "announced": (0, 2),
+    "machines,partitions,crashes": (0, 2),
+}
+
+
+@pytest.mark.parametrize(("faults", "seed"), [(faults, seed) for faults, seeds in SEEDS.items() for seed in seeds])
+def test_a_long_run_breaks_no_promise(faults, seed):
+    assert run_seed(seed, nodes=(3, 5), faults=preset(faults)).violations == []
