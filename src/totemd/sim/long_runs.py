@@ -23,6 +23,15 @@ SEND_EVERY_S: Final = 0.4
 UNIT_MAX_S: Final = 10.0
 """Caps the time unit of short-run faults, so that long timeouts do not stretch a run to hours."""
 
+_REPAIRS: Final = {
+    "split": ("heal",),
+    "bridge": ("heal",),
+    "oneway": ("heal",),
+    "loss": ("loss", "0"),
+    "drift": ("drift", "1"),
+    "slowdisk": ("slowdisk", "0"),
+}
+
 
 class LongRunGenerator(Generator):
     """Draws the kind of ring and the timeouts unless the fault set fixes them, then episodes that may overlap."""
@@ -86,7 +95,7 @@ class LongRunGenerator(Generator):
     def _path(self) -> NetworkPath:
         # Background loss leaves no link fault-free, and so no healthy majority to check: most runs have none.
         path = super()._path() if self.random.random() < 0.25 else NetworkPath()
-        return replace(path, delay_s=self.random.choice((0.0002, 0.0005, 0.001)), jitter=0.4)
+        return replace(path, delay_s=self.random.choice((0.0005, 0.001, 0.002)), jitter=0.4)
 
     def _totem(self) -> list[tuple[str, str]]:
         random = self.random
@@ -109,12 +118,12 @@ class LongRunGenerator(Generator):
             self._add(at_s, "send", random.choice(self._nodes), 1, size, int(random.random() < 0.1))
             at_s += random.uniform(0.0, 2 * SEND_EVERY_S)
 
-    # Episodes: each takes its start time; those defined here return their end
+    # Episodes: each takes its start time and returns its end
 
     def _episodes(self, at_s: float) -> float:
         faults, random = self.faults, self.random
-        kinds: list[tuple[int, Callable[[float], float | None]]] = [
-            *self._fault_kinds(),
+        kinds: list[tuple[int, Callable[[float], float]]] = [
+            *((weight, self._then_repaired(fault)) for weight, fault in self._fault_kinds()),
             *((weight, self._for_a_while(impair)) for weight, impair in self._impairments()),
             (faults.restarts, self._restart_on_other_side),
             (faults.announcements, self._announced_pause),
@@ -124,7 +133,7 @@ class LongRunGenerator(Generator):
         weights = [weight for weight, _ in kinds]
         end_s = at_s
         for _ in range(max(2, random.randint(*faults.counts)) if any(weights) else 0):
-            until_s = random.choices(kinds, weights)[0][1](at_s) or at_s + self._unit_s
+            until_s = random.choices(kinds, weights)[0][1](at_s)
             end_s = max(end_s, until_s)
             overlapping = random.random() < 0.35
             at_s = random.uniform(at_s, until_s) if overlapping else until_s + random.uniform(1.0, 5.0) * self._unit_s
@@ -134,6 +143,21 @@ class LongRunGenerator(Generator):
         """Shorter than the failure timeout, a few timeouts, or long enough for progress to be due."""
         timeouts = self.random.choice((self.random.uniform(0.1, 0.9), self.random.uniform(1.0, 6.0), 30.0))
         return min(60.0, timeouts * self._failure_s)
+
+    def _then_repaired(self, fault: Callable[[float], None]) -> Callable[[float], float]:
+        """A short-run fault may last until the calm, which would leave no healthy majority for minutes."""
+
+        def episode(at_s: float) -> float:
+            known = len(self.actions)
+            fault(at_s)
+            until_s = at_s + self._lasts_s()
+            for action in self.actions[known:]:
+                if action.verb in _REPAIRS:
+                    verb, *arguments = _REPAIRS[action.verb]
+                    self._add(until_s, verb, action.node, *arguments)
+            return until_s
+
+        return episode
 
     def _impairments(self) -> list[tuple[int, Callable[[float, NodeId], None]]]:
         faults = self.faults
@@ -179,7 +203,7 @@ class LongRunGenerator(Generator):
     def _blackhole(self, at_s: float, nodeid: NodeId) -> None:
         self._add(at_s, "blackhole", nodeid, *self._directions(self.random.choice((576, 1200, 1400))))
         if self.random.random() < 0.5:
-            self._add(at_s + 0.1, "send", self._victim(), 1, 200_000, 0)
+            self._add(at_s + 0.1, "send", self._victim(), 1, 20_000, 0)
 
     def _steal(self, at_s: float, nodeid: NodeId) -> None:
         self._add(at_s, "steal", nodeid, self.random.randint(0, 1))
