@@ -254,10 +254,12 @@ class Scenario:
         core, cluster = member.core, self.cluster
         if words[1] not in TIMERS:
             raise ValueError(words[1])
-        if getattr(core, f"{words[1]}_deadline") == float("inf"):
+        timer = f"{words[1]}_deadline"
+        owner = next(part for part in (core.membership, core.ordering, core.lending) if hasattr(part, timer))
+        if getattr(owner, timer) == float("inf"):
             self._say("does not run")
             return
-        setattr(core, f"{words[1]}_deadline", cluster.now)
+        setattr(owner, timer, cluster.now)
         before = core.membership.state
         member.handle_timer()
         self._tell(member, before)

@@ -184,6 +184,7 @@ class Life:
     def _use_token(self) -> None:
         try:
             self.node.use_token(self.host.clock(self.world.now))
+            self.node.ring.core.check()
         except Exception as error:
             self.world.defect(self, error)
 
@@ -247,6 +248,7 @@ class Life:
                     world.trace.line(world.now, self.nodeid, "timer")
                 node.handle_timer(now)
             node.use_token(now)
+            node.ring.core.check()
         except Exception as error:
             world.defect(self, error)
         world.health.ran(self.nodeid)

@@ -12,7 +12,7 @@ from totemd.sim.network import Network
 from totemd.sim.wills import say
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import State
-from totemd.totem.membership.gather import enter_gather
+from totemd.totem.membership.gather import give_up
 
 if TYPE_CHECKING:
     from totemd.sim.life import Life
@@ -250,8 +250,7 @@ def _accuse(world: "World", life: "Life", nodeid: float) -> None:
             or (core.membership.state is State.GATHER and accused in core.membership.proc)
         ):
             core.now = life.node.now
-            core.membership.failed[accused] = None
-            enter_gather(core, Cause(CauseKind.SILENT, (accused,)))
+            give_up(core, Cause(CauseKind.SILENT, (accused,)), unilateral=False)
 
     life.call(lie)
 
