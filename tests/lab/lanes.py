@@ -22,6 +22,7 @@ DAEMONS: Final = (
     "tests/integration/test_migration.py",
     "tests/integration/test_crmsh.py",
     "tests/integration/test_knet_rings.py",
+    "tests/integration/test_sick_node.py",
     "tests/packaging/",
     "tests/integration/",
     "tests/management/",

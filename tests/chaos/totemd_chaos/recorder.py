@@ -1,6 +1,8 @@
 """A client of one node that joins the group, multicasts all the time, and writes down all that it sees, with the time.
 
-python -m totemd_chaos.recorder SOCKET NODEID FIRST_LIFE RATE_PER_S SEED OUT
+python -m totemd_chaos.recorder SOCKET NODEID FIRST_LIFE RATE_PER_S SEED OUT [light]
+
+With `light`, no message is safe or longer than LIGHT_BYTES_MAX.
 
 It speaks the native socket's protocol itself: group and tracker are on one connection, so that configurations, messages
 and views stand in the file in the order in which the daemon told them; totemd.client would sort them into queues. After
@@ -55,6 +57,7 @@ RETRY_S = 0.1
 RECONNECT_S = 0.02
 SAFE_SHARE = 0.3
 FLUSH_S = 0.5
+LIGHT_BYTES_MAX = 4000
 
 SIZES = ((0.70, 16, 300), (0.22, 300, 4000), (0.075, 4000, 60_000), (0.005, 60_000, 300_000))
 """Shares of messages of these lengths, bytes."""
@@ -99,8 +102,9 @@ class Recording:
 class Sender:
     """Draws messages and when to send them. One at a time is with the daemon: so their order is that of the numbers."""
 
-    def __init__(self, life: int, rate_per_s: float, source: random.Random) -> None:
+    def __init__(self, life: int, rate_per_s: float, source: random.Random, *, light: bool = False) -> None:
         self._life = life
+        self._light = light
         self._rate_per_s = rate_per_s
         self._random = source
         self.number = 0
@@ -112,9 +116,11 @@ class Sender:
 
     def draw(self) -> None:
         """The next message."""
-        self.safe = self._random.random() < SAFE_SHARE
+        self.safe = self._random.random() < SAFE_SHARE and not self._light
         head = TAG.pack(MAGIC, self._life, self.number, self.safe)
         self.data = head + self._random.randbytes(draw_size(self._random))
+        if self._light:
+            self.data = self.data[:LIGHT_BYTES_MAX]
 
     def accepted(self) -> None:
         """Go on to the next number."""
@@ -295,7 +301,7 @@ def connect(path: str) -> socket.socket | None:
 
 def main() -> int:
     """The command."""
-    path, nodeid, first_life, rate_per_s, seed, out = sys.argv[1:]
+    path, nodeid, first_life, rate_per_s, seed, out, *options = sys.argv[1:]
     switch = Switch()
     life = int(first_life)
     with Path(out).open("a") as file:
@@ -306,7 +312,7 @@ def main() -> int:
                 time.sleep(RECONNECT_S)
                 continue
             source = random.Random(f"{seed} {life}")
-            sender = Sender(life, float(rate_per_s), source)
+            sender = Sender(life, float(rate_per_s), source, light="light" in options)
             with connection:
                 try:
                     Life(connection, life, int(nodeid), recording, sender).run(switch)

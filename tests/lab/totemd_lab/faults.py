@@ -56,6 +56,12 @@ def silence(node: Node) -> None:
     _install(node, "drop\n    }\n    chain output {\n        type filter hook output priority 0\n        drop")
 
 
+def reject(node: Node, port: int) -> None:
+    """Install a firewall that rejects the ring's port inbound (ICMP port unreachable) and drops it outbound."""
+    output = f"chain output {{\n        type filter hook output priority 0\n        udp dport {port} drop"
+    _install(node, f"udp dport {port} counter reject\n    }}\n    {output}")
+
+
 def dropped_packets(node: Node) -> int:
     """How many packets the node's rule has dropped so far."""
     words = run(node.place, ["nft", "list", "table", "inet", "lab"]).stdout.split()

@@ -116,6 +116,11 @@ class Bridge:
         """What the `number`th place's port of the switch carries; the place's own interface is its own affair."""
         self._ip(f"link set p{number} mtu {mtu_bytes}")
 
+    @property
+    def place(self) -> Namespace:
+        """The switch's namespace. The bridge is `br0`, and the port of the nth attached place is `p<n>`."""
+        return self._place
+
     def _ip(self, words: str) -> None:
         run(self._place, ["ip", *words.split()])
 

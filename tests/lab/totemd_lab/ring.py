@@ -70,6 +70,12 @@ class Lab:
         self.nodes.append(node)
         self.configure(node, self.settings)
 
+    @property
+    def bridge(self) -> Bridge:
+        """The switch of the first network."""
+        assert self._bridge is not None
+        return self._bridge
+
     def add_stranger(self) -> tuple[Namespace, str]:
         """A place on the network that no nodelist knows, and its address."""
         assert self._bridge is not None
