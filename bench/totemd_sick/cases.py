@@ -158,6 +158,9 @@ class Split(Case):
     def _play(self, cluster: Cluster, limits: Limits, result: Result) -> None:
         victim = cluster.nodes[self.victim]
         partner, third = others = [node for node in cluster.nodes.values() if node is not victim]
+        # A slow start would outlast the victim's claim, and so hide an overlap.
+        for node in {"restart": [partner], "restart-both": others}.get(self.variant, []):
+            node.prepare_start()
         if self.variant in ("restart", "pause"):
             faults.partition([victim, partner], [third])
             if not cluster.wait_quorum({victim.nodeid, partner.nodeid}, 20.0):

@@ -33,6 +33,6 @@ def _round(source: random.Random, number: int, fault_s: float) -> Iterator[tuple
             yield kind, Outage(setup, source.randint(1, nodes), whole_switch=kind == "silent-switch")
     for row, variant in enumerate(reversed(SPLITS)):
         for column, ring in enumerate(RINGS):
-            # A daemon needs about a second to start, which can hide an overlap when the timeout is that short.
+            # The longer timeout shows an overlap that a restart is too slow for with the short one.
             silence_ms = (1000, 3000)[(number + row + column) % 2]
             yield variant, Split(Setup(ring, silence_ms=silence_ms), source.randint(1, 3), variant)

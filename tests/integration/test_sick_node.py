@@ -3,6 +3,7 @@
 bench/sick_node.py describes the method and the figures.
 """
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -26,8 +27,8 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return tmp_path_factory.mktemp("lab")
 
 
-def check(case: Case, directory: Path) -> None:
-    result = case.run(directory, LIMITS)
+def check(case: Case, directory: Path, limits: Limits = LIMITS) -> None:
+    result = case.run(directory, limits)
     assert not result.missed, f"{case.fault}: {result.figures}; logs are in {directory}"
 
 
@@ -36,13 +37,18 @@ def check(case: Case, directory: Path) -> None:
     [
         pytest.param("udpu", 5, 5, sickness.loss(65), id="loss"),
         pytest.param("knet", 3, 3, sickness.delay(0.85), id="delay"),
-        pytest.param("managed", 3, 2, sickness.flapping(down_s=2.0, up_s=0.5), id="flapping"),
         pytest.param("udpu", 3, 1, sickness.black_hole(1200), id="mtu"),
         pytest.param("udp", 3, 1, sickness.STOLEN, id="stolen"),
     ],
 )
 def test_healthy_nodes_are_unharmed_and_the_healed_node_returns(directory, ring, nodes, victim, fault) -> None:
     check(SickNode(Setup(ring, nodes, rate_per_s=10.0), victim, fault, SICK_S), directory)
+
+
+def test_a_flapping_node_stays_out_until_it_is_healed(directory) -> None:
+    case = SickNode(Setup("managed", rate_per_s=20.0), 2, sickness.flapping(down_s=2.0, up_s=1.0), SICK_S)
+    # Each eviction stalls the ring for about 1.5 s, which the wider deadline would allow.
+    check(case, directory, replace(LIMITS, deadline_s=1.0))
 
 
 @pytest.mark.parametrize(

@@ -1,5 +1,6 @@
 """A daemon of either kind as the tests see it: started, asked, stopped and killed."""
 
+import os
 import re
 import signal
 from abc import ABC, abstractmethod
@@ -8,6 +9,13 @@ from pathlib import Path
 
 from totemd_lab.configuration import Member
 from totemd_lab.places import PYTHON, LabError, Place, Process, run
+
+STANDBY = """\
+import os, signal, sys
+import totemd.cli.daemon, totemd.cli.running, totemd.shell.daemon, totemd.shell.managed
+os.kill(os.getpid(), signal.SIGSTOP)
+sys.exit(totemd.cli.daemon.main(sys.argv[1:]))
+"""
 
 
 @dataclass(frozen=True)
@@ -53,7 +61,10 @@ class Node(ABC):
         if self.running():
             raise LabError(f"node {self.nodeid} runs already")
         self._log_mark = self.log.stat().st_size
-        self._process = Process(self.place, self._argv(), self.log)
+        self._process = self._launch()
+
+    def _launch(self) -> Process:
+        return Process(self.place, self._argv(), self.log)
 
     def running(self) -> bool:
         """Whether the daemon runs."""
@@ -143,6 +154,25 @@ class TotemdNode(Node):
     python = PYTHON
     """The interpreter of an environment with totemd: which one is started, and which totemctl asks it."""
 
+    _standby: Process | None = None
+
+    def prepare_start(self) -> None:
+        """Import the daemon's modules now, in a process that then waits, so that the next `start` takes little time."""
+        self._standby = Process(self.place, [self.python, "-c", STANDBY, *self._options()], self.log)
+        os.waitid(os.P_PID, self._standby.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+
+    def _launch(self) -> Process:
+        standby, self._standby = self._standby, None
+        if standby is None:
+            return super()._launch()
+        standby.signal(signal.SIGCONT)
+        return standby
+
+    def close(self) -> None:
+        if self._standby is not None:
+            self._standby.close()
+        super().close()
+
     @property
     def run_dir(self) -> Path:
         return self.directory / "run"
@@ -153,9 +183,12 @@ class TotemdNode(Node):
         return self.run_dir / "totemd.sock"
 
     def _argv(self) -> list[str]:
+        return [self.python, "-m", "totemd.cli.daemon", *self._options()]
+
+    def _options(self) -> list[str]:
         directories = ["--state-dir", str(self.state), "--run-dir", str(self.run_dir)]
         identity = ["--node", str(self.nodeid)]
-        return [self.python, "-m", "totemd.cli.daemon", "-f", "-c", str(self.conf), *identity, *directories]
+        return ["-f", "-c", str(self.conf), *identity, *directories]
 
     def control(self, *argv: str, timeout_s: float = 10.0) -> tuple[int, str]:
         """Run totemctl against the node. Returns its exit status and what it printed."""
