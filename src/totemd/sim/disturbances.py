@@ -12,7 +12,7 @@ from totemd.record import record
 from totemd.sim.schedule import Action, NetworkPath, Schedule
 
 SILENCE_S: Final = 1.0
-"""`totem.silence`, by default."""
+"""`totem.silence` of these runs."""
 
 FORMED_S: Final = 10.0
 LASTS_S: Final = 300.0
@@ -84,7 +84,7 @@ def disturbed(seed: int, nodes: int) -> Schedule:
         nodes=nodes,
         votes=(1,) * nodes,
         path=NetworkPath(delay_s=0.0003, jitter=0.4, loss=LOSS_PERCENT / 100),
-        totem=(("token", str(token_ms)), ("token_coefficient", "0")),
+        totem=(("token", str(token_ms)), ("token_coefficient", "0"), ("silence", str(round(SILENCE_S * 1000)))),
         quorum=(),
         actions=tuple(sorted(actions, key=lambda action: action.at_s)),
         calm_s=round(at_s + REST_S[1], 6),

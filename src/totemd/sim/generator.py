@@ -84,6 +84,8 @@ class Generator:
         totem.append(("seqno_unchanged_const", random.choice(("2", "3", "5", "30") if self.count < 6 else ("2", "3"))))
         if random.random() < 0.4 and not (self.faults.machines or self.faults.everyday):
             totem.append(random.choice(_TOTEM_OPTIONS))
+        if self.faults.machines:
+            totem.append(("silence", "1000"))
         # Much shorter than so the timeout derived from these would be too short to be allowed.
         self.tight = ("token_retransmits_before_loss_const", "8") in totem
         quorum: tuple[tuple[str, str], ...] = ()

@@ -26,13 +26,15 @@ PROBING: Final = 1
 PROBED: Final = 2
 """Small and full-size probes from the peer arrive."""
 OBJECTS: Final = 4
-"""The sender will not form a ring with the peer now."""
+"""The sender will not form a ring with the peer now. The sender's fellow members read this."""
 WAITING: Final = 8
 """The peer's quarantine wait is not over."""
 GONE: Final = 16
 """The peer's leave or last will has arrived."""
 HOST_ANSWERS: Final = 32
 """The peer's daemon is silent while its host answers."""
+REFUSES: Final = 64
+"""The sender or another member of its ring objects. The peer reads this."""
 
 
 class Condition(IntEnum):

@@ -10,7 +10,7 @@ from totemd.ids import NodeId
 from totemd.totem.core import Core
 from totemd.totem.detector import evidence
 from totemd.totem.detector.quarantine import Case, Reason
-from totemd.wire.heartbeat import OBJECTS, PROBED, WAITING, Condition
+from totemd.wire.heartbeat import OBJECTS, PROBED, REFUSES, WAITING, Condition
 from totemd.wire.packets import JOIN_FRESH, JOIN_LEASE, Join
 
 IDLE_S: Final = 1.0
@@ -37,7 +37,7 @@ def is_on_probation(core: Core, nodeid: NodeId, case: Case) -> bool:
     return not is_refused_by(core, nodeid, core.now, WAITING)
 
 
-def is_refused_by(core: Core, nodeid: NodeId, now: float, flag: int = OBJECTS) -> bool:
+def is_refused_by(core: Core, nodeid: NodeId, now: float, flag: int = REFUSES) -> bool:
     """Whether a node of another ring has recently said that it objects to this one."""
     link = core.detector.links.get(nodeid)
     said = None if link is None or now - link.heartbeat_at > 2 * IDLE_S else link.reports.get(core.me)
@@ -56,11 +56,20 @@ def bars(core: Core, nodeid: NodeId) -> bool:
 
 
 def objects(core: Core, nodeid: NodeId) -> bool:
-    """Whether this node ignores an excluded node's attempts to join."""
+    """Whether this node has a reason of its own to keep an excluded node out."""
     case = core.detector.quarantine.cases.get(nodeid)
     if case is None or case.admitted or core.now < case.passed_until:
         return False
     return is_strict(core) or bars(core, nodeid)
+
+
+def refuses(core: Core, nodeid: NodeId) -> bool:
+    """Whether this node or another member objects to an excluded node."""
+    case = core.detector.quarantine.cases.get(nodeid)
+    if case is None or case.admitted:
+        return False
+    reports = [evidence.report_of(core, member, nodeid) for member in core.membership.memb if member != core.me]
+    return objects(core, nodeid) or any(report is not None and report.flags & OBJECTS for report in reports)
 
 
 def ignores(core: Core, sender: NodeId, join: Join | None = None) -> bool:
@@ -78,7 +87,7 @@ def ignores(core: Core, sender: NodeId, join: Join | None = None) -> bool:
         return False
     note_present(core, sender)
     invited = join is not None and core.me in join.proc_list and core.me not in join.failed_list
-    if invited and not objects(core, sender):
+    if invited and not refuses(core, sender):
         case.admitted = True
     return not case.admitted
 
@@ -157,7 +166,4 @@ def ready_to_return(core: Core) -> list[NodeId]:
 
 def _is_welcome(core: Core, nodeid: NodeId) -> bool:
     said = evidence.report_of(core, nodeid, core.me)
-    if said is None or said.flags & OBJECTS:
-        return False
-    reports = [evidence.report_of(core, member, nodeid) for member in core.membership.memb if member != core.me]
-    return not any(report is not None and report.flags & OBJECTS for report in reports)
+    return said is not None and not said.flags & REFUSES and not refuses(core, nodeid)

@@ -65,7 +65,7 @@ def paths(core: Core, nodes: Collection[NodeId]) -> dict[Cut, Measurement]:
         if condition == Condition.DEAF:
             deaf.append((listener, speaker))
         elif condition in _CONDITIONS:
-            strain = min(1.0, max(loss, round_trip_s / detector.timing.slow_s))
+            strain = min(1.0, max(loss, round_trip_s / detector.timing.slow_link_s))
             found[speaker, listener] = Measurement(_CONDITIONS[condition], loss, round_trip_s, strain)
 
     for nodeid in nodes:

@@ -54,7 +54,7 @@ def _report(core: Core, nodeid: NodeId, link: Link, flags: int) -> PeerReport:
     detector, now = core.detector, core.now
     echo = held_ms = grant_ms = 0
     if (now - link.heartbeat_at) * 1000 < U16_MAX:
-        echo, held_ms = link.heartbeats.newest, int((now - link.heartbeat_at) * 1000)
+        echo, held_ms = link.heartbeats.newest, max(0, int((now - link.heartbeat_at) * 1000))
         length_s = grants.length_s(core, nodeid, link.heartbeat_at)
         if grants.may_grant(core, nodeid) and detector.lease.grant(nodeid, link.heartbeat_at + length_s, now):
             grant_ms = int(length_s * 1000)
@@ -65,8 +65,10 @@ def _report(core: Core, nodeid: NodeId, link: Link, flags: int) -> PeerReport:
     if detector.hosts.has_stalled_daemon(nodeid):
         flags |= wire.HOST_ANSWERS
     case = detector.quarantine.cases.get(nodeid)
-    if case is not None and admission.objects(core, nodeid):
-        flags |= wire.OBJECTS | (wire.WAITING if admission.is_waiting(core, case) else 0)
+    if case is not None and admission.refuses(core, nodeid):
+        flags |= wire.REFUSES
+        flags |= wire.OBJECTS if admission.objects(core, nodeid) else 0
+        flags |= wire.WAITING if admission.is_waiting(core, case) else 0
     round_trip_ms = min(int(link.round_trip_s * 1000), U16_MAX)
     condition = link.condition(now, detector.timing)
     loss = round(link.loss * 100)
@@ -111,8 +113,9 @@ def _take_own_report(core: Core, heartbeat: Heartbeat, link: Link, report: PeerR
     sent_at = core.detector.sent.get(report.echo, -inf)
     if sent_at == -inf:
         return
-    link.answered(sent_at, core.now - sent_at - report.held_ms / 1000)
-    core.lending.is_reachable(heartbeat.sender)
+    if sent_at > link.answered_at:
+        link.answered(sent_at, core.now - sent_at - report.held_ms / 1000)
+        core.lending.is_reachable(heartbeat.sender)
     if report.grant_ms:
         core.detector.lease.receive_grant(heartbeat.sender, heartbeat.ring.seq, sent_at, report.grant_ms / 1000)
         if core.detector.counted is not None:

@@ -102,10 +102,9 @@ class Link:
         self.probes.forget()
 
     def answered(self, sent_at: float, round_trip_s: float) -> None:
-        """Record an echo of the heartbeat that was sent at `sent_at`."""
-        if sent_at > self.answered_at:
-            self.answered_at = sent_at
-            self.round_trip_s += (max(round_trip_s, 0.0) - self.round_trip_s) / 2
+        """Record the first echo of the heartbeat that was sent at `sent_at`."""
+        self.answered_at = sent_at
+        self.round_trip_s += (max(round_trip_s, 0.0) - self.round_trip_s) / 2
 
     def is_silent(self, now: float, timing: Timing) -> bool:
         """Whether nothing has arrived for a while, although the peer is asked."""
@@ -131,7 +130,7 @@ class Link:
             return Condition.UNKNOWN
         if self.is_silent(now, timing):
             return Condition.SILENT
-        if self.round_trip_s > timing.slow_s and now - self.answered_at <= timing.responsive_s + self.round_trip_s:
+        if self.round_trip_s > timing.slow_link_s and now - self.answered_at <= timing.responsive_s + self.round_trip_s:
             return Condition.SLOW
         heartbeats, small, full = self.heartbeats.samples(), self.probes.samples(1), self.probes.samples(0)
         if _all_lost(small) and _all_lost(full) and heartbeats[-2 * PROBES_JUDGED :].count(True) > PROBES_JUDGED:

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Mapping
 from math import inf
-from typing import Protocol
+from typing import Final, Protocol
 
 from totemd.ids import NO_RING, NodeId
 from totemd.totem.detector.hosts import Hosts
@@ -11,6 +11,8 @@ from totemd.totem.detector.link import Link
 from totemd.totem.detector.quarantine import Quarantine
 from totemd.totem.detector.roll_call import RollCall
 from totemd.totem.detector.timing import Timing
+
+SLOW_LAPS: Final = 3
 
 
 class Voting(Protocol):
@@ -88,6 +90,8 @@ class Detector:
         self.visited_at = -inf
         """When the token last visited a settled ring."""
         self.token_aru = 0
+        self.slow_laps = 0
+        """How many rotations in a row have been slow."""
         self.assess_at = inf
         """When the cause of a stall is looked for next."""
         self.judge_evidence_at = -inf
@@ -116,7 +120,7 @@ class Detector:
         self.lease.check()
         assert self.lease.members in ((), members), "the lease is of another ring"
         assert not self.guards or self.deadline != inf, "nothing would notice a failure"
-        assert self.counted is None or self.active, "missing grants are not asked for"
+        assert self.counted is None or self.deadline != inf, "missing grants are not asked for"
         assert not (operational and self.lease.forfeited), "an operational ring has no claim"
         assert self.quarantine.cases.keys().isdisjoint(members), "a member is in quarantine"
 
@@ -135,10 +139,13 @@ class Detector:
         votes = self.voting.votes()
         return 2 * sum([votes.get(nodeid, 0) for nodeid in nodes]) > sum(votes.values())
 
-    def note_progress(self, now: float, aru: int, seq: int) -> None:
-        """Note what the token of a settled ring shows. The ring works if nobody lacks a message, or lacks fewer."""
+    def note_progress(self, now: float, aru: int, seq: int, rested_s: float) -> None:
+        """Note what the token of a settled ring shows. The ring works if nobody lacks a message, or lacks fewer, and the
+        token is not persistently slow."""
         self.visited_at = now
-        if aru == seq or aru != self.token_aru:
+        is_slow = now - self.lease.lap_begun_at - rested_s > self.timing.slow_lap_s
+        self.slow_laps = self.slow_laps + 1 if is_slow else 0
+        if (aru == seq or aru != self.token_aru) and self.slow_laps < SLOW_LAPS:
             self.token_aru = aru
             self.progress_at = now
             # A timer that is already due has to run: this node may have been stalled, and its lease may have lapsed.

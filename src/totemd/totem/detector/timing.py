@@ -12,6 +12,10 @@ CROWD: Final = 16
 RENEWAL_S: Final = 0.06
 RENEWAL_PER_MEMBER_S: Final = 0.002
 """The time that a node has to renew its lease after an outage of a whole failure timeout."""
+SAFE_LAPS_MARGIN_S: Final = 0.75
+SLOW_PER_MEMBER_S: Final = 0.005
+"""With a failure timeout of a second, the three rotations of a SAFE message have to fit into it. With a long one, nearly
+as much delay is tolerated as by corosync."""
 
 
 class Timing:
@@ -34,7 +38,9 @@ class Timing:
         """A peer is responsive while it has answered a packet that is not older."""
         self.stall_s = timeout_s - self.rest_s
         """A ring that makes no progress for this long is stalled, and the cause is looked for."""
-        self.slow_s = 0.75 * self.stall_s
+        self.slow_lap_s = max(timeout_s - SAFE_LAPS_MARGIN_S, timeout_s / 4) + SLOW_PER_MEMBER_S * members
+        """A ring whose rotations keep taking longer counts as stalled too."""
+        self.slow_link_s = 0.75 * self.slow_lap_s
         """A link with a longer round trip is slow."""
         self.memory_s = 15 * timeout_s
         """How long a stall is held against the node that caused it."""

@@ -205,7 +205,9 @@ def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
     if not detector.is_majority(rest) and detector.is_majority([*rest, *culprits]) and not hopeless:
         detector.suspects = silent
         return
-    detector.suspects = culprits
+    # A node that does not hear another lacks its report, and leaves the verdict to those that have it.
+    unheard = [nodeid for nodeid in peers if detector.link(nodeid, now).is_silent(now, timing)]
+    detector.suspects = culprits or (unheard if len(unheard) < len(peers) else [])
     sick = [nodeid for nodeid in culprits if _mark(core, nodeid, is_silent=bool(silent)) >= MARKS]
     # Nodes without a faulty link hear everybody's reports, so they decide if there are any.
     involved = {nodeid for cut, path in measured.items() if path.is_faulty for nodeid in cut}
@@ -246,7 +248,7 @@ def handle_heartbeat(core: Core, heartbeat: Heartbeat) -> None:
     detector, sender = core.detector, heartbeat.sender
     heartbeats.receive(core, heartbeat)
     said = evidence.report_of(core, sender, core.me)
-    refused = said is not None and said.flags & wire.OBJECTS and heartbeat.flags & wire.OPERATIONAL
+    refused = said is not None and said.flags & wire.REFUSES and heartbeat.flags & wire.OPERATIONAL
     if refused and detector.lease.members and sender not in core.membership.memb:
         if sender not in detector.quarantine.cases:
             detector.quarantine.exclude(sender, Reason.CUT, core.now)

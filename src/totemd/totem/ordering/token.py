@@ -125,8 +125,9 @@ def note_rotation(core: Core, retrans_flg: int, aru: int, seq: int) -> int:
         return retrans_flg
     if membership.ring.rep == core.me:
         retrans_flg = 0
-    detector.lease.token_arrived(core.now, max(0, retrans_flg) / US_PER_S)
-    detector.note_progress(core.now, aru, seq)
+    rested_s = max(0, retrans_flg) / US_PER_S
+    detector.lease.token_arrived(core.now, rested_s)
+    detector.note_progress(core.now, aru, seq, rested_s)
     return retrans_flg
 
 
