@@ -11,6 +11,7 @@ import json
 import sys
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from hashlib import shake_128
 from pathlib import Path
 from typing import Any
 
@@ -277,9 +278,36 @@ def _direct_token() -> Iterator[Vector]:
         ("announcement", "direct token", {"features": 1}),
         ("announcement", "direct token, and a silence of a second", {"features": 0x0401}),
         *_nodelists(),
+        *_failure_detection(),
     ]
     for kind, name, fields in specimens:
         yield Vector(Specimen(kind, DEFINITIONS[kind].build(fields), "", []), name, CONSTRUCTED, "")
+
+
+def _failure_detection() -> Iterator[tuple[str, str, dict[str, Any]]]:
+    """The packets and messages of the failure detector, the quorum lease and quarantine."""
+    ring = {"rep": 1, "seq": 9}
+    head = {"encapsulated": 0, "nodeid": 1, "target_nodeid": 0}
+    granted = {"nodeid": 2, "echo": 70_001, "held_ms": 40, "grant_ms": 1566, "probes": 0, "round_trip_ms": 1}
+    granted |= {"loss_percent": 0, "condition": 1, "flags": 0}
+    lossy = {"nodeid": 3, "echo": 512, "held_ms": 300, "grant_ms": 0, "probes": 17, "round_trip_ms": 12}
+    lossy |= {"loss_percent": 45, "condition": 6, "flags": 69}
+    heartbeat = {"header": {**head, "encapsulated": 5}, "ring": ring, "number": 4242, "reports": [granted, lossy]}
+    yield "heartbeat", "a grant to node 2, and node 3 fails its probation", heartbeat
+    yield "probe", "small", {"header": head, "number": 17, "padding": b""}
+    yield "probe", "padded", {"header": head, "number": 18, "padding": shake_128().digest(48)}
+    join = {"system_from": 1, "ring_seq": 9, "proc_list": [1, 2, 3], "failed_list": [3]}
+    waits = {"header": {**head, "encapsulated": 11}, **join, "announcement": {"features": 1}}
+    yield "join", "waits for the grant to node 3 to end", waits
+    entries = [
+        {"ring": ring, "aru": 7, "high_delivered": 7, "received_flg": 1},
+        {"ring": {"rep": 0, "seq": 0}, "aru": 0, "high_delivered": 0, "received_flg": 0},
+    ]
+    commit = {"header": head, "token_seq": 1, "ring": {"rep": 1, "seq": 13}, "retrans_flg": 0, "memb_index": 1}
+    members = {"addr": [1, 2], "memb_list": entries, "leases": [1 << 31 | 1000, 0]}
+    yield "commit_token", "node 1 withholds its vote", {**commit, **members}
+    yield "pause", "of 30 seconds", {"id": 33 << 16 | 2, "size": 18, "seconds": 30}
+    yield "readmit", "node 3", {"id": 33 << 16 | 3, "size": 20, "nodeid": 3}
 
 
 def _nodelists() -> Iterator[tuple[str, str, dict[str, Any]]]:

@@ -148,6 +148,10 @@ def _packet(data: bytes, *, nested: bool) -> Description:
     if kind == totem.JOIN_TYPE and header["nodeid"] == 0:
         name = "leave"
     described: Description = {"kind": name, "nodeid": header["nodeid"], "target_nodeid": header["target_nodeid"]}
+    if header["encapsulated"] and (kind == totem.HEARTBEAT_TYPE or "announcement" in fields):
+        described["flags"] = header["encapsulated"]
+    if kind == totem.PROBE_TYPE:
+        described["padding_bytes"] = len(fields.pop("padding"))
     if kind == totem.MCAST_TYPE:
         described["encapsulated"] = header["encapsulated"] == totem.ENCAPSULATED
         payload = fields.pop("payload")

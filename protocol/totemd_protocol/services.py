@@ -157,6 +157,10 @@ VOTEQUORUM_QDEVICE_RECONFIGURE = Struct(
     *_header(VOTEQUORUM, 3), "old_name" / c_string(255), "new_name" / c_string(255), Padding(2)
 )
 
+PAUSE = Struct(*message_header(nodelists.NODELISTS << 16 | 2), "seconds" / Int16ul)
+
+READMIT = Struct(*message_header(nodelists.NODELISTS << 16 | 3), "nodeid" / Int32ul)
+
 MESSAGES: dict[tuple[int, int], tuple[str, Construct]] = {
     (CMAP, 0): ("cmap_mcast", CMAP_MCAST),
     (CFG, 0): ("cfg_ringreenable", CFG_RINGREENABLE),
@@ -178,5 +182,7 @@ MESSAGES: dict[tuple[int, int], tuple[str, Construct]] = {
     **changes.MESSAGES,
     **nodelists.MESSAGES,
     (nodelists.NODELISTS, 1): ("reload_result", RELOAD_RESULT),
+    (nodelists.NODELISTS, 2): ("pause", PAUSE),
+    (nodelists.NODELISTS, 3): ("readmit", READMIT),
 }
 """By (service, function)."""

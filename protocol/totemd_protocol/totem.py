@@ -32,6 +32,7 @@ HEADER_SIZE = 13
 
 ORF_TOKEN_TYPE, MCAST_TYPE, MERGE_DETECT_TYPE, JOIN_TYPE, COMMIT_TOKEN_TYPE, HOLD_CANCEL_TYPE = range(6)
 TOKEN_ASK_TYPE, TOKEN_LOAN_TYPE, TOKEN_TAKEN_TYPE, ALIVE_TYPE, BEAT_TYPE, WHISPER_TYPE, GAP_TYPE = range(64, 71)
+HEARTBEAT_TYPE, PROBE_TYPE = 71, 72
 
 ENCAPSULATED = 1
 NOT_ENCAPSULATED = 2
@@ -114,12 +115,12 @@ HEARING_ROW = Struct(
 )
 
 HEARING_TABLE = Struct("flags" / Int8ub, "rows" / Array(_proc_entries, HEARING_ROW))
-"""Who hears whom (chapter "Partial connectivity")."""
+"""The reachability table of older versions (chapter "Partial connectivity")."""
 
 HEARD_NODES = Struct(
     "flags" / Int8ub, "node_entries" / Rebuild(Int8ub, len_(this.nodes)), "nodes" / Array(this.node_entries, Int32ul)
 )
-"""Whom the sender of a merge detect hears outside of its ring."""
+"""The nodes that the sender of a merge detect hears."""
 
 MERGE_DETECT = Struct(
     "header" / header(MERGE_DETECT_TYPE), "system_from" / Int32ul, "ring" / RING_ID, *_tail(HEARD_NODES)
@@ -136,9 +137,12 @@ JOIN = Struct(
     "failed_list" / Array(this.failed_list_entries, Int32ul),
     *_tail(HEARING_TABLE),
 )
-"""A join, or a leave when `header.nodeid` is 0."""
+"""A join, or a leave when `header.nodeid` is 0. With an announcement `header.encapsulated` holds flags."""
 
 COMMIT_ENTRY = Struct("ring" / RING_ID, "aru" / Int32ul, "high_delivered" / Int32ul, "received_flg" / Int32ul)
+
+LEASES = FocusedSeq("leases", Const(b"tot;"), "leases" / Array(this._.addr_entries, Int32ul))
+"""Each member's failure timeout in milliseconds; bit 31: it withholds its vote."""
 
 COMMIT_TOKEN = Struct(
     "header" / header(COMMIT_TOKEN_TYPE),
@@ -151,6 +155,7 @@ COMMIT_TOKEN = Struct(
     Check((this.memb_index >= 0) & (this.memb_index <= this.addr_entries)),
     "addr" / Array(this.addr_entries, Int32ul),
     "memb_list" / Array(this.addr_entries, COMMIT_ENTRY),
+    "leases" / Optional(LEASES),
 )
 
 HOLD_CANCEL = Struct("header" / header(HOLD_CANCEL_TYPE), "ring" / RING_ID)
@@ -201,6 +206,30 @@ WHISPER = Struct(
     "data" / GreedyBytes,
 )
 
+PEER_REPORT = Struct(
+    "nodeid" / Int32ul,
+    "echo" / Int32ul,
+    "held_ms" / Int16ul,
+    "grant_ms" / Int32ul,
+    "probes" / Int16ul,
+    "round_trip_ms" / Int16ul,
+    "loss_percent" / Int8ub,
+    "condition" / Int8ub,
+    "flags" / Int8ub,
+)
+
+HEARTBEAT = Struct(
+    "header" / header(HEARTBEAT_TYPE),
+    "ring" / RING_ID,
+    "number" / Int32ul,
+    "count" / Rebuild(Int16ul, len_(this.reports)),
+    Check(this.count <= PROCESSOR_COUNT_MAX),
+    "reports" / Array(this.count, PEER_REPORT),
+)
+"""`header.encapsulated` holds flags (chapter "Failure detection")."""
+
+PROBE = Struct("header" / header(PROBE_TYPE), "number" / Int16ul, "padding" / GreedyBytes)
+
 PACKETS: dict[int, tuple[str, Construct]] = {
     ORF_TOKEN_TYPE: ("orf_token", ORF_TOKEN),
     MCAST_TYPE: ("mcast", MCAST),
@@ -215,5 +244,7 @@ PACKETS: dict[int, tuple[str, Construct]] = {
     BEAT_TYPE: ("beat", BEAT),
     WHISPER_TYPE: ("whisper", WHISPER),
     GAP_TYPE: ("gap", GAP),
+    HEARTBEAT_TYPE: ("heartbeat", HEARTBEAT),
+    PROBE_TYPE: ("probe", PROBE),
 }
 """By the type byte of the header."""

@@ -48,7 +48,8 @@ def corpus_of(target: str) -> dict[str, bytes]:
 def seeds_of(target: str) -> dict[str, bytes]:
     """Where a target starts, by name."""
     if target == "ring_packet":
-        return _vectors("orf_token", "mcast", "merge_detect", "join", "commit_token", "hold_cancel") | _captured()
+        kinds = "orf_token", "mcast", "merge_detect", "join", "commit_token", "hold_cancel", "heartbeat", "probe"
+        return _vectors(*kinds) | _captured()
     if target == "group_packets":
         packets = _vectors("packed", "group_message") | _payloads()
         return {name: chunk(1, data[:4000]) for name, data in packets.items()} | {"many": _several(packets)}

@@ -43,7 +43,7 @@ from totemd.ipc.ports import Credentials
 from totemd.ipc.session import Session
 from totemd.limits import CLIENT_BACKLOG_BYTES_MAX, FRAME_SIZE_MAX, PROCESSOR_COUNT_MAX, REASSEMBLY_SIZE_MAX
 from totemd.services.changes import ledger
-from totemd.wire import cfg, changes, cmap, cpg, groups, packets, service, sync, votequorum
+from totemd.wire import cfg, changes, cmap, cpg, groups, heartbeat, packets, service, sync, votequorum
 from totemd_protocol.describe import describe, jsonable
 
 Target: TypeAlias = Callable[[bytes], None]
@@ -77,6 +77,8 @@ _ENCODERS: Final[dict[type, Callable[..., bytes]]] = {
     packets.Alive: packets.encode_alive,
     packets.Beat: packets.encode_beat,
     packets.Whisper: packets.encode_whisper,
+    heartbeat.Heartbeat: packets.encode_heartbeat,
+    heartbeat.Probe: packets.encode_probe,
 }
 
 

@@ -11,7 +11,8 @@ import pytest
 ROOT = Path(__file__).parents[2]
 CHAPTERS = sorted((ROOT / "protocol").glob("*.md"))
 ANCHOR = re.compile(
-    r"\[((?:PKT|ORD|MEM|REC|GRP|SYN|SRV|CPG|VQ|CFG|CMAP|NAT|QB|LIB|DIR|SEAL|JOIN|CHG|LST|LATE|CUT|KNET|HIS)-[0-9A-Z]+)\]"
+    r"\[((?:PKT|ORD|MEM|REC|GRP|SYN|SRV|CPG|VQ|CFG|CMAP|NAT|QB|LIB|DIR|SEAL|JOIN|CHG|LST|"
+    r"LATE|LEASE|QUAR|CUT|KNET|HIS)-[0-9A-Z]+)\]"
 )
 DEFINITION = re.compile(r"^(?:\| )?" + ANCHOR.pattern + r"(?= |\*)", re.MULTILINE)
 
@@ -29,7 +30,7 @@ def test_anchors_are_unique() -> None:
 @pytest.mark.parametrize("folder", ["protocol", "src", "tests"])
 def test_references_resolve(folder: str) -> None:
     defined = _defined()
-    files = [path for path in (ROOT / folder).rglob("*") if path.suffix in (".md", ".py") and path != Path(__file__)]
+    files = [path for path in (ROOT / folder).rglob("*") if path.suffix in (".md", ".py", ".pml") and path != Path(__file__)]
     unknown = {(path.name, name) for path in files for name in ANCHOR.findall(path.read_text()) if name not in defined}
     assert unknown == set()
 

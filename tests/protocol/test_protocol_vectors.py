@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from construct import ConstructError
@@ -21,7 +22,9 @@ from totemd.seal import ADMITTED, Credentials, Key, Reason, Verdict
 from totemd.seal import messages as seal_messages
 from totemd.seal.datagram import HEADER_SIZE, NONCE_AT, OVERHEAD_BYTES, Header, Kind, decode_header, encode_header
 from totemd.seal.suite import Suite
-from totemd.wire import cfg, changes, cmap, cpg, groups, hearing, nodelists, packets, service, sync, votequorum
+from totemd.services.pauses import Pauses
+from totemd.services.readmissions import Readmissions
+from totemd.wire import cfg, changes, cmap, cpg, groups, hearing, heartbeat, nodelists, packets, service, sync, votequorum
 from totemd_protocol import knet
 from totemd_protocol.catalogue import DEFINITIONS, from_json
 from totemd_protocol.describe import describe, plain
@@ -35,6 +38,8 @@ PACKETS = frozenset({"orf_token", "mcast", "merge_detect", "join", "commit_token
     "alive",
     "beat",
     "whisper",
+    "heartbeat",
+    "probe",
 }
 
 Fields = dict[str, Any]
@@ -122,9 +127,32 @@ def _commit(f: Fields, _: bytes) -> packets.CommitToken:
     entries = tuple(
         packets.CommitEntry(_ring(e["ring"]), e["aru"], e["high_delivered"], e["received_flg"]) for e in f["memb_list"]
     )
-    return packets.CommitToken(
-        f["header"]["nodeid"], f["token_seq"], _ring(f["ring"]), f["memb_index"], tuple(f["addr"]), entries
-    )
+    lists = tuple(f["addr"]), entries, tuple(f.get("leases", ()))
+    return packets.CommitToken(f["header"]["nodeid"], f["token_seq"], _ring(f["ring"]), f["memb_index"], *lists)
+
+
+def _heartbeat(f: Fields, _: bytes) -> heartbeat.Heartbeat:
+    header, reports = f["header"], tuple(heartbeat.PeerReport(**report) for report in f["reports"])
+    return heartbeat.Heartbeat(header["nodeid"], header["encapsulated"], _ring(f["ring"]), f["number"], reports)
+
+
+def _read_pause(data: bytes) -> int:
+    ring = Mock()
+    Pauses(Mock(), ring).receive(1, data)
+    return ring.expect_silence.call_args.args[1]
+
+
+def _read_readmit(data: bytes) -> int:
+    ring = Mock()
+    Readmissions(Mock(), ring).receive(1, data)
+    return ring.readmit.call_args.args[0]
+
+
+def _multicast_by(request: Callable[[Mock], None]) -> bytes:
+    """Return the message that a service without a separate codec sends for a request."""
+    host = Mock(sync_in_progress=False)
+    request(host)
+    return host.multicast.call_args.args[0]
 
 
 def _join(f: Fields, data: bytes) -> packets.Join:
@@ -132,7 +160,8 @@ def _join(f: Fields, data: bytes) -> packets.Join:
     told = packets.FEATURE_NODELIST | packets.FEATURE_HEARING
     features = f["announcement"]["features"] & ~told if "announcement" in f else 0
     tail = _tail(f, data, 33 + 4 * len(lists[0] + lists[1]), hearing.table_size(len(lists[0])))
-    return packets.Join(f["header"]["nodeid"], f["system_from"], f["ring_seq"], *lists, features, *tail)
+    flags = f["header"]["encapsulated"] if features else 0
+    return packets.Join(f["header"]["nodeid"], f["system_from"], f["ring_seq"], *lists, features, *tail, False, flags)
 
 
 def _ask(f: Fields, _: bytes) -> packets.TokenAsk:
@@ -306,6 +335,22 @@ CODECS: dict[str, Codec] = {
         packets.encode_whisper,
         lambda f, _: packets.Whisper(f["header"]["nodeid"], _ring(f["ring"]), f["pid"], f["group"], f["data"]),
     ),
+    "heartbeat": Codec(packets.decode_packet, packets.encode_heartbeat, _heartbeat),
+    "probe": Codec(
+        packets.decode_packet,
+        packets.encode_probe,
+        lambda f, _: heartbeat.Probe(f["header"]["nodeid"], f["number"], len(f["padding"])),
+    ),
+    "pause": Codec(
+        _read_pause,
+        lambda seconds: _multicast_by(lambda host: Pauses(host, Mock()).announce(seconds, Mock())),
+        lambda f, _: f["seconds"],
+    ),
+    "readmit": Codec(
+        _read_readmit,
+        lambda nodeid: _multicast_by(lambda host: Readmissions(host, Mock()).request(nodeid)),
+        lambda f, _: f["nodeid"],
+    ),
     "announcement": Codec(packets.decode_announcement, packets.encode_announcement, lambda f, _: f["features"]),
     "nodelist": Codec(nodelists.decode_nodelist, nodelists.encode_nodelist, lambda f, _: _nodelist(f)),
     "nodelist_statement": Codec(
@@ -421,6 +466,8 @@ SERVICE_KINDS: dict[tuple[int, int], str] = {
     (5, 3): "votequorum_qdevice_reconfigure",
     (33, 0): "nodelist_statement",
     (33, 1): "reload_result",
+    (33, 2): "pause",
+    (33, 3): "readmit",
     **{(32, function): f"changes_{function.name.lower()}" for function in changes.ChangesFunction},
 }
 
@@ -465,9 +512,11 @@ def _shortest(vector: Vector) -> int:
     if vector.kind in PACKETS and "announcement" in vector.fields:
         # What follows a packet may be missing, or be something else.
         return vector.data.index(b"tot:")
-    if vector.kind == "whisper":
+    if "leases" in vector.fields:
+        return vector.data.index(b"tot;")
+    if vector.kind in ("whisper", "probe"):
         # Its end is that of the datagram.
-        return len(vector.data) - len(vector.fields["data"])
+        return len(vector.data) - len(vector.fields["data" if vector.kind == "whisper" else "padding"])
     return OVERHEAD_BYTES if vector.kind == "sealed" else len(vector.data)
 
 

@@ -1,4 +1,4 @@
-"""What status says where members want to be waited for by different rules (protocol/, chapter "Late tokens")."""
+"""What status says where members want to be waited for by different rules (protocol/, chapter "Failure detection")."""
 
 from collections.abc import Iterator, Mapping
 
