@@ -51,7 +51,8 @@ def _log_normal(median: float, p99: float, chance: Random) -> float:
 def draw(chance: Random, *, silence_s: float, token_timeout_s: float, nodes: int) -> Disturbance:
     """One of those that are common; but never as long as it takes to be given up: a machine for `totem.silence`, a
     daemon on a machine that answers for the token and consensus timeouts."""
-    daemon_s = (1 + CONSENSUS) * token_timeout_s - TOKEN_REST_S * nodes
+    # Of two nodes neither has quorum without the other's grants.
+    daemon_s = (1 + CONSENSUS) * token_timeout_s - TOKEN_REST_S * nodes if nodes > 2 else silence_s
     kind, lasts_s, most_s = chance.choice(
         (
             ("daemon", _log_normal(0.3, 15.0, chance), daemon_s),

@@ -55,6 +55,10 @@ class Case:
         """Whether the node is running and can be heard."""
         return now - self.heard_at <= PRESENT_S
 
+    def repeat_probation(self) -> None:
+        """Start the probation again: the node was admitted, and is not in the ring that came of it."""
+        self.admitted, self.clean_since, self.passed_until = False, inf, -inf
+
     def probation_s(self, timing: Timing) -> float:
         """Return how long its links have to be clean."""
         return PROBATION_HEARTBEATS * timing.interval_s * (1 << min(max(0, self.strikes - 1), PROBATION_DOUBLED))

@@ -1,22 +1,22 @@
 """What the detector does when a ring ends, is recovered, and is installed (protocol/, chapter "Failure detection")."""
 
+from collections.abc import Mapping
 from math import inf
 
 from totemd.ids import NodeId
 from totemd.totem.causes import Departure
 from totemd.totem.core import Core, State
 from totemd.totem.detector import admission, evidence, grants
+from totemd.totem.detector.blame import Cut, Measurement
 from totemd.totem.detector.quarantine import Reason
 from totemd.totem.detector.timing import Timing
 from totemd.totem.effects import AskMachines
 
 
 def gather_begins(core: Core) -> None:
-    """Start watching the formation of a ring, and stop counting the votes of nodes that are given up."""
+    """Start watching the formation of a ring."""
     detector = core.detector
-    if not detector.lease.members:
-        return
-    if not detector.guards and core.membership.state is State.OPERATIONAL:
+    if detector.lease.members and not detector.guards and core.membership.state is State.OPERATIONAL:
         # A lone node has no token to show progress.
         detector.progress_at = core.now
         detector.deadline = min(detector.deadline, core.now + detector.timing.late_s)
@@ -31,36 +31,50 @@ def recovery_begins(core: Core) -> None:
 
 
 def exclude_failed(core: Core) -> dict[NodeId, Departure]:
-    """Open a case for every node that was given up for the ring that is being installed. Return how each one went."""
+    """Open a case for the nodes that were given up for the ring that is being installed. Return how members went."""
     membership, detector, now = core.membership, core.detector, core.now
     quarantine = detector.quarantine
-    failed = [
+    ways = {nodeid: detector.hosts.departure(nodeid) for nodeid in membership.memb}
+    said_goodbye = membership.leavers | membership.crashed | detector.gone
+    # A node that was dropped without a stall has done no harm, and may come back at once.
+    stalled = bool(detector.lease.members) and now - detector.progress_at > detector.timing.stall_s
+    accused = [
         nodeid
         for nodeid in membership.failed
-        if nodeid not in membership.leavers and nodeid not in membership.crashed and nodeid not in detector.gone
+        if (stalled or detector.recent_marks(nodeid, now))
+        and nodeid not in said_goodbye
+        and nodeid not in membership.without_lease
+        and (nodeid not in quarantine.cases or quarantine.cases[nodeid].admitted)
     ]
-    ways = {nodeid: detector.hosts.departure(nodeid) for nodeid in membership.memb}
-    watched = [nodeid for nodeid in failed if nodeid not in membership.without_lease]
-    if watched and membership.tried_timeouts:
+    if accused and membership.tried_timeouts:
         measured = evidence.paths(core, [nodeid for nodeid in membership.proc if nodeid != core.me])
-        for nodeid in watched:
-            known = quarantine.cases.get(nodeid)
-            if known is not None and not known.admitted:
-                continue
-            reason = evidence.reason_for(nodeid, measured)
-            if reason is Reason.SILENT and len(detector.marks.get(nodeid, ())) > 1:
-                reason = Reason.FLAPPING
-            quarantine.exclude(nodeid, reason, now).evidence = evidence.faults_of(nodeid, measured)
-            if detector.is_majority(membership.new_memb):
-                quarantine.strike(nodeid, now, detector.timing)
+        for nodeid in accused:
+            reason = _open_case(core, nodeid, measured)
             if reason is not Reason.SILENT:
                 ways[nodeid] = Departure.CUT_OFF if reason is Reason.CUT else Departure.QUARANTINED
     listed = detector.voting.votes()
     for nodeid, case in list(quarantine.cases.items()):
-        case.admitted = False
         if nodeid in membership.new_memb or nodeid not in listed or not membership.tried_timeouts:
             quarantine.close(nodeid, now)
+        elif case.admitted:
+            case.repeat_probation()
     return ways
+
+
+def _open_case(core: Core, nodeid: NodeId, measured: Mapping[Cut, Measurement]) -> Reason:
+    """Exclude a node. It gets a strike if there is evidence against it, and a majority goes on without it."""
+    detector, ring = core.detector, core.membership.new_memb
+    # Faults between two excluded nodes say nothing about either.
+    links = {cut: path for cut, path in measured.items() if nodeid in cut and (cut[0] in ring or cut[1] in ring)}
+    marks = detector.recent_marks(nodeid, core.now)
+    reason = evidence.reason_for(nodeid, links)
+    if reason is Reason.SILENT and len(marks) > 1:
+        reason = Reason.FLAPPING
+    case = detector.quarantine.exclude(nodeid, reason, core.now)
+    case.evidence = evidence.faults_of(nodeid, links)
+    if (case.evidence or marks) and detector.is_majority(ring):
+        detector.quarantine.strike(nodeid, core.now, detector.timing)
+    return reason
 
 
 def ring_installed(core: Core) -> None:

@@ -134,6 +134,10 @@ class Detector:
             self.links[nodeid] = Link(now)
         return self.links[nodeid]
 
+    def recent_marks(self, nodeid: NodeId, now: float) -> list[float]:
+        """Return when a node has lately been found to cause a stall."""
+        return [at for at in self.marks.get(nodeid, ()) if now - at <= self.timing.memory_s]
+
     def is_majority(self, nodes: Collection[NodeId]) -> bool:
         """Whether the nodes have more than half of the configured votes, so that no other vote is needed."""
         votes = self.voting.votes()

@@ -220,9 +220,7 @@ def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
 def _mark(core: Core, nodeid: NodeId, *, is_silent: bool) -> int:
     """Hold a stall against a node, and return its recent marks. One silence counts once, an announced pause never."""
     detector, now = core.detector, core.now
-    marks = detector.marks[nodeid] = [
-        at for at in detector.marks.get(nodeid, ()) if now - at <= detector.timing.memory_s
-    ]
+    marks = detector.marks[nodeid] = detector.recent_marks(nodeid, now)
     if now < detector.pauses.get(nodeid, -inf):
         return 0
     heard_at = max(detector.link(nodeid, now).heard_at, detector.visited_at)
@@ -249,12 +247,14 @@ def handle_heartbeat(core: Core, heartbeat: Heartbeat) -> None:
     heartbeats.receive(core, heartbeat)
     said = evidence.report_of(core, sender, core.me)
     refused = said is not None and said.flags & wire.REFUSES and heartbeat.flags & wire.OPERATIONAL
-    if refused and detector.lease.members and sender not in core.membership.memb:
+    # A refusal may cross an invitation, so an attempt to join is given some time first.
+    joining = core.membership.state is not State.OPERATIONAL
+    if refused and detector.lease.members and sender not in core.membership.memb and (not joining or _is_late(core)):
         if sender not in detector.quarantine.cases:
             detector.quarantine.exclude(sender, Reason.CUT, core.now)
             admission.note_present(core, sender)
         if core.membership.state is State.GATHER and sender in gather.candidates(core):
-            detector.quarantine.cases[sender].admitted = False
+            detector.quarantine.cases[sender].repeat_probation()
             gather.give_up(core, Cause(CauseKind.REFUSED, (sender,)), unilateral=False)
     detector.deadline = min(detector.deadline, gather.resume(core))
 
