@@ -79,7 +79,8 @@ MEANINGS: Final = {
     "totem.interface.knet_ping_precision": KNET + "over how many pings the latency is averaged",
     "totem.interface.knet_pong_count": KNET + "answers in a row, and one more, after which a link is up",
     "totem.interface.knet_transport": KNET + "`sctp` is refused: knet itself gives it up",
-    "totem.token": "ms without the token after which a new ring is formed: so long a dead machine goes unnoticed",
+    "totem.token": "ms without the token after which a new ring is formed. With `token_coefficient` added it is also "
+    "the failure timeout, unless `silence` is set or a managed cluster leaves `token` out",
     "totem.token_coefficient": "ms that `token` grows by for each node beyond two",
     "totem.token_retransmits_before_loss_const": "how often the token is sent again in that time",
     "totem.token_retransmit": "ms after which the token is sent again",
@@ -99,8 +100,10 @@ MEANINGS: Final = {
     "totem.token_warning": "percent of `token` after which a late token is logged; 0: never",
     "totem.block_unlisted_ips": "`no`: packets are read from addresses outside of the nodelist, too",
     "totem.cancel_token_hold_on_retransmit": "`yes`: the token does not rest while messages are sent again",
-    "totem.silence": OWN + "how long this machine may be silent before the others go on without it; 0: as long as "
-    "token and consensus say",
+    "totem.silence": OWN + "the failure timeout: ms for which a host may be unreachable before the others go on "
+    "without it. An explicit value always wins. Without one it is the effective token timeout, except in a managed "
+    "cluster without an explicit `token`: 1 s, 5 s in guests. A ring uses the longest of its members. At least 500, or "
+    "0, which turns the failure detector, the quorum lease and quarantine off for the whole ring",
     "totem.direct_token": OWN + "lend an idle ring's token to whoever wants to send; for rings without corosync nodes",
     "totem.interface.linknumber": "which link; the only one is 0 but with knet",
     "totem.interface.bindnetaddr": "without effect but for a warning if it does not fit this node's address",

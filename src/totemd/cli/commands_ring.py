@@ -1,8 +1,11 @@
 """The commands of `totemctl` about ring, votes and the daemon itself. Each takes the parsed arguments."""
 
+import os
 import sys
 import time
 from argparse import Namespace
+from collections.abc import Iterator
+from pathlib import Path
 
 from totemd.cli import render
 from totemd.cli.command import (
@@ -17,10 +20,12 @@ from totemd.cli.command import (
     say,
 )
 from totemd.cli.command_line import EXIT_ERROR, EXIT_OK
+from totemd.cli.failure_timeout import timeout_lines
 from totemd.cli.history import with_names
 from totemd.client import blocking
+from totemd.client.detector_words import lease_text, warning_texts
 from totemd.client.errors import Refused
-from totemd.client.records import ExpectedVotes, Membership, QuorumStatus, Synchronized
+from totemd.client.records import ExpectedVotes, Membership, QuorumStatus, Status, Synchronized
 from totemd.errors import printable
 
 
@@ -31,10 +36,28 @@ def status(arguments: Namespace) -> int:
         print_json(found)
     else:
         sys.stdout.write(render.status_text(found))
-        for warning in found.warnings:
-            # Scripts read the other stream, which has corosync-quorumtool's layout.
-            print(f"warning: {with_names(warning.text, names_of(found.members))}", file=sys.stderr)
+        sys.stdout.flush()
+        # Scripts read the other stream, which has corosync-quorumtool's layout.
+        for note in _notes(found):
+            print(with_names(note, names_of(found.members)), file=sys.stderr)
     return QUORATE if found.quorate else NOT_QUORATE
+
+
+def _notes(found: Status) -> Iterator[str]:
+    """Yield what corosync-quorumtool's layout has no place for."""
+    if not _output_is_discarded():
+        yield from timeout_lines(found.failure_timeout)
+    if lease := lease_text(found):
+        yield f"warning: no quorum although enough votes are present: {lease}"
+    yield from (f"warning: {text}" for text in warning_texts(found))
+
+
+def _output_is_discarded() -> bool:
+    """Whether the caller wants only the exit status: a cron job must stay quiet while all is well."""
+    try:
+        return os.path.samestat(os.fstat(sys.stdout.fileno()), Path(os.devnull).stat())
+    except OSError:
+        return False
 
 
 def nodes(arguments: Namespace) -> int:

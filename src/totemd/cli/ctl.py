@@ -76,6 +76,7 @@ examples:
 
 LOCK_EPILOG: Final = """\
 The command has the lock's token in TOTEMD_LOCK_TOKEN: a number larger than that of whoever had the lock before.
+No lease is renewed during a failover: choose a --lease of more than twice the failover time (see `totemctl status`).
 
 Exit status: that of COMMAND; 75 the lock is taken, 124 it was lost and COMMAND ended, 126 COMMAND cannot be run,
 127 there is none, 1 error, 2 no quorum, 64 wrong usage.
@@ -143,11 +144,13 @@ def _add_ring_commands(commands: Commands) -> None:
         """\
 "Nodes" and the table list the members of the ring at this moment; nodes that are down are not in it (`nodes --all`
 lists them). "Ring ID" changes with every change of the membership.
+Standard error has the failure timeout and the failover time (not when the output goes to /dev/null), and warnings, such
+as a quarantined node.
 
 Exit status: 0 quorate, 2 not quorate, 1 error (no daemon, no permission ...), 64 wrong usage, 130 ended
 with Ctrl-C.
 With --json: cluster_name, nodeid, ring {rep, seq, id}, quorate, votes {expected, highest, total, quorum}, flags,
-members [{nodeid, name, address, votes, local}] and more.
+members [{nodeid, name, address, votes, local}], failure_timeout, lease, quarantined, excluded_by and more.
 
 example:
   totemctl status >/dev/null && echo quorate""",
@@ -273,8 +276,8 @@ def _add_why(commands: Commands) -> None:
 Where the daemon does not run it says why: what is wrong with the configuration, or how the daemon ended.
 With --json: cause, sentence, undecided, remedy, nodes, evidence (events, as `totemctl history` has them), and others:
 what is wrong besides. The cause is one of left, crash, hang, silence, cut, isolated, key, file, unseen, refused, mtu,
-disk, loss, overload, frozen, no_quorum, no_daemon, stopped; or the kind of a warning; or, if all is well, back,
-nothing, or the kind of the last event.""",
+quarantined, excluded, lease, disk, loss, overload, frozen, no_quorum, no_daemon, stopped; or the kind of a warning; or,
+if all is well, back, nothing, or the kind of the last event.""",
     )
     add_file_options(why)
     report = commands.add(
@@ -397,7 +400,8 @@ example:
         "Tell the other members that this machine is about to stand still: for a snapshot, say, or because its host\n"
         "moves it. It returns when all of them know. As long as the machine stands still, so do all messages.",
         """\
-Who is silent for longer is given up. It is refused where a member does not know announced pauses, as corosync does not.
+A pause shorter than the failure timeout (see `totemctl status`) needs no announcement. A node that is silent for longer
+than announced is evicted. The command is refused if a member does not support announced pauses, as corosync does not.
 
 example:
   totemctl pause 15    in the hook that freezes this machine for a backup""",

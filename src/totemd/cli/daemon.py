@@ -9,7 +9,7 @@ from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, Final, NoReturn
 
-from totemd.cli.command_line import Help, Version, prepare_streams, settle_output, trouble
+from totemd.cli.command_line import Help, Version, prepare_streams, settle_output, tell_failure, trouble
 from totemd.cli.deferred import defer
 from totemd.cli.machine_configuration import DEFAULT_FILE, FIRST_STEPS, read_configuration, read_text
 from totemd.config import Configuration
@@ -46,7 +46,7 @@ class Removed(OperatorError):
 
 _EPILOG: Final = """\
 examples:
-  totemd -t     check /etc/corosync/corosync.conf and say what is wrong with it
+  totemd -t     check /etc/corosync/corosync.conf and print its failure timeout
   totemd        serve; always in the foreground: systemd, or a shell's &, puts
                 it behind
   totemd -c cluster.conf --node n2 --state-dir d2/state --run-dir d2/run
@@ -78,7 +78,11 @@ def main(arguments: list[str] | None = None) -> int:
     """The command. Gives the exit status; a user's mistake costs one line, not a traceback."""
     prepare_streams()
     try:
-        status = _run(_parser().parse_args(arguments))
+        parser = _parser()
+        options = parser.parse_args(arguments)
+        if options.json and not options.test:
+            parser.error("--json needs -t")
+        status = _run(options)
         sys.stdout.flush()
         return status
     except KeyboardInterrupt:
@@ -108,6 +112,10 @@ def _run(options: argparse.Namespace) -> int:
                 return EXIT_ERROR if status == NEW_START else status
             served = configuration.config_version
     except (OperatorError, MachineError) as error:
+        if options.json:
+            status = int(getattr(error, "exit_status", EXIT_ERROR))
+            tell_failure(str(error), status, as_json=True)
+            return status
         print(f"totemd: {error}", file=sys.stderr)
         from totemd.cli.cluster.files import describes_no_cluster
 
@@ -120,19 +128,25 @@ def _run(options: argparse.Namespace) -> int:
 
 
 def _test(options: argparse.Namespace) -> int:
+    # Imported here because a serving daemon needs none of them.
+    from totemd.cli.command import print_json
+    from totemd.cli.failure_timeout import configured, timeout_lines
+
     configuration = read_configuration(options.config, options.node, keyfile=options.keyfile)
-    for warning in (
-        *map(str, configuration.warnings),
-        *check_key(configuration),
-        *_check_version(configuration, options),
-    ):
+    warnings = [*map(str, configuration.warnings), *check_key(configuration), *_check_version(configuration, options)]
+    local, transport, timeout = configuration.local, configuration.transport.kind.value, configured(configuration)
+    if options.json:
+        facts = {"file": configuration.file, "nodes": len(configuration.nodes), "nodeid": local.nodeid}
+        facts |= {"name": local.name, "transport": transport, "protection": protection(configuration)}
+        print_json({**facts, "failure_timeout": timeout, "warnings": warnings})
+        return EXIT_OK
+    for warning in warnings:
         print(f"totemd: warning: {warning}", file=sys.stderr)
-    local = configuration.local
     print(
         f"{configuration.file} is valid: {len(configuration.nodes)} nodes, this is node {local.nodeid} "
-        f"({local.name or local.address}), transport {configuration.transport.kind.value}, "
-        f"{protection(configuration)}"
+        f"({local.name or local.address}), transport {transport}, {protection(configuration)}"
     )
+    print(*timeout_lines(timeout), sep="\n")
     return EXIT_OK
 
 
@@ -258,6 +272,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("-c", "--config", default=DEFAULT_FILE, metavar="FILE", help=f"default {DEFAULT_FILE}")
     parser.add_argument("-f", action="store_true", help="stay in the foreground; so it always does, for compatibility")
     parser.add_argument("-t", "--test", action="store_true", help="check the configuration and end")
+    parser.add_argument("--json", action="store_true", help="with -t: print the result as a JSON object")
     parser.add_argument("-v", "--version", action=Version, const="totemd")
     parser.add_argument(
         "--state-dir",

@@ -146,7 +146,7 @@ class Cluster:
 
 
 def configuration(daemons: list[Daemon], group: str, port: int) -> str:
-    """One corosync.conf for all; a short token timeout, so that a crash is noticed within seconds."""
+    """Return the corosync.conf of all nodes. Its short token timeout is also the failure timeout."""
     nodes = "".join(
         f"    node {{\n        ring0_addr: {daemon.address}\n        name: {daemon.name}\n"
         f"        nodeid: {daemon.nodeid}\n    }}\n"

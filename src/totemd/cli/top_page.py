@@ -9,6 +9,7 @@ from totemd.cli import render
 from totemd.cli.colours import Colour
 from totemd.cli.command import counted, names_of
 from totemd.cli.history import reason_text, with_names
+from totemd.client.detector_words import lease_text, warning_texts
 from totemd.client.records import Node, Status
 from totemd.errors import printable
 from totemd.record import record
@@ -91,7 +92,7 @@ def _heading(now: Sample) -> Line:
     else:
         word, colour = ("quorate", Colour.GOOD) if status.quorate else ("NO QUORUM", Colour.BAD)
         line += [(word, colour), (f": {votes.total} of {counted(votes.expected, 'vote')}", Colour.PLAIN)]
-        line.append((f", {votes.quorum} needed", Colour.PLAIN))
+        line.append((", no lease" if lease_text(status) else f", {votes.quorum} needed", Colour.PLAIN))
     line.append((f"  {ring}{', synchronizing' if status.syncing and status.ring else ''}", Colour.PLAIN))
     room = WIDTH - 1 - sum(len(text) for text, _ in line)
     line.append((f"{clock:>{max(room, len(clock) + 2)}}", Colour.PLAIN))
@@ -159,7 +160,7 @@ def _traffic(found: Mapping[str, float] | None) -> Iterator[Line]:
 
 
 def _warnings(status: Status, names: Mapping[int, str]) -> Sequence[str]:
-    found = [with_names(warning.text, names) for warning in status.warnings]
+    found = [with_names(text, names) for text in (lease_text(status), *warning_texts(status)) if text]
     found += render.kept_out_lines(status.kept_out)
     found += [f"node {refusal.nodeid} refuses this node: {refusal.text}" for refusal in status.refused_by]
     return found

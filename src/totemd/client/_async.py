@@ -385,6 +385,7 @@ class Client(BaseClient):
     kill = awaited(requests.kill)
     shutdown = awaited(requests.shutdown)
     pause = awaited(requests.pause)
+    readmit = awaited(requests.readmit)
     reload = awaited(requests.reload)
     cluster_invite = awaited(requests.cluster_invite)
     cluster_tickets = awaited(requests.cluster_tickets)

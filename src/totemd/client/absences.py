@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from totemd.client.detector_words import QUARANTINE, next_attempt_text, quarantine_text
 from totemd.client.records import ClusterWarning, HistoryEvent, Node, Status
 from totemd.ids import NodeId
 from totemd.record import record
@@ -52,6 +53,11 @@ ABSENT: Final = {
         "whether it has no power, stands still, or its network is cut: that is known when it is back",
     ),
     "cut": Words("is cut off by a broken link", "are cut off by broken links", _CABLE),
+    "quarantined": Words(
+        "was excluded because the links to it were lossy, slow or flapping",
+        "were excluded because the links to them were lossy, slow or flapping",
+        _CABLE,
+    ),
     "key": Words(
         "uses another key: what it sends cannot be opened here",
         "use another key: what they send cannot be opened here",
@@ -79,6 +85,7 @@ _CAUSES: Final = {
     "machine_silent": "silence",
     "silent": "silence",
     "cut_off": "cut",
+    "quarantined": "quarantined",
 }
 """By how a member went (protocol/, chapter "History")."""
 
@@ -88,7 +95,7 @@ _ENDS: Final = {"left": "stopped", "crash": "crashed", "silence": "crashed"}
 _OTHER_KEY: Final = "neighbour"
 _CUTS: Final = ("deaf", "unheard")
 _FILES: Final = ("nodelist", "transport")
-OF_ABSENT: Final = (_OTHER_KEY, *_CUTS, *_FILES)
+OF_ABSENT: Final = (_OTHER_KEY, QUARANTINE, *_CUTS, *_FILES)
 """Kinds of warnings that say why a node is not here."""
 
 
@@ -108,6 +115,8 @@ def absence_of(node: Node, status: Status, events: Sequence[HistoryEvent]) -> Ab
     nodeid = node.nodeid
     went = next(departures(nodeid, events), None)
     event = None if went is None else went[0]
+    case = next((each for each in status.quarantined if each.nodeid == nodeid), None)
+    readmit = f"{_CABLE}; after the repair, totemctl cluster readmit {nodeid} ends the wait"
     for warning in status.warnings:
         # Who stays out itself has lost all others by that.
         if nodeid not in warning.nodes and (warning.kind not in _CUTS or warning.nodes[0] != status.nodeid):
@@ -115,10 +124,13 @@ def absence_of(node: Node, status: Status, events: Sequence[HistoryEvent]) -> Ab
         if warning.kind == _OTHER_KEY:
             return Absence(nodeid, "key", event)
         if warning.kind in _CUTS:
-            return Absence(nodeid, "cut", event, _cut(warning, status))
+            remedy = "" if case is None else f"{readmit} (quarantined: {next_attempt_text(case)})"
+            return Absence(nodeid, "cut", event, _cut(warning, status), remedy)
         if warning.kind in _FILES:
             sentence, _, remedy = warning.text.rpartition("; ")
             return Absence(nodeid, "file", event, sentence, remedy)
+    if case is not None:
+        return Absence(nodeid, "quarantined", event, quarantine_text(case), readmit)
     if went is None:
         return Absence(nodeid, "unseen")
     cause = _CAUSES.get(went[1], "silence")
@@ -173,6 +185,8 @@ def _reason(own: Sequence[HistoryEvent], cause: str) -> tuple[str, tuple[History
         return "its daemon had crashed, or was killed", (event,)
     if cause == "cut":
         return "one of its links had been broken, in one direction at least", ()
+    if cause == "quarantined":
+        return "it had been excluded because the links to it were lossy, slow or flapping", ()
     for event in reversed(own):
         if event.kind == "stalled":
             short = shortage(event)

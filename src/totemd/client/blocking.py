@@ -149,6 +149,7 @@ class BlockingClient(BlockingConnection):
     kill = answered(requests.kill)
     shutdown = answered(requests.shutdown)
     pause = answered(requests.pause)
+    readmit = answered(requests.readmit)
     reload = answered(requests.reload)
     cluster_invite = answered(requests.cluster_invite)
     cluster_tickets = answered(requests.cluster_tickets)

@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import Final
 
 from totemd.client.absences import ABSENT, OF_ABSENT, Absence, absence_of, return_of, shortage
+from totemd.client.detector_words import exclusion_text, lease_text
 from totemd.client.records import ClusterWarning, HistoryEvent, Node, Status
 from totemd.ids import NodeId
 from totemd.record import record
@@ -119,11 +120,33 @@ def _absences(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEve
     absences = [
         absence_of(node, status, events) for node in nodes if node.nodeid not in members and node.state != "leaving"
     ]
+    if status.excluded_by:
+        # The others only seem absent. A broken link is the more precise reason, so it comes first.
+        absences = [each for each in absences if each.cause == "cut" or each.nodeid not in status.excluded_by]
+        yield from _grouped([each for each in absences if each.cause == "cut"])
+        yield _excluded(status)
+        yield from _grouped([each for each in absences if each.cause != "cut"])
+        return
     if len(members) < 2 and len(absences) == len(nodes) - 1 > 1:
         causes = {absence.cause for absence in absences}
         if causes == {"silence"} or "key" in causes <= {"key", "unseen"}:
             yield _isolated(status.nodeid, [absence for absence in absences if absence.cause != "unseen"])
             return
+    yield from _grouped(absences)
+
+
+def _excluded(status: Status) -> Explanation:
+    """Explain a quarantine on the excluded side, which does not have the evidence."""
+    there = f"node {status.excluded_by[0]}"
+    remedy = (
+        f"totemctl why on {there} shows the evidence and the next attempt; after the repair, "
+        f"totemctl cluster readmit {status.nodeid} there ends the wait"
+    )
+    return Explanation("excluded", exclusion_text(status), remedy, "", (status.nodeid,))
+
+
+def _grouped(absences: Sequence[Absence]) -> Iterator[Explanation]:
+    """Explain the nodes together that went in the same way at the same moment."""
     together: dict[object, list[Absence]] = {}
     for absence in absences:
         event = absence.event
@@ -155,6 +178,9 @@ def _isolated(me: NodeId, absences: Collection[Absence]) -> Explanation:
 def _without_quorum(status: Status, found: list[Explanation]) -> list[Explanation]:
     """That comes first, with the most important reason for it."""
     votes = status.votes
+    if lease := lease_text(status):
+        remedy = "wait: quorum returns by itself when the votes are granted, or a new ring forms"
+        return [Explanation("lease", f"there is no quorum although enough votes are here: {lease}", remedy), *found]
     count = f"{votes.total} of {votes.expected} votes are here, {votes.quorum} are needed"
     if not found:
         why = (

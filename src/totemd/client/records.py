@@ -169,6 +169,54 @@ class KeptOut:
 
 
 @record
+class FailureTimeout:
+    """How long a host may be unreachable before the others go on without it."""
+
+    seconds: float
+    """This node's own timeout; 0: the failure detector and the lease are off."""
+    source: str
+    """One of "silence", "token", "managed" and "managed_guest"; more may come."""
+    ring_seconds: float | None
+    """The timeout in force, which is the longest among the members. None: the ring has no lease."""
+    failover_seconds: float
+    """How long after a host has failed the others start to install a ring without it."""
+    without_lease: tuple[NodeId, ...]
+    """Members that run corosync or an older totemd, or have `silence: 0`."""
+
+
+@record
+class QuorumLease:
+    """The members whose votes this node may count."""
+
+    granted_by: tuple[NodeId, ...]
+    withheld_by: tuple[NodeId, ...]
+    """Members whose votes are still promised to nodes outside the ring."""
+    own_vote_in_s: float
+    """For how much longer this node withholds its own vote."""
+    blocks_quorum: str = ""
+    """Why the ring has no quorum although enough votes are present; empty unless the lease is the reason."""
+
+
+@record
+class QuarantinedNode:
+    """A node that the ring keeps out until its links have passed a probation."""
+
+    nodeid: NodeId
+    reason: str
+    """One of "silent", "flapping", "loss", "delay", "mtu", "unicast" and "cut"; more may come."""
+    evidence: str
+    """The measurements, for people."""
+    strikes: int
+    """The number of recent evictions; the wait doubles with each."""
+    since_s: float
+    state: str
+    """Either "waiting" or "probation"."""
+    next_attempt_in_s: float
+    probation_s: float
+    """How long its links have to be clean."""
+
+
+@record
 class Cause:
     """What made the nodes form a new ring, for programs: `kind` is a word of the protocol (chapter "Native socket")."""
 
@@ -212,6 +260,13 @@ class Status:
     warnings: tuple[ClusterWarning, ...] = ()
     kept_out: KeptOut | None = None
     """None: it takes part."""
+    failure_timeout: FailureTimeout | None = None
+    """None: the daemon is of an earlier version."""
+    lease: QuorumLease | None = None
+    """None: the ring has no lease."""
+    quarantined: tuple[QuarantinedNode, ...] = ()
+    excluded_by: tuple[NodeId, ...] = ()
+    """Nodes of another ring that keep this node in quarantine."""
 
 
 @record
@@ -521,6 +576,52 @@ def decode_status(value: object) -> Status:
         refused_by=tuple(_refusal(_map(item, "refusal")) for item in _list(fields, "refused_by")),
         warnings=tuple(_warning(_map(item, "warning")) for item in _list(fields, "warnings")),
         kept_out=_kept_out(fields.get("kept_out")),
+        failure_timeout=_failure_timeout(fields.get("failure_timeout")),
+        lease=_lease(fields.get("lease")),
+        quarantined=tuple(_quarantined(_map(item, "quarantined")) for item in _list(fields, "quarantined")),
+        excluded_by=_ids(fields, "excluded_by"),
+    )
+
+
+def _seconds(fields: dict[str, Any], name: str) -> float:
+    return float(_get(fields, name, (int, float)))
+
+
+def _failure_timeout(value: object) -> FailureTimeout | None:
+    if value is None:
+        return None
+    fields = _map(value, "failure_timeout")
+    return FailureTimeout(
+        seconds=_seconds(fields, "seconds"),
+        source=_text(fields, "source"),
+        ring_seconds=_figure(fields, "ring_seconds"),
+        failover_seconds=_seconds(fields, "failover_seconds"),
+        without_lease=_ids(fields, "without_lease"),
+    )
+
+
+def _lease(value: object) -> QuorumLease | None:
+    if value is None:
+        return None
+    fields = _map(value, "lease")
+    return QuorumLease(
+        granted_by=_ids(fields, "granted_by"),
+        withheld_by=_ids(fields, "withheld_by"),
+        own_vote_in_s=_seconds(fields, "own_vote_in_s"),
+        blocks_quorum=_text(fields, "blocks_quorum"),
+    )
+
+
+def _quarantined(fields: dict[str, Any]) -> QuarantinedNode:
+    return QuarantinedNode(
+        nodeid=_get(fields, "nodeid", int),
+        reason=_text(fields, "reason"),
+        evidence=_text(fields, "evidence"),
+        strikes=_get(fields, "strikes", int),
+        since_s=_seconds(fields, "since_s"),
+        state=_text(fields, "state"),
+        next_attempt_in_s=_seconds(fields, "next_attempt_in_s"),
+        probation_s=_seconds(fields, "probation_s"),
     )
 
 

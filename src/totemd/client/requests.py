@@ -198,6 +198,12 @@ def pause(seconds: int) -> Request[None]:
     return Request("pause", {"seconds": seconds}, records.nothing)
 
 
+def readmit(nodeid: NodeId) -> Request[None]:
+    """End the quarantine wait of a node on all members; it still has to pass a probation. Refused ("not_exist") if the
+    node is not quarantined."""
+    return Request("readmit", {"nodeid": nodeid}, records.nothing)
+
+
 def reload(*, local: bool = False) -> Request[records.Reloaded]:
     """Have all nodes (`local`: this one alone) read their configuration file again; Refused ("failed_operation") says
     what is wrong in this node's."""

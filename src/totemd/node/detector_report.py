@@ -1,11 +1,13 @@
 """What `status` says about the failure timeout, the quorum lease and quarantine (protocol/, "Native socket")."""
 
 from collections.abc import Collection, Iterator
+from math import ceil
 from typing import Final
 
 from totemd.ids import NodeId
 from totemd.node.link_report import link_warnings
 from totemd.node.nodelist_report import RingWarning
+from totemd.services.history.words import listed
 from totemd.totem.core import Core
 from totemd.totem.detector import admission
 from totemd.totem.detector.blame import Cut
@@ -15,22 +17,30 @@ from totemd.wire.heartbeat import Condition
 
 QUARANTINE: Final = "quarantine"
 """The kind of the warning that names a quarantined node."""
+_WHY_WITHHELD: Final = "after a restart or a change of rings, until earlier lease grants expire"
 
 
 def failure_timeout(core: Core) -> dict[str, object]:
     """Return this node's failure timeout, its source, and what is in force in the ring."""
     parameters, detector, members = core.parameters, core.detector, core.membership.memb
-    in_force_s = detector.timing.timeout_s if detector.timeouts else 0.0
+    without_lease = [
+        nodeid
+        for nodeid in members
+        if (not parameters.silence_s if nodeid == core.me else nodeid in core.membership.without_lease)
+    ]
+    # Before its first ring with others a node has only its own timeout.
+    alone_s = parameters.silence_s if len(members) < 2 else 0.0
+    in_force_s = detector.timing.timeout_s if detector.timeouts else alone_s
     return {
         "seconds": parameters.silence_s,
         "source": parameters.silence_source.value,
         "ring_seconds": in_force_s or None,
         "failover_seconds": round(failover_s(parameters, in_force_s, len(members)), 3),
-        "without_lease": [nodeid for nodeid in members if nodeid in core.membership.without_lease],
+        "without_lease": without_lease,
     }
 
 
-def lease(core: Core, now: float) -> dict[str, object] | None:
+def lease(core: Core, now: float, blocks_quorum: str | None) -> dict[str, object] | None:
     """Return whose votes count for this node; None in a ring without a lease."""
     detector = core.detector
     members = detector.lease.members
@@ -40,7 +50,27 @@ def lease(core: Core, now: float) -> dict[str, object] | None:
         "granted_by": list(members) if detector.counted is None else sorted(detector.counted),
         "withheld_by": sorted(detector.lease.withheld),
         "own_vote_in_s": round(max(0.0, detector.lease.owes(members) - now), 1),
+        "blocks_quorum": blocks_quorum,
     }
+
+
+def missing_grants(core: Core, now: float) -> str | None:
+    """Say which members' votes do not count, and why; None if all count."""
+    held, counted = core.detector.lease, core.detector.counted
+    if counted is None or not held.members:
+        return None
+    if held.forfeited:
+        return "the quorum lease has lapsed, and a new ring is forming"
+    parts = []
+    if core.me in held.withheld:
+        wait_s = ceil(max(0.0, held.owes(held.members) - now))
+        parts.append(f"this node withholds its vote for another {wait_s} s {_WHY_WITHHELD}")
+    if others := tuple(sorted(held.withheld - {core.me})):
+        withhold = "withholds its vote" if len(others) == 1 else "withhold their votes"
+        parts.append(f"{listed(others)} {withhold} {_WHY_WITHHELD}")
+    if lapsed := tuple(sorted(set(held.members) - counted - held.withheld)):
+        parts.append(f"the quorum lease has lapsed: no recent grant from {listed(lapsed)}")
+    return "; ".join(parts) or None
 
 
 def quarantined(core: Core, now: float) -> list[dict[str, object]]:
@@ -65,6 +95,9 @@ def quarantined(core: Core, now: float) -> list[dict[str, object]]:
 
 def excluded_by(core: Core, now: float) -> list[NodeId]:
     """Return the nodes of another ring that keep this node in quarantine."""
+    if admission.is_strict(core):
+        # The minority objects to broken links too, but it is the side that is excluded.
+        return []
     return [nodeid for nodeid in sorted(core.detector.quarantine.cases) if admission.is_refused_by(core, nodeid, now)]
 
 

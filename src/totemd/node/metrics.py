@@ -8,6 +8,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from totemd.config.model import CmapType
+from totemd.node import detector_report
 from totemd.record import record
 from totemd.totem.core import State
 
@@ -76,6 +77,10 @@ def _token_age_ms(node: "Node") -> int:
 
 def _seems_cut_off(node: "Node") -> int:
     return int(node.ring.stats.continuous_gather > FIREWALL_GATHERS)
+
+
+def _quarantined_nodes(node: "Node") -> int:
+    return len(detector_report.quarantined(node.ring.core, node.now))
 
 
 def _uptime_s(node: "Node") -> float:
@@ -148,6 +153,7 @@ METRICS: Final = (
         "ring.firewall_enabled_or_nic_failure", _GAUGE, "1 when searches for members are in vain",
         _seems_cut_off, key="stats.srp.firewall_enabled_or_nic_failure", key_type=CmapType.U8,
     ),
+    Metric("ring.quarantined_nodes", _GAUGE, "nodes that this ring keeps in quarantine", _quarantined_nodes),
     Metric("ring.state", _STATE, "state of the membership protocol", attrgetter("ring.state.value")),
     Metric(
         "ring.send_queue_free", _GAUGE, "packets that the send queue still takes",

@@ -1,4 +1,4 @@
-"""What status says where members want to be waited for by different rules (protocol/, chapter "Late tokens")."""
+"""The warning about members with different failure timeouts (protocol/, chapter "Failure detection")."""
 
 from collections.abc import Iterator, Mapping
 
@@ -6,17 +6,15 @@ from totemd.ids import NodeId
 from totemd.node.nodelist_report import RingWarning
 
 SILENCE = "silence"
-"""The nodes of such a warning are waited for the longest."""
+"""The kind of the warning. Its nodes are those with the longest timeout."""
 
 
 def silence_warnings(silences: Mapping[NodeId, float]) -> Iterator[RingWarning]:
-    """`silences` has of each member how long its machine may be silent, seconds; 0: it takes no part, as corosync does,
-    and then nobody does."""
+    """Warn if the members' failure timeouts, in seconds, differ. A 0 means that the ring has no failure detector."""
     wanted = sorted(set(silences.values()))
     if len(wanted) < 2 or not wanted[0]:
         return
     nodes = tuple(sorted(nodeid for nodeid, silence in silences.items() if silence == wanted[-1]))
-    because = f"because node {', '.join(map(str, nodes))} may be silent for so long"
     others = " or ".join(f"{silence:g} s" for silence in wanted[:-1])
-    text = f"a machine that is switched off is noticed after {wanted[-1]:g} s, {because}; others may for {others}"
-    yield RingWarning(SILENCE, nodes, f"{text}: see totem.silence")
+    text = f"the ring uses the failure timeout of node {', '.join(map(str, nodes))}, {wanted[-1]:g} s"
+    yield RingWarning(SILENCE, nodes, f"{text}, while others have {others}; set the same totem.silence on all nodes")

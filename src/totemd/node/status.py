@@ -39,7 +39,7 @@ def status(node: "Node") -> dict[str, object]:
         ],
         "kept_out": node.kept_out.status(),
         "failure_timeout": detector_report.failure_timeout(node.ring.core),
-        "lease": detector_report.lease(node.ring.core, node.now),
+        "lease": detector_report.lease(node.ring.core, node.now, _lease_blocks_quorum(node)),
         "quarantined": detector_report.quarantined(node.ring.core, node.now),
         "excluded_by": detector_report.excluded_by(node.ring.core, node.now),
         "provider": node.configuration.quorum.provider,
@@ -64,6 +64,13 @@ def status(node: "Node") -> dict[str, object]:
         },
         "uptime_s": round(node.now - node.started_at, 3),
     }
+
+
+def _lease_blocks_quorum(node: "Node") -> str | None:
+    """Say why there is no quorum if the members' votes would suffice without the lease."""
+    if node.votequorum is None or node.quorum.get_quorate() or not node.votequorum.electorate.quorate:
+        return None
+    return detector_report.missing_grants(node.ring.core, node.now)
 
 
 def warnings(node: "Node") -> Iterator[RingWarning]:
@@ -183,10 +190,14 @@ def summary(node: "Node") -> str:
         return who
     if node.quorum.get_quorate():
         return f"quorate: {who}"
+    if lease := _lease_blocks_quorum(node):
+        return f"no quorum: {who}; {lease}"
     refused = refusals(node, membership.members)
     why = "".join(f"; node {each['nodeid']} refuses this node ({each['reason']})" for each in refused)
     kept_out = node.kept_out.status()
     why += "" if kept_out is None else f"; it stays out of the others' ring: {kept_out['text']}"
+    if excluded_by := detector_report.excluded_by(node.ring.core, node.now):
+        why += f"; kept in quarantine by node {', '.join(map(str, excluded_by))}"
     return f"no quorum: {who}; votes: {own.total_votes}, needed: {own.quorum}{why}"
 
 

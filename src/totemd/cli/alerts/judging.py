@@ -164,7 +164,7 @@ class Judge:
         quiet, found = paused(events, now), []
         for place, what in enumerate(troubles(status, nodes, events, now)):
             # Who hears nobody lacks all others, though that is said of itself.
-            alone = self._me in what.nodes and what.cause in ("isolated", "key")
+            alone = self._me in what.nodes and what.cause in ("isolated", "key", "excluded")
             about = absent if alone else what.nodes
             keys = {(ABSENT if nodeid in absent else what.cause, nodeid) for nodeid in about or (0,)}
             if not status.quorate and not place:

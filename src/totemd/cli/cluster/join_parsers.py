@@ -46,7 +46,10 @@ examples:
         "--mcast-port", metavar="P", type=number(2, "port", 65535), help="the ring's UDP port (default: 5405)"
     )
     create.add_argument(
-        "--token-ms", metavar="M", type=number(100, "time-out"), help="how long the token may be away, in milliseconds"
+        "--token-ms",
+        metavar="M",
+        type=number(100, "time-out"),
+        help="totem.token in ms, which then also sets the failure timeout (default: 1 s, 5 s in guests)",
     )
     create.add_argument("--transport", choices=("udp", "udpu"), default="udp", help="multicast (udp), or one by one")
     create.add_argument("--dry-run", action="store_true", help="print the configuration and write nothing")
@@ -145,7 +148,8 @@ All nodes must run totemd, of one version, and be in the ring. They prepare them
 are ready and you have agreed on the first one. Then all daemons are restarted at once; messages stand still for 2 to 5
 seconds. pacemaker is restarted with the daemon: have it in maintenance mode before.
 Old and new ring expect the same votes, so never do both have quorum. A node that was interrupted can come after
-(--finish), and all can go back (--undo).
+(--finish), and all can go back (--undo). If the file sets neither `token` nor `silence`, the failure timeout changes
+from the token timeout to the default of a managed cluster: 1 s, 5 s in guests.
 
 Exit status: 0 done, 1 refused or error, 2 no quorum, 64 wrong usage, 130 ended with Ctrl-C.
 

@@ -30,7 +30,7 @@ def _add_views(commands: Commands) -> None:
         "cluster.status:status",
         "show the cluster, its configuration, this node and its quorum",
         "Show the cluster's name and id, the version of its configuration, how its packets are sealed, this node, and\n"
-        "what this node knows of members and quorum.",
+        "what this node knows of members, quorum, quarantined nodes, the failure timeout and the failover time.",
         f"""\
 With --compat the text is that of `pvecm status`: the blocks of corosync-quorumtool behind one about the cluster.
 {_QUORUM_EXIT}
@@ -135,6 +135,23 @@ Exit status: 0 nothing is wrong, 1 something is, 64 wrong usage, 130 ended with 
     doctor.add_argument("--node", metavar="NODE", help="which nodelist entry this is, if it cannot be told")
     doctor.add_argument("--keyfile", metavar="FILE", help=_KEYFILE)
     add_file_options(doctor)
+    readmit = commands.add(
+        "readmit",
+        "cluster.readmit:readmit",
+        "end the quarantine wait of a node",
+        "End the wait of a quarantined node on all members, and forget its earlier evictions. The node still has to\n"
+        "pass a probation of about a second. Run it on a member of the quorate ring, managed or configured by hand.",
+        """\
+A node is quarantined when its links are lossy, slow, flapping or drop some packets. It returns by itself, after a wait
+that doubles with each eviction, up to 5 minutes. `totemctl why` shows the evidence and the next attempt.
+With --json: nodeid, name.
+
+Exit status: 0 the wait was ended, 1 the node is unknown or not quarantined, or error, 64 wrong usage.
+
+example:
+  totemctl cluster readmit pike    after its cable was replaced""",
+    )
+    readmit.add_argument("node", metavar="NODE", help="its name or id")
     separate = commands.add(
         "separate",
         "cluster.separate:separate",

@@ -6,11 +6,13 @@ from collections.abc import Iterable
 
 from totemd.cli import render
 from totemd.cli.command import NOT_QUORATE, QUORATE, connect, counted, names_of, print_json
+from totemd.cli.failure_timeout import timeout_lines
 from totemd.cli.history import reason_text, with_names
 from totemd.cli.top_page import ago
 from totemd.client import requests
 from totemd.client.blocking import BlockingClient
 from totemd.client.config_records import ConfigurationVersion
+from totemd.client.detector_words import lease_text, warning_texts
 from totemd.client.errors import Refused
 from totemd.client.records import ConfigurationInForce, Node, Status
 
@@ -70,11 +72,11 @@ def status_text(status: Status, nodes: Iterable[Node], version: ConfigurationVer
     known = list(nodes)
     lines = [*cluster_lines(status, change_lines(version, quorate=status.quorate)), *quorum_lines(status)]
     names = names_of(known or status.members)
-    lines += [("Warning", with_names(warning.text, names)) for warning in status.warnings]
+    lines += [("Warning", with_names(text, names)) for text in warning_texts(status)]
     lines += [
         ("" if number else "Kept out", line) for number, line in enumerate(render.kept_out_lines(status.kept_out))
     ]
-    lines += [*_refusal_lines(status), *_ring_lines(status, known)]
+    lines += [*_refusal_lines(status), *_ring_lines(status, known), *detector_lines(status)]
     text = "".join(f"{label + ':' if label else '':<{_LABEL_WIDTH}}{value}\n" for label, value in lines)
     absent = [node for node in known if node.state != "member"]
     if absent:
@@ -129,7 +131,9 @@ def quorum_lines(status: Status) -> Iterable[tuple[str, str]]:
         return
     votes = status.votes
     word = "yes" if status.quorate else "NO"
-    yield "Quorum", f"{word}: {votes.total} of {counted(votes.expected, 'vote')} present, {votes.quorum} needed"
+    lease = with_names(lease_text(status), names_of(status.members))
+    needed = f"but {lease}" if lease else f"{votes.quorum} needed"
+    yield "Quorum", f"{word}: {votes.total} of {counted(votes.expected, 'vote')} present, {needed}"
     if status.forced is not None:
         forced = status.forced
         left = f"for {forced.seconds_left:.0f} s more at most"
@@ -137,6 +141,12 @@ def quorum_lines(status: Status) -> Iterable[tuple[str, str]]:
     options = [flag for flag in status.flags if flag != "Quorate"]
     if options:
         yield "", f"options: {' '.join(options)}"
+
+
+def detector_lines(status: Status) -> Iterable[tuple[str, str]]:
+    """Yield the failure timeout and the failover time."""
+    for number, line in enumerate(timeout_lines(status.failure_timeout)):
+        yield "" if number else "Detector", with_names(line, names_of(status.members))
 
 
 def _refusal_lines(status: Status) -> Iterable[tuple[str, str]]:

@@ -12,6 +12,7 @@ from totemd.cli.command import NOT_QUORATE, QUORATE, CommandError, print_json
 from totemd.cli.command_line import WrongUsage
 from totemd.client import blocking
 from totemd.client.blocking import ANSWER_TIMEOUT_S
+from totemd.client.detector_words import lease_text
 from totemd.client.errors import CannotConnect, ConnectionLost, ProtocolError, Refused
 from totemd.client.records import QuorumStatus
 
@@ -78,7 +79,8 @@ def _wait_with_daemon(arguments: Namespace, deadline: float | None, say: Callabl
             if status.quorate and not status.syncing:
                 return True
             votes = status.votes
-            say(f"waiting for quorum: {votes.total} of {votes.expected} votes are present, {votes.quorum} are needed")
+            needed = f"{votes.quorum} are needed" if not lease_text(status) else f"but {lease_text(status)}"
+            say(f"waiting for quorum: {votes.total} of {votes.expected} votes are present, {needed}")
             while True:
                 left_s = _left(deadline, REMIND_S)
                 if left_s == 0.0:

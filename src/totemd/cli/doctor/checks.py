@@ -22,8 +22,10 @@ from totemd.cli.doctor.machine import (
     snooping,
 )
 from totemd.cli.doctor.report import Finding, advice, duration, ok, problem, unknown
+from totemd.cli.failure_timeout import configured, timeout_lines
 from totemd.cli.machine_configuration import resolve
 from totemd.cli.service_units import left_without_corosync
+from totemd.client.detector_words import lease_text
 from totemd.client.records import Status
 from totemd.config.addresses import IpVersion, choose, is_loopback, numeric
 from totemd.config.model import Configuration, TransportKind
@@ -162,17 +164,17 @@ def full_datagram_bytes(configuration: Configuration) -> int:
     return configuration.totem.netmtu_bytes - MCAST_HEADER_SIZE
 
 
-def check_timeouts(configuration: Configuration) -> Iterator[Finding]:
-    """How long a crash stops the cluster, at worst."""
-    totem = configuration.totem
-    token, consensus = totem.token_timeout_s, totem.consensus_timeout_s
-    worst = token + consensus
-    text = (
-        f"token {token:g} s, consensus {consensus:g} s: a crash is noticed within {token:g} s, and the others go on "
-        f"within {worst:.1f} s, at worst {consensus:g} s more for each node that dies meanwhile"
-    )
-    if worst > FAILOVER_LONG_S:
-        remedy = "lower totem.token_coefficient (650 ms for each node beyond two), and keep watchdogs longer than that"
+def check_timeouts(configuration: Configuration, status: Status | None = None) -> Iterator[Finding]:
+    """Report the failure timeout and the failover time of the running ring, or else those of the file."""
+    running = None if status is None else status.failure_timeout
+    timeout = running or configured(configuration)
+    text = "; ".join(timeout_lines(timeout))
+    if status is not None and running is None:
+        yield advice("time-outs", f"{text}; the running daemon is an older totemd with other rules", "restart it")
+    elif timeout.ring_seconds is None:
+        yield advice("time-outs", text, "run this version of totemd on all nodes, without silence: 0")
+    elif timeout.failover_seconds > FAILOVER_LONG_S:
+        remedy = "if that is too slow, set totem.silence (ms) on all nodes; keep watchdog timeouts in step with it"
         yield advice("time-outs", text, remedy)
     else:
         yield ok("time-outs", text)
@@ -345,6 +347,8 @@ def check_daemon(configuration: Configuration, status: Status | None, reason: st
         yield problem("daemon", text, "totemctl cluster config diff shows the difference; then apply or reload")
     elif status.quorate:
         yield ok("daemon", f"it runs and has quorum: {status.votes.total} of {status.votes.expected} votes")
+    elif lease := lease_text(status):
+        yield problem("daemon", f"it runs without quorum: {lease}", "wait, then check again")
     else:
         text = f"it runs without quorum: {status.votes.total} of {status.votes.expected} votes are present"
         yield problem("daemon", text, "start the nodes that are missing; see `network` below, if they run")

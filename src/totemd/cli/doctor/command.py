@@ -32,6 +32,7 @@ from totemd.cli.doctor.links import check_links, each_link, named
 from totemd.cli.doctor.network import PORT_DISTANCE, probe
 from totemd.cli.doctor.report import PROBLEM, Finding, advice, duration, ok, problem, summary, unknown
 from totemd.cli.machine_configuration import read_configuration
+from totemd.client.detector_words import warning_texts
 from totemd.client.errors import TotemdClientError
 from totemd.client.records import Node, Status
 from totemd.config.addresses import is_loopback
@@ -100,7 +101,7 @@ def examine(
     yield from check_names(configuration)
     for number, on_link, _ in links:
         yield from named(configuration, number, check_address(on_link))
-    yield from check_timeouts(configuration)
+    yield from check_timeouts(configuration, status)
     yield from check_quorum(configuration)
     yield from check_key(configuration)
     yield from check_disk(Path(arguments.state_dir or configuration.system.state_dir or DEFAULT_STATE_DIR))
@@ -108,8 +109,8 @@ def examine(
     yield from check_daemon(configuration, status, told.reason)
     yield from check_service()
     yield from check_files()
-    for warning in () if status is None else status.warnings:
-        yield Finding(PROBLEM, "ring", warning.text)
+    for text in () if status is None else warning_texts(status):
+        yield Finding(PROBLEM, "ring", text)
     yield from check_links(networks)
     for number, on_link, seen in links:
         yield from named(configuration, number, check_ports(on_link, seen, refused=told.refused))

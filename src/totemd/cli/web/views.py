@@ -11,7 +11,7 @@ from typing import Any, Final
 import trio
 
 from totemd.cli import render
-from totemd.cli.cluster.status import change_lines, cluster_lines, quorum_lines
+from totemd.cli.cluster.status import change_lines, cluster_lines, detector_lines, quorum_lines
 from totemd.cli.command import counted, names_of
 from totemd.cli.ctl import build_parser
 from totemd.cli.doctor.checks import may_fail
@@ -72,7 +72,10 @@ class Views:
             "state": _state(seen),
             "names": names,
             "picture": draw(seen.nodes, names),
-            "facts": [*_grouped(cluster_lines(status, change_lines(None, quorate=status.quorate)))],
+            "facts": [
+                *_grouped(cluster_lines(status, change_lines(None, quorate=status.quorate))),
+                *_grouped(detector_lines(status)),
+            ],
             "quorum": [*_grouped(quorum_lines(status)), *(("If nodes fail", text) for text in _loss(status))],
             "nodes": [_row(node) for node in seen.nodes],
             "linked": any(node.links for node in seen.nodes),

@@ -1,0 +1,33 @@
+"""`totemctl cluster readmit`: end the quarantine wait of a node."""
+
+from argparse import Namespace
+
+from totemd.cli import render
+from totemd.cli.command import CommandError, connect, find_node, names_of, say
+from totemd.cli.command_line import EXIT_OK
+from totemd.cli.history import with_names
+from totemd.client.detector_words import exclusion_text
+from totemd.client.errors import Refused
+
+
+def readmit(arguments: Namespace) -> int:
+    """`totemctl cluster readmit NODE`."""
+    with connect(arguments) as client:
+        status, known = client.status(), client.nodes()
+        node, names = find_node(known, arguments.node), names_of(known)
+        label = render.node_label(node.nodeid, names)
+        if status.excluded_by:
+            raise CommandError(f"{with_names(exclusion_text(status), names)}: run the command there")
+        if any(member.nodeid == node.nodeid for member in status.members):
+            raise CommandError(f"node {label} is not quarantined: it is a member of this node's ring")
+        try:
+            client.readmit(node.nodeid)
+        except Refused as refusal:
+            if refusal.code == "not_exist":
+                raise CommandError(f"node {label} is not quarantined; totemctl why says why it is absent") from None
+            if refusal.code == "bad_request":
+                raise CommandError("the running daemon is an older totemd, which has no quarantine") from None
+            raise
+    text = f"Ended the quarantine wait of node {label}. It rejoins after a probation of about a second if its links"
+    say(arguments, f"{text} are clean.", nodeid=node.nodeid, name=node.name)
+    return EXIT_OK

@@ -1,0 +1,54 @@
+"""The failure timeout and the failover time for people: `totemd -t`, `status`, `cluster status` and `doctor`."""
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final
+
+from totemd.client.records import FailureTimeout
+
+if TYPE_CHECKING:
+    from totemd.config.model import Configuration
+
+_SOURCES: Final = {
+    "silence": "set by totem.silence",
+    "token": "the effective token timeout",
+    "managed": "the default in a managed cluster",
+    "managed_guest": "the default for a guest in a managed cluster",
+}
+
+
+def configured(configuration: "Configuration") -> FailureTimeout:
+    """Return what a file results in if all its nodes run this totemd with the same failure timeout."""
+    # Imported here because `totemctl status` has to start quickly.
+    from totemd.totem.detector.timing import failover_s
+
+    totem = configuration.totem
+    return FailureTimeout(
+        seconds=totem.silence_s,
+        source=totem.silence_source.value,
+        ring_seconds=totem.silence_s or None,
+        failover_seconds=round(failover_s(totem, totem.silence_s, len(configuration.nodes)), 3),
+        without_lease=(),
+    )
+
+
+def timeout_lines(timeout: FailureTimeout | None) -> Iterator[str]:
+    """Yield the timeout with its source, the failover time, and why the ring has no lease if it has none."""
+    if timeout is None:
+        return
+    own = f"{timeout.seconds:g} s" if timeout.seconds else "off"
+    text = f"failure timeout: {own} ({_SOURCES.get(timeout.source, 'source unknown')})"
+    if timeout.ring_seconds is not None and abs(timeout.ring_seconds - timeout.seconds) >= 0.001:
+        text += f"; the ring uses {timeout.ring_seconds:g} s, the longest among its members"
+    yield text
+    yield f"failover: about {timeout.failover_seconds:.1f} s after a host fails, at once after a daemon crashes"
+    if timeout.ring_seconds is None:
+        yield f"no quorum lease or quarantine, and failover takes token plus consensus: {_why_no_lease(timeout)}"
+
+
+def _why_no_lease(timeout: FailureTimeout) -> str:
+    nodes = ", ".join(map(str, timeout.without_lease))
+    if not timeout.seconds:
+        return "totem.silence is 0"
+    if len(timeout.without_lease) > 1:
+        return f"nodes {nodes} run corosync or an older totemd, or have silence: 0"
+    return f"{f'node {nodes}' if nodes else 'a member'} runs corosync or an older totemd, or has silence: 0"

@@ -1,0 +1,41 @@
+"""Sentences about quarantine and the quorum lease, shared by `status`, `top`, `doctor` and `why`."""
+
+from collections.abc import Iterator
+from math import ceil
+from typing import Final
+
+from totemd.client.records import QuarantinedNode, Status
+from totemd.services.history.words import listed
+
+QUARANTINE: Final = "quarantine"
+"""The kind of the daemon's warning about a quarantined node. `Status.quarantined` has the same and more."""
+
+
+def quarantine_text(node: QuarantinedNode) -> str:
+    """Name a quarantined node, the evidence and the next attempt."""
+    return f"node {node.nodeid} is quarantined: {node.evidence}; {next_attempt_text(node)}"
+
+
+def next_attempt_text(node: QuarantinedNode) -> str:
+    """Say when a quarantined node may return."""
+    if node.state == "waiting":
+        return f"next attempt in {ceil(node.next_attempt_in_s)} s"
+    return f"it is on probation, and returns when its links have been clean for {node.probation_s:g} s"
+
+
+def exclusion_text(status: Status) -> str:
+    """Say which nodes keep this one in quarantine; empty if none does."""
+    return f"this node is kept in quarantine by {listed(status.excluded_by)}" if status.excluded_by else ""
+
+
+def lease_text(status: Status) -> str:
+    """Say why a ring with enough votes has no quorum; empty unless the lease is the reason."""
+    return "" if status.lease is None else status.lease.blocks_quorum
+
+
+def warning_texts(status: Status) -> Iterator[str]:
+    """Yield the daemon's warnings, with every quarantine told once and in full."""
+    yield from (warning.text for warning in status.warnings if warning.kind != QUARANTINE)
+    yield from map(quarantine_text, status.quarantined)
+    if status.excluded_by:
+        yield f"{exclusion_text(status)}; totemctl why there shows the evidence and the next attempt"
