@@ -300,12 +300,19 @@ def test_names_that_do_not_lead_here(monkeypatch: pytest.MonkeyPatch) -> None:
     assert verdicts(list(doctor_checks.check_names(found))) == {"names": "ok"}
 
 
-@pytest.mark.parametrize(("nodes", "verdict"), [(3, "ok"), (32, "advice")])
-def test_worst_failover_is_said(nodes: int, verdict: str) -> None:
-    (finding,) = doctor_checks.check_timeouts(configuration(nodes=nodes))
+@pytest.mark.parametrize(
+    ("nodes", "totem", "verdict", "text"),
+    [
+        (3, "", "ok", "failure timeout: 3.65 s (the effective token timeout); failover: about 4.2 s after a host"),
+        (32, "silence: 1000\n", "ok", "failure timeout: 1 s (set by totem.silence); failover: about 1.6 s"),
+        (3, "token: 30000\n", "advice", "failover: about 31.2 s after a host fails, at once after a daemon crashes"),
+        (3, "silence: 0\n", "advice", "no quorum lease"),
+    ],
+)
+def test_the_failover_time_of_a_file(nodes: int, totem: str, verdict: str, text: str) -> None:
+    (finding,) = doctor_checks.check_timeouts(configuration(nodes=nodes, totem=totem))
     assert finding.verdict == verdict
-    worst_s = (3 + 0.65 * (nodes - 2)) * 2.2
-    assert f"within {worst_s:.1f} s" in finding.text
+    assert text in finding.text
 
 
 @pytest.mark.parametrize(("nodes", "text"), [(3, "any 1 node may fail"), (5, "any 2 nodes"), (2, "two nodes")])

@@ -1,5 +1,6 @@
 """`totemd` as its users meet it: mistakes cost one clear line, signals and second starts do what is expected."""
 
+import json
 import os
 import signal
 import socket
@@ -67,8 +68,46 @@ def check(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> Check:
 def test_good_file(check: Check, tmp_path: Path) -> None:
     result = check(small_text("127.0.0.1", "127.0.0.2", "127.0.0.3"), "--node", "n1")
     assert result.status == 0
-    assert result.out == f"{tmp_path}/corosync.conf is valid: 3 nodes, this is node 1 (n1), transport udpu, open\n"
+    assert result.out.splitlines() == [
+        f"{tmp_path}/corosync.conf is valid: 3 nodes, this is node 1 (n1), transport udpu, open",
+        "failure timeout: 3.65 s (the effective token timeout)",
+        "failover: about 4.2 s after a host fails, at once after a daemon crashes",
+    ]
     assert result.err == ""
+
+
+MANAGED = f"cluster_id: {'a1' * 16}\ncrypto_cipher: none"
+
+
+@pytest.mark.parametrize(
+    ("totem", "guest", "source", "text"),
+    [
+        ("token: 30000", True, "token", "30.65 s (the effective token timeout)"),
+        ("token: 30000\nsilence: 1000", False, "silence", "1 s (set by totem.silence)"),
+        ("silence: 0", False, "silence", "off (set by totem.silence)\nfailover: about 8.0 s"),
+        (MANAGED, False, "managed", "1 s (the default in a managed cluster)"),
+        (MANAGED, True, "managed_guest", "5 s (the default for a guest in a managed cluster)"),
+        (f"{MANAGED}\ntoken: 2000", True, "token", "2.65 s (the effective token timeout)"),
+    ],
+)
+def test_the_failure_timeout_and_its_source(check, monkeypatch, totem, guest, source, text):
+    monkeypatch.setattr("totemd.cli.machine_configuration.is_virtual_machine", lambda: guest)
+    file = small_text("127.0.0.1", "127.0.0.2", "127.0.0.3", totem=totem)
+    out = check(file, "--node", "n1").out
+    assert f"failure timeout: {text}" in out
+    assert ("no quorum lease" in out) == text.startswith("off")
+    timeout = json.loads(check(file, "--node", "n1", "--json").out)["failure_timeout"]
+    assert timeout["source"] == source
+    assert f"about {timeout['failover_seconds']:.1f} s" in out
+
+
+def test_json_for_a_wrong_file_and_without_the_test_option(check, capsys):
+    result = check(small_text("127.0.0.1", totem="silence: 100"), "--json")
+    assert (result.status, result.out) == (1, "")
+    assert "at least 500 ms" in json.loads(result.err)["error"]
+    result = in_process(capsys, "--json", "-c", "/nonexistent")
+    assert result.status == 64
+    assert "--json needs -t" in result.err
 
 
 def test_doubtful_file_is_valid_with_a_warning(check: Check, tmp_path: Path) -> None:
@@ -326,7 +365,7 @@ def test_life_of_a_daemon(make: MakeTotemd) -> None:
     daemon.wait_logged("stopping: received SIGTERM")
     assert "Traceback" not in daemon.text()
     assert os.listdir(daemon.run_dir) == []
-    assert sorted(os.listdir(daemon.state)) == ["history_1", "ringid_1"]
+    assert sorted(os.listdir(daemon.state)) == ["history_1", "lease_bound", "ringid_1"]
 
 
 def test_reload_under_a_name_that_no_longer_resolves_to_us(make: MakeTotemd) -> None:

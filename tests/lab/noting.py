@@ -12,8 +12,8 @@ from totemd.services.history.event import EventKind
 class Cluster(World):
     """Three nodes with a history, in one ring."""
 
-    def __init__(self, started=(1, 2, 3), **given):
-        super().__init__(3, history=True, totem=(("token", "1000"),), **given)
+    def __init__(self, started=(1, 2, 3), totem=(), **given):
+        super().__init__(3, history=True, totem=(("token", "1000"), *totem), **given)
         for nodeid in started:
             self.start(nodeid)
         if len(started) == 3:

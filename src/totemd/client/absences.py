@@ -116,7 +116,8 @@ def absence_of(node: Node, status: Status, events: Sequence[HistoryEvent]) -> Ab
     went = next(departures(nodeid, events), None)
     event = None if went is None else went[0]
     case = next((each for each in status.quarantined if each.nodeid == nodeid), None)
-    readmit = f"{_CABLE}; after the repair, totemctl cluster readmit {nodeid} ends the wait"
+    waits = case is not None and case.state == "waiting"
+    repair = f"{_CABLE}; after the repair, totemctl cluster readmit {nodeid} ends the wait" if waits else _CABLE
     for warning in status.warnings:
         # Who stays out itself has lost all others by that.
         if nodeid not in warning.nodes and (warning.kind not in _CUTS or warning.nodes[0] != status.nodeid):
@@ -124,13 +125,13 @@ def absence_of(node: Node, status: Status, events: Sequence[HistoryEvent]) -> Ab
         if warning.kind == _OTHER_KEY:
             return Absence(nodeid, "key", event)
         if warning.kind in _CUTS:
-            remedy = "" if case is None else f"{readmit} (quarantined: {next_attempt_text(case)})"
+            remedy = "" if case is None else f"{repair} (node {nodeid} is quarantined; {next_attempt_text(case)})"
             return Absence(nodeid, "cut", event, _cut(warning, status), remedy)
         if warning.kind in _FILES:
             sentence, _, remedy = warning.text.rpartition("; ")
             return Absence(nodeid, "file", event, sentence, remedy)
     if case is not None:
-        return Absence(nodeid, "quarantined", event, quarantine_text(case), readmit)
+        return Absence(nodeid, "quarantined", event, quarantine_text(case), repair)
     if went is None:
         return Absence(nodeid, "unseen")
     cause = _CAUSES.get(went[1], "silence")

@@ -25,7 +25,9 @@ def next_attempt_text(node: QuarantinedNode) -> str:
 
 def exclusion_text(status: Status) -> str:
     """Say which nodes keep this one in quarantine; empty if none does."""
-    return f"this node is kept in quarantine by {listed(status.excluded_by)}" if status.excluded_by else ""
+    if not status.excluded_by:
+        return ""
+    return f"node {status.nodeid} is kept in quarantine by {listed(status.excluded_by)}"
 
 
 def lease_text(status: Status) -> str:

@@ -122,10 +122,10 @@ def _absences(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEve
     ]
     if status.excluded_by:
         # The others only seem absent. A broken link is the more precise reason, so it comes first.
-        absences = [each for each in absences if each.cause == "cut" or each.nodeid not in status.excluded_by]
         yield from _grouped([each for each in absences if each.cause == "cut"])
         yield _excluded(status)
-        yield from _grouped([each for each in absences if each.cause != "cut"])
+        others = [each for each in absences if each.nodeid not in status.excluded_by]
+        yield from _grouped([each for each in others if each.cause not in ("cut", "quarantined")])
         return
     if len(members) < 2 and len(absences) == len(nodes) - 1 > 1:
         causes = {absence.cause for absence in absences}

@@ -139,7 +139,7 @@ def _read_totem(
     silence = section.number("silence")
     if silence is None:
         managed = TimeoutSource.MANAGED_GUEST if is_guest else TimeoutSource.MANAGED
-        default = TimeoutSource.TOKEN if read_cluster_id(document) is None else managed
+        default = managed if "cluster_id" in section.values else TimeoutSource.TOKEN
         silence_s, source = timing.failure_timeout(times, raw, default)
     else:
         silence_s, source = silence / 1000, TimeoutSource.SILENCE

@@ -1,0 +1,264 @@
+"""What commands say about the failure timeout, the quorum lease and quarantine.
+
+Simulated nodes produce the states; a fake daemon hands their answers to the commands.
+"""
+
+import json
+import os
+import sys
+from dataclasses import replace
+
+import pytest
+
+from fake_daemon import STATUS, FakeDaemon, FakeRefusal
+from node_world import lose
+from noting import Cluster
+from small_configuration import small_configuration
+from totemd.cli import ctl
+from totemd.cli.doctor.checks import check_daemon, check_timeouts
+from totemd.cli.failure_timeout import timeout_lines
+from totemd.cli.top_page import Sample, page
+from totemd.client import ProtocolError
+from totemd.client.records import FailureTimeout, decode_status
+from totemd.node import metrics
+from totemd.node.status import summary
+from totemd.sim.verbs import NETWORK_ACTIONS
+
+SILENCE = (("silence", "1000"),)
+CONFIGURATION = small_configuration("192.0.2.1", "192.0.2.2", "192.0.2.3")
+
+
+@pytest.fixture
+def daemon(tmp_path):
+    with FakeDaemon(tmp_path / "socket") as daemon:
+        daemon.on("history", {"events": []})
+        yield daemon
+
+
+@pytest.fixture
+def run(daemon, capsys):
+    """Run a command, at a simulated node if one is given; return its exit status, output and errors."""
+
+    def named(nodes):
+        return [node | {"name": f"n{node['nodeid']}"} for node in nodes]
+
+    def run(line, node=None):
+        if node is not None:
+            status = node.status()
+            daemon.on("status", status | {"members": named(status["members"])})
+            daemon.on("nodes", {"nodes": named(node.nodes())})
+        return ctl.main(["--socket", str(daemon.path), *line.split()]), *capsys.readouterr()
+
+    return run
+
+
+def node_of(cluster, nodeid):
+    return cluster.lives[nodeid].node
+
+
+def top_text(cluster, nodeid):
+    lines = page(Sample(1e9, 0.0, *cluster.seen(nodeid), {}), None)
+    return " ".join(" ".join(piece for line in lines for piece, _ in line).split())
+
+
+def with_lossy_node():
+    """Return a cluster in which node 3 waits in quarantine, and knows it."""
+    cluster = Cluster(totem=SILENCE)
+    usual = cluster.network.arrivals
+    lose(cluster, 3, 0.7)
+
+    def is_known():
+        cases = cluster.seen(1)[0].quarantined
+        waits = cases and cases[0].reason == "loss" and cases[0].next_attempt_in_s > 3
+        return waits and not node_of(cluster, 1).synchronizing and cluster.seen(3)[0].excluded_by == (1, 2)
+
+    assert any(not cluster.run(0.2, lambda: False) and is_known() for _ in range(300))
+    cluster.network.arrivals = usual
+    return cluster
+
+
+@pytest.fixture(scope="module")
+def healthy():
+    return Cluster(totem=SILENCE)
+
+
+@pytest.fixture(scope="module")
+def lossy():
+    return with_lossy_node()
+
+
+@pytest.fixture(scope="module")
+def restarted():
+    """Node 2 has restarted while node 3 is down, and still withholds its vote."""
+    cluster = Cluster(totem=SILENCE)
+    cluster.crash(3)
+    cluster.crash(2)
+    cluster.run(8.0)
+    cluster.start(2)
+    assert cluster.run(5.0, lambda: len(node_of(cluster, 1).membership.members) == 2)
+    cluster.run(0.2)
+    return cluster
+
+
+def test_status_prints_the_timeout_outside_the_layout_for_scripts(run, healthy):
+    lines = [
+        "failure timeout: 1 s (set by totem.silence)",
+        "failover: about 1.6 s after a host fails, at once after a daemon crashes",
+    ]
+    status, out, err = run("status", node_of(healthy, 1))
+    assert (status, err.splitlines()) == (0, lines)
+    assert "failover" not in out
+    assert f"Detector:       {lines[0]}\n                {lines[1]}\n" in run("cluster status")[1]
+    assert "failover" not in "".join(run("cluster status --compat")[1:])
+    found = json.loads(run("status --json")[1])
+    assert (found["failure_timeout"]["ring_seconds"], found["lease"]["granted_by"]) == (1.0, [1, 2, 3])
+
+
+def test_status_is_quiet_when_only_its_exit_status_is_wanted(run, healthy, lossy, monkeypatch):
+    with open(os.devnull, "w") as discarded, monkeypatch.context() as patch:
+        patch.setattr(sys, "stdout", discarded)
+        assert run("status", node_of(healthy, 1)) == (0, "", "")
+        assert run("status", node_of(lossy, 1))[2].startswith("warning: node 3 is quarantined")
+
+
+def test_an_older_daemon_reports_none_of_it(run):
+    status = decode_status(STATUS)
+    assert (status.failure_timeout, status.lease, status.quarantined, status.excluded_by) == (None, None, (), ())
+    assert run("status")[2] == ""
+    (finding,) = check_timeouts(CONFIGURATION, status)
+    assert "older totemd" in finding.text
+
+
+@pytest.mark.parametrize("key", ["failure_timeout", "lease", "quarantined", "excluded_by"])
+def test_a_malformed_answer_is_a_protocol_error(key):
+    with pytest.raises(ProtocolError):
+        decode_status({**STATUS, key: [{}]})
+
+
+def test_the_member_that_prevents_a_lease_is_named(run, healthy, daemon):
+    timeout = {"seconds": 1, "source": "managed", "ring_seconds": None, "failover_seconds": 8, "without_lease": [2]}
+    daemon.on("status", {**STATUS, "failure_timeout": timeout})
+    text = "runs corosync or an older totemd, or has silence: 0"
+    assert f"n2 (2) {text}" in run("status")[2]
+    assert f"n2 (2) {text}" in run("cluster status")[1]
+    (finding,) = check_timeouts(CONFIGURATION, decode_status({**STATUS, "failure_timeout": timeout}))
+    assert finding.verdict == "advice"
+    assert "about 8.0 s" in finding.text
+    assert f"node 2 {text}" in finding.text
+
+
+def test_a_ring_with_silence_0_has_no_lease():
+    status, _ = Cluster(totem=(("silence", "0"),)).seen(1)
+    assert (status.lease, status.failure_timeout.without_lease) == (None, (1, 2, 3))
+    assert [*timeout_lines(status.failure_timeout)][-1].endswith("totem.silence is 0")
+
+
+def test_a_node_without_a_ring_does_not_blame_a_member():
+    timeout = Cluster(started=(1,), totem=SILENCE).seen(1)[0].failure_timeout
+    assert (timeout.ring_seconds, timeout.without_lease) == (1.0, ())
+
+
+def test_the_longest_timeout_of_the_members_is_in_force():
+    first, _ = timeout_lines(FailureTimeout(1.0, "managed", 5.0, 5.6, ()))
+    assert first.endswith("; the ring uses 5 s, the longest among its members")
+
+
+@pytest.mark.parametrize("line", ["status", "cluster status", "why"])
+def test_the_majority_names_the_node_the_evidence_and_the_next_attempt(run, lossy, line):
+    text = "".join(run(line, node_of(lossy, 1))[1:])
+    assert text.count("is quarantined: ") == 1
+    assert "% of the packets between it and n" in text
+    assert "are lost; next attempt in " in text
+
+
+@pytest.mark.parametrize("line", ["status", "cluster status", "why"])
+def test_the_excluded_node_says_who_keeps_it_out(run, lossy, line):
+    text = "".join(run(line, node_of(lossy, 3))[1:])
+    assert "n3 (3) is kept in quarantine by n" in text
+    assert "is quarantined" not in text
+
+
+def test_causes_top_summary_and_gauge_of_a_quarantine(lossy, healthy):
+    (majority,), (excluded,) = lossy.explained(1), lossy.explained(3)
+    assert [(each.cause, each.nodes) for each in (majority, excluded)] == [("quarantined", (3,)), ("excluded", (3,))]
+    assert all("totemctl cluster readmit 3" in each.remedy for each in (majority, excluded))
+    assert "are lost; next attempt in " in top_text(lossy, 1)
+    assert "is kept in quarantine by" in top_text(lossy, 3)
+    assert summary(node_of(lossy, 3)).endswith("; kept in quarantine by node 1, 2")
+    nodes = node_of(healthy, 1), node_of(lossy, 1), node_of(lossy, 3)
+    assert [metrics.stats(node)["ring"]["quarantined_nodes"] for node in nodes] == [0, 1, 0]
+
+
+def test_a_broken_link_excludes_only_the_minority():
+    cluster = Cluster(totem=SILENCE)
+    NETWORK_ACTIONS["oneway"](cluster.network, "1>3")
+    cluster.run(20.0)
+    assert [cluster.seen(nodeid)[0].excluded_by for nodeid in (1, 2)] == [(), ()]
+    assert "node 3 is quarantined; it is on probation" in cluster.explained(2)[0].remedy
+
+
+@pytest.mark.parametrize("line", ["status", "cluster status", "why"])
+@pytest.mark.parametrize(
+    ("nodeid", "reason"), [(1, "n2 (2) withholds its vote"), (2, "withholds its vote for another")]
+)
+def test_a_withheld_vote_is_the_reason_for_no_quorum(run, restarted, line, nodeid, reason):
+    text = "".join(run(line, node_of(restarted, nodeid))[1:])
+    assert reason in text
+    assert "needed" not in text
+
+
+def test_summary_top_and_doctor_name_a_withheld_vote(restarted):
+    (finding,) = check_daemon(CONFIGURATION, replace(restarted.seen(2)[0], configuration=None), "")
+    for text in (summary(node_of(restarted, 2)), top_text(restarted, 2), finding.text):
+        assert "this node withholds its vote for another" in text
+        assert "needed" not in text
+    assert [each.cause for each in restarted.explained(1)] == ["lease", "crash"]
+
+
+def test_lapsed_grants_are_the_reason_until_the_node_has_its_own_ring():
+    cluster = Cluster(totem=SILENCE)
+    NETWORK_ACTIONS["split"](cluster.network, "1,2|3")
+    node = node_of(cluster, 3)
+    assert cluster.run(5.0, lambda: not node.quorum.get_quorate())
+    assert "the quorum lease has lapsed" in summary(node)
+    cluster.run(2.0)
+    assert summary(node).endswith("votes: 1, needed: 2")
+
+
+def test_readmit_ends_the_wait(run, daemon):
+    cluster = with_lossy_node()
+    node = node_of(cluster, 1)
+    daemon.handlers["readmit"] = lambda connection, ident, given: node.readmissions.request(given["nodeid"]) or {}
+    status, out, _ = run("cluster readmit n3", node)
+    assert status == 0
+    assert out.startswith("Ended the quarantine wait of node n3 (3).")
+    assert json.loads(run("cluster readmit 3 --json")[1]) == {"nodeid": 3, "name": "n3"}
+    cluster.run(0.5)
+    assert [cluster.seen(nodeid)[0].quarantined[0].state for nodeid in (1, 2)] == ["probation"] * 2
+    assert cluster.run(30.0, cluster.whole)
+
+
+@pytest.mark.parametrize(
+    ("line", "code", "status", "text"),
+    [
+        ("n4", "not_exist", 1, "node n4 (4) is not quarantined"),
+        ("n4", "bad_request", 1, "older totemd"),
+        ("n4", "access", 1, "(access)"),
+        ("n2", "", 1, "it is a member of this node's ring"),
+        ("n9", "", 1, "is no node of this cluster"),
+        ("", "", 64, "NODE"),
+    ],
+)
+def test_readmit_errors(run, daemon, line, code, status, text):
+    def refuse(connection, ident, given):
+        raise FakeRefusal(code)
+
+    daemon.handlers["readmit"] = refuse
+    found, _, err = run(f"cluster readmit {line} --json")
+    assert (found, json.loads(err)["code"]) == (status, status)
+    assert text in json.loads(err)["error"]
+
+
+def test_readmit_on_the_excluded_node_says_where_to_run_it(run, lossy):
+    status, _, err = run("cluster readmit n3", node_of(lossy, 3))
+    assert (status, err) == (1, "totemctl: n3 (3) is kept in quarantine by n1 (1), n2 (2): run the command there\n")
