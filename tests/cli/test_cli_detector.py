@@ -11,7 +11,7 @@ from dataclasses import replace
 import pytest
 
 from fake_daemon import STATUS, FakeDaemon, FakeRefusal
-from node_world import lose
+from node_world import World, lose
 from noting import Cluster
 from small_configuration import small_configuration
 from totemd.cli import ctl
@@ -72,7 +72,11 @@ def with_lossy_node():
         waits = cases and cases[0].reason == "loss" and cases[0].next_attempt_in_s > 3
         return waits and not node_of(cluster, 1).synchronizing and cluster.seen(3)[0].excluded_by == (1, 2)
 
-    assert any(not cluster.run(0.2, lambda: False) and is_known() for _ in range(300))
+    for _ in range(300):
+        cluster.run(0.2)
+        if is_known():
+            break
+    assert is_known()
     cluster.network.arrivals = usual
     return cluster
 
@@ -135,7 +139,7 @@ def test_a_malformed_answer_is_a_protocol_error(key):
         decode_status({**STATUS, key: [{}]})
 
 
-def test_the_member_that_prevents_a_lease_is_named(run, healthy, daemon):
+def test_the_member_that_prevents_a_lease_is_named(run, daemon):
     timeout = {"seconds": 1, "source": "managed", "ring_seconds": None, "failover_seconds": 8, "without_lease": [2]}
     daemon.on("status", {**STATUS, "failure_timeout": timeout})
     text = "runs corosync or an older totemd, or has silence: 0"
@@ -191,7 +195,7 @@ def test_causes_top_summary_and_gauge_of_a_quarantine(lossy, healthy):
 
 def test_a_broken_link_excludes_only_the_minority():
     cluster = Cluster(totem=SILENCE)
-    NETWORK_ACTIONS["oneway"](cluster.network, "1>3")
+    NETWORK_ACTIONS["oneway"](cluster.network, "3>1")
     cluster.run(20.0)
     assert [cluster.seen(nodeid)[0].excluded_by for nodeid in (1, 2)] == [(), ()]
     assert "node 3 is quarantined; it is on probation" in cluster.explained(2)[0].remedy
@@ -215,14 +219,18 @@ def test_summary_top_and_doctor_name_a_withheld_vote(restarted):
     assert [each.cause for each in restarted.explained(1)] == ["lease", "crash"]
 
 
-def test_lapsed_grants_are_the_reason_until_the_node_has_its_own_ring():
-    cluster = Cluster(totem=SILENCE)
-    NETWORK_ACTIONS["split"](cluster.network, "1,2|3")
-    node = node_of(cluster, 3)
-    assert cluster.run(5.0, lambda: not node.quorum.get_quorate())
+def test_lapsed_grants_are_the_reason_until_the_minority_has_its_own_ring():
+    world = World(5, totem=SILENCE)
+    for nodeid in range(1, 6):
+        world.start(nodeid)
+    assert world.run(20.0, world.whole)
+    world.run(3.0)
+    NETWORK_ACTIONS["split"](world.network, "1,2,3|4,5")
+    node = node_of(world, 5)
+    assert world.run(5.0, lambda: not node.quorum.get_quorate())
     assert "the quorum lease has lapsed" in summary(node)
-    cluster.run(2.0)
-    assert summary(node).endswith("votes: 1, needed: 2")
+    world.run(3.0)
+    assert summary(node).endswith("votes: 2, needed: 3")
 
 
 def test_readmit_ends_the_wait(run, daemon):

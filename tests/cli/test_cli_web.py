@@ -29,6 +29,9 @@ from totemd_lab.ring import wait_until
 
 HOSTILE = "</title><script>alert(1)</script>\u202e"
 EVENT = {"node": 1, "number": 1, "time": 1e9, "kind": "started", "nodes": [1], "text": HOSTILE, "details": {}}
+TIMEOUT = {"seconds": 1, "source": "managed", "ring_seconds": 1, "failover_seconds": 1.6}
+CASE = {"nodeid": 4, "reason": "loss", "evidence": HOSTILE, "strikes": 1, "since_s": 1, "state": "waiting",
+        "next_attempt_in_s": 4, "probation_s": 1}  # fmt: skip
 VIEWS = ("/", "/node?id=1", "/history", "/configuration", "/files", "/doctor", "/commands")
 
 
@@ -49,7 +52,7 @@ def place(tmp_path_factory):
 @pytest.fixture(scope="module")
 def daemon(place):
     with FakeDaemon(place / "daemon") as daemon:
-        daemon.on("status", {**STATUS, "cluster_name": HOSTILE})
+        daemon.on("status", {**STATUS, "cluster_name": HOSTILE, "failure_timeout": TIMEOUT, "quarantined": [CASE]})
         daemon.on("nodes", {"nodes": [node | {"name": HOSTILE} for node in NODES["nodes"]]})
         daemon.on("history", {"events": [EVENT]})
         daemon.on("history_track", {})
@@ -165,6 +168,13 @@ def test_each_view_shows_other_peoples_text_as_text(page, session):
         assert "<script" not in answer.text
         assert "\u202e" not in answer.text
     assert "&lt;script&gt;" in page.ask("/view/", Authorization=f"Bearer {session}").text
+
+
+def test_the_overview_shows_a_quarantine_and_the_failover_time(page, session):
+    text = page.ask("/view/", Authorization=f"Bearer {session}").text
+    assert "(4) is quarantined: " in text
+    assert "next attempt in 4 s" in text
+    assert "failover: about 1.6 s" in text
 
 
 def test_many_pages_ask_the_daemon_once(page, session, daemon):

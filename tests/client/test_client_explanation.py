@@ -90,7 +90,8 @@ def test_a_direction_that_is_cut(cluster):
     for nodeid in (1, 2):
         (found,) = cluster.explained(nodeid)
         assert (found.cause, found.sentence) == ("cut", sentence)
-    (found,) = cluster.explained(3)
+    found, excluded = cluster.explained(3)
+    assert excluded.sentence == "node 3 is kept in quarantine by nodes 1, 2"
     assert found.sentence == f"there is no quorum (1 of 3 votes are here, 2 are needed): {sentence}"
     assert "expected" not in found.remedy
 

@@ -559,26 +559,39 @@ the schedule of what was done is made as small as it gets, printed and saved; ed
 FAULTS names one or more fault sets, separated by commas. Sets that do not combine are refused.
 
 Runs of seconds, mostly with short timeouts:
-  none, loss, partitions, crashes, pauses, interfaces    one kind of fault; all: these together
-  wills, wills-sealed             all, with last wills of killed daemons
-  links                           single knet links fail; knet: all besides; knet-keys: key changes too
-  sealed                          all, with an attacker on the wire
-  managed                         all, while the configuration changes; cluster: sealed and managed
-  nodelists, nodelists-sealed     all, while the nodelists differ
-  device, files, history, programs    all, with a quorum device, shared files, event history, busy clients
-  lies                            all, with failure detectors that accuse healthy nodes
-  cuts                            links stay cut (a long run if combined)
-  machines                        hosts lose power or stall (a long run if combined)
+  none, loss, partitions, crashes, pauses, interfaces
+                       one kind of fault; all: these together
+  wills, wills-sealed  all, with last wills of killed daemons
+  links                single knet links fail; knet: all besides;
+                       knet-keys: key changes too
+  sealed               all, with an attacker on the wire
+  managed              all, while the configuration changes;
+                       cluster: sealed and managed
+  nodelists, nodelists-sealed
+                       all, while the nodelists differ
+  device, files, history, programs
+                       all, with a quorum device, shared files, event history,
+                       busy clients
+  lies                 all, with failure detectors that accuse healthy nodes
+  cuts                 links stay cut (a long run if combined)
+  machines             hosts lose power or stall (a long run if combined)
 
 Runs of minutes with production timeouts:
-  disturbed                       healthy nodes stall or are cut off briefly (runs alone)
-  sick                            one node is lossy, slow, flapping or half reachable, then healed
-  lossy, delayed, flapping        packet loss, delay and jitter, or a flapping link at single nodes
-  blackhole, stolen, firewall     an MTU black hole, a stolen address, a rejecting firewall
-  restarts, announced             restarts and announced pauses, with a change of sides in a partition
-  overlap                         firewall, restarts and announced
-  everything                      the sets from lossy to overlap, with all, wills, cuts and machines
-  on-udp, on-udpu, on-knet, on-encrypted, on-managed    fix the kind of ring, which otherwise the seed picks
+  disturbed            healthy nodes stall or are cut off briefly (runs alone)
+  sick                 one node is lossy, slow, flapping or half reachable,
+                       then healed
+  lossy, delayed, flapping
+                       packet loss, delay and jitter, or a flapping link at
+                       single nodes
+  blackhole, stolen, firewall
+                       an MTU black hole, a stolen address, a rejecting firewall
+  restarts, announced  restarts and announced pauses, with a change of sides in
+                       a partition
+  overlap              firewall, restarts and announced
+  everything           the sets from lossy to overlap, with all, wills, cuts
+                       and machines
+  on-udp, on-udpu, on-knet, on-encrypted, on-managed
+                       fix the kind of ring, which otherwise the seed picks
 
 Exit status: 0 no violation, 1 violation, 64 wrong usage, 130 ended with Ctrl-C.
 
