@@ -193,7 +193,7 @@ def _kill(teller: Teller, victim: Daemon, survivors: list[Daemon]) -> float:
 def _show_status(teller: Teller, daemon: Daemon, *, expected: int) -> None:
     """Run the real command and show what it says."""
     output = io.StringIO()
-    with contextlib.redirect_stdout(output):
+    with contextlib.redirect_stdout(output), contextlib.redirect_stderr(output):
         status = ctl.main(["--socket", str(daemon.socket), "status"])
     teller.say(f"   $ totemctl status                  # on {daemon.name}")
     for line in output.getvalue().splitlines():
