@@ -17,6 +17,7 @@ import msgpack
 
 from catchup_targets import catching_up_seeds, parcel_seeds
 from chunking import chunk
+from detector_targets import detector_seeds
 from fuzz_targets import NEXT, RAW, RECORDED, WAIT
 from join_targets import joining_seeds, probe_seeds, ticket_seeds
 from knet_targets import compression_seeds, datagram_seeds, encryption_seeds, fragment_seeds, node_seeds
@@ -77,6 +78,8 @@ def seeds_of(target: str) -> dict[str, bytes]:
         return probe_seeds()
     if target in ("node_member", "node_representative"):
         return dict(_node_inputs(2 if target == "node_member" else 1))
+    if target == "failure_detector":
+        return detector_seeds()
     if target == "frames":
         return _vectors("native_frame") | {"two": b"\x05" + encode_frame({"id": 1, "do": "ping"}) * 2}
     if target == "session":

@@ -14,6 +14,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 from catchup_targets import catching_up, handed_parcel
 from chunking import chunks
+from detector_targets import failure_detector
 from join_targets import join_probes, joining, tickets_and_identities
 from knet_targets import (
     knet_compression,
@@ -438,6 +439,7 @@ TARGETS: Final[dict[str, Target]] = {
         change_records,
         node_member,
         node_representative,
+        failure_detector,
         frames,
         session,
         library_handshake,

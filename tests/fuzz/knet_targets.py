@@ -27,6 +27,7 @@ from totemd.knet.packets import (
 )
 from totemd.knet.peer import UNFINISHED_MAX, Peer
 from totemd.node import Node
+from totemd.wire.heartbeat import STALLED
 from totemd.wire.packets import PacketType
 from totemd_protocol import knet as definitions
 from totemd_protocol.describe import describe, jsonable
@@ -168,9 +169,10 @@ def _answer(nodeid: int, question: bytes, size_max: int) -> bytes:
 
 def _send(knet: Knet, piece: bytes, nodeid: int | None, now: float) -> None:
     """A packet of any length, of the type that the first byte says."""
-    kind = PacketType.ALIVE if piece[:1] == b"\xff" else sum(piece[:1]) % 6
+    kind = PacketType.HEARTBEAT if piece[:1] == b"\xff" else sum(piece[:1]) % 6
     size = 14 + int.from_bytes(piece[1:3], "little") % (PACKET_SIZE_MAX - 14)
-    datagrams = knet.wrap(bytes((0x70, 0xC0, 3, kind)).ljust(size, b"\x55"), nodeid, now)
+    flags = STALLED if kind == PacketType.HEARTBEAT else 0x55
+    datagrams = knet.wrap(bytes((0x70, 0xC0, 3, kind, flags)).ljust(size, b"\x55"), nodeid, now)
     assert 1 <= len(datagrams) <= FRAGMENTS_MAX
     ways = [way for peer in knet.others() if peer.reachable for way in peer.ways]
     assert all(len(datagram) + way.headers_bytes <= way.mtu_bytes for datagram in datagrams for way in ways)

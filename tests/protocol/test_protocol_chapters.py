@@ -30,7 +30,9 @@ def test_anchors_are_unique() -> None:
 @pytest.mark.parametrize("folder", ["protocol", "src", "tests"])
 def test_references_resolve(folder: str) -> None:
     defined = _defined()
-    files = [path for path in (ROOT / folder).rglob("*") if path.suffix in (".md", ".py", ".pml") and path != Path(__file__)]
+    files = [
+        path for path in (ROOT / folder).rglob("*") if path.suffix in (".md", ".py", ".pml") and path != Path(__file__)
+    ]
     unknown = {(path.name, name) for path in files for name in ANCHOR.findall(path.read_text()) if name not in defined}
     assert unknown == set()
 

@@ -24,7 +24,20 @@ from totemd.seal.datagram import HEADER_SIZE, NONCE_AT, OVERHEAD_BYTES, Header, 
 from totemd.seal.suite import Suite
 from totemd.services.pauses import Pauses
 from totemd.services.readmissions import Readmissions
-from totemd.wire import cfg, changes, cmap, cpg, groups, hearing, heartbeat, nodelists, packets, service, sync, votequorum
+from totemd.wire import (
+    cfg,
+    changes,
+    cmap,
+    cpg,
+    groups,
+    hearing,
+    heartbeat,
+    nodelists,
+    packets,
+    service,
+    sync,
+    votequorum,
+)
 from totemd_protocol import knet
 from totemd_protocol.catalogue import DEFINITIONS, from_json
 from totemd_protocol.describe import describe, plain
