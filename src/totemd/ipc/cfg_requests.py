@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, Final
 
-from totemd.errors import Code
+from totemd.errors import Code, ServiceError
 from totemd.ipc.arguments import BOOLEAN, NODE_ID, Argument, Arguments, choice, integer, text
 from totemd.ipc.table import LATER, Request
 from totemd.services.cfg import ShutdownKind
@@ -59,7 +59,10 @@ def _pause(session: "Session", ident: int, given: Arguments) -> object:
 
 
 def _readmit(session: "Session", ident: int, given: Arguments) -> object:
-    session.services.readmissions.request(given["nodeid"])
+    readmissions = session.services.readmissions
+    if readmissions is None:
+        raise ServiceError(Code.NOT_SUPPORTED, "this node has no failure detector")
+    readmissions.request(given["nodeid"])
     return {}
 
 

@@ -49,8 +49,8 @@ class Services:
         quorum: Quorum,
         votequorum: VoteQuorum | None,
         pauses: Pauses,
-        readmissions: Readmissions,
         history: History | None = None,
+        readmissions: Readmissions | None = None,
     ) -> None:
         self.node = node
         self.access = access

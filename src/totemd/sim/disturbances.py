@@ -30,6 +30,11 @@ TOKEN_REST_S: Final = 0.1
 LOSS_PERCENT: Final = 1
 """At every node, all the time."""
 
+LONG_S: Final = 0.6
+LONG_ONES_MAX: Final = 2
+FLAPPING_S: Final = 16.0
+"""A node with more long disturbances within this time is flapping, and may be quarantined."""
+
 REST_S: Final = (1.0, 4.0)
 """From the end of one to the next."""
 
@@ -73,10 +78,17 @@ def disturbed(seed: int, nodes: int) -> Schedule:
     everyone = range(1, nodes + 1)
     actions = [Action(0.0, "start", nodeid) for nodeid in everyone]
     begin_s = at_s = FORMED_S
+    long_ones: dict[NodeId, list[float]] = {nodeid: [] for nodeid in everyone}
     while at_s < begin_s + LASTS_S:
         at_s = round(at_s + chance.uniform(*REST_S), 6)
         drawn = draw(chance, silence_s=SILENCE_S, token_timeout_s=token_ms / 1000, nodes=nodes)
-        actions += _actions(drawn, at_s, chance.choice(everyone), everyone)
+        nodeid = chance.choice(everyone)
+        if drawn.lasts_s > LONG_S:
+            long_ones[nodeid] = [end_s for end_s in long_ones[nodeid] if at_s - end_s < FLAPPING_S]
+            if len(long_ones[nodeid]) >= LONG_ONES_MAX:
+                continue
+            long_ones[nodeid].append(at_s + drawn.lasts_s)
+        actions += _actions(drawn, at_s, nodeid, everyone)
         actions.append(Action(at_s, "send", chance.choice(everyone), ("1", "30", "0")))
         at_s += drawn.lasts_s
     actions.append(Action(begin_s, "watch", 0, (repr(round(at_s - begin_s, 6)),)))

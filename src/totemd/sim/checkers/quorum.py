@@ -117,14 +117,15 @@ def verdict_by_votes(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def _quorum_due(chronicle: Chronicle, span: Span, limits: Limits) -> float | None:
-    """When the ring must be quorate; None if it ended before, or a member stalled meanwhile."""
+    """When the ring must be quorate; None if it ended before for any member, or a member stalled meanwhile."""
     begin = next((event.time for event in span.events if isinstance(event, Synchronized)), None)
     if begin is None or span.configured is None:
         return None
     due, members = begin + limits.quorum_wait_s, span.configured.members
-    end = span.transition or span.following or span.story.ended or chronicle.history[-1]
+    spans = chronicle.by_ring[span.configured.ring]
+    end = min((each.transition or each.following or each.story.ended or chronicle.history[-1]).time for each in spans)
     stalled = any(each.node in members and each.time <= due and begin <= each.until for each in limits.exemptions)
-    return None if end.time < due or stalled else due
+    return None if end < due or stalled else due
 
 
 def _sorted(members: tuple[NodeId, ...]) -> tuple[NodeId, ...]:

@@ -166,4 +166,7 @@ def ready_to_return(core: Core) -> list[NodeId]:
 
 def _is_welcome(core: Core, nodeid: NodeId) -> bool:
     said = evidence.report_of(core, nodeid, core.me)
-    return said is not None and not said.flags & REFUSES and not refuses(core, nodeid)
+    # A node that is forming a ring has not decided yet whom it keeps out.
+    if said is None or said.flags & REFUSES or not core.detector.links[nodeid].operational:
+        return False
+    return not refuses(core, nodeid)

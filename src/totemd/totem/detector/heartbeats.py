@@ -84,6 +84,7 @@ def receive(core: Core, heartbeat: Heartbeat) -> None:
     note_heard(core, sender)
     if link.heartbeats.note(heartbeat.number, arrived=True):
         link.heartbeat_at, link.reports = now, {}
+        link.operational = bool(heartbeat.flags & wire.OPERATIONAL)
     elif heartbeat.number != link.heartbeats.newest:
         return
     # Each ring that the sender has installed with this node in it has renewed the promise.

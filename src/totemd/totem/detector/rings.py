@@ -68,7 +68,7 @@ def _open_case(core: Core, nodeid: NodeId, measured: Mapping[Cut, Measurement]) 
     links = {cut: path for cut, path in measured.items() if nodeid in cut and (cut[0] in ring or cut[1] in ring)}
     marks = detector.recent_marks(nodeid, core.now)
     reason = evidence.reason_for(nodeid, links)
-    if reason is Reason.SILENT and len(marks) > 1:
+    if reason in (Reason.SILENT, Reason.CUT) and sum([was_silent for _, was_silent in marks]) > 1:
         reason = Reason.FLAPPING
     case = detector.quarantine.exclude(nodeid, reason, core.now)
     case.evidence = evidence.faults_of(nodeid, links)
@@ -91,7 +91,7 @@ def ring_installed(core: Core) -> None:
     detector.gone, detector.suspects = set(), []
     listed = detector.voting.votes()
     detector.links = {nodeid: link for nodeid, link in detector.links.items() if nodeid in listed}
-    detector.progress_at, detector.assess_at = now, inf
+    detector.progress_at = now
     if not detector.active:
         detector.deadline = now + detector.timing.late_s if detector.guards else inf
     detector.hosts.begin_ring(membership.trans, now, survey=detector.guards)

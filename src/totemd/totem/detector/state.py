@@ -92,12 +92,12 @@ class Detector:
         self.token_aru = 0
         self.slow_laps = 0
         """How many rotations in a row have been slow."""
-        self.assess_at = inf
-        """When the cause of a stall is looked for next."""
+        self.assessed_at = -inf
+        """When the cause of a stall was last looked for."""
         self.judge_evidence_at = -inf
         """When the evidence against excluded nodes is updated next."""
-        self.marks: dict[NodeId, list[float]] = {}
-        """When each node was found to be the cause of a stall."""
+        self.marks: dict[NodeId, list[tuple[float, bool]]] = {}
+        """When each node was found to be the cause of a stall, and whether by being silent."""
         self.suspects: list[NodeId] = []
         """The nodes that explain the current stall."""
         # Heartbeats
@@ -134,9 +134,9 @@ class Detector:
             self.links[nodeid] = Link(now)
         return self.links[nodeid]
 
-    def recent_marks(self, nodeid: NodeId, now: float) -> list[float]:
+    def recent_marks(self, nodeid: NodeId, now: float) -> list[tuple[float, bool]]:
         """Return when a node has lately been found to cause a stall."""
-        return [at for at in self.marks.get(nodeid, ()) if now - at <= self.timing.memory_s]
+        return [mark for mark in self.marks.get(nodeid, ()) if now - mark[0] <= self.timing.memory_s]
 
     def is_majority(self, nodes: Collection[NodeId]) -> bool:
         """Whether the nodes have more than half of the configured votes, so that no other vote is needed."""
@@ -144,7 +144,7 @@ class Detector:
         return 2 * sum([votes.get(nodeid, 0) for nodeid in nodes]) > sum(votes.values())
 
     def note_progress(self, now: float, aru: int, seq: int, rested_s: float) -> None:
-        """Note what the token of a settled ring shows. The ring works if nobody lacks a message, or lacks fewer, and the
+        """Note what the token of a settled ring shows. The ring works if messages become stable, and the
         token is not persistently slow."""
         self.visited_at = now
         is_slow = now - self.lease.lap_begun_at - rested_s > self.timing.slow_lap_s

@@ -14,8 +14,8 @@ RENEWAL_PER_MEMBER_S: Final = 0.002
 """The time that a node has to renew its lease after an outage of a whole failure timeout."""
 SAFE_LAPS_MARGIN_S: Final = 0.75
 SLOW_PER_MEMBER_S: Final = 0.005
-"""With a failure timeout of a second, the three rotations of a SAFE message have to fit into it. With a long one, nearly
-as much delay is tolerated as by corosync."""
+"""With a failure timeout of a second, the three rotations of a SAFE message have to fit into it. With a long one,
+nearly as much delay is tolerated as by corosync."""
 
 
 class Timing:

@@ -56,7 +56,7 @@ def run(core: Core) -> None:
         if not measuring or (nodeid in cases and nodeid not in tested and nodeid not in peers):
             link.asked_since = inf
     if not late:
-        detector.assess_at, detector.suspects = inf, []
+        detector.suspects = []
         detector.hosts.all_heard()
     if not measuring and not any(case.is_present(now) for case in cases.values()):
         _sleep(core)
@@ -162,12 +162,15 @@ def _judge(core: Core, peers: list[NodeId], *, late: bool) -> float:
         return now
     if silent:
         detector.suspects = silent
-    if detector.assess_at == inf or detector.assess_at < detector.progress_at + detector.timing.stall_s:
-        detector.assess_at = detector.progress_at + detector.timing.stall_s
-    if now >= detector.assess_at:
-        detector.assess_at = now + detector.timing.timeout_s / 2
+    timing = detector.timing
+    if now >= detector.progress_at + timing.stall_s:
+        detector.measure_until = now + MEASURE_TIMEOUTS * timing.timeout_s
+    # An outage counts against a node only if it outlasts the failure timeout.
+    first_at = detector.progress_at + (timing.timeout_s + timing.interval_s / 2 if silent else timing.stall_s)
+    if now >= max(first_at, detector.assessed_at + timing.timeout_s / 2):
+        detector.assessed_at = now
         _assess(core, peers, silent)
-    return min(again, detector.assess_at, *down_at.values())
+    return min(again, max(first_at, detector.assessed_at + timing.timeout_s / 2), *down_at.values())
 
 
 def give_up(core: Core, cause: Cause) -> None:
@@ -195,7 +198,6 @@ def _down_at(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> float
 def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
     """Find the nodes that cause the stall, and give up those that have done so too often."""
     detector, now, timing = core.detector, core.now, core.detector.timing
-    detector.measure_until = now + MEASURE_TIMEOUTS * timing.timeout_s
     measured = evidence.paths(core, peers)
     votes = detector.voting.votes()
     culprits = silent or blame.culprits({nodeid: votes.get(nodeid, 0) for nodeid in (core.me, *peers)}, measured)
@@ -224,8 +226,8 @@ def _mark(core: Core, nodeid: NodeId, *, is_silent: bool) -> int:
     if now < detector.pauses.get(nodeid, -inf):
         return 0
     heard_at = max(detector.link(nodeid, now).heard_at, detector.visited_at)
-    if not (is_silent and marks and marks[-1] > heard_at):
-        marks.append(now)
+    if not (is_silent and marks and marks[-1][0] > heard_at):
+        marks.append((now, is_silent))
     return len(marks)
 
 
