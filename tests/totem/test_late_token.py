@@ -1,5 +1,5 @@
 """Who is gone when the token does not come, who is waited for, and who may rely on quorum meanwhile (protocol/, chapter
-"Late tokens"). Token and consensus timeouts are those of everyday use."""
+"Failure detection"). Token and consensus timeouts are those of everyday use."""
 
 from random import Random
 
@@ -477,7 +477,7 @@ def overlaps_in(count, seed, loss, troubles):
 
 @pytest.mark.parametrize("seed", [7, 35, 44, 67, 69, 73, 84, 92, 109, 142, 180, 238, 268, 336, 365, 388, 417, 562, 579])
 def test_quorum_does_not_overlap_when_faults_come_together(seed):
-    """These overlap without the rules of [LATE-9] and [LATE-15] for standstills, deaf nodes and sides of two."""
+    """These overlap without the lease rules for standstills, deaf nodes and sides of two."""
     chance = Random(seed)
     count, loss = chance.choice((3, 4, 5, 7)), chance.choice((0, 0.01))
     troubles = [any_trouble(range(1, count + 1), chance) for _ in range(chance.randint(2, 4))]
@@ -544,13 +544,13 @@ NARROW = {
 
 @pytest.mark.parametrize("name", NARROW)
 def test_quorum_does_not_overlap_when_a_fault_comes_at_the_worst_moment(name):
-    """[LATE-9], [LATE-15]."""
+    """[LEASE-1]."""
     assert not overlaps_in(*NARROW[name])
 
 
 @pytest.mark.parametrize("links", [{(4, 5)}, {(5, 1)}, {(1, 5), (5, 1)}])
 def test_who_is_left_out_and_says_so_is_not_waited_for(links):
-    """Nor if the representative does not hear that itself [LATE-15]."""
+    """Nor if the representative does not hear that itself [LEASE-10]."""
     world = formed(5)
     world.network.blocked = frozenset(links)
     form_anew(world, 3)

@@ -123,7 +123,7 @@ class ConsensusMachine(RuleBasedStateMachine):
         data = [effect.data for effect in self.effects if isinstance(effect, Unicast)] + list(self.core.loopback)
         said = [decode_packet(each) for each in data]
         joins = [packet for packet in said if isinstance(packet, Join)]
-        # Who comes to hear the node before it says so at once ([CUT-8]).
+        # Who comes to hear the node before it says so at once.
         assert all((set(join.proc_list), set(join.failed_list)) == (self.proc, self.failed) for join in joins)
         (token,) = (packet for packet in said if packet not in joins)
         assert isinstance(token, CommitToken)
