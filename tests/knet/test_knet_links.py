@@ -8,6 +8,7 @@ from knet_paths import PING_INTERVAL_S, PING_TIMEOUT_S, Network, link_settings, 
 from totemd.config.model import LinkMode
 from totemd.knet.cipher import OPEN, Protection
 from totemd.knet.link import DOUBT_S
+from totemd.wire.heartbeat import STALLED
 from totemd.wire.packets import PacketType
 
 AES256 = Protection("aes256", "sha256", bytes(range(256)))
@@ -108,7 +109,7 @@ def test_who_stood_still_does_not_blame_its_links(misses_something):
     network.nodes[2] = other
     if misses_something:
         # The ring's timers come before those of the links.
-        stopped.say(packet(b"", PacketType.ALIVE))
+        stopped.say(packet(b"", PacketType.HEARTBEAT, STALLED))
     stopped.knet.handle_timer(network.now)
     stopped.flush()
     network.wait(PING_INTERVAL_S)
@@ -240,7 +241,7 @@ def test_rr_takes_turns_and_passes_over_what_is_doubted():
 def test_all_links_are_used_while_the_ring_misses_something(mode):
     network = Network(2, links=3, mode=mode)
     node = network.nodes[1]
-    node.say(packet(b"", PacketType.ALIVE))
+    node.say(packet(b"", PacketType.HEARTBEAT, STALLED))
     assert used(node) == [0, 1, 2]
     network.wait(1)
     assert len(used(node)) == (3 if mode is LinkMode.ACTIVE else 1)

@@ -16,9 +16,9 @@ PING_INTERVAL_S = 0.75
 PING_TIMEOUT_S = 1.5
 
 
-def packet(body, kind=1):
+def packet(body, kind=1, flags=0):
     """A packet of the ring, a multicast as a rule: header and contents."""
-    return bytes((0x70, 0xC0, 3, kind, 0, 3, 0, 0, 0, 0, 0, 0, 0)) + body
+    return bytes((0x70, 0xC0, 3, kind, flags, 3, 0, 0, 0, 0, 0, 0, 0)) + body
 
 
 def link_settings(number=0, **other):

@@ -17,6 +17,8 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
 import pytest
+import totemd.totem.detector.hearing
+import totemd.totem.detector.suspicion
 
 import totemd.files.catching_up
 import totemd.files.leases
@@ -40,8 +42,6 @@ import totemd.services.votequorum.electorate
 import totemd.services.votequorum.rules
 import totemd.services.votequorum.service
 import totemd.sync.engine
-import totemd.totem.detector.hearing
-import totemd.totem.detector.suspicion
 import totemd.totem.lending.direct
 import totemd.totem.lending.resting
 import totemd.totem.membership.commit

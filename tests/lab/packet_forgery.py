@@ -7,6 +7,7 @@ from random import Random
 
 from totemd.errors import BadPacket
 from totemd.ids import NodeId, RingId
+from totemd.wire.heartbeat import Heartbeat, PeerReport, Probe
 from totemd.wire.packets import (
     LEAVE_SENDER,
     CommitEntry,
@@ -18,15 +19,18 @@ from totemd.wire.packets import (
     OrfToken,
     decode_packet,
     encode_commit_token,
+    encode_heartbeat,
     encode_hold_cancel,
     encode_join,
     encode_mcast,
     encode_merge_detect,
     encode_orf_token,
+    encode_probe,
 )
 
 U32 = (1 << 32) - 1
 NUMBERS_32 = (0, 1, 2, 29, 30, 255, 16383, 16384, 20_000, 0x6FFFFFFF, 0x7FFFFFFF, 0x80000000, 0x80000001, U32 - 1, U32)
+U16 = 0xFFFF
 NUMBERS_64 = (0, 1, 5, 1 << 32, 1 << 48, (1 << 48) + (1 << 32), (1 << 62) - 1, 1 << 62, (1 << 64) - 1)
 
 
@@ -55,6 +59,10 @@ class Forger:
             return self._commit(packet)
         if isinstance(packet, MergeDetect):
             return encode_merge_detect(replace(packet, ring=self._ring(packet.ring)))
+        if isinstance(packet, Heartbeat):
+            return self._heartbeat(packet)
+        if isinstance(packet, Probe):
+            return encode_probe(replace(packet, number=self._number(packet.number, U16)))
         return encode_hold_cancel(HoldCancel(packet.sender, self._ring(packet.ring)))
 
     def _flip(self, data: bytes) -> bytes:
@@ -138,7 +146,29 @@ class Forger:
         sender = random.choice((join.sender, join.sender, LEAVE_SENDER))
         proc = join.proc_list if random.random() < 0.5 else (join.system_from, *self._some_nodes(383))
         failed = join.failed_list if random.random() < 0.3 else self._some_nodes(384)
-        return encode_join(Join(sender, join.system_from, self._seq(join.ring_seq), proc, failed))
+        extras = random.choice(((), (join.features, b"", b"", False, random.randrange(32))))
+        return encode_join(Join(sender, join.system_from, self._seq(join.ring_seq), proc, failed, *extras))
+
+    def _heartbeat(self, heartbeat: Heartbeat) -> bytes:
+        random, number = self._random, self._number
+        reports = tuple(
+            PeerReport(
+                self._node(),
+                number(report.echo),
+                number(report.held_ms, U16),
+                number(report.grant_ms),
+                number(report.probes, U16),
+                number(report.round_trip_ms, U16),
+                *(random.randrange(256) for _ in range(3)),
+            )
+            if random.random() < 0.5
+            else report
+            for report in heartbeat.reports
+        )
+        ring = self._ring(heartbeat.ring)
+        return encode_heartbeat(
+            Heartbeat(heartbeat.sender, random.randrange(128), ring, number(heartbeat.number), reports)
+        )
 
     def _commit(self, token: CommitToken) -> bytes:
         random, number = self._random, self._number

@@ -16,6 +16,8 @@ RANKS = {
     PacketType.GAP: 0,
     PacketType.ALIVE: 0,
     PacketType.BEAT: 0,
+    PacketType.HEARTBEAT: 0,
+    PacketType.PROBE: 0,
     PacketType.WHISPER: 0,
     PacketType.ORF_TOKEN: 1,
     PacketType.TOKEN_LOAN: 1,

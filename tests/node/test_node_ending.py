@@ -4,7 +4,8 @@ import pytest
 
 from totemd.sim.history import Configured, GroupChanged
 from totemd.totem.api import MembershipKind
-from totemd.totem.core import Core, State
+from totemd.totem.core import State
+from totemd.wire import packets
 
 
 @pytest.mark.parametrize(("crash", "reason"), [(False, "procdown"), (True, "nodedown")], ids=["stop", "crash"])
@@ -38,8 +39,9 @@ def test_nodes_that_are_stopped_together_cost_the_others_one_ring(formed_world):
 
 def test_nodes_of_another_make_hear_no_leave_while_they_recover(formed_world, monkeypatch):
     """They would end, if the token of that ring came to them after the leave."""
-    world = formed_world(3)
-    monkeypatch.setattr(Core, "silences", lambda core, nodes: [0.0 for _ in nodes])
+    world = formed_world(3, totem=(("silence", "0"),))
+    # corosync appends no announcement to its joins.
+    monkeypatch.setattr(packets, "_encode_tail", lambda features, nodelist, hearing: b"")
     world.crash(3)
     world.start(3)
     ring = world.lives[1].node.ring

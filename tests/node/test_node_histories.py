@@ -24,8 +24,8 @@ def make_deaf(world: World, nodes):
 
 
 def test_a_message_that_a_newcomer_heard_the_end_of_is_delivered_to_it_too(formed_world):
-    # A token that rests would be kept until all of the message is sent.
-    world = formed_world(3, totem=(("direct_token", "no"),))
+    # A token that rests would be kept until all of the message is sent, and a probation would outlast it.
+    world = formed_world(3, totem=(("direct_token", "no"), ("silence", "0")))
     world.network.split("1,2|3")
     assert world.run(5.0, lambda: world.lives[1].node.ring.members == (1, 2) and not world.lives[1].node.synchronizing)
     large = world.lives[1].number, world.lives[1].process.accepted

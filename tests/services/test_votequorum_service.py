@@ -522,7 +522,7 @@ def test_a_devices_no_counts_while_no_message_goes_round() -> None:
         cluster[nodeid].votes.device.poll(b"net", True, RingId(1, 4))
     cluster.settle()
     votes = cluster[1].votes
-    votes.doubt(())
+    votes.count_only({1}, ())
     assert votes.quorate
     votes.device.poll(b"net", False, RingId(1, 4))
     assert not votes.quorate

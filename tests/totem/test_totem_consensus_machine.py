@@ -11,7 +11,7 @@ from totemd.ids import NodeId
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import Core, State
 from totemd.totem.effects import Broadcast, RingEffect, Unicast
-from totemd.totem.membership import gather
+from totemd.totem.membership import gather, timeouts
 from totemd.wire.packets import LEAVE_SENDER, CommitToken, Join, decode_packet
 
 NODES = range(1, 7)
@@ -123,7 +123,6 @@ class ConsensusMachine(RuleBasedStateMachine):
         data = [effect.data for effect in self.effects if isinstance(effect, Unicast)] + list(self.core.loopback)
         said = [decode_packet(each) for each in data]
         joins = [packet for packet in said if isinstance(packet, Join)]
-        # Who comes to hear the node before it says so at once ([CUT-8]).
         assert all((set(join.proc_list), set(join.failed_list)) == (self.proc, self.failed) for join in joins)
         (token,) = (packet for packet in said if packet not in joins)
         assert isinstance(token, CommitToken)
@@ -171,7 +170,7 @@ class ConsensusMachine(RuleBasedStateMachine):
     @precondition(lambda self: self.core.membership.consensus_deadline != inf)
     @rule()
     def consensus_timer(self) -> None:
-        gather.consensus_expired(self.core)
+        timeouts.consensus_expired(self.core)
         if self.candidates <= self.consensus:
             self.consensus = {self.me}
             assert self.core.ordering.token_deadline == self.core.now + PARAMETERS.token_timeout_s

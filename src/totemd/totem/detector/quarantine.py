@@ -14,8 +14,9 @@ WAIT_MAX_S: Final = 300.0
 FORGIVEN_AFTER_S: Final = 300.0
 """One strike is forgiven for every such time that a node has been back."""
 PROBATION_HEARTBEATS: Final = 10
-PROBATION_DOUBLED: Final = 4
-"""A probation lasts so many heartbeats, and doubles with each further strike, so many times."""
+"""The length of a first probation."""
+LONG_PROBATION_S: Final = 12.0
+"""After flapping or a repeated eviction: longer than the good phase of a link that flaps often enough to matter."""
 PRESENT_S: Final = 5.0
 """A running node shows itself within this time: an idle ring sends a merge detect every 2 s."""
 
@@ -61,7 +62,10 @@ class Case:
 
     def probation_s(self, timing: Timing) -> float:
         """Return how long its links have to be clean."""
-        return PROBATION_HEARTBEATS * timing.interval_s * (1 << min(max(0, self.strikes - 1), PROBATION_DOUBLED))
+        first_s = PROBATION_HEARTBEATS * timing.interval_s
+        if self.strikes > 1 or (self.strikes and self.reason is Reason.FLAPPING):
+            return max(first_s, LONG_PROBATION_S * min(1.0, timing.timeout_s))
+        return first_s
 
 
 class Quarantine:
