@@ -51,10 +51,14 @@ byte gathering; /* the set of nodes that have abandoned the ring they tried */
 bit forfeited[2];
 
 byte held[3];        /* by A, from each grantor */
+byte since[3];       /* the ring since which each grantor has been with A */
+byte stays;          /* the nodes that come to the ring that A tries from A's installed ring */
 byte promised[3];    /* to A, by each grantor */
 byte promised_in[3]; /* a ring number */
 byte withheld;       /* the votes that B does not count */
 byte tried_withheld; /* the same for the ring that B tries, from the commit token */
+
+bit c_withholds, c_tried_withholds; /* C's own view of the same */
 
 /* The delayed packet */
 mtype = { heartbeat, token, release };
@@ -87,15 +91,15 @@ byte left;  /* the rest of the grant */
 #define OVERLAP (A_CLAIMS && B_CLAIMS && installed[B] > installed[A] && !HAS(RING_OF(B), A))
 
 #ifdef NO_RING_IN_GRANT
-#define IS_CURRENT(r) true
+#define IS_CURRENT(g, r) true
 #else
-#define IS_CURRENT(r) (r >= installed[A])
+#define IS_CURRENT(g, r) (r >= since[g])
 #endif
-#define ACCEPTS(how, r) (how == token -> r == installed[A] && OPERATIONAL(A) : IS_CURRENT(r))
+#define ACCEPTS(g, how, r) (how == token -> r == installed[A] && OPERATIONAL(A) : IS_CURRENT(g, r))
 
 inline hold(how, grantors, r, length) {
-    RAISE(held[B], HAS(grantors & RING_OF(A), B) && ACCEPTS(how, r) -> length : 0);
-    RAISE(held[C], HAS(grantors & RING_OF(A), C) && ACCEPTS(how, r) -> length : 0)
+    RAISE(held[B], HAS(grantors & RING_OF(A), B) && ACCEPTS(B, how, r) -> length : 0);
+    RAISE(held[C], HAS(grantors & RING_OF(A), C) && ACCEPTS(C, how, r) -> length : 0)
 }
 
 /* Grantors */
@@ -130,7 +134,7 @@ inline end_promise(g, stated) {
 #ifdef NO_GRANT_CHECK
 #define IS_FREE(g) true
 #else
-#define IS_FREE(g) !OWES(g, RING_OF(g))
+#define IS_FREE(g) (g != C || !c_withholds || !OWES(g, RING_OF(g)))
 #endif
 #ifdef NO_EXCLUSION_CHECK
 #define MAY_GRANT(g, holder) (HAS(RING_OF(g), holder) && IS_FREE(g))
@@ -171,6 +175,7 @@ inline tick() {
 #define MAY_TRY(set) (set == B_AND_C -> rings < RINGS && rings + restarts + delays < EVENTS : MAY(rings, RINGS - 1))
 #define MAY_FORM(set) (MAY_TRY(set) && MAY_JOIN(A, set) && MAY_JOIN(B, set) && MAY_JOIN(C, set))
 #define WITHHOLDS(g, set) (HAS(set, g) && OWES(g, set) -> BIT(g) : 0)
+#define STAYS(g, set) (HAS(set, g) && installed[g] == installed[A] && installed[A] != NO_RING -> BIT(g) : 0)
 #define PASSES(n, r) (!HAS(members[r], n) || tried[n] == r && !HAS(gathering, n))
 #define CIRCULATES(r) (PASSES(A, r) && PASSES(B, r) && PASSES(C, r))
 
@@ -186,9 +191,16 @@ inline form(set) {
 #ifndef NO_WITHHOLDING
     tried_withheld = (HAS(set, B) -> WITHHOLDS(B, set) | WITHHOLDS(C, set) : tried_withheld);
 #endif
+    c_tried_withholds = (HAS(set, C) -> OWES(C, set) : c_tried_withholds);
+    stays = (HAS(set, A) -> STAYS(B, set) | STAYS(C, set) : stays);
     commit(A, set); commit(B, set); commit(C, set);
     gathering = gathering & ~set;
     rotate(rings)
+}
+
+inline keep_grant(g, r) {
+    held[g] = (HAS(stays & RING_OF(A), g) -> held[g] : 0);
+    since[g] = (HAS(stays & RING_OF(A), g) -> since[g] : (HAS(RING_OF(A), g) -> r : 0))
 }
 
 inline install(n, r) {
@@ -197,10 +209,9 @@ inline install(n, r) {
     if
     :: n == A ->
         forfeited[A] = 0;
-        held[B] = (HAS(RING_OF(A), B) -> held[B] : 0);
-        held[C] = (HAS(RING_OF(A), C) -> held[C] : 0)
+        keep_grant(B, r); keep_grant(C, r); stays = 0
     :: n == B -> forfeited[B] = 0; withheld = tried_withheld; tried_withheld = 0
-    :: else
+    :: n == C -> c_withholds = c_tried_withholds && r != NO_RING; c_tried_withholds = 0
     fi
 }
 

@@ -88,7 +88,10 @@ class Core:
     def rest_s(self) -> float:
         """How long the token of an idle ring rests."""
         hold_s = self.parameters.token_hold_timeout_s
-        return min(self.detector.timing.rest_s, hold_s) if self.detector.guards else hold_s
+        if not self.detector.guards:
+            return hold_s
+        # A retransmission must not release it: the lease counts from the end of the rest.
+        return min(min(self.detector.timing.rest_s, hold_s), self.parameters.token_retransmit_timeout_s)
 
     def log(self, level: str, text: str) -> None:
         """Queue a log line."""

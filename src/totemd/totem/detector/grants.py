@@ -25,10 +25,12 @@ def report(core: Core) -> None:
     counted: frozenset[NodeId] | None = None
     detector.lease_deadline = inf
     if lease.members:
-        granted = lease.granted(now).difference(core.membership.failed)
+        for nodeid in core.membership.failed:
+            lease.renounce(nodeid)
+        granted = lease.granted(now)
         if core.me in lease.withheld and detector.is_majority(granted):
             lease.release_outsiders()
-            granted = lease.granted(now).difference(core.membership.failed)
+            granted = lease.granted(now)
         counted = None if len(granted) == len(lease.members) else frozenset(granted)
         changes = [*lease.held_until().values(), lease.owes(lease.members)]
         detector.lease_deadline = min([at for at in changes if at > now], default=inf)
@@ -65,8 +67,11 @@ def length_s(core: Core, holder: NodeId, asked_at: float) -> float:
 
 def release(core: Core, holder: NodeId, ring_seq: int, *, gone: bool = False) -> None:
     """End the promise to a node that has left, or has stopped counting on this one, in ring `ring_seq` or later."""
-    if core.detector.lease.release(holder, ring_seq) and gone and holder in core.membership.memb:
-        core.detector.gone.add(holder)
+    detector = core.detector
+    released = detector.lease.release(holder, ring_seq)
+    # Others are told, so the leave must not be one of an earlier incarnation.
+    if released and gone and holder in core.membership.memb and ring_seq >= detector.ring.seq:
+        detector.gone.add(holder)
 
 
 def waits_until(core: Core, candidates: Collection[NodeId]) -> float:

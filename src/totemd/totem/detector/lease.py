@@ -3,12 +3,13 @@
 A *grant* is a promise by one member to another: "until this time my vote counts for no ring without you".
 
     holder   claims quorum only while it holds unexpired grants from enough votes (`granted`)
-    grantor  grants nothing in a ring, not even to itself, while a node outside it holds its promise (`owes`)
+    grantor  withholds its vote from a ring, itself included, while a node outside it holds its promise (`owes`)
 
-Why two sides never claim quorum at once: suppose A and B do, and A is not in B's ring. Both hold grants from a
-majority, so some node G has granted to both. G granted to B only when it owed nothing to A, and grants only to members
-of its ring, so A's grant had ended for G by then. It had ended for A even earlier, because A counts from a moment
-before G received its packet. So A does not hold that grant, which is a contradiction.
+Why no node claims quorum in a newer ring without a node A that still claims it: both would count a majority, so both
+count some node G. G's vote counts in that ring only from a moment at which G owed nothing to A. A's grant had ended by
+then, because A counts from before G received its packet, and stops counting before it releases G. G grants to A again
+only in a still newer ring with A, and a node that has no quorum while it takes part in forming one cannot regain its
+old claim (`forfeit`). So A does not count G, which is a contradiction.
 
 The argument needs clocks whose rates differ by less than DRIFT, and nothing else: no bound on delay, loss or stalls.
 The token carries grants implicitly: when it returns, every member has handled it since it left.
@@ -37,6 +38,9 @@ class Lease:
         """Whether no grant counts until the next ring."""
         self._ring_seq = 0
         self._held: dict[NodeId, float] = {}
+        self._together_since: dict[NodeId, int] = {}
+        """The ring since which each member has been with this node. Its older grants may have been released. A member
+        that this node has given up is missing."""
         self._given: dict[NodeId, tuple[float, int]] = {}
         """Until when each holder may count on this node, and the number of the newest ring in which it was granted."""
         # The ring whose token circulates: the installed one, or one in recovery.
@@ -52,7 +56,7 @@ class Lease:
     def check(self) -> None:
         """Assert the invariants."""
         assert self.withheld.issubset(self.members), "a node outside the ring withholds its vote"
-        assert self._held.keys() <= set(self.members), "a grant from outside the ring is held"
+        assert self._held.keys() <= self._together_since.keys() <= set(self.members), "an outsider's grant is held"
         assert self.lap_begun_at <= self._passed_at, "the token proves more than this node has sent"
 
     # The token
@@ -82,7 +86,7 @@ class Lease:
                 self._promise(nodeid, begin + self._token_length_s, self._token_ring_seq)
             self._visited_at = -inf
         if self._token_ring_seq == self._ring_seq:
-            for nodeid in self.members:
+            for nodeid in self._together_since:
                 self._hold(nodeid, self.lap_begun_at, self._token_length_s)
 
     # The grantor
@@ -94,10 +98,15 @@ class Lease:
 
     def grant(self, holder: NodeId, until: float, now: float) -> bool:
         """Make a promise to a member, if that is allowed."""
-        if holder not in self.members or self.owes(self.members) > now:
+        if holder not in self.members or self._withholds(now):
             return False
         self._promise(holder, until, self._ring_seq)
         return True
+
+    def _withholds(self, now: float) -> bool:
+        if self._me in self.withheld and self.owes(self.members) <= now:
+            self.withheld.discard(self._me)
+        return self._me in self.withheld
 
     def _promise(self, holder: NodeId, until: float, ring_seq: int) -> None:
         if holder != self._me:
@@ -131,22 +140,31 @@ class Lease:
 
     # The holder
 
-    def install(self, members: tuple[NodeId, ...], ring_seq: int, withheld: Collection[NodeId]) -> None:
-        """Count the grants of a new ring from now on."""
+    def install(
+        self, members: tuple[NodeId, ...], ring_seq: int, stayed: Collection[NodeId], withheld: Collection[NodeId]
+    ) -> None:
+        """Count the grants of a new ring from now on, and older ones of the members that `stayed` with this node."""
         self._record_token()
         self.members, self._ring_seq, self.withheld = members, ring_seq, set(withheld)
-        self._held = {nodeid: until for nodeid, until in self._held.items() if nodeid in members}
+        kept = {nodeid: seq for nodeid, seq in self._together_since.items() if nodeid in stayed and nodeid in members}
+        self._together_since = {nodeid: kept.get(nodeid, ring_seq) for nodeid in members}
+        self._held = {nodeid: until for nodeid, until in self._held.items() if nodeid in kept}
         self.forfeited = False
 
     def receive_grant(self, grantor: NodeId, ring_seq: int, asked_at: float, length_s: float) -> None:
         """Take a grant, made in ring `ring_seq`, that answers the heartbeat which this node sent at `asked_at`."""
-        if grantor in self.members:
+        if grantor in self._together_since and ring_seq >= self._together_since[grantor]:
             self._hold(grantor, asked_at, length_s)
             if ring_seq >= self._ring_seq:
                 self.withheld.discard(grantor)
 
     def _hold(self, grantor: NodeId, begin: float, length_s: float) -> None:
         self._held[grantor] = max(begin + length_s * (1 - DRIFT), self._held.get(grantor, -inf))
+
+    def renounce(self, grantor: NodeId) -> None:
+        """Stop counting on a member until the next ring. This has to happen before the member is told."""
+        self._together_since.pop(grantor, None)
+        self._held.pop(grantor, None)
 
     def held_until(self) -> dict[NodeId, float]:
         """Return when the grant of each other member ends, whether it counts or is withheld."""
@@ -157,8 +175,7 @@ class Lease:
         """Return the members whose votes this node may count, itself included."""
         if self.forfeited:
             return set()
-        if self._me in self.withheld and self.owes(self.members) <= now:
-            self.withheld.discard(self._me)
+        self._withholds(now)
         valid = {nodeid for nodeid, until in self.held_until().items() if until > now}
         return (valid | {self._me}) - self.withheld
 

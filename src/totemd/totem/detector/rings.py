@@ -85,7 +85,7 @@ def ring_installed(core: Core) -> None:
     detector.timeouts = dict(zip(members, membership.tried_timeouts, strict=True))
     detector.timing = Timing(max(membership.tried_timeouts, default=core.parameters.silence_s), len(membership.memb))
     detector.guards = len(members) > 1
-    detector.lease.install(members, membership.ring.seq, membership.tried_withheld)
+    detector.lease.install(members, membership.ring.seq, membership.trans, membership.tried_withheld)
     detector.pauses = {nodeid: until for nodeid, until in detector.pauses.items() if nodeid in members and until > now}
     detector.marks = {nodeid: marks for nodeid, marks in detector.marks.items() if nodeid in membership.trans}
     detector.gone, detector.suspects = set(), []
