@@ -133,13 +133,7 @@ def _evidence_text(nodeid: NodeId, case: Case) -> str:
 
 def cuts_of(core: Core, nodes: Collection[NodeId]) -> set[Cut]:
     """Return the broken links that keep these running nodes out of the ring."""
-    cases = [case for nodeid, case in core.detector.quarantine.cases.items() if nodeid in nodes]
-    return {
-        cut
-        for case in cases
-        for cut, path in case.evidence.items()
-        if case.reason is Reason.CUT and path.condition is Condition.SILENT
-    }
+    return {cut for nodeid, case in core.detector.quarantine.cases.items() if nodeid in nodes for cut in case.cuts}
 
 
 def warnings(core: Core, now: float) -> Iterator[RingWarning]:

@@ -19,6 +19,8 @@ OPERATIONAL: Final = 4
 """The sender is not forming a ring."""
 STALLED: Final = 8
 """The sender's ring makes no progress."""
+SHORTENS: Final = 16
+"""The sender counts on no earlier grant for longer than a lease from now: an announced pause was cut short."""
 
 # Flags of a report about a peer
 PROBING: Final = 1

@@ -9,6 +9,7 @@ from typing import Final
 from totemd.ids import NodeId
 from totemd.totem.core import Core
 from totemd.totem.detector import evidence
+from totemd.totem.detector.blame import Cut, Measurement
 from totemd.totem.detector.quarantine import Case, Reason
 from totemd.wire.heartbeat import OBJECTS, PROBED, REFUSES, WAITING, Condition
 from totemd.wire.packets import JOIN_FRESH, JOIN_LEASE, Join
@@ -143,9 +144,17 @@ def _update_evidence(core: Core, nodeid: NodeId, case: Case, members: list[NodeI
     reason = evidence.reason_for(nodeid, measured)
     # A node that is heard at times and silent at others keeps the reason for which it was excluded.
     if faults and (reason is not Reason.SILENT or case.reason in (Reason.SILENT, Reason.CUT)):
-        case.evidence = faults
-        if reason is not Reason.SILENT and case.reason is not Reason.FLAPPING:
-            case.reason = reason
+        take_evidence(
+            core, case, case.reason if reason is Reason.SILENT or case.reason is Reason.FLAPPING else reason, faults
+        )
+
+
+def take_evidence(core: Core, case: Case, reason: Reason, faults: dict[Cut, Measurement]) -> None:
+    """Record what is wrong with the links of an excluded node, and log broken ones that are new."""
+    known = case.cuts
+    case.reason, case.evidence = reason, faults
+    for speaker, listener in sorted(case.cuts - known):
+        core.log("warning", f"node {listener} does not hear node {speaker}")
 
 
 def ready_to_return(core: Core) -> list[NodeId]:

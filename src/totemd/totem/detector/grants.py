@@ -10,6 +10,8 @@ from totemd.totem.detector.timing import Timing
 
 PAUSE_EXCHANGE_S: Final = 1.0
 """How long heartbeats are sent after a pause was announced, to exchange the longer grants."""
+SHORTEN_HEARTBEATS: Final = 3
+"""So many heartbeats give those grants back when a pause is cut short."""
 
 
 def assume_previous_grants(core: Core, bound_s: float) -> None:
@@ -114,9 +116,12 @@ def bound_stored(core: Core, seconds: float) -> None:
 
 def expect_pause(core: Core, nodeid: NodeId, seconds: float) -> None:
     """Wait for a member that may be silent for so long."""
-    core.detector.pauses[nodeid] = core.now + seconds
-    core.detector.pause_granted_at = inf
-    if core.detector.guards:
+    detector = core.detector
+    if core.now + seconds < detector.pauses.get(nodeid, -inf):
+        detector.shorten_until = core.now + SHORTEN_HEARTBEATS * detector.timing.interval_s
+    detector.pauses[nodeid] = core.now + seconds
+    detector.pause_granted_at = inf
+    if detector.guards:
         _exchange_longer_grants(core)
 
 
@@ -124,7 +129,7 @@ def _exchange_longer_grants(core: Core) -> None:
     detector = core.detector
     if is_covered(core, detector.timing.timeout_s + max(detector.pauses.values()) - core.now):
         detector.pause_granted_at = min(detector.pause_granted_at, core.now)
-    detector.measure_until = max(detector.measure_until, core.now + PAUSE_EXCHANGE_S)
+    detector.measure_until = max(detector.measure_until, max(core.now, detector.shorten_until) + PAUSE_EXCHANGE_S)
     detector.wake(core.now)
 
 
@@ -133,7 +138,7 @@ def pause_is_granted(core: Core) -> bool:
     all members have received its own."""
     detector = core.detector
     until = detector.pauses.get(core.me, -inf)
-    return all(
+    return core.now >= detector.shorten_until and all(
         held_until >= until
         and detector.link(nodeid, core.now).answered_at > detector.pause_granted_at + detector.timing.interval_s
         for nodeid, held_until in detector.lease.held_until().items()

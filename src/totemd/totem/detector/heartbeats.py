@@ -28,6 +28,10 @@ def send(core: Core, flags: int, about: Collection[NodeId], probed: Collection[N
     detector.sent[detector.number] = detector.sent_at = now
     if len(detector.sent) > SENT_MAX:
         del detector.sent[next(iter(detector.sent))]
+    if now < detector.shorten_until:
+        flags |= wire.SHORTENS
+        detector.lease.truncate(now, detector.timing.lease_s)
+        grants.report(core)
     reports = []
     for nodeid in about:
         link = detector.link(nodeid, now)
@@ -85,6 +89,8 @@ def receive(core: Core, heartbeat: Heartbeat) -> None:
     if link.heartbeats.note(heartbeat.number, arrived=True):
         link.heartbeat_at, link.reports = now, {}
         link.operational = bool(heartbeat.flags & wire.OPERATIONAL)
+        if heartbeat.flags & wire.SHORTENS and heartbeat.ring == detector.ring:
+            detector.lease.shorten(sender, heartbeat.ring.seq, now + detector.timing.lease_s)
     elif heartbeat.number != link.heartbeats.newest:
         return
     # Each ring that the sender has installed with this node in it has renewed the promise.

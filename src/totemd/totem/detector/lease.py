@@ -41,6 +41,7 @@ class Lease:
         self._together_since: dict[NodeId, int] = {}
         """The ring since which each member has been with this node. Its older grants may have been released. A member
         that this node has given up is missing."""
+        self._truncated_at = self._truncated_to = -inf
         self._given: dict[NodeId, tuple[float, int]] = {}
         """Until when each holder may count on this node, and the number of the newest ring in which it was granted."""
         # The ring whose token circulates: the installed one, or one in recovery.
@@ -132,6 +133,12 @@ class Lease:
         self._given.pop(holder, None)
         return True
 
+    def shorten(self, holder: NodeId, ring_seq: int, until: float) -> None:
+        """End a promise at `until` at the latest: the holder has called `truncate`, in ring `ring_seq`."""
+        self._record_token()
+        if holder in self._given and ring_seq >= self._given[holder][1]:
+            self._given[holder] = min(until, self._given[holder][0]), ring_seq
+
     def release_outsiders(self) -> None:
         """End the promises to nodes outside the ring. Allowed when the other members' grants alone are a majority,
         which proves that no outsider has one."""
@@ -159,7 +166,15 @@ class Lease:
                 self.withheld.discard(grantor)
 
     def _hold(self, grantor: NodeId, begin: float, length_s: float) -> None:
-        self._held[grantor] = max(begin + length_s * (1 - DRIFT), self._held.get(grantor, -inf))
+        until = begin + length_s * (1 - DRIFT)
+        if begin < self._truncated_at:
+            until = min(until, self._truncated_to)
+        self._held[grantor] = max(until, self._held.get(grantor, -inf))
+
+    def truncate(self, now: float, length_s: float) -> None:
+        """Count on no grant that was asked for before `now` for longer than `length_s` from now."""
+        self._truncated_at, self._truncated_to = now, now + length_s * (1 - DRIFT)
+        self._held = {nodeid: min(until, self._truncated_to) for nodeid, until in self._held.items()}
 
     def renounce(self, grantor: NodeId) -> None:
         """Stop counting on a member until the next ring. This has to happen before the member is told."""

@@ -7,6 +7,7 @@ from typing import Final
 from totemd.ids import NodeId
 from totemd.totem.detector.blame import Cut, Measurement
 from totemd.totem.detector.timing import Timing
+from totemd.wire.heartbeat import Condition
 
 FIRST_WAIT_S: Final = 5.0
 WAIT_MAX_S: Final = 300.0
@@ -51,6 +52,12 @@ class Case:
         """Until when its probation counts as passed."""
         self.admitted = False
         """Whether it is a candidate for the ring that is being formed."""
+
+    @property
+    def cuts(self) -> set[Cut]:
+        """The links over which nothing passes, if that is why the node is excluded."""
+        broken = {cut for cut, path in self.evidence.items() if path.condition is Condition.SILENT}
+        return broken if self.reason is Reason.CUT else set()
 
     def is_present(self, now: float) -> bool:
         """Whether the node is running and can be heard."""

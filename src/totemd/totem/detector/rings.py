@@ -71,7 +71,7 @@ def _open_case(core: Core, nodeid: NodeId, measured: Mapping[Cut, Measurement]) 
     if reason in (Reason.SILENT, Reason.CUT) and sum([was_silent for _, was_silent in marks]) > 1:
         reason = Reason.FLAPPING
     case = detector.quarantine.exclude(nodeid, reason, core.now)
-    case.evidence = evidence.faults_of(nodeid, links)
+    admission.take_evidence(core, case, reason, evidence.faults_of(nodeid, links))
     if (case.evidence or marks) and detector.is_majority(ring):
         detector.quarantine.strike(nodeid, core.now, detector.timing)
     return reason

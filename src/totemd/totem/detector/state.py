@@ -75,6 +75,8 @@ class Detector:
         """Until when members may be silent that have announced a pause."""
         self.pause_granted_at = inf
         """Since when this node's grants cover the announced pauses."""
+        self.shorten_until = -inf
+        """Until when heartbeats give back the longer grants of a pause that was cut short."""
         self.gone: set[NodeId] = set()
         """Members whose leave or last will has released this node's grant."""
         # The lease

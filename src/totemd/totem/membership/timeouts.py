@@ -7,14 +7,14 @@ from math import inf
 
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import Core, State
-from totemd.totem.detector import watch
+from totemd.totem.detector import verdicts
 from totemd.totem.membership.gather import candidates, enter_gather
 
 
 def token_expired(core: Core) -> None:
     """Gather, because the token has not come in time."""
     membership, ordering, stats = core.membership, core.ordering, core.stats
-    if watch.postpones(core):
+    if verdicts.postpones(core):
         ordering.expect_token_by(core.now + core.detector.timing.interval_s)
         return
     ordering.expect_token_by(inf)
@@ -40,7 +40,7 @@ def consensus_expired(core: Core) -> None:
     """Give up the nodes that have not agreed in time. If all have, wait a token timeout for the proposal."""
     membership = core.membership
     missing = sorted(candidates(core) - membership.consensus)
-    if watch.postpones(core):
+    if verdicts.postpones(core):
         membership.consensus_deadline = core.now + core.detector.timing.interval_s
     elif not missing:
         membership.consensus_deadline = inf
@@ -49,4 +49,4 @@ def consensus_expired(core: Core) -> None:
     else:
         core.stats.consensus_timeouts += 1
         core.log("notice", f"no agreement within the consensus timeout; giving up node {', '.join(map(str, missing))}")
-        watch.give_up(core, Cause(CauseKind.NO_ANSWER, tuple(missing)))
+        verdicts.give_up(core, Cause(CauseKind.NO_ANSWER, tuple(missing)))
