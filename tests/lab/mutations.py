@@ -17,8 +17,13 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
 import pytest
-import totemd.totem.detector.hearing
-import totemd.totem.detector.suspicion
+import totemd.totem.detector.admission
+import totemd.totem.detector.blame
+import totemd.totem.detector.grants
+import totemd.totem.detector.heartbeats
+import totemd.totem.detector.lease
+import totemd.totem.detector.quarantine
+import totemd.totem.detector.watch
 
 import totemd.files.catching_up
 import totemd.files.leases
@@ -411,7 +416,7 @@ MUTATIONS = (
     ),
     Mutation(
         "the choice of who is left out depends on who chooses",
-        totem.detector.hearing.Hearing,
+        totem.detector.blame,
         "_split",
         "found = rings(votes,",
         "found = rings(votes | {self._me: 9},",
@@ -430,7 +435,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a daemon that stands still is given up like a machine that is off",
-        totem.detector.suspicion,
+        totem.detector.watch,
         "_judge",
         "elif Sign.ANSWERS in signs or Sign.SILENT not in signs:",
         "elif False:",
@@ -440,7 +445,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a node that is cut off goes on claiming quorum",
-        totem.detector.suspicion,
+        totem.detector.watch,
         "look",
         "core.reach(suspicion.counted_on)",
         "pass",
@@ -450,7 +455,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a node that is cut off claims quorum for as long as any member has announced a pause",
-        totem.detector.suspicion,
+        totem.detector.watch,
         "look",
         "min((detector.pauses.get(nodeid, 0.0) for nodeid in _silent(core)), default=0.0)",
         "max(detector.pauses.values(), default=0.0)",
@@ -460,7 +465,7 @@ MUTATIONS = (
     ),
     Mutation(
         "an announced pause is not waited for",
-        totem.detector.suspicion,
+        totem.detector.watch,
         "waited_for_until",
         "max(silent_until, paused_until)",
         "silent_until",
@@ -470,7 +475,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a machine that is off is waited for like a daemon that stands still",
-        totem.detector.suspicion,
+        totem.detector.watch,
         "_judge",
         "gone_at = max(gone_at, waited_for_until(core, nodeid, silent_since + suspicion.silence_s))",
         "return inf",

@@ -1,0 +1,83 @@
+"""The lease's bookkeeping: a holder never counts a grant for longer than its grantor keeps it."""
+
+from math import inf
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from totemd.totem.detector.lease import DRIFT, Lease
+
+MEMBERS = (1, 2, 3)
+RING_SEQ = 8
+LENGTH_S = 1.5
+DELAYS = st.floats(0, 0.01) | st.floats(0, 3)
+
+
+def installed(me, withheld=()):
+    lease = Lease(me)
+    lease.token_begins(MEMBERS, RING_SEQ, LENGTH_S)
+    lease.install(MEMBERS, RING_SEQ, withheld)
+    return lease
+
+
+@given(DELAYS, DELAYS, st.floats(1 - DRIFT, 1 + DRIFT), st.floats(-100, 100))
+def test_a_heartbeat_grant_ends_for_the_holder_first(asked_at, delay_s, holder_rate, holder_offset):
+    holder, grantor = installed(1), installed(2)
+    arrived_at = asked_at + delay_s
+    assert grantor.grant(1, arrived_at + LENGTH_S, arrived_at)
+    holder.receive_grant(2, RING_SEQ, asked_at * holder_rate + holder_offset, LENGTH_S)
+    assert holder.granted(asked_at * holder_rate + holder_offset) == {1, 2}
+    assert holder.granted(grantor.promised_until(1) * holder_rate + holder_offset + 1e-9) == {1}
+
+
+@given(st.lists(st.tuples(DELAYS, DELAYS), min_size=1, max_size=15))
+def test_a_token_grant_ends_for_the_holder_first(hops):
+    leases = {nodeid: installed(nodeid) for nodeid in MEMBERS}
+    now = rested_s = 0.0
+    for hop, (delay_s, rest_s) in enumerate(hops):
+        nodeid = MEMBERS[hop % len(MEMBERS)]
+        now += delay_s
+        leases[nodeid].token_arrived(now, 0.0 if nodeid == MEMBERS[0] else rested_s)
+        if nodeid == MEMBERS[0]:
+            rested_s, now = rest_s, now + rest_s
+            leases[nodeid].token_released(now)
+        for holder, lease in leases.items():
+            lease.check()
+            assert all(until <= leases[grantor].promised_until(holder) for grantor, until in lease.held_until().items())
+    assert (leases[1].held_until()[2] > -inf) == (len(hops) > len(MEMBERS))
+
+
+@given(st.floats(0, 10), st.floats(0, 10))
+def test_no_vote_is_given_while_a_node_outside_the_ring_holds_a_promise(until, now):
+    lease = Lease(1)
+    lease.restarted(MEMBERS, until, RING_SEQ)
+    lease.install((1, 2), RING_SEQ + 4, withheld=[1])
+    assert lease.grant(2, now + LENGTH_S, now) == (1 in lease.granted(now)) == (now >= until)
+    assert not lease.grant(3, now + LENGTH_S, now)
+
+
+@given(st.integers(0, 2 * RING_SEQ))
+def test_a_release_from_an_older_ring_is_ignored(ring_seq):
+    lease = installed(1)
+    lease.grant(3, 5.0, 0.0)
+    assert lease.release(3, ring_seq) == (ring_seq >= RING_SEQ)
+    assert lease.owes((1, 2)) == (-inf if ring_seq >= RING_SEQ else 5.0)
+
+
+@given(st.integers(0, 2 * RING_SEQ))
+def test_a_withheld_vote_counts_only_after_a_grant_in_this_ring(ring_seq):
+    lease = installed(1, withheld=[2])
+    lease.token_arrived(0.0, 0.0)
+    lease.token_arrived(0.1, 0.0)
+    assert lease.granted(0.1) == {1, 3}
+    lease.receive_grant(2, ring_seq, 0.1, LENGTH_S)
+    assert (2 in lease.granted(0.1)) == (ring_seq >= RING_SEQ)
+
+
+def test_nothing_counts_after_a_forfeit_until_the_next_ring():
+    lease = installed(1)
+    lease.forfeit()
+    lease.receive_grant(2, RING_SEQ, 0.0, LENGTH_S)
+    assert lease.granted(0.1) == set()
+    lease.install(MEMBERS, RING_SEQ + 4, ())
+    assert lease.granted(0.1) == {1, 2}

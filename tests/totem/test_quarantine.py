@@ -1,0 +1,122 @@
+"""When an excluded node may return to a simulated ring (protocol/, "Quarantine")."""
+
+import pytest
+
+from detector_world import cut_off, events, form_anew, formed, lost_quorum, power_off, went_on_without
+from totemd.errors import ServiceError
+from totemd.sim.history import Configured
+
+pytestmark = pytest.mark.slow
+
+
+def evict_for_loss(world, nodeid):
+    """Have the ring exclude a node for packet loss, and repair its link at once."""
+    world.impairments.apply("drop", nodeid, world.now, 0.6, 0.6)
+    assert world.run(60, lambda: went_on_without(world, nodeid))
+    world.impairments.apply("cure", nodeid, world.now)
+
+
+def seconds_to_return(world):
+    began = world.now
+    assert world.run(400, world.whole)
+    return world.now - began
+
+
+def with_a_long_wait(count):
+    """Return a ring whose last node is healthy again, and has to wait for 20 s."""
+    world = formed(count)
+    for _ in range(2):
+        evict_for_loss(world, count)
+        seconds_to_return(world)
+    evict_for_loss(world, count)
+    case = world.lives[1].node.ring.core.detector.quarantine.cases[count]
+    assert case.not_before - world.now == pytest.approx(20, abs=0.5)
+    return world
+
+
+def test_the_wait_doubles_with_each_eviction():
+    world = formed(3)
+    began = world.now
+    for wait_s in (5, 10, 20, 40):
+        evict_for_loss(world, 1)
+        assert wait_s - 0.5 < seconds_to_return(world) < 1.2 * wait_s + 3
+    assert lost_quorum(world, began) == {1}
+
+
+@pytest.mark.parametrize("how", ["crash", "reboot"])
+def test_crashes_and_reboots_cost_no_wait(how):
+    world = formed(3)
+    for _ in range(3):
+        world.hosts[2].is_on = how == "crash"
+        world.crash(2)
+        assert world.run(3, lambda: went_on_without(world, 2))
+        world.start(2)
+        assert seconds_to_return(world) < 0.5
+        world.run(1)
+
+
+def test_a_first_outage_costs_only_a_probation():
+    world = formed(3)
+    cut_off(world, 2)
+    world.run(4)
+    assert went_on_without(world, 2)
+    world.network.heal()
+    assert seconds_to_return(world) < 4
+
+
+def test_a_quarantined_node_starts_no_gather():
+    world = with_a_long_wait(3)
+    world.run(1)
+    gathers = [world.lives[nodeid].node.ring.stats.gather_entered for nodeid in (1, 2)]
+    for _ in range(10):
+        world.send(3)
+        form_anew(world, 3)
+        world.run(1)
+    world.crash(3)
+    world.start(3)
+    world.run(5)
+    assert [world.lives[nodeid].node.ring.stats.gather_entered for nodeid in (1, 2)] == gathers
+
+
+@pytest.mark.parametrize("how", ["leave", "power failure"])
+def test_quarantine_is_lifted_when_the_vote_is_needed(how):
+    world = with_a_long_wait(3)
+    if how == "leave":
+        world.leave(2)
+    else:
+        power_off(world, 2)
+    node = world.lives[1].node
+    assert world.run(5, lambda: node.ring.members == (1, 3) and node.has_quorum)
+
+
+def test_readmit_on_one_member_ends_the_wait_on_all():
+    world = with_a_long_wait(3)
+    life = world.lives[2]
+    life.call(lambda: life.node.readmissions.request(3))
+    assert seconds_to_return(world) < 4
+    with pytest.raises(ServiceError, match="node 3 is not quarantined"):
+        life.call(lambda: life.node.readmissions.request(3))
+
+
+def test_readmit_does_not_skip_the_probation():
+    world = with_a_long_wait(3)
+    world.impairments.apply("blackhole", 3, world.now, 1000, 1000)
+    life, began = world.lives[2], world.now
+    life.call(lambda: life.node.readmissions.request(3))
+    world.run(30)
+    assert not [event for event in events(world, Configured, began) if event.node != 3]
+
+
+@pytest.mark.parametrize("restarted", [1, 4])
+def test_a_restarted_member_does_not_bring_a_quarantined_node_back(restarted):
+    world = with_a_long_wait(5)
+    began = world.now
+    world.leave(restarted)
+    world.run(1)
+    world.start(restarted)
+    world.run(12)
+    assert [life.node.ring.members for life in world.living] == [(1, 2, 3, 4)] * 4 + [(5,)]
+    assert lost_quorum(world, began) <= {restarted, 5}
+    others = [event for event in events(world, Configured, began) if event.node not in (restarted, 5)]
+    assert not [event for event in others if 5 in event.members]
+    assert seconds_to_return(world) < 15
