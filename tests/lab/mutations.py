@@ -12,12 +12,12 @@ import textwrap
 from collections.abc import Callable
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from math import inf
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
 import pytest
-import totemd.totem.detector.admission
 import totemd.totem.detector.blame
 import totemd.totem.detector.grants
 import totemd.totem.detector.heartbeats
@@ -38,6 +38,7 @@ import totemd.knet.link
 import totemd.knet.peer
 import totemd.node.host
 import totemd.node.nodelists
+import totemd.node.voting
 import totemd.services.changes.attempts
 import totemd.services.changes.majorities
 import totemd.services.changes.service
@@ -55,6 +56,7 @@ import totemd.totem.membership.gather
 import totemd.totem.membership.install
 import totemd.totem.membership.last_will
 import totemd.totem.membership.recovery
+import totemd.totem.membership.showing
 import totemd.totem.membership.state
 import totemd.totem.membership.stored_number
 import totemd.totem.ordering.delivery
@@ -65,6 +67,7 @@ import totemd.totem.ordering.token
 import totemd.totem.ring
 from totemd.sim.faults import PRESETS, Faults
 from totemd.sim.run import run_seed
+from totemd.sim.schedule import decode_schedule
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -72,6 +75,9 @@ if TYPE_CHECKING:
 totem, groups, services = totemd.totem, totemd.groups, totemd.services
 Membership = totem.membership.state.Membership
 Ring = totem.ring.Ring
+Lease = totem.detector.lease.Lease
+
+SCHEDULES = Path(__file__).parents[1] / "sim"
 
 
 @dataclass(frozen=True)
@@ -90,6 +96,8 @@ class Mutation:
     nodes: tuple[int, int] = (2, 5)
     environment: Callable[[pytest.MonkeyPatch], None] | None = None
     """What makes the fault matter; it is no fault itself."""
+    schedule: str = ""
+    """A file in tests/sim that is played instead of generated schedules, for a fault that those seldom show."""
 
     @property
     def package(self) -> str:
@@ -148,8 +156,11 @@ def planted(mutation: Mutation, *, fault: bool = True) -> Iterator[None]:
 
 def broken(mutation: Mutation, seed: int, *, fault: bool = True) -> set[str]:
     """The properties that do not hold with the fault, or in its environment alone."""
+    schedule = None
+    if mutation.schedule:
+        schedule = replace(decode_schedule((SCHEDULES / mutation.schedule).read_text()), seed=seed)
     with planted(mutation, fault=fault):
-        outcome = run_seed(seed, nodes=mutation.nodes, faults=mutation.faults)
+        outcome = run_seed(seed, nodes=mutation.nodes, faults=mutation.faults, schedule=schedule)
     return {violation.property for violation in outcome.violations}
 
 
@@ -180,6 +191,20 @@ def _not_held(patch: pytest.MonkeyPatch) -> None:
     mutated = rewritten(host.multicast, "after_sync=not node.sync.collecting", "after_sync=False")
     patch.setattr(host, "multicast", mutated)
 
+
+def _no_isolation(patch: pytest.MonkeyPatch) -> None:
+    """A node whose lease lapses stays in its ring. Installing its own ring would end its claim of quorum too."""
+    patch.setattr(totem.detector.watch, "_loses_quorum_by", lambda core, time: False)
+
+
+def _lease_alone(patch: pytest.MonkeyPatch) -> None:
+    """Nor does a majority wait for its grants to expire before it forms a ring: only the lease prevents an overlap."""
+    _no_isolation(patch)
+    patch.setattr(totem.detector.grants, "waits_until", lambda core, candidates: -inf)
+
+
+OVERLAP = ("no overlap",)
+CHANGE_OF_SIDES = "regressions/overlap-after-crash-and-change-of-sides.txt"
 
 HARD = Faults(
     loss_max=0.15, late_max=0.2, counts=(6, 14), partitions=4, crashes=4, pauses=2, losses=3, ghosts=2, chokes=2
@@ -384,9 +409,9 @@ MUTATIONS = (
     ),
     Mutation(
         "another ring that is heard is not met",
-        Ring,
-        "_foreign",
-        "if core.membership.state not in (State.OPERATIONAL, State.GATHER) or sender in core.membership.barred:",
+        totem.membership.showing,
+        "handle_other_ring",
+        "if membership.state not in (State.OPERATIONAL, State.GATHER) or sender in membership.barred:",
         "if True:",
         STUCK,
     ),
@@ -416,10 +441,10 @@ MUTATIONS = (
     ),
     Mutation(
         "the choice of who is left out depends on who chooses",
-        totem.detector.blame,
-        "_split",
-        "found = rings(votes,",
-        "found = rings(votes | {self._me: 9},",
+        totem.detector.watch,
+        "_assess",
+        "votes.get(nodeid, 0) for",
+        "9 * (nodeid == core.me) for",
         ("rest under a cut", "settles"),
         faults=PRESETS["cuts"],
         nodes=(5, 5),
@@ -433,55 +458,220 @@ MUTATIONS = (
         ("last wills",),
         faults=PRESETS["wills"],
     ),
+    # The ring: failure detection
     Mutation(
-        "a daemon that stands still is given up like a machine that is off",
+        "a stalled daemon is given up like a host that is off",
         totem.detector.watch,
-        "_judge",
-        "elif Sign.ANSWERS in signs or Sign.SILENT not in signs:",
-        "elif False:",
+        "_down_at",
+        "if hinted or detector.hosts.has_stalled_daemon(nodeid):",
+        "if False:",
         ("healthy nodes stay",),
-        faults=PRESETS["machines"],
-        nodes=(3, 5),
-    ),
-    Mutation(
-        "a node that is cut off goes on claiming quorum",
-        totem.detector.watch,
-        "look",
-        "core.reach(suspicion.counted_on)",
-        "pass",
-        ("no overlap",),
-        faults=PRESETS["machines"],
-        nodes=(3, 5),
-    ),
-    Mutation(
-        "a node that is cut off claims quorum for as long as any member has announced a pause",
-        totem.detector.watch,
-        "look",
-        "min((detector.pauses.get(nodeid, 0.0) for nodeid in _silent(core)), default=0.0)",
-        "max(detector.pauses.values(), default=0.0)",
-        ("no overlap",),
         faults=PRESETS["machines"],
         nodes=(3, 5),
     ),
     Mutation(
         "an announced pause is not waited for",
-        totem.detector.watch,
-        "waited_for_until",
-        "max(silent_until, paused_until)",
-        "silent_until",
+        totem.detector.grants,
+        "expect_pause",
+        "core.now + seconds",
+        "core.now",
         ("healthy nodes stay",),
         faults=PRESETS["machines"],
         nodes=(3, 5),
     ),
     Mutation(
-        "a machine that is off is waited for like a daemon that stands still",
+        "a host that is off is waited for like a stalled daemon",
         totem.detector.watch,
-        "_judge",
-        "gone_at = max(gone_at, waited_for_until(core, nodeid, silent_since + suspicion.silence_s))",
-        "return inf",
+        "_down_at",
+        "if hinted or detector.hosts.has_stalled_daemon(nodeid):",
+        "if True:",
         ("gone in time",),
         faults=PRESETS["machines"],
         nodes=(3, 5),
+    ),
+    # The ring: the quorum lease
+    Mutation(
+        "the holder counts expired grants",
+        Lease,
+        "granted",
+        " if until > now}",
+        "}",
+        OVERLAP,
+        schedule="lease/cut-off.txt",
+        environment=_no_isolation,
+    ),
+    Mutation(
+        "the holder does not allow for clock drift",
+        Lease,
+        "_hold",
+        " * (1 - DRIFT)",
+        "",
+        OVERLAP,
+        schedule="lease/slow-clock.txt",
+    ),
+    Mutation(
+        "the holder counts a heartbeat's grant from its receipt",
+        totem.detector.heartbeats,
+        "_take_own_report",
+        "heartbeat.ring.seq, sent_at,",
+        "heartbeat.ring.seq, core.now,",
+        OVERLAP,
+        schedule="lease/late-grants.txt",
+    ),
+    Mutation(
+        "the holder counts the token's grants from its receipt",
+        Lease,
+        "token_arrived",
+        "self.lap_begun_at = self._passed_at",
+        "self.lap_begun_at = now",
+        OVERLAP,
+        schedule="lease/late-grants.txt",
+    ),
+    Mutation(
+        "the holder counts a node that it has given up",
+        totem.detector.grants,
+        "report",
+        "granted = lease.granted(now).difference(core.membership.failed)\n        if",
+        "granted = lease.granted(now)\n        if",
+        OVERLAP,
+        schedule="lease/gives-up-the-majority.txt",
+    ),
+    Mutation(
+        "the holder counts withheld votes",
+        Lease,
+        "granted",
+        " - self.withheld",
+        "",
+        OVERLAP,
+        schedule=CHANGE_OF_SIDES,
+    ),
+    Mutation(
+        "a lease that lapses while a ring forms is not forfeited",
+        Lease,
+        "forfeit",
+        "self.forfeited = True",
+        "pass",
+        OVERLAP,
+        schedule="lease/returns-from-an-old-ring.txt",
+        environment=_lease_alone,
+    ),
+    Mutation(
+        "the lease is not checked after a stall",
+        Ring,
+        "check_lease",
+        "if now >= core.detector.lease_deadline:",
+        "if False:",
+        OVERLAP,
+        schedule="lease/wakes-with-a-token.txt",
+    ),
+    Mutation(
+        "the grantor grants while it owes its vote outside the ring",
+        Lease,
+        "grant",
+        " or self.owes(self.members) > now",
+        "",
+        OVERLAP,
+        schedule=CHANGE_OF_SIDES,
+    ),
+    Mutation(
+        "the grantor does not mark its vote as withheld",
+        totem.membership.commit,
+        "_fill_in_lease",
+        "own |= LEASE_WITHHELD",
+        "pass",
+        OVERLAP,
+        schedule=CHANGE_OF_SIDES,
+    ),
+    Mutation(
+        "the grantor releases outsiders without a majority of other grants",
+        totem.detector.grants,
+        "report",
+        " and detector.is_majority(granted)",
+        "",
+        OVERLAP,
+        schedule=CHANGE_OF_SIDES,
+    ),
+    Mutation(
+        "grants are forgotten at a restart",
+        Lease,
+        "restarted",
+        "self._promise(nodeid, until, ring_seq)",
+        "pass",
+        OVERLAP,
+        schedule=CHANGE_OF_SIDES,
+    ),
+    Mutation(
+        "the stored bound is ignored at a restart",
+        totemd.node.voting.NodeVoting,
+        "start",
+        "max(self._stored_s, node.configuration.totem.silence_s)",
+        "node.configuration.totem.silence_s",
+        OVERLAP,
+        schedule="lease/restart-during-pause.txt",
+    ),
+    Mutation(
+        "a pause is granted before its bound is stored",
+        totem.detector.grants,
+        "length_s",
+        "detector.stored_bound_s - detector.timing.timeout_s",
+        "inf",
+        OVERLAP,
+        schedule="lease/pause-not-stored.txt",
+    ),
+    Mutation(
+        "a stale release counts",
+        Lease,
+        "release",
+        "ring_seq < self._given[holder][1]",
+        "False",
+        OVERLAP,
+        schedule="lease/deaf-and-excluded.txt",
+    ),
+    Mutation(
+        "the token's rest is overstated",
+        totem.lending.resting,
+        "_made_anew",
+        "(core.now - lending.kept_at)",
+        "2 * (core.now - lending.kept_at)",
+        OVERLAP,
+        schedule="lease/representative-dies.txt",
+    ),
+    Mutation(
+        "an ICMP refusal releases a grant",
+        Ring,
+        "machine_answered",
+        "self._core.detector.hosts.answered(nodeid, has_daemon=has_daemon)",
+        "self._core.detector.hosts.answered(nodeid, has_daemon=has_daemon)\n    if not has_daemon:\n        grants.release(self._core, nodeid, self.ring.seq)",
+        OVERLAP,
+        schedule="regressions/overlap-behind-rejecting-firewall.txt",
+    ),
+    # The ring: quarantine
+    Mutation(
+        "a node that fails repeatedly never has to wait",
+        totem.detector.quarantine.Quarantine,
+        "strike",
+        "case.strikes += 1",
+        "return",
+        ("healthy majority",),
+        schedule="regressions/flapping-node-readmitted-forever.txt",
+    ),
+    Mutation(
+        "the higher id is blamed, whatever the evidence",
+        totem.detector.blame,
+        "_worse",
+        "others = ring.difference(cut)",
+        "return max(cut)",
+        ("healthy majority",),
+        schedule="regressions/lossy-node-costs-quorum.txt",
+    ),
+    Mutation(
+        "no probe has the full size",
+        totem.detector.heartbeats,
+        "_send_probe",
+        "0 if link.probes_sent % 2 else full",
+        "0",
+        ("healthy majority",),
+        schedule="regressions/mtu-black-hole-repeats-recovery.txt",
     ),
     # The ring: recovery
     Mutation(
