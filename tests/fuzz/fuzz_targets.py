@@ -14,6 +14,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 from catchup_targets import catching_up, handed_parcel
 from chunking import chunks
+from detector_targets import failure_detector
 from join_targets import join_probes, joining, tickets_and_identities
 from knet_targets import (
     knet_compression,
@@ -43,7 +44,7 @@ from totemd.ipc.ports import Credentials
 from totemd.ipc.session import Session
 from totemd.limits import CLIENT_BACKLOG_BYTES_MAX, FRAME_SIZE_MAX, PROCESSOR_COUNT_MAX, REASSEMBLY_SIZE_MAX
 from totemd.services.changes import ledger
-from totemd.wire import cfg, changes, cmap, cpg, groups, packets, service, sync, votequorum
+from totemd.wire import cfg, changes, cmap, cpg, groups, heartbeat, packets, service, sync, votequorum
 from totemd_protocol.describe import describe, jsonable
 
 Target: TypeAlias = Callable[[bytes], None]
@@ -77,6 +78,8 @@ _ENCODERS: Final[dict[type, Callable[..., bytes]]] = {
     packets.Alive: packets.encode_alive,
     packets.Beat: packets.encode_beat,
     packets.Whisper: packets.encode_whisper,
+    heartbeat.Heartbeat: packets.encode_heartbeat,
+    heartbeat.Probe: packets.encode_probe,
 }
 
 
@@ -436,6 +439,7 @@ TARGETS: Final[dict[str, Target]] = {
         change_records,
         node_member,
         node_representative,
+        failure_detector,
         frames,
         session,
         library_handshake,
