@@ -4,6 +4,7 @@ from node_world import World
 from totemd.sim.checkers import check_all
 from totemd.sim.history import Configured, Limits, QuorumChanged
 from totemd.totem.causes import Cause, CauseKind
+from totemd.totem.core import RING_SEQ_MARGIN
 
 TOKEN_MS = 3000
 PATIENCE_S = 2.2 * TOKEN_MS / 1000
@@ -18,6 +19,8 @@ def just_formed(count, seed=0, *, token_ms=TOKEN_MS, silence_ms=1000, quorum=())
     if silence_ms is not None:
         totem.append(("silence", str(silence_ms)))
     world = World(count, seed, totem=totem, quorum=quorum)
+    # As in production: with less a new ring waits for the disk.
+    world.ring_seq_margin = RING_SEQ_MARGIN
     for nodeid in world.hosts:
         world.start(nodeid)
     assert world.run(60, world.whole)

@@ -23,6 +23,7 @@ import totemd.totem.detector.grants
 import totemd.totem.detector.heartbeats
 import totemd.totem.detector.lease
 import totemd.totem.detector.quarantine
+import totemd.totem.detector.state
 import totemd.totem.detector.watch
 
 import totemd.files.catching_up
@@ -192,15 +193,21 @@ def _not_held(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(host, "multicast", mutated)
 
 
-def _no_isolation(patch: pytest.MonkeyPatch) -> None:
-    """A node whose lease lapses stays in its ring. Installing its own ring would end its claim of quorum too."""
-    patch.setattr(totem.detector.watch, "_loses_quorum_by", lambda core, time: False)
+def _no_verdicts(patch: pytest.MonkeyPatch) -> None:
+    """The detector gives up nobody. Otherwise a node that is cut off ends its claim by installing its own ring."""
+    patch.setattr(totem.detector.watch, "_judge", lambda core, peers, late: inf)
 
 
 def _lease_alone(patch: pytest.MonkeyPatch) -> None:
     """Nor does a majority wait for its grants to expire before it forms a ring: only the lease prevents an overlap."""
-    _no_isolation(patch)
+    _no_verdicts(patch)
     patch.setattr(totem.detector.grants, "waits_until", lambda core, candidates: -inf)
+
+
+def _token_defers_the_timer(patch: pytest.MonkeyPatch) -> None:
+    """A token that has waited during a stall resets the detector's overdue timer, which would check the lease too."""
+    detector = totem.detector.state.Detector
+    patch.setattr(detector, "note_progress", rewritten(detector.note_progress, " and now < self.deadline", ""))
 
 
 OVERLAP = ("no overlap",)
@@ -497,8 +504,8 @@ MUTATIONS = (
         " if until > now}",
         "}",
         OVERLAP,
-        schedule="lease/cut-off.txt",
-        environment=_no_isolation,
+        schedule="planted/cut-off.txt",
+        environment=_no_verdicts,
     ),
     Mutation(
         "the holder does not allow for clock drift",
@@ -507,7 +514,7 @@ MUTATIONS = (
         " * (1 - DRIFT)",
         "",
         OVERLAP,
-        schedule="lease/slow-clock.txt",
+        schedule="planted/slow-clock.txt",
     ),
     Mutation(
         "the holder counts a heartbeat's grant from its receipt",
@@ -516,7 +523,7 @@ MUTATIONS = (
         "heartbeat.ring.seq, sent_at,",
         "heartbeat.ring.seq, core.now,",
         OVERLAP,
-        schedule="lease/late-grants.txt",
+        schedule="planted/late-grants.txt",
     ),
     Mutation(
         "the holder counts the token's grants from its receipt",
@@ -525,16 +532,16 @@ MUTATIONS = (
         "self.lap_begun_at = self._passed_at",
         "self.lap_begun_at = now",
         OVERLAP,
-        schedule="lease/late-grants.txt",
+        schedule="planted/late-grants.txt",
     ),
     Mutation(
         "the holder counts a node that it has given up",
         totem.detector.grants,
         "report",
-        "granted = lease.granted(now).difference(core.membership.failed)\n        if",
-        "granted = lease.granted(now)\n        if",
+        "lease.renounce(nodeid)",
+        "pass",
         OVERLAP,
-        schedule="lease/gives-up-the-majority.txt",
+        schedule="planted/gives-up-the-majority.txt",
     ),
     Mutation(
         "the holder counts withheld votes",
@@ -552,7 +559,7 @@ MUTATIONS = (
         "self.forfeited = True",
         "pass",
         OVERLAP,
-        schedule="lease/returns-from-an-old-ring.txt",
+        schedule="planted/returns-from-an-old-ring.txt",
         environment=_lease_alone,
     ),
     Mutation(
@@ -562,13 +569,14 @@ MUTATIONS = (
         "if now >= core.detector.lease_deadline:",
         "if False:",
         OVERLAP,
-        schedule="lease/wakes-with-a-token.txt",
+        schedule="planted/wakes-with-a-token.txt",
+        environment=_token_defers_the_timer,
     ),
     Mutation(
         "the grantor grants while it owes its vote outside the ring",
         Lease,
         "grant",
-        " or self.owes(self.members) > now",
+        " or self._withholds(now)",
         "",
         OVERLAP,
         schedule=CHANGE_OF_SIDES,
@@ -607,7 +615,8 @@ MUTATIONS = (
         "max(self._stored_s, node.configuration.totem.silence_s)",
         "node.configuration.totem.silence_s",
         OVERLAP,
-        schedule="lease/restart-during-pause.txt",
+        schedule="planted/restart-during-pause.txt",
+        environment=_no_verdicts,
     ),
     Mutation(
         "a pause is granted before its bound is stored",
@@ -616,7 +625,8 @@ MUTATIONS = (
         "detector.stored_bound_s - detector.timing.timeout_s",
         "inf",
         OVERLAP,
-        schedule="lease/pause-not-stored.txt",
+        schedule="planted/pause-not-stored.txt",
+        environment=_no_verdicts,
     ),
     Mutation(
         "a stale release counts",
@@ -625,7 +635,7 @@ MUTATIONS = (
         "ring_seq < self._given[holder][1]",
         "False",
         OVERLAP,
-        schedule="lease/deaf-and-excluded.txt",
+        schedule="planted/deaf-and-excluded.txt",
     ),
     Mutation(
         "the token's rest is overstated",
@@ -634,7 +644,7 @@ MUTATIONS = (
         "(core.now - lending.kept_at)",
         "2 * (core.now - lending.kept_at)",
         OVERLAP,
-        schedule="lease/representative-dies.txt",
+        schedule="planted/representative-dies.txt",
     ),
     Mutation(
         "an ICMP refusal releases a grant",
@@ -653,7 +663,7 @@ MUTATIONS = (
         "case.strikes += 1",
         "return",
         ("healthy majority",),
-        schedule="regressions/flapping-node-readmitted-forever.txt",
+        schedule="planted/flapping-passes-probation.txt",
     ),
     Mutation(
         "the higher id is blamed, whatever the evidence",
@@ -662,7 +672,7 @@ MUTATIONS = (
         "others = ring.difference(cut)",
         "return max(cut)",
         ("healthy majority",),
-        schedule="regressions/lossy-node-costs-quorum.txt",
+        schedule="planted/lowest-id-is-sick.txt",
     ),
     Mutation(
         "no probe has the full size",

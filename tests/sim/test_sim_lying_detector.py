@@ -11,13 +11,13 @@ from totemd.totem.core import State
 
 def test_a_lying_detector_breaks_no_promise(monkeypatch):
     believed = []
-    enter_gather = verbs.enter_gather
+    give_up = verbs.give_up
 
-    def count(core, cause):
+    def count(core, cause, **options):
         believed.append(core.membership.state)
-        enter_gather(core, cause)
+        give_up(core, cause, **options)
 
-    monkeypatch.setattr(verbs, "enter_gather", count)
+    monkeypatch.setattr(verbs, "give_up", count)
     for seed in range(9000, 9025):
         assert run_seed(seed, nodes=(3, 5), faults=preset("lies")).violations == []
     assert believed.count(State.OPERATIONAL) > 25

@@ -88,7 +88,8 @@ def test_the_own_file_alone_is_found_to_break_the_ring(monkeypatch):
     monkeypatch.setattr(Nodelists, "heard", lambda nodelists, sender, data: None)
     monkeypatch.setattr(Nodelists, "_choose", lambda nodelists, **_: nodelists._put_in_force(nodelists._configuration))
     # Its rings come and go; one that is whole just when it is looked at is no proof of anything.
-    texts = (KNOWN_TO_ONE.replace("seed 1\n", f"seed {seed}\n") for seed in range(1, 9))
+    # The failure detector is off, because it would limit the damage.
+    texts = (KNOWN_TO_ONE.replace("seed 1\n", f"seed {seed}\ntotem silence 0\n") for seed in range(1, 9))
     assert any(found(text) & {"settles", "one ring", "a ring that works stays"} for text in texts)
 
 

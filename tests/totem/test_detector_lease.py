@@ -16,7 +16,7 @@ DELAYS = st.floats(0, 0.01) | st.floats(0, 3)
 def installed(me, withheld=()):
     lease = Lease(me)
     lease.token_begins(MEMBERS, RING_SEQ, LENGTH_S)
-    lease.install(MEMBERS, RING_SEQ, withheld)
+    lease.install(MEMBERS, RING_SEQ, (), withheld)
     return lease
 
 
@@ -51,7 +51,7 @@ def test_a_token_grant_ends_for_the_holder_first(hops):
 def test_no_vote_is_given_while_a_node_outside_the_ring_holds_a_promise(until, now):
     lease = Lease(1)
     lease.restarted(MEMBERS, until, RING_SEQ)
-    lease.install((1, 2), RING_SEQ + 4, withheld=[1])
+    lease.install((1, 2), RING_SEQ + 4, (), withheld=[1])
     assert lease.grant(2, now + LENGTH_S, now) == (1 in lease.granted(now)) == (now >= until)
     assert not lease.grant(3, now + LENGTH_S, now)
 
@@ -79,5 +79,17 @@ def test_nothing_counts_after_a_forfeit_until_the_next_ring():
     lease.forfeit()
     lease.receive_grant(2, RING_SEQ, 0.0, LENGTH_S)
     assert lease.granted(0.1) == set()
-    lease.install(MEMBERS, RING_SEQ + 4, ())
+    lease.install(MEMBERS, RING_SEQ + 4, MEMBERS, ())
     assert lease.granted(0.1) == {1, 2}
+
+
+@given(st.booleans(), st.booleans())
+def test_an_older_grant_counts_only_if_its_grantor_has_stayed(renounced, stayed):
+    lease = installed(1)
+    lease.receive_grant(2, RING_SEQ, 0.0, LENGTH_S)
+    if renounced:
+        lease.renounce(2)
+    lease.install(MEMBERS, RING_SEQ + 4, MEMBERS if stayed else (1,), ())
+    for _ in ("held from before", "delayed in the network"):
+        assert (2 in lease.granted(0.1)) == (stayed and not renounced)
+        lease.receive_grant(2, RING_SEQ, 0.0, LENGTH_S)

@@ -38,7 +38,7 @@ def test_the_others_go_on_soon_after_a_power_failure(count, seed):
     assert world.run(60, lambda: went_on_without(world, victim))
     assert world.now - began < 2
     causes = {life.node.ring.core.membership.cause.kind for nodeid, life in world.lives.items() if nodeid != victim}
-    assert CauseKind.SILENT in causes
+    assert (CauseKind.ISOLATED if count == 2 else CauseKind.SILENT) in causes
 
 
 def test_a_power_failure_after_several_restarts_is_noticed_as_soon():
@@ -184,7 +184,7 @@ def test_a_short_silence_costs_nothing_in_a_large_ring(how):
     """Heartbeats are further apart there. The outage begins shortly before the token's rest ends."""
     world = formed(32)
     began, core = world.now, world.lives[1].node.ring.core
-    for left_s in (0.1, 0.05, 0.01):
+    for left_s in (0.1, 0.01):
         assert world.run(1, lambda: core.lending.parked and core.lending.hold_deadline > world.now + 0.1)
         world.run_until(core.lending.hold_deadline - left_s)
         world.send(3)

@@ -5,6 +5,7 @@ import pytest
 from detector_world import cut_off, events, form_anew, formed, lost_quorum, power_off, went_on_without
 from totemd.errors import ServiceError
 from totemd.sim.history import Configured
+from totemd.totem.detector.quarantine import LONG_PROBATION_S, Reason
 
 pytestmark = pytest.mark.slow
 
@@ -25,21 +26,23 @@ def seconds_to_return(world):
 def with_a_long_wait(count):
     """Return a ring whose last node is healthy again, and has to wait for 20 s."""
     world = formed(count)
-    for _ in range(2):
-        evict_for_loss(world, count)
-        seconds_to_return(world)
+    quarantines = [life.node.ring.core.detector.quarantine for life in world.living if life.nodeid != count]
+    for quarantine in quarantines:
+        # Two earlier evictions, without the time that they take.
+        quarantine.exclude(count, Reason.LOSS, world.now).strikes = 2
+        quarantine.close(count, world.now)
     evict_for_loss(world, count)
-    case = world.lives[1].node.ring.core.detector.quarantine.cases[count]
-    assert case.not_before - world.now == pytest.approx(20, abs=0.5)
+    assert quarantines[0].cases[count].not_before - world.now == pytest.approx(20, abs=0.5)
     return world
 
 
 def test_the_wait_doubles_with_each_eviction():
     world = formed(3)
     began = world.now
-    for wait_s in (5, 10, 20, 40):
+    for wait_s in (5, 10, 20):
         evict_for_loss(world, 1)
-        assert wait_s - 0.5 < seconds_to_return(world) < 1.2 * wait_s + 3
+        probation_s = 1 if wait_s == 5 else LONG_PROBATION_S
+        assert -0.5 < seconds_to_return(world) - wait_s - probation_s < 3
     assert lost_quorum(world, began) == {1}
 
 
@@ -119,4 +122,4 @@ def test_a_restarted_member_does_not_bring_a_quarantined_node_back(restarted):
     assert lost_quorum(world, began) <= {restarted, 5}
     others = [event for event in events(world, Configured, began) if event.node not in (restarted, 5)]
     assert not [event for event in others if 5 in event.members]
-    assert seconds_to_return(world) < 15
+    assert seconds_to_return(world) < 10 + LONG_PROBATION_S

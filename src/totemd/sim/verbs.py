@@ -245,10 +245,9 @@ def _accuse(world: "World", life: "Life", nodeid: float) -> None:
     core, accused = life.node.ring.core, int(nodeid)
 
     def lie() -> None:
-        if accused != core.me and (
-            (core.membership.state is State.OPERATIONAL and core.membership.settled and accused in core.membership.memb)
-            or (core.membership.state is State.GATHER and accused in core.membership.proc)
-        ):
+        state = core.membership.state
+        can_gather = state is State.GATHER or (state is State.OPERATIONAL and core.membership.settled)
+        if can_gather and accused != core.me and accused in core.membership.proc:
             core.now = life.node.now
             give_up(core, Cause(CauseKind.SILENT, (accused,)), unilateral=False)
 
