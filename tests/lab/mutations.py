@@ -67,6 +67,7 @@ import totemd.totem.ordering.plain_messages
 import totemd.totem.ordering.token
 import totemd.totem.ring
 from totemd.sim.faults import PRESETS, Faults
+from totemd.sim.generate import generate
 from totemd.sim.run import run_seed
 from totemd.sim.schedule import decode_schedule
 
@@ -99,6 +100,8 @@ class Mutation:
     """What makes the fault matter; it is no fault itself."""
     schedule: str = ""
     """A file in tests/sim that is played instead of generated schedules, for a fault that those seldom show."""
+    detector: bool = True
+    """False: play with `silence 0`, for a fault that the failure detector works around."""
 
     @property
     def package(self) -> str:
@@ -157,9 +160,12 @@ def planted(mutation: Mutation, *, fault: bool = True) -> Iterator[None]:
 
 def broken(mutation: Mutation, seed: int, *, fault: bool = True) -> set[str]:
     """The properties that do not hold with the fault, or in its environment alone."""
-    schedule = None
     if mutation.schedule:
         schedule = replace(decode_schedule((SCHEDULES / mutation.schedule).read_text()), seed=seed)
+    else:
+        schedule = generate(seed, mutation.nodes, mutation.faults)
+    if not mutation.detector:
+        schedule = replace(schedule, totem=(*schedule.totem, ("silence", "0")))
     with planted(mutation, fault=fault):
         outcome = run_seed(seed, nodes=mutation.nodes, faults=mutation.faults, schedule=schedule)
     return {violation.property for violation in outcome.violations}
@@ -277,6 +283,7 @@ MUTATIONS = (
         seeds=300,
         faults=PRESETS["partitions"],
         nodes=(3, 5),
+        detector=False,
     ),
     Mutation(
         "no guard against the window's overflow",
@@ -344,7 +351,7 @@ MUTATIONS = (
         "_give",
         "lending.parked = lending.holding = False",
         "lending.parked = lending.parked and core.membership.ring.rep == core.me",
-        ("agreed order", *LOST),
+        ("no exception escapes", "agreed order", *LOST),
     ),
     Mutation(
         "a loan that comes twice is taken twice",
@@ -405,6 +412,7 @@ MUTATIONS = (
         "if membership.state not in (State.COMMIT, State.RECOVERY):",
         "if True:",
         STUCK,
+        detector=False,
     ),
     Mutation(
         "those who failed are proposed as members",
@@ -423,12 +431,14 @@ MUTATIONS = (
         STUCK,
     ),
     Mutation(
-        "a lone ring shows itself to nobody",
-        Ring,
-        "show",
-        "if packet is not None:",
+        "an idle ring shows itself to nobody",
+        totem.membership.showing,
+        "show_idle_ring",
+        "if membership.state is State.OPERATIONAL and membership.is_representative:",
         "if False:",
         STUCK,
+        schedule="planted/idle-rings.txt",
+        detector=False,
     ),
     Mutation(
         "a leave does not count while the ring that is proposed has its sender",
@@ -447,11 +457,11 @@ MUTATIONS = (
         ("leaves at once",),
     ),
     Mutation(
-        "the choice of who is left out depends on who chooses",
-        totem.detector.watch,
-        "_assess",
-        "votes.get(nodeid, 0) for",
-        "9 * (nodeid == core.me) for",
+        "both ends of a broken link are excluded",
+        totem.detector.blame,
+        "culprits",
+        "found.append(_worse(cut, ring, votes, paths))",
+        "found.extend(cut)\n        ring.remove(cut[0])",
         ("rest under a cut", "settles"),
         faults=PRESETS["cuts"],
         nodes=(5, 5),
@@ -708,7 +718,7 @@ MUTATIONS = (
         "begin_recovery",
         "self.recovery_window = Window()",
         "pass",
-        ("virtual synchrony", "one configuration", "agreed order", *LOST, *STUCK),
+        ("no exception escapes", "virtual synchrony", "one configuration", "agreed order", *LOST, *STUCK),
         seeds=300,
         faults=HARD,
     ),
@@ -852,6 +862,7 @@ MUTATIONS = (
         "self._survivors = self._activated & frozenset(transitional)",
         ("reasons", "same views"),
         seeds=300,
+        detector=False,
     ),
     Mutation(
         "join lists are ignored",
@@ -868,7 +879,7 @@ MUTATIONS = (
         "self._unsent_leaves[process.key] = process",
         "pass",
         ("only who is there", "same views"),
-        faults=PRESETS["programs"],
+        schedule="planted/programs-die-during-sync.txt",
     ),
     Mutation(
         "messages that are handed over together have the head of the first size",
