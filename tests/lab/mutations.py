@@ -18,13 +18,6 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
 import pytest
-import totemd.totem.detector.blame
-import totemd.totem.detector.grants
-import totemd.totem.detector.heartbeats
-import totemd.totem.detector.lease
-import totemd.totem.detector.quarantine
-import totemd.totem.detector.state
-import totemd.totem.detector.watch
 
 import totemd.files.catching_up
 import totemd.files.leases
@@ -49,6 +42,13 @@ import totemd.services.votequorum.electorate
 import totemd.services.votequorum.rules
 import totemd.services.votequorum.service
 import totemd.sync.engine
+import totemd.totem.detector.blame
+import totemd.totem.detector.grants
+import totemd.totem.detector.heartbeats
+import totemd.totem.detector.lease
+import totemd.totem.detector.quarantine
+import totemd.totem.detector.state
+import totemd.totem.detector.watch
 import totemd.totem.lending.direct
 import totemd.totem.lending.resting
 import totemd.totem.membership.commit
@@ -431,14 +431,13 @@ MUTATIONS = (
         STUCK,
     ),
     Mutation(
-        "an idle ring shows itself to nobody",
+        "a merge detect of another ring is ignored",
         totem.membership.showing,
-        "show_idle_ring",
-        "if membership.state is State.OPERATIONAL and membership.is_representative:",
-        "if False:",
+        "handle_merge_detect",
+        'handle_other_ring(core, sender, packet.ring, "merge detect", installed=True)',
+        "pass",
         STUCK,
         schedule="planted/idle-rings.txt",
-        detector=False,
     ),
     Mutation(
         "a leave does not count while the ring that is proposed has its sender",
@@ -661,7 +660,8 @@ MUTATIONS = (
         Ring,
         "machine_answered",
         "self._core.detector.hosts.answered(nodeid, has_daemon=has_daemon)",
-        "self._core.detector.hosts.answered(nodeid, has_daemon=has_daemon)\n    if not has_daemon:\n        grants.release(self._core, nodeid, self.ring.seq)",
+        "self._core.detector.hosts.answered(nodeid, has_daemon=has_daemon)\n"
+        "    if not has_daemon:\n        grants.release(self._core, nodeid, self.ring.seq)",
         OVERLAP,
         schedule="regressions/overlap-behind-rejecting-firewall.txt",
     ),
