@@ -12,13 +12,12 @@ import textwrap
 from collections.abc import Callable
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from math import inf
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
 import pytest
-import totemd.totem.detector.hearing
-import totemd.totem.detector.suspicion
 
 import totemd.files.catching_up
 import totemd.files.leases
@@ -33,6 +32,7 @@ import totemd.knet.link
 import totemd.knet.peer
 import totemd.node.host
 import totemd.node.nodelists
+import totemd.node.voting
 import totemd.services.changes.attempts
 import totemd.services.changes.majorities
 import totemd.services.changes.service
@@ -42,6 +42,13 @@ import totemd.services.votequorum.electorate
 import totemd.services.votequorum.rules
 import totemd.services.votequorum.service
 import totemd.sync.engine
+import totemd.totem.detector.blame
+import totemd.totem.detector.grants
+import totemd.totem.detector.heartbeats
+import totemd.totem.detector.lease
+import totemd.totem.detector.quarantine
+import totemd.totem.detector.state
+import totemd.totem.detector.watch
 import totemd.totem.lending.direct
 import totemd.totem.lending.resting
 import totemd.totem.membership.commit
@@ -50,6 +57,7 @@ import totemd.totem.membership.gather
 import totemd.totem.membership.install
 import totemd.totem.membership.last_will
 import totemd.totem.membership.recovery
+import totemd.totem.membership.showing
 import totemd.totem.membership.state
 import totemd.totem.membership.stored_number
 import totemd.totem.ordering.delivery
@@ -59,7 +67,9 @@ import totemd.totem.ordering.plain_messages
 import totemd.totem.ordering.token
 import totemd.totem.ring
 from totemd.sim.faults import PRESETS, Faults
+from totemd.sim.generate import generate
 from totemd.sim.run import run_seed
+from totemd.sim.schedule import decode_schedule
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -67,6 +77,9 @@ if TYPE_CHECKING:
 totem, groups, services = totemd.totem, totemd.groups, totemd.services
 Membership = totem.membership.state.Membership
 Ring = totem.ring.Ring
+Lease = totem.detector.lease.Lease
+
+SCHEDULES = Path(__file__).parents[1] / "sim"
 
 
 @dataclass(frozen=True)
@@ -85,6 +98,10 @@ class Mutation:
     nodes: tuple[int, int] = (2, 5)
     environment: Callable[[pytest.MonkeyPatch], None] | None = None
     """What makes the fault matter; it is no fault itself."""
+    schedule: str = ""
+    """A file in tests/sim that is played instead of generated schedules, for a fault that those seldom show."""
+    detector: bool = True
+    """False: play with `silence 0`, for a fault that the failure detector works around."""
 
     @property
     def package(self) -> str:
@@ -143,8 +160,14 @@ def planted(mutation: Mutation, *, fault: bool = True) -> Iterator[None]:
 
 def broken(mutation: Mutation, seed: int, *, fault: bool = True) -> set[str]:
     """The properties that do not hold with the fault, or in its environment alone."""
+    if mutation.schedule:
+        schedule = replace(decode_schedule((SCHEDULES / mutation.schedule).read_text()), seed=seed)
+    else:
+        schedule = generate(seed, mutation.nodes, mutation.faults)
+    if not mutation.detector:
+        schedule = replace(schedule, totem=(*schedule.totem, ("silence", "0")))
     with planted(mutation, fault=fault):
-        outcome = run_seed(seed, nodes=mutation.nodes, faults=mutation.faults)
+        outcome = run_seed(seed, nodes=mutation.nodes, faults=mutation.faults, schedule=schedule)
     return {violation.property for violation in outcome.violations}
 
 
@@ -175,6 +198,26 @@ def _not_held(patch: pytest.MonkeyPatch) -> None:
     mutated = rewritten(host.multicast, "after_sync=not node.sync.collecting", "after_sync=False")
     patch.setattr(host, "multicast", mutated)
 
+
+def _no_verdicts(patch: pytest.MonkeyPatch) -> None:
+    """The detector gives up nobody. Otherwise a node that is cut off ends its claim by installing its own ring."""
+    patch.setattr(totem.detector.watch, "_judge", lambda core, peers, late: inf)
+
+
+def _lease_alone(patch: pytest.MonkeyPatch) -> None:
+    """Nor does a majority wait for its grants to expire before it forms a ring: only the lease prevents an overlap."""
+    _no_verdicts(patch)
+    patch.setattr(totem.detector.grants, "waits_until", lambda core, candidates: -inf)
+
+
+def _token_defers_the_timer(patch: pytest.MonkeyPatch) -> None:
+    """A token that has waited during a stall resets the detector's overdue timer, which would check the lease too."""
+    detector = totem.detector.state.Detector
+    patch.setattr(detector, "note_progress", rewritten(detector.note_progress, " and now < self.deadline", ""))
+
+
+OVERLAP = ("no overlap",)
+CHANGE_OF_SIDES = "regressions/overlap-after-crash-and-change-of-sides.txt"
 
 HARD = Faults(
     loss_max=0.15, late_max=0.2, counts=(6, 14), partitions=4, crashes=4, pauses=2, losses=3, ghosts=2, chokes=2
@@ -240,6 +283,7 @@ MUTATIONS = (
         seeds=300,
         faults=PRESETS["partitions"],
         nodes=(3, 5),
+        detector=False,
     ),
     Mutation(
         "no guard against the window's overflow",
@@ -307,7 +351,7 @@ MUTATIONS = (
         "_give",
         "lending.parked = lending.holding = False",
         "lending.parked = lending.parked and core.membership.ring.rep == core.me",
-        ("agreed order", *LOST),
+        ("no exception escapes", "agreed order", *LOST),
     ),
     Mutation(
         "a loan that comes twice is taken twice",
@@ -368,6 +412,7 @@ MUTATIONS = (
         "if membership.state not in (State.COMMIT, State.RECOVERY):",
         "if True:",
         STUCK,
+        detector=False,
     ),
     Mutation(
         "those who failed are proposed as members",
@@ -379,19 +424,20 @@ MUTATIONS = (
     ),
     Mutation(
         "another ring that is heard is not met",
-        Ring,
-        "_foreign",
-        "if core.membership.state not in (State.OPERATIONAL, State.GATHER) or sender in core.membership.barred:",
+        totem.membership.showing,
+        "handle_other_ring",
+        "if membership.state not in (State.OPERATIONAL, State.GATHER) or sender in membership.barred:",
         "if True:",
         STUCK,
     ),
     Mutation(
-        "a lone ring shows itself to nobody",
-        Ring,
-        "show",
-        "if packet is not None:",
-        "if False:",
+        "a merge detect of another ring is ignored",
+        totem.membership.showing,
+        "handle_merge_detect",
+        'handle_other_ring(core, sender, packet.ring, "merge detect", installed=True)',
+        "pass",
         STUCK,
+        schedule="planted/idle-rings.txt",
     ),
     Mutation(
         "a leave does not count while the ring that is proposed has its sender",
@@ -410,11 +456,11 @@ MUTATIONS = (
         ("leaves at once",),
     ),
     Mutation(
-        "the choice of who is left out depends on who chooses",
-        totem.detector.hearing.Hearing,
-        "_split",
-        "found = rings(votes,",
-        "found = rings(votes | {self._me: 9},",
+        "both ends of a broken link are excluded",
+        totem.detector.blame,
+        "culprits",
+        "found.append(_worse(cut, ring, votes, paths))",
+        "found.extend(cut)\n        ring.remove(cut[0])",
         ("rest under a cut", "settles"),
         faults=PRESETS["cuts"],
         nodes=(5, 5),
@@ -428,55 +474,224 @@ MUTATIONS = (
         ("last wills",),
         faults=PRESETS["wills"],
     ),
+    # The ring: failure detection
     Mutation(
-        "a daemon that stands still is given up like a machine that is off",
-        totem.detector.suspicion,
-        "_judge",
-        "elif Sign.ANSWERS in signs or Sign.SILENT not in signs:",
-        "elif False:",
+        "a stalled daemon is given up like a host that is off",
+        totem.detector.watch,
+        "_down_at",
+        "if hinted or detector.hosts.has_stalled_daemon(nodeid):",
+        "if False:",
         ("healthy nodes stay",),
-        faults=PRESETS["machines"],
-        nodes=(3, 5),
-    ),
-    Mutation(
-        "a node that is cut off goes on claiming quorum",
-        totem.detector.suspicion,
-        "look",
-        "core.reach(suspicion.counted_on)",
-        "pass",
-        ("no overlap",),
-        faults=PRESETS["machines"],
-        nodes=(3, 5),
-    ),
-    Mutation(
-        "a node that is cut off claims quorum for as long as any member has announced a pause",
-        totem.detector.suspicion,
-        "look",
-        "min((detector.pauses.get(nodeid, 0.0) for nodeid in _silent(core)), default=0.0)",
-        "max(detector.pauses.values(), default=0.0)",
-        ("no overlap",),
         faults=PRESETS["machines"],
         nodes=(3, 5),
     ),
     Mutation(
         "an announced pause is not waited for",
-        totem.detector.suspicion,
-        "waited_for_until",
-        "max(silent_until, paused_until)",
-        "silent_until",
+        totem.detector.grants,
+        "expect_pause",
+        "core.now + seconds",
+        "core.now",
         ("healthy nodes stay",),
         faults=PRESETS["machines"],
         nodes=(3, 5),
     ),
     Mutation(
-        "a machine that is off is waited for like a daemon that stands still",
-        totem.detector.suspicion,
-        "_judge",
-        "gone_at = max(gone_at, waited_for_until(core, nodeid, silent_since + suspicion.silence_s))",
-        "return inf",
+        "a host that is off is waited for like a stalled daemon",
+        totem.detector.watch,
+        "_down_at",
+        "if hinted or detector.hosts.has_stalled_daemon(nodeid):",
+        "if True:",
         ("gone in time",),
         faults=PRESETS["machines"],
         nodes=(3, 5),
+    ),
+    # The ring: the quorum lease
+    Mutation(
+        "the holder counts expired grants",
+        Lease,
+        "granted",
+        " if until > now}",
+        "}",
+        OVERLAP,
+        schedule="planted/cut-off.txt",
+        environment=_no_verdicts,
+    ),
+    Mutation(
+        "the holder does not allow for clock drift",
+        Lease,
+        "_hold",
+        " * (1 - DRIFT)",
+        "",
+        OVERLAP,
+        schedule="planted/slow-clock.txt",
+    ),
+    Mutation(
+        "the holder counts a heartbeat's grant from its receipt",
+        totem.detector.heartbeats,
+        "_take_own_report",
+        "heartbeat.ring.seq, sent_at,",
+        "heartbeat.ring.seq, core.now,",
+        OVERLAP,
+        schedule="planted/late-grants.txt",
+    ),
+    Mutation(
+        "the holder counts the token's grants from its receipt",
+        Lease,
+        "token_arrived",
+        "self.lap_begun_at = self._passed_at",
+        "self.lap_begun_at = now",
+        OVERLAP,
+        schedule="planted/late-grants.txt",
+    ),
+    Mutation(
+        "the holder counts a node that it has given up",
+        totem.detector.grants,
+        "report",
+        "lease.renounce(nodeid)",
+        "pass",
+        OVERLAP,
+        schedule="planted/gives-up-the-majority.txt",
+    ),
+    Mutation(
+        "the holder counts withheld votes",
+        Lease,
+        "granted",
+        " - self.withheld",
+        "",
+        OVERLAP,
+        schedule=CHANGE_OF_SIDES,
+    ),
+    Mutation(
+        "a lease that lapses while a ring forms is not forfeited",
+        Lease,
+        "forfeit",
+        "self.forfeited = True",
+        "pass",
+        OVERLAP,
+        schedule="planted/returns-from-an-old-ring.txt",
+        environment=_lease_alone,
+    ),
+    Mutation(
+        "the lease is not checked after a stall",
+        Ring,
+        "check_lease",
+        "if now >= core.detector.lease_deadline:",
+        "if False:",
+        OVERLAP,
+        schedule="planted/wakes-with-a-token.txt",
+        environment=_token_defers_the_timer,
+    ),
+    Mutation(
+        "the grantor grants while it owes its vote outside the ring",
+        Lease,
+        "grant",
+        " or self._withholds(now)",
+        "",
+        OVERLAP,
+        schedule=CHANGE_OF_SIDES,
+    ),
+    Mutation(
+        "the grantor does not mark its vote as withheld",
+        totem.membership.commit,
+        "_fill_in_lease",
+        "own |= LEASE_WITHHELD",
+        "pass",
+        OVERLAP,
+        schedule=CHANGE_OF_SIDES,
+    ),
+    Mutation(
+        "the grantor releases outsiders without a majority of other grants",
+        totem.detector.grants,
+        "report",
+        " and detector.is_majority(granted)",
+        "",
+        OVERLAP,
+        schedule=CHANGE_OF_SIDES,
+    ),
+    Mutation(
+        "grants are forgotten at a restart",
+        Lease,
+        "restarted",
+        "self._promise(nodeid, until, ring_seq)",
+        "pass",
+        OVERLAP,
+        schedule=CHANGE_OF_SIDES,
+    ),
+    Mutation(
+        "the stored bound is ignored at a restart",
+        totemd.node.voting.NodeVoting,
+        "start",
+        "max(self._stored_s, node.configuration.totem.silence_s)",
+        "node.configuration.totem.silence_s",
+        OVERLAP,
+        schedule="planted/restart-during-pause.txt",
+        environment=_no_verdicts,
+    ),
+    Mutation(
+        "a pause is granted before its bound is stored",
+        totem.detector.grants,
+        "length_s",
+        "detector.stored_bound_s - detector.timing.timeout_s",
+        "inf",
+        OVERLAP,
+        schedule="planted/pause-not-stored.txt",
+        environment=_no_verdicts,
+    ),
+    Mutation(
+        "a stale release counts",
+        Lease,
+        "release",
+        "ring_seq < self._given[holder][1]",
+        "False",
+        OVERLAP,
+        schedule="planted/deaf-and-excluded.txt",
+    ),
+    Mutation(
+        "the token's rest is overstated",
+        totem.lending.resting,
+        "_made_anew",
+        "(core.now - lending.kept_at)",
+        "2 * (core.now - lending.kept_at)",
+        OVERLAP,
+        schedule="planted/representative-dies.txt",
+    ),
+    Mutation(
+        "an ICMP refusal releases a grant",
+        Ring,
+        "machine_answered",
+        "self._core.detector.hosts.answered(nodeid, has_daemon=has_daemon)",
+        "self._core.detector.hosts.answered(nodeid, has_daemon=has_daemon)\n"
+        "    if not has_daemon:\n        grants.release(self._core, nodeid, self.ring.seq)",
+        OVERLAP,
+        schedule="regressions/overlap-behind-rejecting-firewall.txt",
+    ),
+    # The ring: quarantine
+    Mutation(
+        "a node that fails repeatedly never has to wait",
+        totem.detector.quarantine.Quarantine,
+        "strike",
+        "case.strikes += 1",
+        "return",
+        ("healthy majority",),
+        schedule="planted/flapping-passes-probation.txt",
+    ),
+    Mutation(
+        "the higher id is blamed, whatever the evidence",
+        totem.detector.blame,
+        "_worse",
+        "others = ring.difference(cut)",
+        "return max(cut)",
+        ("healthy majority",),
+        schedule="planted/lowest-id-is-sick.txt",
+    ),
+    Mutation(
+        "no probe has the full size",
+        totem.detector.heartbeats,
+        "_send_probe",
+        "0 if link.probes_sent % 2 else full",
+        "0",
+        ("healthy majority",),
+        schedule="regressions/mtu-black-hole-repeats-recovery.txt",
     ),
     # The ring: recovery
     Mutation(
@@ -503,7 +718,7 @@ MUTATIONS = (
         "begin_recovery",
         "self.recovery_window = Window()",
         "pass",
-        ("virtual synchrony", "one configuration", "agreed order", *LOST, *STUCK),
+        ("no exception escapes", "virtual synchrony", "one configuration", "agreed order", *LOST, *STUCK),
         seeds=300,
         faults=HARD,
     ),
@@ -647,6 +862,7 @@ MUTATIONS = (
         "self._survivors = self._activated & frozenset(transitional)",
         ("reasons", "same views"),
         seeds=300,
+        detector=False,
     ),
     Mutation(
         "join lists are ignored",
@@ -663,7 +879,7 @@ MUTATIONS = (
         "self._unsent_leaves[process.key] = process",
         "pass",
         ("only who is there", "same views"),
-        faults=PRESETS["programs"],
+        schedule="planted/programs-die-during-sync.txt",
     ),
     Mutation(
         "messages that are handed over together have the head of the first size",
