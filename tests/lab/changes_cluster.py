@@ -112,6 +112,9 @@ class FakeEnvironment:
     def configuration(self) -> Configuration:
         return self.active
 
+    def taken_out(self) -> None:
+        pass
+
     def form_ring(self, cause: Cause) -> None:
         self.rings_wanted += 1
 

@@ -47,6 +47,8 @@ class Gate:
         """Told what a known node states of its nodelist, which may change who is let in."""
         self.on_kept_out: Callable[[NodeId], None] = _nobody
         """Told of a known node that is not let in."""
+        self.on_unlisted_join: Callable[[Join], None] = _nobody
+        """Gets the joins and leaves of a node that was taken out, before they are dropped: they may release grants."""
         self.on_beat: Callable[[Beat], None] = _nobody
         """Gets the beats, which the ring knows nothing of."""
         self.on_whisper: Callable[[Whisper], None] = _nobody
@@ -111,6 +113,8 @@ class Gate:
         claimed = packet.system_from if isinstance(packet, _ORIGINATED) else packet.sender
         if claimed == self._me and node in (self._me, None):
             return None
+        if isinstance(packet, Join) and known == claimed and claimed not in self._may_join:
+            self.on_unlisted_join(packet)
         if isinstance(packet, _STATING) and packet.nodelist and known in (claimed, None):
             self.on_nodelist(claimed, packet.nodelist)
             node = self.node_of(sender)

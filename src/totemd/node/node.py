@@ -82,6 +82,9 @@ if TYPE_CHECKING:
     from totemd.services.changes.service import ReplicatedConfiguration
     from totemd.services.link_trials import LinkTrials
 
+RENOUNCE_S = 0.08
+"""How long a member that was taken out of the nodelist is still heard in an encrypted ring."""
+
 _NOTHING_STORED: Mapping[str, bytes] = {}
 
 
@@ -270,6 +273,7 @@ class Node:
         self.nodelists = Nodelists(self, self._nodelists_agree)
         self.gate.on_nodelist = self.nodelists.heard
         self.gate.on_kept_out = self.nodelists.refused
+        self.gate.on_unlisted_join = lambda join: self.ring.note_release(join, self.now)
         self.qb = QbSessions(self.api, self)
         publish_services(self.cmap, self.services.values(), self.traffic)
         if self.knet is None:
@@ -398,6 +402,7 @@ class Node:
     def set_time(self, now: float) -> None:
         """What follows is handled now: clients of the front `qb` speak to its sessions directly."""
         self.now = now
+        self.ring.check_lease(now)
 
     def open_session(self, credentials: Credentials, now: float) -> Session:
         """A client connected to the native socket."""
@@ -411,7 +416,7 @@ class Node:
 
     def session_receive(self, session: Session, data: bytes, now: float) -> None:
         """A client sent `data`; empty: handle more of what it sent before."""
-        self.now = now
+        self.set_time(now)
         if data:
             session.receive(data)
         else:
@@ -548,7 +553,11 @@ class Node:
         came = listed - {node.nodeid for node in before.nodes}
         members = () if self.membership is None else self.membership.members
         self.gate.configure(configuration, () if at_once else members)
-        self.envelope.configure(configuration)
+        if not at_once and not came and self.ring.notices_silence and not listed.issuperset(members):
+            # A member that is taken out gives back its grants first, and an encrypted ring would drop that packet.
+            self.timers.set("taken out", self.now + RENOUNCE_S, self._go_on_without_unlisted)
+        else:
+            self.envelope.configure(configuration)
         if came:
             # Each may have refused the other before.
             self.envelope.start(self.now)
@@ -560,6 +569,13 @@ class Node:
         else:
             # The ring may be delivering just now.
             self.timers.set("nodelist", self.now, lambda: self.ring.exclude(barred, self.now))
+
+    def _go_on_without_unlisted(self) -> None:
+        configuration = self.nodelists.in_force
+        self.envelope.configure(configuration)
+        unlisted = tuple([nodeid for nodeid in self.ring.members if configuration.node(nodeid) is None])
+        if unlisted and self.changes is not None:
+            self.ring.gather_again(Cause(CauseKind.UNLISTED, unlisted), self.now)
 
     def multicast_to_services(self, message: bytes) -> bool:
         """Queue a service's message after the synchronization; False: the queue is full now."""

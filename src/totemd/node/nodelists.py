@@ -444,9 +444,12 @@ class Nodelists:
         return 2 * sum(left.get(member, 0) for member in self._members) > sum(left.values())
 
     def _use_agreed(self) -> None:
-        self._choose()
         node = self._node
         gone = set(self._members) - set(_ids(self._ring_nodes))
+        if node.nodeid in gone:
+            # Now, while packets still go to the others: they would wait for the grants to expire.
+            node.ring.renounce_grants(node.now)
+        self._choose()
         if gone:
             # It gets no token any more, or is not heard: the others need not wait for one that it has.
             node.timers.set(_TAKEN_OUT, node.now + TAKEN_OUT_S, self._leave_behind)
@@ -458,8 +461,9 @@ class Nodelists:
         """Form a ring without members that were taken out."""
         node = self._node
         gone = set(self._members) - set(_ids(self._ring_nodes))
-        if gone:
-            node.ring.gather_again(Cause(CauseKind.UNLISTED, tuple(sorted(gone))), node.now)
+        if gone or node.ring.core.detector.renounced:
+            # A node that is listed again needs a new ring to be granted leases.
+            node.ring.gather_again(Cause(CauseKind.UNLISTED, tuple(sorted(gone or {node.nodeid}))), node.now)
 
     def _choose(self, *, at_once: bool = False) -> None:
         """Find out anew who may be in the ring."""

@@ -77,6 +77,9 @@ class Replication:
         node.ring.gather_again(cause, node.now)
         node.envelope.start(node.now)
 
+    def taken_out(self) -> None:
+        self._node.ring.renounce_grants(self._node.now)
+
     def quorate(self) -> bool:
         return self._node.has_quorum
 

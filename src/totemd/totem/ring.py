@@ -225,6 +225,20 @@ class Ring:
             gather.enter_gather(core, cause)
             self._run_loopback()
 
+    def renounce_grants(self, now: float) -> None:
+        """Give back all grants of this ring, which is about to go on without this node."""
+        core = self._core
+        core.now = now
+        if not core.membership.has_left:
+            heartbeats.renounce_all(core)
+
+    def note_release(self, join: Join, now: float) -> None:
+        """Take a join or leave of a node that may not be in the ring only as a release of this node's grant."""
+        core = self._core
+        core.now = now
+        if not core.membership.has_left:
+            gather.note_release(core, join)
+
     def hand_will_over(self) -> None:
         """Once more, for it has to be sealed anew."""
         if self._core.membership.will is not None:

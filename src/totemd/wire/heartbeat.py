@@ -21,6 +21,8 @@ STALLED: Final = 8
 """The sender's ring makes no progress."""
 SHORTENS: Final = 16
 """The sender counts on no earlier grant for longer than a lease from now: an announced pause was cut short."""
+RENOUNCES: Final = 32
+"""The sender counts on no grant of this ring any more: it was taken out of the nodelist."""
 
 # Flags of a report about a peer
 PROBING: Final = 1

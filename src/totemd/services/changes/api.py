@@ -55,6 +55,9 @@ class Environment(Protocol):
     def form_ring(self, cause: Cause) -> None:
         """Have the ring formed anew."""
 
+    def taken_out(self) -> None:
+        """Give up quorum at once: this node is no longer in the cluster."""
+
     def quorate(self) -> bool:
         """Whether this node's component has quorum."""
 

@@ -259,6 +259,7 @@ class ChangeStore:
     def end(self, change: Change) -> None:
         """This node is not in the nodelist of `change`: it has no part in the cluster any more."""
         self.gone = True
+        self._environment.taken_out()
         verb = "has left" if change.kind == "leave" else "was taken out of"
         by = f" by {clipped(change.who)}" if change.who else ""
         self._host.shut_down(f"this node {verb} the cluster{by} (configuration version {change.version})")

@@ -51,7 +51,7 @@ def report(core: Core) -> None:
 def may_grant(core: Core, holder: NodeId) -> bool:
     """Whether a member is still in this node's view: one that is being excluded gets no further grants."""
     membership = core.membership
-    return membership.state is State.OPERATIONAL or (holder in membership.proc and holder not in membership.failed)
+    return holder in membership.proc and holder not in membership.failed
 
 
 def length_s(core: Core, holder: NodeId, asked_at: float) -> float:

@@ -28,6 +28,8 @@ def send(core: Core, flags: int, about: Collection[NodeId], probed: Collection[N
     detector.sent[detector.number] = detector.sent_at = now
     if len(detector.sent) > SENT_MAX:
         del detector.sent[next(iter(detector.sent))]
+    if detector.renounced:
+        flags |= wire.RENOUNCES
     if now < detector.shorten_until:
         flags |= wire.SHORTENS
         detector.lease.truncate(now, detector.timing.lease_s)
@@ -46,6 +48,16 @@ def send(core: Core, flags: int, about: Collection[NodeId], probed: Collection[N
         core.broadcast(encode_heartbeat(heartbeat), to_self=False)
 
 
+def renounce_all(core: Core) -> None:
+    """Stop counting on the other members for the rest of this ring, and tell them."""
+    if core.detector.guards:
+        for nodeid in core.detector.lease.members:
+            core.detector.lease.renounce(nodeid)
+        core.detector.renounced = True
+        grants.report(core)
+        send(core, 0, (), ())
+
+
 def _send_probe(core: Core, nodeid: NodeId, link: Link) -> None:
     if core.membership.silent:
         return
@@ -60,7 +72,8 @@ def _report(core: Core, nodeid: NodeId, link: Link, flags: int) -> PeerReport:
     if (now - link.heartbeat_at) * 1000 < U16_MAX:
         echo, held_ms = link.heartbeats.newest, max(0, int((now - link.heartbeat_at) * 1000))
         length_s = grants.length_s(core, nodeid, link.heartbeat_at)
-        if grants.may_grant(core, nodeid) and detector.lease.grant(nodeid, link.heartbeat_at + length_s, now):
+        may_grant = link.wants_grant and grants.may_grant(core, nodeid)
+        if may_grant and detector.lease.grant(nodeid, link.heartbeat_at + length_s, now):
             grant_ms = int(length_s * 1000)
     if link.carries(full_size=False) and link.carries(full_size=True):
         flags |= wire.PROBED
@@ -89,12 +102,13 @@ def receive(core: Core, heartbeat: Heartbeat) -> None:
     if link.heartbeats.note(heartbeat.number, arrived=True):
         link.heartbeat_at, link.reports = now, {}
         link.operational = bool(heartbeat.flags & wire.OPERATIONAL)
+        link.wants_grant = not heartbeat.flags & wire.RENOUNCES
         if heartbeat.flags & wire.SHORTENS and heartbeat.ring == detector.ring:
             detector.lease.shorten(sender, heartbeat.ring.seq, now + detector.timing.lease_s)
     elif heartbeat.number != link.heartbeats.newest:
         return
     # Each ring that the sender has installed with this node in it has renewed the promise.
-    grants.release(core, sender, heartbeat.ring.seq - 1)
+    grants.release(core, sender, heartbeat.ring.seq - (0 if heartbeat.flags & wire.RENOUNCES else 1))
     listed = detector.voting.votes()
     for report in heartbeat.reports:
         if report.nodeid in listed:

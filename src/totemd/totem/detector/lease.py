@@ -131,6 +131,8 @@ class Lease:
         if holder in self._given and ring_seq < self._given[holder][1]:
             return False
         self._given.pop(holder, None)
+        if ring_seq >= self._token_ring_seq:
+            self._token_members = tuple([nodeid for nodeid in self._token_members if nodeid != holder])
         return True
 
     def shorten(self, holder: NodeId, ring_seq: int, until: float) -> None:

@@ -83,6 +83,7 @@ class Link:
         """When this node sent the newest heartbeat that the peer has echoed."""
         self.asked_since = inf
         """Since when it has been asked for heartbeats; inf while it is not."""
+        self.wants_grant = True
         self.operational = False
         """Whether its newest heartbeat was sent from an installed ring, not while one was formed."""
         self.round_trip_s = 0.0

@@ -88,7 +88,7 @@ def ring_installed(core: Core) -> None:
     detector.lease.install(members, membership.ring.seq, membership.trans, membership.tried_withheld)
     detector.pauses = {nodeid: until for nodeid, until in detector.pauses.items() if nodeid in members and until > now}
     detector.marks = {nodeid: marks for nodeid, marks in detector.marks.items() if nodeid in membership.trans}
-    detector.gone, detector.suspects = set(), []
+    detector.gone, detector.suspects, detector.renounced = set(), [], False
     listed = detector.voting.votes()
     detector.links = {nodeid: link for nodeid, link in detector.links.items() if nodeid in listed}
     detector.progress_at = now

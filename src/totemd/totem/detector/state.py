@@ -77,6 +77,8 @@ class Detector:
         """Since when this node's grants cover the announced pauses."""
         self.shorten_until = -inf
         """Until when heartbeats give back the longer grants of a pause that was cut short."""
+        self.renounced = False
+        """Whether this node has given back all grants of the ring."""
         self.gone: set[NodeId] = set()
         """Members whose leave or last will has released this node's grant."""
         # The lease

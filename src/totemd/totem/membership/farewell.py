@@ -11,7 +11,7 @@ from totemd.ids import NodeId
 from totemd.totem.core import Core
 from totemd.totem.membership.commit import RING_SEQ_STEP
 from totemd.totem.membership.last_will import counts, encode_leave, renew_will
-from totemd.wire.packets import Join, Packet
+from totemd.wire.packets import JOIN_WAITS, Join, Packet
 
 ANSWER_S: Final = 0.01
 """How long an answer to the first farewell may take; to each further one twice as long as to the one before."""
@@ -45,6 +45,9 @@ class Farewell:
             # It goes, too, and perhaps has told nobody of us.
             self._unheard.discard(sender)
             self._heard.discard(sender)
+        elif packet.flags & JOIN_WAITS:
+            # It may know of the leave only from others, and wait for this node's grant to expire.
+            return
         elif core.me in packet.failed_list or core.me not in packet.proc_list:
             self._unheard.discard(sender)
             self._heard.add(sender)

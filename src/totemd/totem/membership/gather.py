@@ -228,12 +228,17 @@ def handle_join(core: Core, join: Join) -> None:
         _commit_if_agreed(core)
 
 
+def note_release(core: Core, join: Join) -> None:
+    """End the promise to the sender of a leave, or of a join that has given this node up."""
+    if join.is_leave or core.me in join.failed_list:
+        grants.release(core, join.system_from, join.ring_seq, gone=join.is_leave)
+        resume(core)
+
+
 def _note_sender(core: Core, join: Join) -> bool:
     """Tell the detector what another node's join or leave shows. Return False if the sender is kept in quarantine."""
     membership, sender = core.membership, join.system_from
-    if join.is_leave or core.me in join.failed_list:
-        grants.release(core, sender, join.ring_seq, gone=join.is_leave)
-        resume(core)
+    note_release(core, join)
     if join.is_leave:
         return True
     heartbeats.note_heard(core, sender)
