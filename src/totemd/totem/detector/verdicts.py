@@ -1,0 +1,159 @@
+"""When nodes are given up (protocol/, chapters "Failure detection" and "Quarantine").
+
+There are three verdicts, in any state of the ring:
+
+    isolated  this node's lease has lapsed: it goes on with those that still answer
+    down      nobody has heard a node for the length of a lease
+    sick      a node has caused several stalls, by the measurements of its links
+"""
+
+from collections.abc import Collection
+from math import inf
+from typing import Final
+
+from totemd.ids import NodeId
+from totemd.totem.causes import Cause, CauseKind
+from totemd.totem.core import Core
+from totemd.totem.detector import blame, evidence
+from totemd.totem.detector.lease import DRIFT
+from totemd.totem.detector.quarantine import Reason
+from totemd.totem.membership import gather
+from totemd.wire import heartbeat as wire
+from totemd.wire.heartbeat import Condition
+
+MARKS: Final = 3
+"""A node is sick when it has been found to cause a stall so many times. They are half a failure timeout apart within
+one stall, so a single outage shorter than the failure timeout is never enough."""
+MEASURE_TIMEOUTS: Final = 5
+"""For so many failure timeouts after a stall, links are measured."""
+PATIENCE_LEASES: Final = 3
+"""Totem's own timers are held up for so many leases at most, beyond the longest wait for a silent node."""
+
+
+def _contacts(core: Core) -> dict[NodeId, float]:
+    """Return until when this node is in touch with each member that it has not given up: as long as a grant lasts,
+    whether the member makes one or withholds its vote."""
+    detector = core.detector
+    length_s = detector.timing.lease_s * (1 - DRIFT)
+    return {
+        nodeid: max(until, detector.link(nodeid, core.now).answered_at + length_s)
+        for nodeid, until in detector.lease.held_until().items()
+        if nodeid not in core.membership.failed
+    }
+
+
+def loses_quorum_by(core: Core, time: float) -> bool:
+    """Whether the ring has the votes for quorum, and this node is out of touch with too many of them at `time`."""
+    contacts = _contacts(core)
+    left = [nodeid for nodeid, until in contacts.items() if until > time]
+    voting = core.detector.voting
+    return len(left) < len(contacts) and not voting.suffice([core.me, *left]) and voting.suffice(core.membership.memb)
+
+
+def judge(core: Core, peers: list[NodeId], *, late: bool) -> float:
+    """Give up nodes if it is time to. Return when a verdict is due next, if only time is missing."""
+    detector, now = core.detector, core.now
+    answering = evidence.responsive(core, peers)
+    lost = [nodeid for nodeid in peers if nodeid not in answering]
+    if lost and loses_quorum_by(core, now):
+        core.log("warning", f"isolated: the quorum lease has lapsed, no answer from node {_listed(lost)}")
+        gather.give_up(core, Cause(CauseKind.ISOLATED, tuple(lost)), unilateral=True)
+        return inf
+    again = min([until for until in _contacts(core).values() if until > now], default=inf)
+    if not late:
+        return again
+    silent = [nodeid for nodeid in peers if evidence.is_silent_to_all(core, nodeid, peers)]
+    down_at = {nodeid: _down_at(core, nodeid, answering) for nodeid in silent}
+    down = [nodeid for nodeid in silent if down_at[nodeid] <= now]
+    if down:
+        core.log("warning", f"node {_listed(down)} is down: not heard for {now - detector.progress_at:.1f} s")
+        give_up(core, Cause(CauseKind.SILENT, tuple(down)))
+        return now
+    if silent:
+        detector.suspects = silent
+    timing = detector.timing
+    if now >= detector.progress_at + timing.stall_s:
+        detector.measure_until = now + MEASURE_TIMEOUTS * timing.timeout_s
+    # An outage counts against a node only if it outlasts the failure timeout.
+    first_at = detector.progress_at + (timing.timeout_s + timing.interval_s / 2 if silent else timing.stall_s)
+    if now >= max(first_at, detector.assessed_at + timing.timeout_s / 2):
+        detector.assessed_at = now
+        _assess(core, peers, silent)
+    return min(again, max(first_at, detector.assessed_at + timing.timeout_s / 2), *down_at.values())
+
+
+def give_up(core: Core, cause: Cause) -> None:
+    """Go on without the nodes of `cause`. Others follow only if this node is in touch with a majority of the rest."""
+    rest = [nodeid for nodeid in evidence.peers(core) if nodeid not in cause.nodes]
+    backed = core.detector.is_majority([core.me, *evidence.responsive(core, rest)])
+    gather.give_up(core, cause, unilateral=bool(core.detector.lease.members) and not backed)
+
+
+def _down_at(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> float:
+    """Return when a silent node is given up. A stalled daemon on a running host gets as long as corosync gives it."""
+    detector, timing = core.detector, core.detector.timing
+    reports = [evidence.report_of(core, witness, nodeid) for witness in witnesses if witness != nodeid]
+    if any(report is None or report.condition != Condition.SILENT for report in reports):
+        return inf
+    heard_at = detector.link(nodeid, core.now).heard_at
+    at = max(detector.lease.promised_until(nodeid), max(heard_at, detector.pauses.get(nodeid, -inf)) + timing.lease_s)
+    hinted = any(report is not None and report.flags & wire.HOST_ANSWERS for report in reports)
+    if hinted or detector.hosts.has_stalled_daemon(nodeid):
+        at = max(at, max(heard_at, detector.visited_at) + _stalled_daemon_s(core))
+    return at
+
+
+def _stalled_daemon_s(core: Core) -> float:
+    return core.parameters.token_timeout_s + core.parameters.consensus_timeout_s
+
+
+def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
+    """Find the nodes that cause the stall, and give up those that have done so too often."""
+    detector, now, timing = core.detector, core.now, core.detector.timing
+    measured = evidence.paths(core, peers)
+    votes = detector.voting.votes()
+    culprits = silent or blame.culprits({nodeid: votes.get(nodeid, 0) for nodeid in (core.me, *peers)}, measured)
+    rest = [nodeid for nodeid in gather.candidates(core) if nodeid not in culprits]
+    # A sick node whose vote is needed stays, unless no ring can work with it at all.
+    hopeless = all(evidence.reason_for(nodeid, measured) is Reason.UNICAST for nodeid in culprits)
+    if not detector.is_majority(rest) and detector.is_majority([*rest, *culprits]) and not hopeless:
+        detector.suspects = silent
+        return
+    # A node that does not hear another lacks its report, and leaves the verdict to those that have it.
+    unheard = [nodeid for nodeid in peers if detector.link(nodeid, now).is_silent(now, timing)]
+    detector.suspects = culprits or (unheard if len(unheard) < len(peers) else [])
+    sick = [nodeid for nodeid in culprits if _mark(core, nodeid, is_silent=bool(silent)) >= MARKS]
+    # Nodes without a faulty link hear everybody's reports, so they decide if there are any.
+    involved = {nodeid for cut, path in measured.items() if path.is_faulty for nodeid in cut}
+    if sick and core.me in rest and (core.me not in involved or involved.issuperset(rest)):
+        reasons = ", ".join([evidence.reason_for(nodeid, measured).value for nodeid in sick])
+        core.log("warning", f"node {_listed(sick)} keeps stalling the ring ({reasons}); going on without it")
+        give_up(core, Cause(CauseKind.SICK, tuple(sick)))
+
+
+def _mark(core: Core, nodeid: NodeId, *, is_silent: bool) -> int:
+    """Hold a stall against a node, and return its recent marks. One silence counts once, an announced pause never."""
+    detector, now = core.detector, core.now
+    marks = detector.marks[nodeid] = detector.recent_marks(nodeid, now)
+    if now < detector.pauses.get(nodeid, -inf):
+        return 0
+    heard_at = max(detector.link(nodeid, now).heard_at, detector.visited_at)
+    if not (is_silent and marks and marks[-1][0] > heard_at):
+        marks.append((now, is_silent))
+    return len(marks)
+
+
+def postpones(core: Core) -> bool:
+    """Whether the token and consensus timers have to wait: the detector knows the cause of the stall and will act."""
+    detector = core.detector
+    if not detector.lease.members:
+        return False
+    is_early = core.now < detector.progress_at + detector.timing.lease_s or core.now < detector.judge_after
+    waits = core.membership.waiting or core.now - core.membership.waited_at < detector.timing.lease_s
+    since = max(detector.progress_at, max(detector.pauses.values(), default=-inf))
+    patient_until = since + _stalled_daemon_s(core) + PATIENCE_LEASES * detector.timing.lease_s
+    return is_early or waits or (bool(detector.suspects) and core.now < patient_until)
+
+
+def _listed(nodes: Collection[NodeId]) -> str:
+    return ", ".join(map(str, nodes))
