@@ -213,7 +213,7 @@ def test_the_way_back(machines: Machines) -> None:
     wait_until(lambda: all(is_whole(machine) for machine in nodes), 20, machines.log_tails())
     assert [machine.config.read_bytes() for machine in nodes] == files
     assert [{path.name for path in machine.state.iterdir()} for machine in nodes] == [
-        {f"ringid_{number}", f"history_{number}", f"history_{number}_others"} for number in (1, 2, 3)
+        {f"ringid_{number}", f"history_{number}", f"history_{number}_others", "lease_bound"} for number in (1, 2, 3)
     ]
     assert not any(machine.key.exists() for machine in nodes)
 

@@ -25,15 +25,15 @@ def warnings(node: Node) -> set[tuple[str, tuple[int, ...]]]:
 
 
 @pytest.mark.parametrize(
-    ("nodes", "deaf", "said"),
+    ("nodes", "deaf", "said", "unknown"),
     [
-        (3, {1: 3, 3: 1}, {(DEAF, (3, 1)), (UNHEARD, (3, 1))}),
-        (5, {3: 2}, {(DEAF, (3, 2))}),
+        (3, {1: 3, 3: 1}, {(DEAF, (3, 1)), (UNHEARD, (3, 1))}, {1: (DEAF, (3, 1)), 3: (UNHEARD, (3, 1))}),
+        (5, {3: 2}, {(DEAF, (3, 2))}, {}),
     ],
     ids=["neither hears the other", "one way"],
 )
 def test_one_node_stays_out_while_a_link_is_cut(
-    make_lab: LabMaker, nodes: int, deaf: dict[int, int], said: set[tuple[str, tuple[int, ...]]]
+    make_lab: LabMaker, nodes: int, deaf: dict[int, int], said: set[tuple], unknown: dict[int, tuple]
 ) -> None:
     lab = make_lab("T" * nodes, SETTINGS)
     lab.start()
@@ -45,7 +45,9 @@ def test_one_node_stays_out_while_a_link_is_cut(
     assert ring.quorate, lab.describe()
     time.sleep(STAYS_S)
     assert [node.view() for node in others] == [ring] * len(others), lab.describe()
-    assert [warnings(node) for node in lab.nodes] == [said] * nodes
+    # The ends of a link that is cut both ways know only what they do not hear themselves.
+    expected = [{one for one in said if one != unknown.get(node.nodeid)} for node in lab.nodes]
+    assert [warnings(node) for node in lab.nodes] == expected
     left_out = lab.node(3).view()
     assert left_out is not None
     assert (left_out.members, left_out.quorate) == ((3,), False)

@@ -48,7 +48,7 @@ import totemd.totem.detector.heartbeats
 import totemd.totem.detector.lease
 import totemd.totem.detector.quarantine
 import totemd.totem.detector.state
-import totemd.totem.detector.watch
+import totemd.totem.detector.verdicts
 import totemd.totem.lending.direct
 import totemd.totem.lending.resting
 import totemd.totem.membership.commit
@@ -201,7 +201,7 @@ def _not_held(patch: pytest.MonkeyPatch) -> None:
 
 def _no_verdicts(patch: pytest.MonkeyPatch) -> None:
     """The detector gives up nobody. Otherwise a node that is cut off ends its claim by installing its own ring."""
-    patch.setattr(totem.detector.watch, "_judge", lambda core, peers, late: inf)
+    patch.setattr(totem.detector.verdicts, "judge", lambda core, peers, late: inf)
 
 
 def _lease_alone(patch: pytest.MonkeyPatch) -> None:
@@ -477,7 +477,7 @@ MUTATIONS = (
     # The ring: failure detection
     Mutation(
         "a stalled daemon is given up like a host that is off",
-        totem.detector.watch,
+        totem.detector.verdicts,
         "_down_at",
         "if hinted or detector.hosts.has_stalled_daemon(nodeid):",
         "if False:",
@@ -489,15 +489,15 @@ MUTATIONS = (
         "an announced pause is not waited for",
         totem.detector.grants,
         "expect_pause",
-        "core.now + seconds",
-        "core.now",
+        "detector.pauses[nodeid] = core.now + seconds",
+        "detector.pauses[nodeid] = core.now",
         ("healthy nodes stay",),
         faults=PRESETS["machines"],
         nodes=(3, 5),
     ),
     Mutation(
         "a host that is off is waited for like a stalled daemon",
-        totem.detector.watch,
+        totem.detector.verdicts,
         "_down_at",
         "if hinted or detector.hosts.has_stalled_daemon(nodeid):",
         "if True:",

@@ -16,6 +16,7 @@ from managed import Cluster, agreed, change, cluster_with_files
 from replicas import Replica, check_equal
 
 from totemd.client import FileEntry, blocking, open_files
+from totemd.seal.keys import KeyRing
 from totemd_lab.machines import Machine, wait_until
 from totemd_lab.released import PRESENT, Installed
 
@@ -74,10 +75,13 @@ def in_database(replica: Replica) -> tuple[int, set[str]]:
 
 def daemon_state(node: Machine) -> dict[str, Any]:
     """The node's keys and every version of its configuration."""
+    keys = KeyRing.parse(node.key.read_bytes())
     with blocking.connect(node.socket) as client:
         changes = client.config_history()
         return {
-            "files": [file.read_bytes() for file in (node.config, node.key, node.state / "identity")],
+            "files": [file.read_bytes() for file in (node.config, node.state / "identity")],
+            # The previous key moves from accepted to retired some time after a rotation.
+            "keys": (keys.sending, *keys.accepted, *keys.retired),
             "changes": changes,
             "texts": [client.config_show(entry.version).text for entry in changes if entry.has_text],
         }

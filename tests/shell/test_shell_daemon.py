@@ -263,7 +263,7 @@ async def test_newest_content_of_a_file_wins(world: World, nursery: trio.Nursery
     signal.raise_signal(signal.SIGTERM)
     assert await running.wait() == 0
     assert (world.path / "state" / "ev_tracking").read_bytes() == (49).to_bytes(4, "little")
-    assert sorted(os.listdir(world.path / "state")) == ["ev_tracking", "history_1", "ringid_1"]
+    assert sorted(os.listdir(world.path / "state")) == ["ev_tracking", "history_1", "lease_bound", "ringid_1"]
 
 
 @pytest.mark.trio

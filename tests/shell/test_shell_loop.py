@@ -38,7 +38,8 @@ class Bare:
         self.unannounced: dict[object, None] = {}
         self.busy = False
         self.listen_at = inf
-        self.ring = SimpleNamespace(core=SimpleNamespace(wanted=False, parked=False, merge_deadline=inf))
+        lending, membership = SimpleNamespace(wanted=False, parked=False), SimpleNamespace(merge_deadline=inf)
+        self.ring = SimpleNamespace(core=SimpleNamespace(lending=lending, membership=membership))
         self.api = self
         self.backlog = SimpleNamespace(too_much=False)
         self.on_token: Callable[[], None] = lambda: None

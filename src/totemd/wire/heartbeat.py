@@ -1,7 +1,7 @@
 """The failure detector's packets (protocol/, chapter "Failure detection"); `packets` adds their header."""
 
 from enum import IntEnum
-from hashlib import shake_128
+from functools import lru_cache
 from struct import Struct
 from typing import Final
 
@@ -147,5 +147,11 @@ def unpack_probe(sender: NodeId, body: bytes) -> Probe:
     return Probe(sender, _PROBE.unpack_from(body)[0], len(body) - _PROBE.size)
 
 
+@lru_cache(maxsize=4)
 def _incompressible(size: int) -> bytes:
-    return shake_128().digest(size)
+    """Return the output of a linear congruential generator. hashlib would load OpenSSL into every daemon."""
+    state, padding = 1, bytearray()
+    for _ in range(size):
+        state = (state * 1664525 + 1013904223) & 0xFFFFFFFF
+        padding.append(state >> 24)
+    return bytes(padding)

@@ -3,6 +3,7 @@
 Both sides of a split keep a case for each node of the other. Neither starts a gather until nobody objects.
 """
 
+from collections.abc import Collection
 from math import inf
 from typing import Final
 
@@ -110,15 +111,17 @@ def note_present(core: Core, nodeid: NodeId) -> None:
         core.detector.wake(core.now)
 
 
-def judge_probations(core: Core) -> None:
-    """Update the probation of every excluded node that is present."""
+def judge_probations(core: Core, probed: Collection[NodeId]) -> None:
+    """Update the probation of every excluded node that is present. Those not `probed` are judged by heartbeats alone:
+    other members probe them."""
     detector, now, timing = core.detector, core.now, core.detector.timing
     strict = is_strict(core)
-    members = [nodeid for nodeid in core.membership.memb if nodeid != core.me]
+    tested = []
     for nodeid, case in detector.quarantine.cases.items():
         if case.admitted or not is_on_probation(core, nodeid, case):
             case.clean_since = inf
             continue
+        tested.append(nodeid)
         link, said = detector.link(nodeid, now), evidence.report_of(core, nodeid, core.me)
         condition = link.condition(now, timing)
         if said is None:
@@ -128,25 +131,34 @@ def judge_probations(core: Core) -> None:
         else:
             clean = condition not in _BROKEN and said.condition not in _BROKEN
         case.clean_since = min(case.clean_since, now) if clean else inf
-        if said is not None and clean and link.carries(full_size=False) and now - link.answered_at <= timing.lease_s:
-            proven = link.carries(full_size=True) and said.flags & PROBED
+        reached = nodeid not in probed or link.carries(full_size=False)
+        if said is not None and clean and reached and now - link.answered_at <= timing.lease_s:
+            proven = nodeid not in probed or (link.carries(full_size=True) and bool(said.flags & PROBED))
             if not strict or (proven and now - case.clean_since >= case.probation_s(timing)):
                 case.passed_until = now + timing.lease_s
-        if now >= detector.judge_evidence_at:
-            _update_evidence(core, nodeid, case, members)
-    if now >= detector.judge_evidence_at:
+    if tested and now >= detector.judge_evidence_at:
         detector.judge_evidence_at = now + timing.timeout_s
+        _update_evidence(core, tested)
 
 
-def _update_evidence(core: Core, nodeid: NodeId, case: Case, members: list[NodeId]) -> None:
-    measured = evidence.paths(core, [*members, nodeid])
-    faults = evidence.faults_of(nodeid, measured)
-    reason = evidence.reason_for(nodeid, measured)
-    # A node that is heard at times and silent at others keeps the reason for which it was excluded.
-    if faults and (reason is not Reason.SILENT or case.reason in (Reason.SILENT, Reason.CUT)):
-        take_evidence(
-            core, case, case.reason if reason is Reason.SILENT or case.reason is Reason.FLAPPING else reason, faults
-        )
+def _update_evidence(core: Core, tested: list[NodeId]) -> None:
+    members, cases = core.membership.memb, core.detector.quarantine.cases
+    present = [nodeid for nodeid, case in cases.items() if case.is_present(core.now)]
+    measured = evidence.paths(core, [nodeid for nodeid in dict.fromkeys([*members, *present]) if nodeid != core.me])
+    links: dict[NodeId, dict[Cut, Measurement]] = {nodeid: {} for nodeid in tested}
+    for cut, path in measured.items():
+        # Between two excluded nodes a fault says nothing about either, but a good path shows that both are running.
+        if not path.is_faulty or cut[0] in members or cut[1] in members:
+            for end in cut:
+                if end in links:
+                    links[end][cut] = path
+    for nodeid in tested:
+        case = cases[nodeid]
+        faults, reason = evidence.faults_of(nodeid, links[nodeid]), evidence.reason_for(nodeid, links[nodeid])
+        # A node that is heard at times and silent at others keeps the reason for which it was excluded.
+        if faults and (reason is not Reason.SILENT or case.reason in (Reason.SILENT, Reason.CUT)):
+            keeps = reason is Reason.SILENT or case.reason is Reason.FLAPPING
+            take_evidence(core, case, case.reason if keeps else reason, faults)
 
 
 def take_evidence(core: Core, case: Case, reason: Reason, faults: dict[Cut, Measurement]) -> None:

@@ -23,12 +23,14 @@ def assume_previous_grants(core: Core, bound_s: float) -> None:
 
 def report(core: Core) -> None:
     """Tell the quorum service which votes count now, and note when that may change."""
-    detector, lease, now = core.detector, core.detector.lease, core.now
+    detector, lease, membership, now = core.detector, core.detector.lease, core.membership, core.now
     counted: frozenset[NodeId] | None = None
     detector.lease_deadline = inf
     if lease.members:
-        for nodeid in core.membership.failed:
-            lease.renounce(nodeid)
+        for nodeid in membership.failed:
+            # This node's join releases a failed member. One that has ended is not released: see `gather.note_release`.
+            if nodeid not in membership.leavers and nodeid not in membership.crashed:
+                lease.renounce(nodeid)
         granted = lease.granted(now)
         if core.me in lease.withheld and detector.is_majority(granted):
             lease.release_outsiders()
@@ -43,7 +45,7 @@ def report(core: Core) -> None:
     if counted is None:
         return
     detector.wake(now)
-    forming = core.membership.state is not State.OPERATIONAL
+    forming = membership.state is not State.OPERATIONAL
     if forming and not lease.forfeited and not detector.voting.claims_quorum():
         lease.forfeit()
 

@@ -10,7 +10,7 @@ from totemd.totem.core import Core
 from totemd.totem.detector import admission, grants
 from totemd.totem.detector.link import HEARTBEAT_NUMBERS, PROBE_NUMBERS, Link
 from totemd.wire import heartbeat as wire
-from totemd.wire.heartbeat import Condition, Heartbeat, PeerReport, Probe
+from totemd.wire.heartbeat import Heartbeat, PeerReport, Probe
 from totemd.wire.packets import HEADER_SIZE, encode_heartbeat, encode_probe
 
 SENT_MAX: Final = 256
@@ -18,6 +18,8 @@ SENT_MAX: Final = 256
 FULL_SIZE_MAX: Final = 9000
 """knet's packets may be far larger than any link's MTU; this much makes it send a full datagram."""
 U16_MAX: Final = 0xFFFF
+HEARD_MS: Final = 1000
+"""A node is running if another one has had a heartbeat from it so recently."""
 
 
 def send(core: Core, flags: int, about: Collection[NodeId], probed: Collection[NodeId]) -> None:
@@ -117,7 +119,7 @@ def receive(core: Core, heartbeat: Heartbeat) -> None:
             _take_own_report(core, heartbeat, link, report)
         elif report.flags & wire.GONE:
             grants.release(core, report.nodeid, heartbeat.ring.seq, gone=True)
-        elif report.flags & wire.PROBING and report.condition != Condition.SILENT and sender in core.membership.memb:
+        elif report.echo and report.held_ms <= HEARD_MS:
             admission.note_present(core, report.nodeid)
     admission.note_present(core, sender)
     if heartbeat.flags & wire.ASKS:
@@ -129,8 +131,7 @@ def receive(core: Core, heartbeat: Heartbeat) -> None:
 
 
 def _take_own_report(core: Core, heartbeat: Heartbeat, link: Link, report: PeerReport) -> None:
-    if report.flags & wire.PROBING or report.probes != link.probes.newest:
-        link.probes.expect(report.probes)
+    link.probes_announced(report.probes)
     sent_at = core.detector.sent.get(report.echo, -inf)
     if sent_at == -inf:
         return

@@ -90,6 +90,8 @@ class Link:
         self.heartbeats = Arrivals(HEARTBEAT_NUMBERS)
         self.probes = Arrivals(PROBE_NUMBERS)
         self.probes_sent = 0
+        self._announced = -1
+        """The number of its last probe, by its previous heartbeat."""
         self.reports: dict[NodeId, PeerReport] = {}
         """What its newest heartbeat says about each node."""
 
@@ -103,6 +105,14 @@ class Link:
         """Drop measurements that no longer describe the link."""
         self.heartbeats.forget()
         self.probes.forget()
+        self._announced = -1
+
+    def probes_announced(self, number: int) -> None:
+        """Record which probe the peer has sent last. It counts as lost only from the next heartbeat on, because probes
+        arrive on another socket and may be read later."""
+        if self._announced not in (-1, number):
+            self.probes.expect(self._announced)
+        self._announced = number
 
     def answered(self, sent_at: float, round_trip_s: float) -> None:
         """Record the first echo of the heartbeat that was sent at `sent_at`."""

@@ -83,13 +83,14 @@ def ring_installed(core: Core) -> None:
     members = membership.memb if membership.tried_timeouts else ()
     detector.ring = membership.ring
     detector.timeouts = dict(zip(members, membership.tried_timeouts, strict=True))
-    detector.timing = Timing(max(membership.tried_timeouts, default=core.parameters.silence_s), len(membership.memb))
+    listed = detector.voting.votes()
+    timeout_s = max(membership.tried_timeouts, default=core.parameters.silence_s)
+    detector.timing = Timing(timeout_s, len(membership.memb), len(listed))
     detector.guards = len(members) > 1
     detector.lease.install(members, membership.ring.seq, membership.trans, membership.tried_withheld)
     detector.pauses = {nodeid: until for nodeid, until in detector.pauses.items() if nodeid in members and until > now}
     detector.marks = {nodeid: marks for nodeid, marks in detector.marks.items() if nodeid in membership.trans}
     detector.gone, detector.suspects, detector.renounced = set(), [], False
-    listed = detector.voting.votes()
     detector.links = {nodeid: link for nodeid, link in detector.links.items() if nodeid in listed}
     detector.progress_at = now
     if not detector.active:

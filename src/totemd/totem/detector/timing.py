@@ -8,7 +8,7 @@ REST_MAX_S: Final = 0.25
 """The longest rest of an idle token: its rotations renew the leases."""
 INTERVAL_MAX_S: Final = 0.1
 CROWD: Final = 16
-"""Heartbeats are one interval further apart for every so many members: the ring may be late because all are busy."""
+"""Heartbeats are one interval further apart for every so many nodes: all hear them, in whichever ring they are."""
 RENEWAL_S: Final = 0.06
 RENEWAL_PER_MEMBER_S: Final = 0.002
 """The time that a node has to renew its lease after an outage of a whole failure timeout."""
@@ -21,14 +21,15 @@ nearly as much delay is tolerated as by corosync."""
 class Timing:
     """The windows of a ring, in seconds. All members derive the same ones."""
 
-    def __init__(self, timeout_s: float, members: int) -> None:
+    def __init__(self, timeout_s: float, members: int, listed: int = 0) -> None:
+        """`listed` is the size of the nodelist."""
         self.timeout_s = timeout_s
         """The failure timeout: a shorter outage costs neither membership nor quorum."""
         self.rest_s = min(REST_MAX_S, timeout_s / 4)
         self.lease_s = timeout_s + 2 * self.rest_s + RENEWAL_S + RENEWAL_PER_MEMBER_S * members
         """The length of a grant. One from the token is a rest old when it arrives, and renewed a rest later."""
         step_s = min(INTERVAL_MAX_S, timeout_s / 8)
-        self.interval_s = step_s * (1 + members // CROWD)
+        self.interval_s = step_s * (1 + max(members, listed) // CROWD)
         """Between two heartbeats."""
         self.late_s = self.rest_s + step_s + RENEWAL_PER_MEMBER_S * members / 2
         """Heartbeats start when the ring has made no progress for this long."""

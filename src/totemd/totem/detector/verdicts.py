@@ -114,9 +114,11 @@ def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
     votes = detector.voting.votes()
     culprits = silent or blame.culprits({nodeid: votes.get(nodeid, 0) for nodeid in (core.me, *peers)}, measured)
     rest = [nodeid for nodeid in gather.candidates(core) if nodeid not in culprits]
-    # A sick node whose vote is needed stays, unless no ring can work with it at all.
-    hopeless = all(evidence.reason_for(nodeid, measured) is Reason.UNICAST for nodeid in culprits)
-    if not detector.is_majority(rest) and detector.is_majority([*rest, *culprits]) and not hopeless:
+    # A sick node whose vote is needed stays, unless no ring can work with it at all. If most nodes seem to be sick, the
+    # cause is a common one, such as overload, and no eviction helps.
+    hopeless = len(culprits) == 1 and evidence.reason_for(culprits[0], measured) is Reason.UNICAST
+    is_needed = detector.is_majority([*rest, *culprits]) and not hopeless
+    if not detector.is_majority(rest) and (is_needed or len(culprits) > len(rest)):
         detector.suspects = silent
         return
     # A node that does not hear another lacks its report, and leaves the verdict to those that have it.

@@ -9,7 +9,7 @@ from typing import Final
 from totemd.ids import NodeId
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import Core, State
-from totemd.totem.detector import admission, evidence, grants, heartbeats, verdicts
+from totemd.totem.detector import admission, evidence, grants, heartbeats, probing, verdicts
 from totemd.totem.detector.quarantine import Reason
 from totemd.totem.effects import AskMachines
 from totemd.totem.membership import gather
@@ -52,8 +52,9 @@ def run(core: Core) -> None:
         return
     due = now >= detector.send_at
     if due:
-        admission.judge_probations(core)
-        _send(core, peers, tested, asks=asks, late=late)
+        probed = probing.share(core.me, core.membership.memb, tested)
+        admission.judge_probations(core, probed)
+        _send(core, peers, probed, asks=asks, late=late)
     again = detector.send_at
     if detector.lease.members and measuring:
         again = min(
@@ -90,7 +91,7 @@ def _sleep(core: Core) -> None:
     detector.lease_deadline = detector.deadline
 
 
-def _send(core: Core, peers: list[NodeId], tested: list[NodeId], *, asks: bool, late: bool) -> None:
+def _send(core: Core, peers: list[NodeId], probed: list[NodeId], *, asks: bool, late: bool) -> None:
     detector, now, timing = core.detector, core.now, core.detector.timing
     flags = (wire.ASKS if asks else 0) | (wire.STALLED if late else 0)
     if core.membership.state is State.OPERATIONAL:
@@ -101,8 +102,9 @@ def _send(core: Core, peers: list[NodeId], tested: list[NodeId], *, asks: bool, 
         interval_s /= 4
     detector.send_at = now + interval_s
     unheard = [nodeid for nodeid in peers if now - detector.link(nodeid, now).heard_at > 2 * timing.interval_s]
-    # Silence explains a stall without probes, which cost a unicast for each pair of nodes.
-    probed = [*tested, *peers] if now < detector.measure_until and not unheard else tested
+    # Silence explains a stall without probes.
+    if now < detector.measure_until and not unheard:
+        probed = [*probed, *probing.neighbours(core.me, peers)]
     heard = [nodeid for nodeid, link in detector.links.items() if now - link.heartbeat_at <= timing.lease_s]
     about = dict.fromkeys([*peers, *detector.gone, *detector.quarantine.cases, *heard])
     heartbeats.send(core, flags, about, probed)

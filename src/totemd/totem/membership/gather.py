@@ -229,8 +229,9 @@ def handle_join(core: Core, join: Join) -> None:
 
 
 def note_release(core: Core, join: Join) -> None:
-    """End the promise to the sender of a leave, or of a join that has given this node up."""
-    if join.is_leave or core.me in join.failed_list:
+    """End the promise to the sender of a leave, or of a member's join that has given this node up. After a restart
+    the sender is no member, and may still count the grant of the previous incarnation."""
+    if join.is_leave or (core.me in join.failed_list and join.system_from in core.membership.memb):
         grants.release(core, join.system_from, join.ring_seq, gone=join.is_leave)
         resume(core)
 
