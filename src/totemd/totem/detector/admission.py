@@ -11,7 +11,7 @@ from totemd.ids import NodeId
 from totemd.totem.core import Core
 from totemd.totem.detector import evidence
 from totemd.totem.detector.blame import Cut, Measurement
-from totemd.totem.detector.quarantine import Case, Reason
+from totemd.totem.detector.quarantine import PRESENT_S, Case, Reason
 from totemd.wire.heartbeat import OBJECTS, PROBED, REFUSES, WAITING, Condition
 from totemd.wire.packets import JOIN_FRESH, JOIN_LEASE, Join
 
@@ -20,6 +20,7 @@ IDLE_S: Final = 1.0
 
 _BROKEN: Final = (Condition.SILENT, Condition.DEAF, Condition.NO_UNICAST)
 """No ring works over such a link, however much a vote is needed."""
+_NOTHING_ARRIVES: Final = (Reason.SILENT, Reason.CUT)
 
 
 def is_strict(core: Core) -> bool:
@@ -156,9 +157,11 @@ def _update_evidence(core: Core, tested: list[NodeId]) -> None:
         case = cases[nodeid]
         faults, reason = evidence.faults_of(nodeid, links[nodeid]), evidence.reason_for(nodeid, links[nodeid])
         # A node that is heard at times and silent at others keeps the reason for which it was excluded.
-        if faults and (reason is not Reason.SILENT or case.reason in (Reason.SILENT, Reason.CUT)):
-            keeps = reason is Reason.SILENT or case.reason is Reason.FLAPPING
-            take_evidence(core, case, case.reason if keeps else reason, faults)
+        is_heard = core.now - core.detector.link(nodeid, core.now).heard_at <= PRESENT_S
+        if not faults or (reason in _NOTHING_ARRIVES and case.reason not in _NOTHING_ARRIVES and is_heard):
+            continue
+        keeps = reason is Reason.SILENT or case.reason is Reason.FLAPPING
+        take_evidence(core, case, case.reason if keeps else reason, faults)
 
 
 def take_evidence(core: Core, case: Case, reason: Reason, faults: dict[Cut, Measurement]) -> None:
