@@ -11,7 +11,7 @@ import json
 import sys
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from hashlib import shake_128
+from itertools import accumulate
 from pathlib import Path
 from typing import Any
 
@@ -295,7 +295,8 @@ def _failure_detection() -> Iterator[tuple[str, str, dict[str, Any]]]:
     heartbeat = {"header": {**head, "encapsulated": 5}, "ring": ring, "number": 4242, "reports": [granted, lossy]}
     yield "heartbeat", "a grant to node 2, and node 3 fails its probation", heartbeat
     yield "probe", "small", {"header": head, "number": 17, "padding": b""}
-    yield "probe", "padded", {"header": head, "number": 18, "padding": shake_128().digest(48)}
+    states = accumulate(range(48), lambda state, _: (state * 1664525 + 1013904223) % 2**32, initial=1)
+    yield "probe", "padded", {"header": head, "number": 18, "padding": bytes(state >> 24 for state in states)[1:]}
     join = {"system_from": 1, "ring_seq": 9, "proc_list": [1, 2, 3], "failed_list": [3]}
     waits = {"header": {**head, "encapsulated": 11}, **join, "announcement": {"features": 1}}
     yield "join", "waits for the grant to node 3 to end", waits

@@ -5,6 +5,7 @@ Classes and pure functions:
     lease       who may claim quorum: the only part that safety depends on
     timing      every window, derived from the failure timeout
     link        what has been measured of the path from one peer
+    probing     which nodes are sent probes
     blame       which node to go on without, given the faulty links
     quarantine  the record of excluded nodes
     hosts       ICMP hints
