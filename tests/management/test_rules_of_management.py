@@ -152,6 +152,7 @@ def _view_of(node: ManagedNode) -> object:
     nodes, status = (node.json(*words, check=None) for words in (("cluster", "nodes", "--all"), ("status",)))
     for entry in nodes if isinstance(nodes, list) else nodes["nodes"]:
         entry.pop("local", None)
+        entry.pop("hearing", None)
     votes = {key: status[key] for key in ("cluster_name", "ring", "quorate", "votes", "flags")}
     return nodes, votes, [{**member, "local": None, "hearing": None} for member in status["members"]]
 
