@@ -31,6 +31,8 @@ class Timing:
         step_s = min(INTERVAL_MAX_S, timeout_s / 8)
         self.interval_s = step_s * (1 + max(members, listed) // CROWD)
         """Between two heartbeats."""
+        self.urgent_s = min(3 * self.interval_s, timeout_s / 2)
+        """For so long before its lease lapses, a node asks four times as often."""
         self.late_s = self.rest_s + step_s + RENEWAL_PER_MEMBER_S * members / 2
         """Heartbeats start when the ring has made no progress for this long."""
         self.silent_s = max(2.5 * self.interval_s, timeout_s / 3)

@@ -110,7 +110,7 @@ def _stalled_daemon_s(core: Core) -> float:
 def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
     """Find the nodes that cause the stall, and give up those that have done so too often."""
     detector, now, timing = core.detector, core.now, core.detector.timing
-    measured = evidence.paths(core, peers)
+    measured = {} if silent else evidence.paths(core, peers)
     votes = detector.voting.votes()
     culprits = silent or blame.culprits({nodeid: votes.get(nodeid, 0) for nodeid in (core.me, *peers)}, measured)
     rest = [nodeid for nodeid in gather.candidates(core) if nodeid not in culprits]

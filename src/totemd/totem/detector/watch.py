@@ -17,8 +17,6 @@ from totemd.wire import heartbeat as wire
 from totemd.wire.heartbeat import Heartbeat, Probe
 from totemd.wire.packets import encode_probe
 
-URGENT_INTERVALS: Final = 3
-"""For so many heartbeat intervals before its lease lapses, a node asks four times as often."""
 ANSWER_INTERVALS: Final = 3
 """Peers get so many intervals, and two round trips, to answer before anything is concluded from their silence."""
 
@@ -97,7 +95,7 @@ def _send(core: Core, peers: list[NodeId], probed: list[NodeId], *, asks: bool, 
     if core.membership.state is State.OPERATIONAL:
         flags |= wire.OPERATIONAL
     interval_s = timing.interval_s if asks or now < detector.answer_until else admission.IDLE_S
-    if verdicts.loses_quorum_by(core, now + URGENT_INTERVALS * timing.interval_s):
+    if verdicts.loses_quorum_by(core, now + timing.urgent_s):
         flags |= wire.URGENT
         interval_s /= 4
     detector.send_at = now + interval_s
