@@ -279,7 +279,7 @@ def handle_loan(core: Core, loan: TokenLoan) -> None:
 
 
 def handle_taken(core: Core, taken: TokenTaken) -> None:
-    """What was given away had arrived: no need to send it again."""
+    """The lent token has arrived, so it need not be retransmitted."""
     lending = core.lending
     if (
         taken.ring == core.membership.ring

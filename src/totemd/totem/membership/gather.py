@@ -74,7 +74,7 @@ def enter_gather(core: Core, cause: Cause) -> None:
 
 
 def join_interval_s(core: Core) -> float:
-    """How often joins are said again. What many say over and over takes all of them time; a lost one can wait."""
+    """Return the interval between joins. It grows with the number of candidates, who all process every join."""
     return core.parameters.join_timeout_s * (1 + len(core.membership.proc) // JOIN_CROWD)
 
 
