@@ -29,7 +29,7 @@ HOT: Final = (
     "ids.py",
     "limits.py",
     "packed.py",
-    "wire/{cpg,groups,hearing,packets,service}.py",
+    "wire/{cpg,groups,hearing,heartbeat,packets,service}.py",
     "totem/*.py",
     "totem/{detector,lending,membership,ordering}/*.py",
     "groups/*.py",

@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from totemd_lab.fencing import Fault, measure_failover, ring_settings
+from totemd_lab.fencing import STONITH_WATCHDOG_TIMEOUT_S, Fault, measure_failover, ring_settings
 from totemd_lab.pacemaker import INSTALLED
 from totemd_lab.places import Namespace, run
 from totemd_lab.ring import LabMaker
@@ -37,7 +37,9 @@ def test_an_isolated_node_stops_its_resource_before_the_majority_starts_it(make_
 
 
 def test_the_watchdog_resets_a_node_whose_daemon_crashed_before_the_resource_moves(make_lab: LabMaker) -> None:
-    """The last will starts the survivors' fencing timer at once, and nothing is left to stop the resource."""
+    """Nothing is left to stop the resource. The survivors must start their fencing timer no sooner than corosync's."""
     lab = make_lab("TTT", ring_settings(token_ms=None, silence_ms=None))
     failover = measure_failover(lab, Fault(crash=True))
     assert failover.margin_s > 0, failover
+    token_and_consensus_s = 2.2 * 3.65
+    assert failover.started_s > token_and_consensus_s + STONITH_WATCHDOG_TIMEOUT_S - 1, failover

@@ -13,7 +13,7 @@ from totemd.config.model import CmapEntry, CmapType, Configuration
 from totemd.ids import NodeId
 from totemd.node import Node, sealing
 from totemd.node.effects import NodeEffect, SendNow
-from totemd.node.node import RENOUNCE_S
+from totemd.node.nodelists import TAKEN_OUT_S
 from totemd.node.sealing import FIRST_LOOK_S, LOOK_S
 from totemd.seal.datagram import OVERHEAD_BYTES
 from totemd.seal.keys import Key, KeyRing
@@ -221,7 +221,7 @@ def test_who_is_taken_off_the_list_is_not_heard_any_more() -> None:
         node.node.configuration_read(small_configuration(*ADDRESSES[:2], local=address, totem=QUICK), node.now)
         # The ring goes on with it until nobody lists it.
         assert node.sealing.seal.admitted(3)
-    wire.run(0.1 + RENOUNCE_S)
+    wire.run(0.1 + TAKEN_OUT_S)
     assert not any(node.sealing.seal.admitted(3) for node in three[:2])
     wire.run(4.0)
     assert [members_of(node) for node in three] == [(1, 2), (1, 2), (3,)]

@@ -1,5 +1,7 @@
 """Which nodes a ring gives up, how soon, and which disturbances cost nothing (protocol/, "Failure detection")."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from detector_world import (
@@ -20,9 +22,11 @@ from detector_world import (
 )
 from node_world import World
 from totemd.errors import ServiceError
+from totemd.node.node import SBD_GROUP
 from totemd.node.silence_report import SILENCE
 from totemd.node.status import status
 from totemd.sim.history import Configured, QuorumChanged
+from totemd.sim.verbs import will
 from totemd.totem.causes import CauseKind
 from totemd.wire.packets import PacketType
 
@@ -111,6 +115,46 @@ def test_a_stalled_daemon_is_given_up_after_token_and_consensus():
     stall(world, 2, 20)
     assert world.run(PATIENCE_S + 1, lambda: went_on_without(world, 2))
     assert world.run(30, world.whole)
+
+
+def with_sbd(world, nodeid):
+    """Join sbd's process group on a node, and return the client."""
+    life, client = world.lives[nodeid], Mock(spec=["push"])
+    life.call(lambda: life.node.cpg.join(client, SBD_GROUP, 4711))
+    world.run(1)
+    return client
+
+
+def time_until_gone(world, victim, fault):
+    began = world.now
+    fault()
+    assert world.run(PATIENCE_S + 1, lambda: went_on_without(world, victim))
+    assert lost_quorum(world, began) <= {victim}
+    return world.now - began
+
+
+@pytest.mark.parametrize("silence_ms", [None, 1000])
+@pytest.mark.parametrize(("count", "victim"), [(3, 1), (3, 3), (5, 2)])
+def test_a_crash_on_a_node_with_sbd_is_noticed_no_sooner_than_by_corosync(silence_ms, count, victim):
+    world = formed(count, victim, silence_ms=silence_ms)
+    with_sbd(world, victim)
+    # corosync counts from the token's last visit too.
+    assert time_until_gone(world, victim, lambda: will(world, world.lives[victim], 0, 0, 0)) > PATIENCE_S - 0.3
+
+
+def test_sbd_delays_neither_a_power_failure_nor_the_crash_of_another_node():
+    world = formed(5)
+    with_sbd(world, 2)
+    assert time_until_gone(world, 4, lambda: will(world, world.lives[4], 0, 0, 0)) < 0.2
+    assert time_until_gone(world, 2, lambda: power_off(world, 2)) < 2
+
+
+def test_a_crash_is_noticed_at_once_after_sbd_has_stopped():
+    world = formed(3)
+    client, life = with_sbd(world, 2), world.lives[2]
+    life.call(lambda: life.node.cpg.disconnect(client))
+    world.run(1)
+    assert time_until_gone(world, 2, lambda: will(world, life, 0, 0, 0)) < 0.2
 
 
 @pytest.mark.parametrize("silence_ms", [1000, 2000])

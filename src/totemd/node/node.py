@@ -82,8 +82,8 @@ if TYPE_CHECKING:
     from totemd.services.changes.service import ReplicatedConfiguration
     from totemd.services.link_trials import LinkTrials
 
-RENOUNCE_S = 0.08
-"""How long a member that was taken out of the nodelist is still heard in an encrypted ring."""
+SBD_GROUP = b"sbd:cluster\0"
+"""The process group that sbd joins on a node with watchdog fencing."""
 
 _NOTHING_STORED: Mapping[str, bytes] = {}
 
@@ -218,6 +218,7 @@ class Node:
         if self.knet is not None:
             self.cfg.on_crypto_reconfig = self.knet.rekeying.ordered
         self.cpg = Cpg(ServiceHost(self, "CPG"))
+        self.cpg.observe(SBD_GROUP, self.ring.set_watchdog_nodes)
         self.pauses = Pauses(ServiceHost(self, "PAUSE"), self.ring, self._pause_announced)
         self.readmissions = Readmissions(ServiceHost(self, "TOTEM"), self.ring)
         self.quorum = Quorum(ServiceHost(self, "QUORUM"), has_provider=configuration.quorum.provider is not None)
@@ -555,7 +556,7 @@ class Node:
         self.gate.configure(configuration, () if at_once else members)
         if not at_once and not came and self.ring.notices_silence and not listed.issuperset(members):
             # A member that is taken out gives back its grants first, and an encrypted ring would drop that packet.
-            self.timers.set("taken out", self.now + RENOUNCE_S, self._go_on_without_unlisted)
+            self.nodelists.leave_behind_soon()
         else:
             self.envelope.configure(configuration)
         if came:
@@ -569,13 +570,6 @@ class Node:
         else:
             # The ring may be delivering just now.
             self.timers.set("nodelist", self.now, lambda: self.ring.exclude(barred, self.now))
-
-    def _go_on_without_unlisted(self) -> None:
-        configuration = self.nodelists.in_force
-        self.envelope.configure(configuration)
-        unlisted = tuple([nodeid for nodeid in self.ring.members if configuration.node(nodeid) is None])
-        if unlisted and self.changes is not None:
-            self.ring.gather_again(Cause(CauseKind.UNLISTED, unlisted), self.now)
 
     def multicast_to_services(self, message: bytes) -> bool:
         """Queue a service's message after the synchronization; False: the queue is full now."""

@@ -60,7 +60,8 @@ REPORT_AFTER_S: Final = 1.0
 """By then the members of a new ring have said what their files have."""
 
 TAKEN_OUT_S: Final = 0.1
-"""By then all members know who was taken out, so that they agree on a ring without it at once."""
+"""By then all members know who was taken out, and that node has given back its grants, so that the others agree on a
+ring without it at once."""
 
 _REPORT: Final = "nodelists report"
 _EXPIRY: Final = "nodelists stated"
@@ -452,15 +453,20 @@ class Nodelists:
         self._choose()
         if gone:
             # It gets no token any more, or is not heard: the others need not wait for one that it has.
-            node.timers.set(_TAKEN_OUT, node.now + TAKEN_OUT_S, self._leave_behind)
+            self.leave_behind_soon()
         else:
             # Whoever was let in learns it so.
             node.ring.show()
 
+    def leave_behind_soon(self) -> None:
+        """Stop hearing the members that were taken out, and form a ring without them, after `TAKEN_OUT_S`."""
+        self._node.timers.set(_TAKEN_OUT, self._node.now + TAKEN_OUT_S, self._leave_behind)
+
     def _leave_behind(self) -> None:
-        """Form a ring without members that were taken out."""
         node = self._node
-        gone = set(self._members) - set(_ids(self._ring_nodes))
+        node.envelope.configure(self.in_force)
+        listed = self.in_force.votes if self._managed else _ids(self._ring_nodes)
+        gone = set(node.ring.members) - set(listed)
         if gone or node.ring.core.detector.renounced:
             # A node that is listed again needs a new ring to be granted leases.
             node.ring.gather_again(Cause(CauseKind.UNLISTED, tuple(sorted(gone or {node.nodeid}))), node.now)

@@ -18,7 +18,7 @@ from totemd.totem.detector import grants, heartbeats, rings, watch
 from totemd.totem.detector.state import Voting
 from totemd.totem.effects import RingEffect
 from totemd.totem.lending import direct
-from totemd.totem.membership import commit, gather, recovery, showing, stored_number, timeouts
+from totemd.totem.membership import commit, gather, last_will, recovery, showing, stored_number, timeouts
 from totemd.totem.membership.farewell import Farewell
 from totemd.totem.ordering import circulation, gaps, receiving
 from totemd.totem.ordering.plain import visit_plainly
@@ -239,8 +239,14 @@ class Ring:
         if not core.membership.has_left:
             gather.note_release(core, join)
 
+    def set_watchdog_nodes(self, nodes: Collection[NodeId]) -> None:
+        """Name the nodes that are fenced by a watchdog. Their crashes are noticed no sooner than by corosync."""
+        self._core.detector.set_watchdog_nodes(nodes)
+        if not self._core.membership.has_left:
+            last_will.renew_will(self._core)
+
     def hand_will_over(self) -> None:
-        """Once more, for it has to be sealed anew."""
+        """Emit the last will again, so that it is encrypted with the current key."""
         if self._core.membership.will is not None:
             self._core.emit(self._core.membership.will)
 

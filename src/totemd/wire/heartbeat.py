@@ -2,8 +2,9 @@
 
 from enum import IntEnum
 from functools import lru_cache
+from itertools import repeat
 from struct import Struct
-from typing import Final
+from typing import Final, NamedTuple
 
 from totemd.errors import BadPacket
 from totemd.ids import NodeId, RingId
@@ -57,9 +58,8 @@ class Condition(IntEnum):
     SLOW = 7
 
 
-@record
-class PeerReport:
-    """What the sender of a heartbeat says about one peer."""
+class PeerReport(NamedTuple):
+    """What the sender of a heartbeat says about one peer. A tuple, because 32 nodes decode 30 000 of them a round."""
 
     nodeid: NodeId
     echo: int
@@ -109,13 +109,7 @@ PROBE_SIZE: Final = _PROBE.size
 def pack_heartbeat(heartbeat: Heartbeat) -> bytes:
     """Return what follows the header."""
     head = _HEAD.pack(heartbeat.ring.rep, heartbeat.ring.seq, heartbeat.number, len(heartbeat.reports))
-    reports = [
-        _REPORT.pack(
-            r.nodeid, r.echo, r.held_ms, r.grant_ms, r.probes, r.round_trip_ms, r.loss_percent, r.condition, r.flags
-        )
-        for r in heartbeat.reports
-    ]
-    return head + b"".join(reports)
+    return head + b"".join([_REPORT.pack(*report) for report in heartbeat.reports])
 
 
 def unpack_heartbeat(sender: NodeId, flags: int, body: bytes) -> Heartbeat:
@@ -126,12 +120,7 @@ def unpack_heartbeat(sender: NodeId, flags: int, body: bytes) -> Heartbeat:
     end = _HEAD.size + count * _REPORT.size
     if count > PROCESSOR_COUNT_MAX or len(body) < end:
         raise BadPacket("heartbeat truncated", f"{count} reports in {len(body)} bytes")
-    reports = [
-        PeerReport(nodeid, echo, held, grant, probes, round_trip, loss, condition, bits)
-        for nodeid, echo, held, grant, probes, round_trip, loss, condition, bits in _REPORT.iter_unpack(
-            body[_HEAD.size : end]
-        )
-    ]
+    reports = map(tuple.__new__, repeat(PeerReport), _REPORT.iter_unpack(body[_HEAD.size : end]))
     return Heartbeat(sender, flags, RingId(rep, seq), number, tuple(reports))
 
 

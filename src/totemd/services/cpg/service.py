@@ -85,6 +85,11 @@ class Cpg:
         self._heads = McastHeads()
         self._dismissed: Callable[[], None] | None = None
         """Called when no process of this node is left; set once the node stops."""
+        self._observers: dict[bytes, Callable[[set[NodeId]], None]] = {}
+
+    def observe(self, group: bytes, observer: Callable[[set[NodeId]], None]) -> None:
+        """Call `observer` with the nodes that have a process in `group`, after each change of the group."""
+        self._observers[group] = observer
 
     # requests
 
@@ -414,6 +419,8 @@ class Cpg:
             self._dismissed()
 
     def _notify(self, group: bytes, *, joined: tuple[CpgChange, ...] = (), left: tuple[CpgChange, ...] = ()) -> None:
+        if group in self._observers:
+            self._observers[group]({member.nodeid for member in self._table.members(group)})
         hearers = self._local.hearers(group)
         if not hearers:
             return

@@ -55,8 +55,17 @@ def is_silent_to_all(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) 
     return all(report is None or report.condition in (Condition.SILENT, Condition.UNKNOWN) for report in reports)
 
 
-def paths(core: Core, nodes: Collection[NodeId]) -> dict[Cut, Measurement]:
-    """Return what is known of the paths among this node and the given ones."""
+def gets_patience(core: Core, nodeid: NodeId) -> bool:
+    """Whether a silent node is waited for as long as corosync would: its daemon is stalled, or has crashed on a host
+    that runs on until its watchdog expires."""
+    detector = core.detector
+    hosts = detector.hosts
+    return hosts.is_up(nodeid) if nodeid in detector.watchdog_nodes else hosts.has_stalled_daemon(nodeid)
+
+
+def paths(core: Core, nodes: Collection[NodeId], ends: Collection[NodeId] = ()) -> dict[Cut, Measurement]:
+    """Return what is known of the paths among this node and `nodes`. With `ends`, the peers' reports are read only for
+    the paths from and to those nodes."""
     detector, now = core.detector, core.now
     found: dict[Cut, Measurement] = {}
     deaf: list[Cut] = []
@@ -71,7 +80,7 @@ def paths(core: Core, nodes: Collection[NodeId]) -> dict[Cut, Measurement]:
     for nodeid in nodes:
         link = detector.link(nodeid, now)
         add(nodeid, core.me, link.condition(now, detector.timing), link.loss, link.round_trip_s)
-        for about in (core.me, *nodes):
+        for about in (core.me, *nodes) if not ends or nodeid in ends else ends:
             report = link.report_on(about, now, detector.timing)
             if report is not None and about != nodeid:
                 add(about, nodeid, report.condition, report.loss_percent / 100, report.round_trip_ms / 1000)

@@ -7,7 +7,7 @@ from typing import Final
 from totemd.ids import NodeId
 from totemd.limits import MCAST_HEADER_SIZE
 from totemd.totem.core import Core
-from totemd.totem.detector import admission, grants
+from totemd.totem.detector import admission, evidence, grants
 from totemd.totem.detector.link import HEARTBEAT_NUMBERS, PROBE_NUMBERS, Link
 from totemd.wire import heartbeat as wire
 from totemd.wire.heartbeat import Heartbeat, PeerReport, Probe
@@ -81,7 +81,7 @@ def _report(core: Core, nodeid: NodeId, link: Link, flags: int) -> PeerReport:
         flags |= wire.PROBED
     if nodeid in detector.gone:
         flags |= wire.GONE
-    if detector.hosts.has_stalled_daemon(nodeid):
+    if evidence.gets_patience(core, nodeid):
         flags |= wire.HOST_ANSWERS
     case = detector.quarantine.cases.get(nodeid)
     if case is not None and admission.refuses(core, nodeid):

@@ -87,6 +87,10 @@ class Hosts:
         """Forget all answers: the token has been everywhere."""
         self._answers, self._asked = {}, {}
 
+    def is_up(self, nodeid: NodeId) -> bool:
+        """Whether the host answers, while its daemon is silent or has ended."""
+        return nodeid in self._answers
+
     def has_stalled_daemon(self, nodeid: NodeId) -> bool:
         """Whether the host answers and has the ring's port open, while its daemon is silent."""
         return self._answers.get(nodeid, False)

@@ -80,15 +80,18 @@ class Lease:
 
     def _record_token(self) -> None:
         """Enter the grants of the token's last visit, which is kept cheap, into the tables."""
+        self._record_promises()
+        if self._token_ring_seq == self._ring_seq:
+            for nodeid in self._together_since:
+                self._hold(nodeid, self.lap_begun_at, self._token_length_s)
+
+    def _record_promises(self) -> None:
         if self._visited_at != -inf:
             for nodeid in self._token_members:
                 # Members further on in the rotation last passed the token before its rest.
                 begin = self._visited_at - self._rested_s if nodeid > self._me else self._visited_at
                 self._promise(nodeid, begin + self._token_length_s, self._token_ring_seq)
             self._visited_at = -inf
-        if self._token_ring_seq == self._ring_seq:
-            for nodeid in self._together_since:
-                self._hold(nodeid, self.lap_begun_at, self._token_length_s)
 
     # The grantor
 
@@ -116,18 +119,18 @@ class Lease:
 
     def promised_until(self, holder: NodeId) -> float:
         """Return until when a node may count on this one."""
-        self._record_token()
+        self._record_promises()
         return self._given[holder][0] if holder in self._given else -inf
 
     def owes(self, ring: Collection[NodeId]) -> float:
         """Return until when a node outside `ring` may count on this one."""
-        self._record_token()
+        self._record_promises()
         return max([until for holder, (until, _) in self._given.items() if holder not in ring], default=-inf)
 
     def release(self, holder: NodeId, ring_seq: int) -> bool:
         """End the promise to a node that no longer counts on this one, as it has said in ring `ring_seq`. Return False
         for a statement that is older than the promise."""
-        self._record_token()
+        self._record_promises()
         if holder in self._given and ring_seq < self._given[holder][1]:
             return False
         self._given.pop(holder, None)

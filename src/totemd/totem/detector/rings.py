@@ -47,11 +47,14 @@ def exclude_failed(core: Core) -> dict[NodeId, Departure]:
         and (nodeid not in quarantine.cases or quarantine.cases[nodeid].admitted)
     ]
     if accused and membership.tried_timeouts:
-        measured = evidence.paths(core, [nodeid for nodeid in membership.proc if nodeid != core.me])
-        for nodeid in accused:
-            reason = _open_case(core, nodeid, measured)
+        measured = evidence.paths(core, [nodeid for nodeid in membership.proc if nodeid != core.me], accused)
+        reasons = {nodeid: _open_case(core, nodeid, measured) for nodeid in accused}
+        for nodeid, reason in reasons.items():
             if reason is not Reason.SILENT:
                 ways[nodeid] = Departure.CUT_OFF if reason is Reason.CUT else Departure.QUARANTINED
+        if set(reasons.values()) == {Reason.SILENT} and not detector.pauses:
+            # The stall is explained. More heartbeats would only compete with the new ring's synchronization.
+            detector.measure_until = detector.answer_until = -inf
     listed = detector.voting.votes()
     for nodeid, case in list(quarantine.cases.items()):
         if nodeid in membership.new_memb or nodeid not in listed or not membership.tried_timeouts:

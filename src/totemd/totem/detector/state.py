@@ -64,6 +64,8 @@ class Detector:
         self.hosts = Hosts()
         self.roll_call = RollCall(me)
         self.links: dict[NodeId, Link] = {}
+        self.watchdog_nodes: frozenset[NodeId] = frozenset()
+        """Nodes that are fenced by a watchdog. The others time that fencing from their membership change."""
         # The installed ring
         self.ring = NO_RING
         self.timeouts: dict[NodeId, float] = {}
@@ -159,6 +161,10 @@ class Detector:
             # A timer that is already due has to run: this node may have been stalled, and its lease may have lapsed.
             if self.guards and not self.active and now < self.deadline:
                 self.deadline = self.lease_deadline = now + self.timing.late_s
+
+    def set_watchdog_nodes(self, nodes: Collection[NodeId]) -> None:
+        """Replace the set of nodes that are fenced by a watchdog."""
+        self.watchdog_nodes = frozenset(nodes)
 
     def wake(self, now: float) -> None:
         """Run the detector at once, unless it is running."""

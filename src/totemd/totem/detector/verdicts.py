@@ -90,7 +90,7 @@ def give_up(core: Core, cause: Cause) -> None:
 
 
 def _down_at(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> float:
-    """Return when a silent node is given up. A stalled daemon on a running host gets as long as corosync gives it."""
+    """Return when a silent node is given up."""
     detector, timing = core.detector, core.detector.timing
     reports = [evidence.report_of(core, witness, nodeid) for witness in witnesses if witness != nodeid]
     if any(report is None or report.condition != Condition.SILENT for report in reports):
@@ -98,7 +98,7 @@ def _down_at(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> float
     heard_at = detector.link(nodeid, core.now).heard_at
     at = max(detector.lease.promised_until(nodeid), max(heard_at, detector.pauses.get(nodeid, -inf)) + timing.lease_s)
     hinted = any(report is not None and report.flags & wire.HOST_ANSWERS for report in reports)
-    if hinted or detector.hosts.has_stalled_daemon(nodeid):
+    if hinted or evidence.gets_patience(core, nodeid):
         at = max(at, max(heard_at, detector.visited_at) + _stalled_daemon_s(core))
     return at
 

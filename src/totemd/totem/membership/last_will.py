@@ -39,6 +39,9 @@ def _will(core: Core) -> LastWill:
     # Before its first ring a node knows too little of the others, and its number may be that of its next life.
     if is_alone or membership.silent or membership.state is State.LEFT or not (membership.saved or membership.memb):
         return NO_WILL
+    if core.me in core.detector.watchdog_nodes:
+        # The others would start their fencing timer earlier than with corosync, and the safety margin would shrink.
+        return NO_WILL
     features = FEATURE_LAST_WILL | (FEATURE_DIRECT_TOKEN if core.parameters.direct_token else 0)
     data = encode_leave(core, membership.shown_seq, features)
     # A real node that has a new ring already would leave it to hear us again.
