@@ -25,7 +25,7 @@ from totemd.files.errors import ERRNOS
 from totemd.files.operation_bytes import checked_operation, decode_operation
 from totemd.files.operations import Acquire, Change, Withdraw
 from totemd.files.rights import Caller
-from totemd.filestore import interface, outbox, server, store, watching
+from totemd.filestore import interface, lock_requests, outbox, server, store, watching
 from totemd.filestore.arguments import STEP_ARGUMENTS, step_from
 from totemd.filestore.interface import REQUESTS
 from totemd.ipc.arguments import BadRequest
@@ -433,7 +433,7 @@ def test_ordinary_users_have_locks_of_their_own(files, as_user):
 
 
 def test_one_user_cannot_take_all_locks(files, as_user, monkeypatch):
-    monkeypatch.setattr(interface, "USER_LOCKS_MAX", 2)
+    monkeypatch.setattr(lock_requests, "USER_LOCKS_MAX", 2)
     for name in ("alice/1", "alice/2"):
         assert ask(as_user, "lock_acquire", name=name, lease_ms=3600000)["token"]
     assert refused(as_user, "lock_acquire", name="alice/3", lease_ms=3600000).code == "full"
@@ -582,7 +582,7 @@ def test_a_lock_of_which_nobody_knows_whether_it_came_is_given_back(lonely, file
 
 
 def test_a_lock_is_not_given_back_with_an_earlier_attempt_to_have_it(lonely, files, monkeypatch):
-    monkeypatch.setattr(interface, "GIVE_UP_AGAIN_S", 0.01)
+    monkeypatch.setattr(lock_requests, "GIVE_UP_AGAIN_S", 0.01)
     do, asked = lonely.store.do, []
 
     async def unsure(operation, timeout_s):

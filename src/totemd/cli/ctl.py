@@ -480,7 +480,8 @@ def _add_files_commands(commands: Commands, *, fill: bool) -> None:
         common=own,
     )
     if fill:
-        from totemd.cli.files.parsers import add_commands, add_lock
+        from totemd.cli.files.lock_parser import add_lock
+        from totemd.cli.files.parsers import add_commands
 
         add_commands(Commands(files, own, "actions"))
         add_lock(lock)

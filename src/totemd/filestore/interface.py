@@ -8,19 +8,18 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from itertools import pairwise
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import trio
 
 from totemd.errors import printable
 from totemd.files.entry import DIRECTORY, FILE, LINK, PRIVATE, Entry, split
 from totemd.files.errors import FileError
-from totemd.files.locks import Lock, Session
 from totemd.files.messages import LIFE_BYTES
-from totemd.files.operations import Acquire, Change, Dismiss, Operation, Release, Renew, SetLimits, Withdraw
+from totemd.files.operations import Acquire, Change, Dismiss, Release, SetLimits, Withdraw
 from totemd.files.rights import READ, SEARCH, Caller, allowed, check, may, places_of, reach
 from totemd.files.round import REASONS
-from totemd.files.state import OUTCOMES_MAX, Outcome, Stored
+from totemd.files.state import OUTCOMES_MAX, Outcome
 from totemd.files.steps import Step
 from totemd.filestore import verification
 from totemd.filestore.arguments import (
@@ -31,23 +30,15 @@ from totemd.filestore.arguments import (
     TEXT,
     TIMEOUT,
     TIMEOUT_S,
-    WAIT,
     step_from,
 )
-from totemd.filestore.database import Database, OldVersion
+from totemd.filestore.history_requests import HISTORY_REQUESTS, HistoryRequests
+from totemd.filestore.lock_requests import LOCK_REQUESTS, LockRequests
 from totemd.filestore.outbox import Outbox, Subscription
+from totemd.filestore.requests import AFTER, KINDS, PART_BYTES, PART_ENTRIES, Answer, Later, Request, optional
 from totemd.filestore.store import FileStore
 from totemd.filestore.watching import Recent, Watcher, event_map
 from totemd.ipc.arguments import BOOLEAN, BYTES, Argument, Arguments, BadRequest, check_arguments, shown, suggestion
-from totemd.record import record
-
-KINDS: Final = {FILE: "file", DIRECTORY: "directory", LINK: "link"}
-
-PART_BYTES: Final = 512 * 1024
-"""Of an answer that may be longer than a frame: then the program asks for the next part."""
-
-PART_ENTRIES: Final = 1000
-"""In such a part at most; so many are looked at without a pause."""
 
 SUBSCRIPTIONS_MAX: Final = 20
 """Of one program."""
@@ -55,26 +46,11 @@ SUBSCRIPTIONS_MAX: Final = 20
 USER_SUBSCRIPTIONS_MAX: Final = 200
 """Of all programs of a user who is not root."""
 
-USER_LOCKS_MAX: Final = 100
-"""That a user who is not root may have on all nodes: there is a bound for all users together."""
-
-OLD_MAX: Final = 1000
-"""Older versions in one answer."""
-
-OLD_PATHS: Final = 100
-"""Paths in one answer of which it is told how they were."""
-
-GIVE_UP_AGAIN_S: Final = 1.0
-"""After so long it is tried again to take a program out of the queue for a lock that it does not wait for any more."""
-
 CHANGE: Final = "files_change"
 """The request that there is most to do for."""
 
-Answer: TypeAlias = Mapping[str, object]
-Later: TypeAlias = Callable[[Callable[[], Awaitable[None]]], None]
 
-
-class Interface:
+class Interface(LockRequests, HistoryRequests):
     """Answers requests of one program."""
 
     def __init__(
@@ -89,16 +65,10 @@ class Interface:
     ) -> None:
         """`session` is the program's number in the life of this store. `later` runs what outlives the program. `share`
         is had while something is changed."""
-        self._store = store
-        self._caller = caller
-        self._session = session
+        super().__init__(store, caller, session, later, share)
         self._outbox = outbox
         self._recent = recent
-        self._later = later
-        self._share = share
         self._watched: dict[int, Subscription] = {}
-        self._given_up: dict[trio.Event, str] = {}
-        """Locks for which the program waits no more, until all copies know that."""
         self._copied: list[Entry] = []
         """All entries, as they were when the program began to copy them."""
         self._place = 0
@@ -115,13 +85,6 @@ class Interface:
         if request.for_root and not self._caller.is_root:
             raise FileError("access", f"{request.name}: only root may do this")
         return request.handle(self, arguments, ident)
-
-    async def _do(self, operation: Operation, timeout_s: float) -> tuple[int, Outcome]:
-        """Have it done everywhere. Ordinary users keep the cluster busy with a few changes at a time."""
-        async with self._share:
-            if isinstance(operation, Acquire):
-                self._check_locks(operation.name)
-            return await self._store.do(operation, timeout_s)
 
     # Reading
 
@@ -373,177 +336,6 @@ class Interface:
             self._outbox.end(subscription)
         return {}
 
-    # Locks
-
-    def _lock_name(self, given: Arguments) -> str:
-        """FileError: it is another user's, or root's."""
-        name: str = given["name"]
-        if not self._caller.is_root and not name.startswith(f"{self._caller.user}/"):
-            text = f"{self._caller.user} has locks whose names begin with {self._caller.user}/; the others are root's"
-            raise FileError("access", text)
-        return name
-
-    def _check_locks(self, name: str) -> None:
-        """FileError: the caller has too many others."""
-        locks, own = self._store.state.locks, f"{self._caller.user}/"
-        if self._caller.is_root or locks.get(name) is not None:
-            return
-        if sum(other.startswith(own) for other in locks.all()) >= USER_LOCKS_MAX:
-            raise FileError("full", f"{self._caller.user} has {USER_LOCKS_MAX} locks already")
-
-    async def acquire(self, given: Arguments, ident: int) -> Answer:
-        """Have a lock, at once or when it is free."""
-        name, wait_s = self._lock_name(given), given["wait_s"]
-        deadline = trio.current_time() + wait_s
-        await self._settled(name)
-        # What this session has had before it keeps, whatever comes of asking again.
-        has_it = self._is_own(name)
-        may_be_left = False
-        """Whether it may have the lock, or wait for it, without knowing."""
-        try:
-            while True:
-                wanted = Acquire(name, self._session, given["lease_ms"], waits=trio.current_time() < deadline)
-                may_be_left = True
-                try:
-                    _, outcome = await self._do(wanted, TIMEOUT_S)
-                except FileError as error:
-                    may_be_left = error.code == "open"
-                    raise
-                token = outcome.token
-                if not token:
-                    with trio.move_on_at(deadline):
-                        token = await self._granted(name)
-                        if not token:
-                            # This node was cut off for a while, and lost its place in the queue.
-                            continue
-                    if token and not await self._is_kept(name, token):
-                        continue
-                if not token:
-                    raise FileError("locked", f"lock {name!r} was not free within {wait_s:g} s")
-                may_be_left = False
-                return {"token": token}
-        finally:
-            if may_be_left and not has_it:
-                await self._give_up(name, min(TIMEOUT_S, GIVE_UP_AGAIN_S + wait_s))
-
-    async def _is_kept(self, name: str, token: int) -> bool:
-        """Whether the others agree that the lock is this session's: what was done here last may not count."""
-        try:
-            await self._do(Renew(name, token), TIMEOUT_S)
-        except FileError as error:
-            if error.code != "conflict":
-                raise
-            return False
-        return True
-
-    async def _give_up(self, name: str, patience_s: float) -> None:
-        """Wait for a lock no more. That is seen to when this program is gone as well, or there is no quorum now."""
-        is_done = trio.Event()
-        self._given_up[is_done] = name
-
-        async def give_up() -> None:
-            while True:
-                try:
-                    _, outcome = await self._do(Withdraw(self._session, name), TIMEOUT_S)
-                    if outcome.token:
-                        # It came in that very moment.
-                        await self._do(Release(name, outcome.token), TIMEOUT_S)
-                    break
-                except FileError:
-                    await trio.sleep(GIVE_UP_AGAIN_S)
-            del self._given_up[is_done]
-            is_done.set()
-
-        self._later(give_up)
-        with trio.move_on_after(patience_s):
-            await is_done.wait()
-
-    async def _settled(self, name: str) -> None:
-        """Wait until nothing is left of an earlier attempt to have the lock: it would be given back with that."""
-        with trio.move_on_after(TIMEOUT_S) as patience:
-            while before := [is_done for is_done, other in self._given_up.items() if other == name]:
-                await before[0].wait()
-        if patience.cancelled_caught:
-            raise FileError("busy", f"it is not known yet what became of the last attempt to have lock {name!r}")
-
-    @property
-    def _own(self) -> Session:
-        """As the locks know it."""
-        assert self._store.replica is not None
-        return Session(self._store.replica.identity.life, self._session)
-
-    def _is_own(self, name: str) -> bool:
-        lock = self._store.state.locks.get(name)
-        return lock is not None and self._store.replica is not None and lock.holder == self._own
-
-    async def _granted(self, name: str) -> int:
-        """The token, once the lock is this session's; 0 if it does not wait for it any more."""
-        changed = trio.Event()
-
-        def follow(changes: Stored) -> None:
-            if f"lock/{name}" in changes.items:
-                changed.set()
-
-        self._store.followers.append(follow)
-        try:
-            while True:
-                lock = self._store.state.locks.get(name)
-                if lock is not None and lock.holder == self._own:
-                    return lock.token
-                if lock is None or self._own not in (waiter for waiter, _ in lock.waiters):
-                    return 0
-                await changed.wait()
-                changed = trio.Event()
-        finally:
-            self._store.followers.remove(follow)
-
-    async def renew(self, given: Arguments, ident: int) -> Answer:
-        """Keep a lock for its lease again."""
-        _, outcome = await self._do(Renew(self._lock_name(given), given["token"]), given["timeout_s"])
-        return {"token": outcome.token}
-
-    async def release(self, given: Arguments, ident: int) -> Answer:
-        """Give a lock back."""
-        await self._do(Release(self._lock_name(given), given["token"]), given["timeout_s"])
-        return {}
-
-    def locks(self, given: Arguments, ident: int) -> Answer:
-        """Which locks are held, as far as they are the caller's affair."""
-        state, own = self._store.state, f"{self._caller.user}/"
-        after: str = given["after"]
-        found = sorted(
-            name for name in state.locks.all() if name > after and (self._caller.is_root or name.startswith(own))
-        )
-        part = found[:PART_ENTRIES]
-        locks = [{"name": name, **self._lock_map(state.locks.all()[name])} for name in part]
-        return {"locks": locks, "more": len(part) < len(found)}
-
-    def _lock_map(self, lock: Lock) -> dict[str, object]:
-        nodeid = 0 if self._store.replica is None else self._store.replica.nodeid_of(lock.holder.life)
-        return {"token": lock.token, "lease_ms": lock.lease_ms, "nodeid": nodeid, "waiting": len(lock.waiters)}
-
-    # Older versions
-
-    async def old(self, given: Arguments, ident: int) -> Answer:
-        """Older versions of a file, or of what lay in a directory: the latest first."""
-        path = "/" + "/".join(split(given["path"]))
-        return {"versions": _old_maps(await self._store.disk.ask(Database.old_versions, path, OLD_MAX))}
-
-    async def old_at(self, given: Arguments, ident: int) -> Answer:
-        """What was at a path and in it at a time of day, and is not there any more as it was. If there is `more`, the
-        next part is behind `after`."""
-        path = "/" + "/".join(split(given["path"]))
-        found, after = await self._store.disk.ask(Database.old_at, path, given["time_ns"], given["after"], OLD_PATHS)
-        return {"versions": _old_maps(found), "after": after, "more": after != ""}
-
-    async def old_get(self, given: Arguments, ident: int) -> Answer:
-        """The content of an older version."""
-        path, version = given["path"], given["version"]
-        data = await self._store.disk.ask(Database.old_content, path, version)
-        if data is None:
-            raise FileError("not_found", f"version {version} of {printable(path)} is not kept on this node")
-        return {"data": data}
-
     # Administration
 
     async def limits(self, given: Arguments, ident: int) -> Answer:
@@ -627,26 +419,7 @@ class Interface:
         return {}
 
 
-@record
-class Request:
-    """One request of the chapter."""
-
-    name: str
-    arguments: tuple[Argument, ...]
-    handle: Callable[[Interface, Arguments, int], Answer | Awaitable[Answer]]
-    waits: bool = False
-    """Whether it may take long, and so gives its answer later: the program's next requests are answered meanwhile."""
-    for_root: bool = False
-
-
-def _optional(name: str, kind: Any, default: object = None) -> Argument:
-    return Argument(name, kind, required=False, default=default)
-
-
 _PATH: Final = Argument("path", TARGET)
-_BELOW: Final = Argument("path", TEXT)
-_AFTER: Final = _optional("after", TEXT, "")
-_LOCK: Final = Argument("name", TEXT), Argument("token", NUMBER)
 
 REQUESTS: Final = {
     request.name: request
@@ -654,26 +427,22 @@ REQUESTS: Final = {
         Request("files_status", (), Interface.status),
         Request("files_stat", (_PATH,), Interface.stat),
         Request("files_get", (_PATH,), Interface.get),
-        Request("files_list", (_PATH, _optional("whole", BOOLEAN, False), _AFTER), Interface.list),
+        Request("files_list", (_PATH, optional("whole", BOOLEAN, False), AFTER), Interface.list),
         Request(
             "files_copy",
-            (_optional("begin", BOOLEAN, False), _optional("contents", BOOLEAN, False)),
+            (optional("begin", BOOLEAN, False), optional("contents", BOOLEAN, False)),
             Interface.copy,
             for_root=True,
         ),
         Request(CHANGE, (STEPS, TIMEOUT, CALLER), Interface.change, waits=True),
         Request("files_barrier", (TIMEOUT,), Interface.barrier, waits=True),
         Request("files_outcome", (Argument("name", TEXT), TIMEOUT), Interface.outcome, waits=True),
-        Request("files_watch", (_optional("path", TEXT, "/"), _optional("since", NUMBER)), Interface.watch),
+        Request("files_watch", (optional("path", TEXT, "/"), optional("since", NUMBER)), Interface.watch),
         Request("untrack", (Argument("id", NUMBER),), Interface.untrack),
-        Request("files_old", (_BELOW,), Interface.old, waits=True, for_root=True),
-        Request(
-            "files_old_at", (_BELOW, Argument("time_ns", NUMBER), _AFTER), Interface.old_at, waits=True, for_root=True
-        ),
-        Request("files_old_get", (_BELOW, Argument("version", NUMBER)), Interface.old_get, waits=True, for_root=True),
+        *HISTORY_REQUESTS,
         Request(
             "files_limits",
-            (*(_optional(name, NUMBER) for name in ("file_bytes", "total_bytes", "entries")), TIMEOUT),
+            (*(optional(name, NUMBER) for name in ("file_bytes", "total_bytes", "entries")), TIMEOUT),
             Interface.limits,
             waits=True,
             for_root=True,
@@ -681,20 +450,15 @@ REQUESTS: Final = {
         Request("files_verify", (TIMEOUT,), Interface.verify, waits=True, for_root=True),
         Request("files_log", (), Interface.log, for_root=True),
         Request(
-            "files_say", (Argument("text", TEXT), _optional("severity", TEXT, "notice")), Interface.say, for_root=True
+            "files_say", (Argument("text", TEXT), optional("severity", TEXT, "notice")), Interface.say, for_root=True
         ),
         Request("files_values", (), Interface.values, for_root=True),
         Request(
-            "files_set_value", (Argument("name", TEXT), _optional("value", BYTES)), Interface.set_value, for_root=True
+            "files_set_value", (Argument("name", TEXT), optional("value", BYTES)), Interface.set_value, for_root=True
         ),
         Request("files_forget", (Argument("nodeid", NUMBER), TIMEOUT), Interface.forget, waits=True, for_root=True),
         Request("files_go_on", (TIMEOUT,), Interface.go_on, waits=True, for_root=True),
-        Request(
-            "lock_acquire", (Argument("name", TEXT), Argument("lease_ms", NUMBER), WAIT), Interface.acquire, waits=True
-        ),
-        Request("lock_renew", (*_LOCK, TIMEOUT), Interface.renew, waits=True),
-        Request("lock_release", (*_LOCK, TIMEOUT), Interface.release, waits=True),
-        Request("lock_list", (_AFTER,), Interface.locks),
+        *LOCK_REQUESTS,
     )
 }
 
@@ -721,19 +485,6 @@ def entry_map(entry: Entry, path: str) -> dict[str, object]:
         "size": len(entry.data),
         "to": entry.data.decode() if entry.kind == LINK else None,
     }
-
-
-def _old_maps(found: list[OldVersion]) -> list[Answer]:
-    maps: list[Answer] = []
-    size = 0
-    for one in found:
-        size += 4 * len(one.path) + 200
-        if size > PART_BYTES:
-            # Of names that are so long nobody needs as many.
-            break
-        names = type(one).__slots__  # type: ignore[attr-defined]
-        maps.append({name: getattr(one, name) for name in names} | {"kind": KINDS[one.kind]})
-    return maps
 
 
 def _may_look(caller: Caller, entry: Entry) -> bool:

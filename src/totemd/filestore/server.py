@@ -18,9 +18,10 @@ from totemd.files.errors import FileError, NotKnown
 from totemd.files.operations import STEPS_MAX
 from totemd.files.rights import Caller
 from totemd.filestore.callers import caller_with, has_all, numbers_of
-from totemd.filestore.interface import CHANGE, Answer, Interface, Request, find_request
+from totemd.filestore.interface import CHANGE, Interface, find_request
 from totemd.filestore.outbox import Outbox
 from totemd.filestore.readiness import Readiness
+from totemd.filestore.requests import Answer, Request
 from totemd.filestore.store import FileStore
 from totemd.filestore.verification import Verification
 from totemd.filestore.watching import Recent

@@ -19,7 +19,7 @@ from totemd.cli.command import CommandError
 from totemd.cli.command_line import Parser, WrongUsage, common_options
 from totemd.cli.files import descendants
 from totemd.cli.files.command import connected
-from totemd.cli.files.parsers import add_lock_options
+from totemd.cli.files.lock_parser import add_lock_options
 from totemd.client import Lease, LockLost
 from totemd.client.errors import Refused
 

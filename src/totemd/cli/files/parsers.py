@@ -1,13 +1,12 @@
-"""The command line of `totemctl files` and `totemctl lock`: the parsers and their help. Imported only when one of them
-is used."""
+"""The command line of `totemctl files`: the parsers and their help. Imported only when it is used."""
 
 import argparse
 from typing import Final
 
 from totemd.cli.command_line import FILES_EXIT_HELP as EXIT
-from totemd.cli.command_line import Commands, number, time_up_to
-from totemd.cli.files.paths import place
-from totemd.cli.files.times import moment_from
+from totemd.cli.command_line import Commands, number
+from totemd.cli.files import backup_parsers
+from totemd.cli.files.paths import add_path, place
 
 _VERSION_MAX: Final = 2**63 - 1
 
@@ -34,13 +33,8 @@ def add_commands(commands: Commands) -> None:
     """All of `totemctl files`, in the order in which one needs them."""
     _add_views(commands)
     _add_changes(commands)
-    _add_older(commands)
-    _add_whole(commands)
+    backup_parsers.add_commands(commands)
     _add_administration(commands)
-
-
-def _add_path(parser: argparse.ArgumentParser, help_: str = "in the files, from / on") -> None:
-    parser.add_argument("path", metavar="PATH", type=place, help=help_)
 
 
 def _add_top(parser: argparse.ArgumentParser) -> None:
@@ -86,7 +80,7 @@ examples:
         type=number(1, "version", _VERSION_MAX),
         help="an older version: see `totemctl files old` (for root)",
     )
-    _add_path(get)
+    add_path(get)
     get.add_argument("file", metavar="FILE", nargs="?", help="where to write it (default: standard output)")
     watch = commands.add(
         "watch",
@@ -129,7 +123,7 @@ examples:
     put.add_argument("-r", "--recursive", action="store_true", help="FILE is a directory")
     _add_if_version(put, "only if it still has this version; 0: only if there is none")
     put.add_argument("--mode", metavar="MODE", type=_mode, help="such as 640 (a new file: default FILE's, or 644)")
-    _add_path(put)
+    add_path(put)
     put.add_argument("file", metavar="FILE", nargs="?", help="on this machine (default: standard input)")
     rm = commands.add("rm", "files.changing:rm", "remove files, links or directories, all at one moment", epilog=EXIT)
     rm.add_argument("-r", "--recursive", action="store_true", help="directories with all that is in them")
@@ -137,7 +131,7 @@ examples:
     rm.add_argument("paths", metavar="PATH", nargs="+", type=place, help="in the files, from / on")
     mv = commands.add("mv", "files.changing:mv", "rename or move a file or a directory", epilog=EXIT)
     mv.add_argument("-n", "--no-clobber", action="store_true", help="do not replace what is there")
-    _add_path(mv)
+    add_path(mv)
     mv.add_argument("to", metavar="TO", type=place, help="its new path, or a directory that it comes into")
     mkdir = commands.add("mkdir", "files.changing:mkdir", "make directories", epilog=EXIT)
     mkdir.add_argument("-p", "--parents", action="store_true", help="with those above; they may be there already")
@@ -157,86 +151,7 @@ example:
   totemctl files ln releases/5 /web/current""",
     )
     ln.add_argument("to", metavar="TO", help="where it leads")
-    _add_path(ln)
-
-
-def _add_older(commands: Commands) -> None:
-    old = commands.add(
-        "old",
-        "files.reading:old",
-        "list older versions of a file, or of what lay in a directory",
-        "List older versions of a file, or of what lay in a directory, the latest first. For root.",
-        f"""\
-Each node keeps its own, for 14 days and up to 512 MiB or a quarter of its disk: one that was away has not got all.
-
-{EXIT}""",
-    )
-    _add_path(old)
-    restore = commands.add(
-        "restore",
-        "files.whole:restore",
-        "bring back how a file or a directory was",
-        "Have a file, or a directory with all that was in it, as it was at that time. For root.",
-        f"""\
-That is a new change: what is there now becomes an older version. What came later stays. TIME is a time of day on this
-node (2026-12-24 18:00, or 18:00 for today), or how long ago: 10m, 2h, 3d. A file that was renamed since is in both
-places then; a directory that was renamed has to be renamed back.
-
-{EXIT}
-
-example:
-  totemctl files restore --at 10m /web      after `rm -r` of the wrong directory""",
-    )
-    restore.add_argument("--at", metavar="TIME", required=True, type=moment_from, help="how it was then")
-    _add_path(restore)
-    outcome = commands.add(
-        "outcome",
-        "files.reading:outcome",
-        "say what became of a change that was not answered in time",
-        "A command whose change was not answered in time says its name, and ends with exit status 4. This tells\n"
-        "later, on any node, whether it was done.",
-        """\
-Exit status: 0 it was done, 1 it was not and will not be, or error, 2 no quorum, 4 it is not known, 64 wrong usage.""",
-    )
-    outcome.add_argument("name", metavar="CHANGE", help="its name")
-
-
-def _add_whole(commands: Commands) -> None:
-    backup = commands.add(
-        "backup",
-        "files.whole:backup",
-        "write everything into an archive",
-        "Write all files, as they are at one moment, into an archive of tar, with owners, modes and times.",
-        f"""\
-Root's has the secrets as well, so keep it as safe as those; others get what they may read. If its name ends in .gz,
-.bz2 or .xz it is compressed. `totemctl files import` puts it back.
-
-{EXIT}
-
-example:
-  totemctl files backup /var/backups/files.tar.gz""",
-    )
-    backup.add_argument("file", metavar="FILE", help="the archive, - for standard output")
-    import_ = commands.add(
-        "import",
-        "files.whole:import_",
-        "take over a backup, a directory, or Proxmox's config.db",
-        "Have all that is in a backup, in a directory, or in the database of Proxmox's pmxcfs. Other programs see all\n"
-        "of it at one moment or, if something is wrong, nothing. For root.",
-        f"""\
-What is in private/ becomes a secret. Of pmxcfs that is priv/, which becomes private/, and nodes/N/priv/, which becomes
-private/nodes/N/.
-
-{EXIT}
-
-examples:
-  totemctl files import files.tar.gz         on a new cluster
-  totemctl files import /srv/configuration
-  totemctl files import /var/lib/pve-cluster/config.db""",
-    )
-    import_.add_argument("--replace", action="store_true", help="instead of what has the same names at the top")
-    import_.add_argument("--without-private", action="store_true", help="leave the secrets out")
-    import_.add_argument("source", metavar="FILE", help="the archive, the directory or the database")
+    add_path(ln)
 
 
 def _add_administration(commands: Commands) -> None:
@@ -296,28 +211,3 @@ examples:
     forget.add_argument("--lost", action="store_true", help="all that are away, though they are half of all or more")
     forget.add_argument("--yes", action="store_true", help="with --lost: do it")
     forget.add_argument("node", metavar="NODE", nargs="?", help="node id or name")
-
-
-def add_lock(lock: argparse.ArgumentParser) -> None:
-    """The arguments of `totemctl lock`."""
-    add_lock_options(lock, default=True)
-    lock.add_argument("name", metavar="NAME", help="of the lock; for who is not root it begins with USER/")
-    lock.add_argument("command", metavar="-- COMMAND ...", nargs=argparse.REMAINDER, help="what to run with it")
-
-
-def add_lock_options(lock: argparse.ArgumentParser, *, default: bool) -> None:
-    """Those that may also stand behind the name, there without a default."""
-    lock.add_argument(
-        "--lease",
-        metavar="SECONDS",
-        type=time_up_to(3600, 1),
-        default=20.0 if default else argparse.SUPPRESS,
-        help="how long it holds without a renewal (default: 20)",
-    )
-    lock.add_argument(
-        "--wait",
-        metavar="SECONDS",
-        type=time_up_to(10**9),
-        default=0.0 if default else argparse.SUPPRESS,
-        help="how long to wait until it is free (default: 0)",
-    )

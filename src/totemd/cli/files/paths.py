@@ -1,7 +1,7 @@
 """Paths in the files, as the commands take them. Nothing here needs a library: the manuals are made from the parsers
 before any is installed."""
 
-from argparse import ArgumentTypeError
+from argparse import ArgumentParser, ArgumentTypeError
 from typing import Final
 
 ARRIVING: Final = ".arriving-"
@@ -23,3 +23,8 @@ def parent(path: str) -> str:
 def below(directory: str, name: str) -> str:
     """The path of a name in a directory."""
     return f"{directory.rstrip('/')}/{name}"
+
+
+def add_path(parser: ArgumentParser, help_: str = "in the files, from / on") -> None:
+    """Add the positional argument PATH."""
+    parser.add_argument("path", metavar="PATH", type=place, help=help_)

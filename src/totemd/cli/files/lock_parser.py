@@ -1,0 +1,30 @@
+"""Parser and help of `totemctl lock`."""
+
+import argparse
+
+from totemd.cli.command_line import time_up_to
+
+
+def add_lock(lock: argparse.ArgumentParser) -> None:
+    """The arguments of `totemctl lock`."""
+    add_lock_options(lock, default=True)
+    lock.add_argument("name", metavar="NAME", help="of the lock; for who is not root it begins with USER/")
+    lock.add_argument("command", metavar="-- COMMAND ...", nargs=argparse.REMAINDER, help="what to run with it")
+
+
+def add_lock_options(lock: argparse.ArgumentParser, *, default: bool) -> None:
+    """Those that may also stand behind the name, there without a default."""
+    lock.add_argument(
+        "--lease",
+        metavar="SECONDS",
+        type=time_up_to(3600, 1),
+        default=20.0 if default else argparse.SUPPRESS,
+        help="how long it holds without a renewal (default: 20)",
+    )
+    lock.add_argument(
+        "--wait",
+        metavar="SECONDS",
+        type=time_up_to(10**9),
+        default=0.0 if default else argparse.SUPPRESS,
+        help="how long to wait until it is free (default: 0)",
+    )
