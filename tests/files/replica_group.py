@@ -44,6 +44,7 @@ class Member:
             now=group.now,
         )
         self.replica.set_listed(group.listed, group.now)
+        self.replica.marks.merge(group.saved_marks.get(disk, ()))
 
     def emit(self, effect):
         if isinstance(effect, Send):
@@ -99,6 +100,8 @@ class Group:
         self.members = {}
         self.order = []
         """All that was multicast: the sender, and the message if it came as one part."""
+        self.saved_marks = {}
+        """By disk: the high-water marks of stores that have ended."""
         self.refused = 0
         self.whispers = 0
         self._lives = 0
@@ -122,7 +125,8 @@ class Group:
     def end(self, *nodeids):
         """Stores end without a word; what was not written is lost."""
         for nodeid in nodeids:
-            del self.members[nodeid]
+            member = self.members.pop(nodeid)
+            self.saved_marks[member.disk] = member.replica.marks.items()
         self._tell_views()
 
     def part(self, *parts):

@@ -94,6 +94,7 @@ async def images(writer, directory, number):
 def loaded(directory):
     disk = Disk(directory / "files.sqlite", bytes(16))
     disk.close()
+    assert not disk.lost_up_to, "a crash is taken for damage"
     return disk.loaded
 
 
@@ -313,8 +314,47 @@ def test_a_journal_that_lacks_something_is_told(tmp_path):
             (early / "files.sqlite-operations1").write_bytes(data[data.rfind(COPY) :])
             return early
 
-    with pytest.raises(MachineError, match="is missing"):
-        loaded(trio.run(write))
+    disk = Disk(trio.run(write) / "files.sqlite", COPY)
+    disk.close()
+    assert disk.lost_up_to > disk.loaded.state.version
+
+
+@pytest.fixture(scope="module")
+def crashed(tmp_path_factory):
+    """A disk after a crash: eight batches of several sizes, three of them in the database; the state after each."""
+    directory = tmp_path_factory.mktemp("crashed") / "a"
+
+    async def write():
+        async with writing(directory) as writer:
+            await writer.begin()
+            states = []
+            for number in range(8):
+                await writer.put(f"f{number % 3}", bytes([number + 1]) * 1500 * number)
+                states.append((writer.state.version, facts(writer.state)))
+                if number == 2:
+                    await writer.disk.ask(Database.tidy, 0)
+            return await images(writer, directory, 0), states
+
+    return trio.run(write)
+
+
+@settings(max_examples=40)
+@given(number=st.integers(0, 7), offset=st.integers(0, 23) | st.integers(0, 10**5), bit=st.integers(0, 7))
+def test_a_damaged_byte_loses_nothing_silently_but_the_last_batch(tmp_path_factory, crashed, number, offset, bit):
+    original, states = crashed
+    image = shutil.copytree(original, tmp_path_factory.mktemp("damaged") / "a")
+    file = image / "files.sqlite-operations1"
+    data = bytearray(file.read_bytes())
+    place = [at for at in range(0, len(data), journal.BLOCK_BYTES) if data[at : at + 16] == COPY][number]
+    data[place + offset % (journal._HEAD.size + journal._HEAD.unpack_from(data, place)[1])] ^= 1 << bit
+    file.write_bytes(data)
+    # A second start finds the same.
+    for _ in range(2):
+        disk = Disk(image / "files.sqlite", COPY)
+        disk.close()
+        assert facts(disk.loaded.state) == states[-1 if number <= 2 else number - 1][1]
+        assert disk.lost_up_to == (states[-1][0] if 2 < number < 7 else 0)
+    shutil.rmtree(image)
 
 
 def test_a_file_system_that_writes_first_keeps_a_thread_waiting_and_not_the_store(tmp_path, monkeypatch):

@@ -17,6 +17,12 @@ from totemd.record import record
 PROTOCOL: Final = 2
 """A node that hears another one stops, and says that the older has to be upgraded."""
 
+FEATURE_MARKS: Final = 1
+"""The store knows high-water marks, and does not count damaged replicas."""
+FEATURE_PRIVATE_RIGHTS: Final = 2
+"""The store applies `SetRights.in_private`."""
+FEATURES: Final = FEATURE_MARKS | FEATURE_PRIVATE_RIGHTS
+
 ROUND_BYTES: Final = 8
 LIFE_BYTES: Final = 8
 MEMBERS_MAX: Final = 384
@@ -60,6 +66,9 @@ class Hello:
     """Its operator wants new files to begin here, if nobody has any."""
     goes_on: bool
     """Its operator says that the copies which are away are lost, and wants to go on without them."""
+    features: int = 0
+    marks: tuple[tuple[bytes, int], ...] = ()
+    """The newest version that it knows each replica to have had on its disk."""
 
 
 @record
@@ -222,6 +231,11 @@ def encode_message(message: Message) -> bytes:
         fields = [message.round, [[bucket, [one.encode() for one in entries]] for bucket, entries in message.buckets]]
     elif isinstance(message, Said):
         fields = [encode_log(message.entries)]
+    elif isinstance(message, Hello):
+        named = {name: getattr(message, name) for name in Hello.__match_args__}
+        # Stores that know no further fields skip whatever is not a replica id in this list.
+        named["copies"] = [*message.copies, {"features": named.pop("features"), "marks": dict(named.pop("marks"))}]
+        fields = list(named.values())
     else:
         kind: Any = type(message)
         fields = [getattr(message, name) for name in kind.__match_args__]
@@ -285,6 +299,7 @@ def decode_message(data: bytes) -> Message:
                 listed,
                 founds,
                 goes_on,
+                *_hello_extension(copies),
             )
         case [1, bytes(round_), int(protocol), *_] if protocol > PROTOCOL:
             return Hello(_round(round_), protocol, b"", b"", "", False, b"", (), 0, b"", 0, 0, False, False)
@@ -320,6 +335,20 @@ def decode_message(data: bytes) -> Message:
             return Values(values, whole)
         case _:
             raise BadPacket("files message", "none that is known")
+
+
+def _hello_extension(copies: list[object]) -> tuple[int, tuple[tuple[bytes, int], ...]]:
+    """Return the features and marks at the end of a hello's list of replicas, if it has any."""
+    match copies:
+        case [*_, {"features": int(features), "marks": dict(marks)}]:
+            if not _are_numbers(features) or not all(
+                isinstance(copy, bytes) and len(copy) == COPY_BYTES and type(version) is int and _are_numbers(version)
+                for copy, version in marks.items()
+            ):
+                raise BadPacket("files message", "marks")
+            return features, tuple(marks.items())
+        case _:
+            return 0, ()
 
 
 def _round(value: bytes) -> bytes:

@@ -67,6 +67,8 @@ def checked_operation(operation: Operation, *, is_good: bool = False) -> tuple[b
 
 def _fields(value: object) -> list[object]:
     names = value.__slots__  # type: ignore[attr-defined]
+    if isinstance(value, SetRights) and not value.in_private:
+        names = names[:-1]
     found = (getattr(value, name) for name in names)
     return [[one.mode, one.owner, one.group] if isinstance(one, Rights) else one for one in found]
 
@@ -97,6 +99,8 @@ def unpack(data: bytes) -> object:
 def _step(fields: object) -> Step:
     match fields:
         case [int(kind), *rest] if 0 <= kind < len(_STEPS):
+            if _STEPS[kind] is SetRights and len(rest) == len(_FIELDS[SetRights]) - 1:
+                rest.append(False)
             return _checked(_STEPS[kind], rest)  # type: ignore[no-any-return]
         case _:
             raise BadPacket("files operation", "a step that is not known")

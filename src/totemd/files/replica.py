@@ -15,10 +15,14 @@ from typing import Final
 from totemd.errors import BadPacket
 from totemd.files.catching_up import Buckets, Kept, Receiver, Source
 from totemd.files.effects import Announce, Answer, Cause, Effect, Promise, PutAside, Send, Store, Tell, Whisper
+from totemd.files.entry import PRIVATE
 from totemd.files.errors import FileError
 from totemd.files.fragments import Joiner, only_part, split
 from totemd.files.leases import Leases
+from totemd.files.marks import Marks, damaged_among
 from totemd.files.messages import (
+    FEATURE_PRIVATE_RIGHTS,
+    FEATURES,
     PROTOCOL,
     ROUND_BYTES,
     Ask,
@@ -44,10 +48,11 @@ from totemd.files.messages import (
 )
 from totemd.files.notes import Notes
 from totemd.files.operation_bytes import checked_operation, decode_operation
-from totemd.files.operations import Admit, Dismiss, Operation
+from totemd.files.operations import Admit, Change, Dismiss, Operation
 from totemd.files.pending import PendingOperations
 from totemd.files.round import REASONS, Decision, Peer, decide
 from totemd.files.state import COPIES_MAX, OUTCOMES_MAX, Outcome, State, first_version
+from totemd.files.steps import MakeDirectory, SetRights
 from totemd.record import record
 
 SOON_S: Final = 0.02
@@ -113,6 +118,13 @@ class Replica:
         self.quorate = False
         self.present: frozenset[bytes] = frozenset()
         """The copies that were there when the last round was decided."""
+        self.damaged: frozenset[bytes] = frozenset()
+        """Those of them that had lost writes, and have not caught up since."""
+        self.marks = Marks()
+        self.features = 0
+        """What all members of the last round could do."""
+        self.wants_private = False
+        """Whether the directory for secrets is created when it is missing at the beginning of a round."""
         self.committed = 0
         """Up to this version all is there to stay."""
         self.now = now
@@ -170,6 +182,11 @@ class Replica:
     def behind(self) -> bool:
         """Whether others have more, which is on its way."""
         return self._open and not self._peers[self._me].synced
+
+    @property
+    def is_damaged(self) -> bool:
+        """Whether this replica has lost writes, and has not caught up since."""
+        return self.state.version < self.marks.of(self.identity.copy)
 
     @property
     def _takes_part(self) -> bool:
@@ -289,7 +306,7 @@ class Replica:
         """The copies that are away are lost, as an operator says: let those count that are here, though they are half
         of all or fewer. What only the lost ones had is gone. FileError: that is not what is missing."""
         self.now = now
-        if self.reason != "no_majority":
+        if self.reason not in ("no_majority", "damaged"):
             why = REASONS.get(self.reason, "more than half of the copies are here")
             raise FileError("invalid", f"the copies that are away are not what keeps the files from changes: {why}")
         self._close("comparing")
@@ -429,6 +446,8 @@ class Replica:
                 len(self._listed),
                 self.founds,
                 self._goes_on,
+                FEATURES,
+                self.marks.items(),
             )
         )
         # It was said of those who are away now.
@@ -471,11 +490,13 @@ class Replica:
         if sender != self._me:
             # Of itself a member knows more than what it said a while ago.
             peer.applied, peer.stored = max(peer.applied, message.applied), max(peer.stored, message.stored)
+            self.marks.raise_to(peer.hello.copy, message.stored)
         self._commit()
 
     def _decide(self) -> None:
         """All have said what they have, and all find the same."""
         self.present = frozenset(peer.hello.copy for peer in self._peers.values())
+        self._compare_marks()
         decision = decide(self._peers, self._round)
         if decision == "no_quorum" and self.quorate:
             # Somebody has not heard of it yet, and asks for a new round then; or that one has to do without them.
@@ -497,6 +518,26 @@ class Replica:
         self.store, self._promised = decision.store, decision.epoch
         self._emit(Promise(decision.epoch, decision.store))
 
+    def _compare_marks(self) -> None:
+        """Learn from the members' hellos which replicas are damaged."""
+        hellos = {member: peer.hello for member, peer in self._peers.items()}
+        was_damaged = self.is_damaged
+        for hello in hellos.values():
+            self.marks.merge(hello.marks)
+        self.marks.keep_only({self.identity.copy, *self.state.copies})
+        known, self.damaged = self.damaged, damaged_among(hellos)
+        for (nodeid, _), hello in sorted(hellos.items()):
+            if hello.copy in self.damaged - known and hello.copy != self.identity.copy:
+                self._emit(Tell("warning", f"the replica of node {nodeid} has lost writes, and has to catch up"))
+        if self.is_damaged and not was_damaged:
+            self.report_damage("another replica knows that it had later writes: was its disk rolled back?")
+
+    def report_damage(self, evidence: str) -> None:
+        """Say in this node's log and in the cluster's that this replica is damaged."""
+        text = f"this replica is damaged, and does not count towards a majority until it has caught up; {evidence}"
+        self._emit(Tell("error", text))
+        self.notes.say("error", text)
+
     def _go_on(self, decision: Decision) -> None:
         """A majority will not go back: from here on operations count."""
         self._open, self.reason, self.founds = True, "", False
@@ -504,8 +545,12 @@ class Replica:
         self._told, self._all_wait = (0, 0), True
         self._waiting.clear()
         self._patient.clear()
+        self.features = FEATURES
         for member, peer in self._peers.items():
+            self.features &= peer.hello.features
             peer.synced = member in decision.synced
+            if peer.synced:
+                self.damaged -= {peer.hello.copy}
             peer.applied = first_version(decision.epoch) if peer.synced else 0
         if decision.founded is not None:
             self._emit(Tell("notice", f"new files begin here, with {len(decision.founded)} copies"))
@@ -550,9 +595,13 @@ class Replica:
                 pending.sent_at = self.now
             elif pending.was_sent and self.state.count - pending.count > OUTCOMES_MAX:
                 self._pending.end(number, Outcome(0, "open", "too much was done since to know what became of it"))
+            elif _needs_private_rights(pending.operation) and not self.features & FEATURE_PRIVATE_RIGHTS:
+                self._pending.end(number, Outcome(0, "not_supported", REASONS["upgrade"]))
             else:
                 unsent.append(number)
         self._pending.send_again(unsent)
+        if self.wants_private and self.state.tree.find(PRIVATE) is None:
+            self._do(Change((MakeDirectory(PRIVATE, may_exist=True),)))
         self._send_operations()
 
     def _operations(self, sender: Member, peer: Peer, message: Submitted) -> None:
@@ -650,6 +699,9 @@ class Replica:
 
     def _caught_up(self, sender: Member, peer: Peer) -> None:
         peer.synced, self._copies_fit = True, -1
+        if peer.hello.copy in self.damaged:
+            self.damaged -= {peer.hello.copy}
+            self._emit(Tell("notice", f"the damaged replica of node {sender[0]} has caught up, and counts again"))
         if sender == self._me:
             self._behind_deadline = inf
             peer.applied, peer.stored = self.state.version, self._stored
@@ -747,3 +799,8 @@ class Replica:
         round_ = b"" if isinstance(message, Begin | Ask | Said | LogIs | Values) else message.round
         for part in split(encode_message(message)):
             self._emit(Send(part, round_))
+
+
+def _needs_private_rights(operation: Operation) -> bool:
+    steps = operation.steps if isinstance(operation, Change) else ()
+    return any(isinstance(step, SetRights) and step.in_private for step in steps)

@@ -6,7 +6,8 @@ from hashlib import blake2b
 from itertools import islice
 from typing import Final
 
-from totemd.files.messages import PROTOCOL, Hello, Member
+from totemd.files.marks import damaged_among
+from totemd.files.messages import FEATURE_MARKS, PROTOCOL, Hello, Member
 from totemd.files.state import COPIES_MAX, Copy
 from totemd.record import record
 
@@ -16,6 +17,9 @@ REASONS: Final = {
     "no_quorum": "the cluster has no quorum",
     "no_majority": "too few copies of the files are here: more than half of them have to be. "
     "If the disks of the others are lost, see: totemctl files forget --help",
+    "damaged": "a replica has lost writes (a damaged journal, or a disk that was rolled back), and the intact replicas "
+    "that are present may lack them too. Start the missing nodes. "
+    "To accept the loss, see: totemctl files forget --help",
     "no_store": "there are no files yet: they begin when all nodes are here, or with one `totemd-files serve --init`",
     "other_store": "this node's files belong to another cluster, or were begun apart from those that are here: "
     "with its database moved away it gets these",
@@ -96,13 +100,25 @@ def decide(peers: Mapping[Member, Peer], round_: bytes) -> Decision | str:
     synced = frozenset(m for m, hello in known.items() if (hello.version, hello.digest) == (newest, digest))
     copies = frozenset(hellos[min(synced)].copies)
     left = None
-    if not _are_most({hello.copy for hello in known.values()}, copies):
+    obstacle = _obstacle(hellos, {hello.copy for hello in known.values()}, copies)
+    if obstacle:
         if not any(hello.goes_on for hello in known.values()):
-            return "no_majority"
+            return obstacle
+        if obstacle == "damaged" and not all(hello.features & FEATURE_MARKS for hello in hellos.values()):
+            # An older store sees no obstacle, and would begin another epoch than this one.
+            return "upgrade"
         left = _copies_of(hellos, sorted(synced))
         copies, epoch = frozenset(left), epoch + LOST_EPOCHS
     members = frozenset(member for member, hello in hellos.items() if hello.store == store or not hello.version)
     return Decision(store, members, epoch, min(synced), synced, copies, left=left)
+
+
+def _obstacle(hellos: Mapping[Member, Hello], here: set[bytes], copies: frozenset[bytes]) -> str:
+    """Return why the replicas that are `here` may lack an acknowledged write; empty if they cannot."""
+    if not _are_most(here, copies):
+        return "no_majority"
+    # A write is on a majority of the disks, so it is safe unless the absent and the damaged replicas are one.
+    return "damaged" if _are_most(set(copies - here | damaged_among(hellos)), copies) else ""
 
 
 def _copies_of(hellos: Mapping[Member, Hello], members: Iterable[Member]) -> dict[bytes, Copy]:

@@ -195,7 +195,13 @@ class State:
                 to = tree.path_of(tree.rename(step.target, step.to, version, time_ns, replaces=step.replaces))
             case SetRights():
                 made = tree.set_rights(
-                    step.target, version, mode=step.mode, owner=step.owner, group=step.group, mtime_ns=step.mtime_ns
+                    step.target,
+                    version,
+                    mode=step.mode,
+                    owner=step.owner,
+                    group=step.group,
+                    mtime_ns=step.mtime_ns,
+                    in_private=step.in_private,
                 )
                 what, path = "rights", tree.path_of(made)
         if what:

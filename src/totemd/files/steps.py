@@ -61,6 +61,8 @@ class SetRights:
     owner: str | None = None
     group: str | None = None
     mtime_ns: int | None = None
+    in_private: bool = False
+    """Whether an entry below /private may get other rights. Older stores refuse that, and cannot decode this field."""
 
 
 Step: TypeAlias = Put | MakeDirectory | MakeLink | Remove | Rename | SetRights

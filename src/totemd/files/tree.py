@@ -438,17 +438,21 @@ class Tree:
         owner: str | None = None,
         group: str | None = None,
         mtime_ns: int | None = None,
+        in_private: bool = False,
     ) -> Entry:
-        """Change what is given."""
+        """Change what is given. The rights of /private itself are fixed, and without `in_private` those below it."""
         found = self.at(target)
-        if self._is_private(self.names_of(found)) and (mode, owner, group) != (None, None, None):
+        if self._is_private(self.names_of(found)) and not (in_private and found.parent != ROOT):
             wanted = Rights(
                 found.mode if mode is None else mode & MODE_MAX,
                 found.owner if owner is None else owner,
                 found.group if group is None else group,
             )
             if wanted != Rights(found.mode, found.owner, found.group):
-                raise FileError("access", f"what is in /{PRIVATE} is root's alone")
+                text = f"/{PRIVATE} keeps the mode 700 and the owner root"
+                if found.parent != ROOT:
+                    text = f"modes and owners below /{PRIVATE} are fixed until totemd-files is upgraded on all nodes"
+                raise FileError("access", text)
         return self._change(found, version, mode=mode, owner=owner, group=group, mtime_ns=mtime_ns)
 
     def _change(

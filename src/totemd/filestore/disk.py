@@ -69,19 +69,26 @@ class Disk:
         self._settle_bell = trio.Event()
         self._turn = trio.Lock()
         """Of who uses the database."""
+        self.lost_up_to = 0
+        """If the journal has a gap, a version that this disk once had; else 0."""
         self._do_again(self.loaded)
 
     def _do_again(self, loaded: Loaded) -> None:
-        """What the database did not get before the last life's end."""
+        """Replay the operations that the database lacks, up to the first gap in the journal.
+
+        A crash can only tear the last batch. An intact batch that does not follow from the state therefore shows that
+        acknowledged writes are lost. It is found again at each start, until the replica has caught up.
+        """
         state, missed = loaded.state, Unwritten()
         try:
-            for batch in self._journal.batches():
+            batches = self._journal.batches()
+            for batch in batches:
                 if batch.before < state.version:
                     continue
-                if batch.before != state.version:
-                    raise BadPacket("journal", f"what leads from {state.version} to {batch.before} is missing")
-                if self._database.has_digests and batch.digest not in (b"", state.digest()):
-                    raise BadPacket("journal", "it does not go on from what was there")
+                follows = not self._database.has_digests or batch.digest in (b"", state.digest())
+                if batch.before != state.version or not follows:
+                    self.lost_up_to = batches[-1].before + 1
+                    break
                 for cause in batch.causes:
                     operation = decode_operation(cause.operation)
                     _, changes = state.apply(cause.life, cause.number, cause.time_ns, operation)

@@ -96,7 +96,8 @@ class Journal:
         """What is being written: the version before it, its size in the file, and where the next one begins."""
 
     def batches(self) -> list[Batch]:
-        """All that are there, in their order; the database may have the first of them. Further ones follow the last."""
+        """Return all intact batches in their order, also those after a damaged one. The database may already have the
+        first of them. Further batches are written after the last."""
         found = []
         for number, path in enumerate(self._paths):
             for end, batch in self._read(path):
@@ -107,16 +108,17 @@ class Journal:
         return sorted(found, key=lambda one: one.before)
 
     def _read(self, path: Path) -> Iterator[tuple[int, Batch]]:
-        """Each with the place behind it."""
+        """Yield each intact batch with the offset of the next block."""
         found, place = path.read_bytes(), 0
         while place + _HEAD.size <= len(found):
             copy, size, checksum = _HEAD.unpack_from(found, place)
-            data = found[place + _HEAD.size : place + _HEAD.size + size]
-            if copy != self._copy or crc32(data) != checksum:
-                # Nothing, or the machine has ended while it was written.
-                return
-            place += _whole(_HEAD.size + size, BLOCK_BYTES)
-            yield place, batch_from(data)
+            data = found[place + _HEAD.size : place + _HEAD.size + size] if copy == self._copy else b""
+            if data and crc32(data) == checksum:
+                place += _whole(_HEAD.size + size, BLOCK_BYTES)
+                yield place, batch_from(data)
+            else:
+                # Unused, overwritten in part, torn by a crash or damaged: only the versions of the others can tell.
+                place += BLOCK_BYTES
 
     def lengthen(self) -> None:
         """Give the files their whole length now, if the disk has room to spare: else each large batch has to, and takes

@@ -27,6 +27,7 @@ from totemd.files.replica import SOON_S, Identity, Replica
 from totemd.files.state import Outcome, State, Stored
 from totemd.filestore.daemon import Daemon, GroupMessage
 from totemd.filestore.disk import Disk
+from totemd.filestore.marks_file import MarkItems, MarksFile
 from totemd.filestore.readiness import Readiness
 from totemd.filestore.unwritten import Unwritten
 from totemd.ipc.access import FILES
@@ -60,6 +61,7 @@ class FileStore:
         self._socket = socket
         self.log = log
         self._founds = founds
+        self._marks_file = MarksFile(disk.path)
         self._outbox: deque[Send] = deque()
         self._daemon: Daemon | None = None
         """None: there is no connection, or this store is not in the group yet."""
@@ -193,6 +195,7 @@ class FileStore:
             await nursery.start(self.readiness.run)
             nursery.start_soon(self.disk.run, self.readiness, self._written, self.log)
             nursery.start_soon(self._keep_time)
+            nursery.start_soon(self._marks_file.keep_saved, self._marks)
             told = ""
             while True:
                 try:
@@ -248,6 +251,7 @@ class FileStore:
         self.nodes = {node.nodeid: node.name or f"node {node.nodeid}" for node in nodes}
         if self.replica is None:
             self.replica = self._begin()
+        self.replica.wants_private = self.sealed
         # The daemon also names nodes that it has only seen at some time: they have no address.
         listed = [node.nodeid for node in nodes if node.address]
         self.replica.set_listed(listed, self._clock())
@@ -269,7 +273,16 @@ class FileStore:
             now=self._clock(),
         )
         replica.founds = self._founds
+        replica.marks.merge(self._marks_file.saved)
+        replica.marks.raise_to(copy, self.disk.lost_up_to)
+        if self.disk.lost_up_to:
+            replica.report_damage(f"a record of the journal beside {self.disk.path} is unreadable: check the disk")
+        elif replica.is_damaged:
+            replica.report_damage("it had later writes before: was its disk rolled back?")
         return replica
+
+    def _marks(self) -> MarkItems:
+        return self._marks_file.saved if self.replica is None else self.replica.marks.items()
 
     def _hear_all(self, events: Iterable[Event]) -> None:
         for event in events:

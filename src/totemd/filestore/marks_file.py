@@ -1,0 +1,58 @@
+"""Keeps a replica's high-water marks in a small file beside its database.
+
+The file is only evidence. If it is lost, outdated or damaged, a rolled-back disk may go unnoticed, and nothing else.
+"""
+
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from struct import Struct
+from typing import Final, TypeAlias
+from zlib import crc32
+
+import trio
+
+SAVE_EVERY_S: Final = 2.0
+
+_MARK: Final = Struct(">16sQ")
+_CHECKSUM_BYTES: Final = 4
+
+MarkItems: TypeAlias = tuple[tuple[bytes, int], ...]
+
+
+def _with_checksum(body: bytes) -> bytes:
+    return body + crc32(body).to_bytes(_CHECKSUM_BYTES, "big")
+
+
+class MarksFile:
+    """Pairs of a replica id and a version, then their CRC-32."""
+
+    def __init__(self, database: Path) -> None:
+        self._path = Path(f"{database}-marks")
+        self.saved: MarkItems = ()
+        with suppress(OSError):
+            data = self._path.read_bytes()
+            body = data[:-_CHECKSUM_BYTES]
+            if data == _with_checksum(body) and len(body) % _MARK.size == 0:
+                self.saved = tuple(_MARK.iter_unpack(body))
+
+    def save(self, marks: MarkItems) -> None:
+        """Replace the file. A disk that refuses is tried again at the next call."""
+        if marks == self.saved:
+            return
+        new = self._path.with_name(f"{self._path.name}.new")
+        with suppress(OSError):
+            new.touch(mode=0o600)
+            new.write_bytes(_with_checksum(b"".join(_MARK.pack(*mark) for mark in marks)))
+            new.replace(self._path)
+            self.saved = marks
+
+    async def keep_saved(self, current: Callable[[], MarkItems]) -> None:
+        """Save the marks whenever they have changed, and once more when cancelled."""
+        try:
+            while True:
+                await trio.sleep(SAVE_EVERY_S)
+                if current() != self.saved:
+                    await trio.to_thread.run_sync(self.save, current())
+        finally:
+            self.save(current())
