@@ -97,7 +97,9 @@ class HealthLog:
         self._stopping_since.setdefault(nodeid, self._world.now)
 
     def ended(self, nodeid: NodeId) -> None:
-        """A daemon is gone."""
+        """A daemon is gone. That is a new fault also if the node was not healthy: it may have been a member."""
+        self._onset(0.0)
+        self.sample()
         if nodeid in self._stopping_since:
             self._exemptions.append(Exemption(nodeid, self._stopping_since.pop(nodeid), self._world.now))
 

@@ -113,6 +113,8 @@ def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
     measured = {} if silent else evidence.paths(core, peers)
     votes = detector.voting.votes()
     culprits = silent or blame.culprits({nodeid: votes.get(nodeid, 0) for nodeid in (core.me, *peers)}, measured)
+    if not culprits and _recover_loan(core, peers):
+        return
     rest = [nodeid for nodeid in gather.candidates(core) if nodeid not in culprits]
     # A sick node whose vote is needed stays, unless no ring can work with it at all. If most nodes seem to be sick, the
     # cause is a common one, such as overload, and no eviction helps.
@@ -131,6 +133,20 @@ def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
         reasons = ", ".join([evidence.reason_for(nodeid, measured).value for nodeid in sick])
         core.log("warning", f"node {_listed(sick)} keeps stalling the ring ({reasons}); going on without it")
         give_up(core, Cause(CauseKind.SICK, tuple(sick)))
+
+
+def _recover_loan(core: Core, peers: list[NodeId]) -> bool:
+    """Stop lending the token over broken links that the ring can live with. If it was lost on one, form a new ring with
+    the same members and return True."""
+    answering, lending = evidence.responsive(core, peers), core.lending
+    cut_off = [nodeid for nodeid in peers if nodeid not in answering]
+    lending.avoid(cut_off)
+    stalled_s = core.now - core.detector.progress_at
+    if not (lending.loan_out and lending.given_to in cut_off and stalled_s >= core.detector.timing.timeout_s):
+        return False
+    core.log("warning", f"the token was lost on the broken link to node {lending.given_to}")
+    gather.enter_gather(core, Cause(CauseKind.TOKEN_LOST, (), (round(stalled_s * 1000),)))
+    return True
 
 
 def _mark(core: Core, nodeid: NodeId, *, is_silent: bool) -> int:
@@ -155,6 +171,12 @@ def postpones(core: Core) -> bool:
     since = max(detector.progress_at, max(detector.pauses.values(), default=-inf))
     patient_until = since + _stalled_daemon_s(core) + PATIENCE_LEASES * detector.timing.lease_s
     return is_early or waits or (bool(detector.suspects) and core.now < patient_until)
+
+
+def blames_another(core: Core) -> bool:
+    """Whether a node that misses messages has to stay in the ring: their sender may be the one whose links are faulty.
+    With a long failure timeout, Totem's count of rotations would run out before the detector has judged."""
+    return postpones(core) and core.me not in core.detector.suspects
 
 
 def _listed(nodes: Collection[NodeId]) -> str:

@@ -1,5 +1,6 @@
 """The variables of the resting and the lent token, with their invariants."""
 
+from collections.abc import Collection
 from math import inf
 
 from totemd.ids import NodeId
@@ -11,8 +12,7 @@ class Lending:
 
     def __init__(self) -> None:
         self.unreached: set[NodeId] = set()
-        """To whom a token was lent that was never seen again, and who has not said to hear this node since: they are
-        served by rotations."""
+        """Nodes that have lost a loan or stopped answering, and have not answered since. Rotations serve them."""
         self.hurried_laps = 0
         self.held = False
         """Whether the token of an idle ring rests, as far as this node knows."""
@@ -119,9 +119,9 @@ class Lending:
         """Decide again what to do with a token that rests here: the configuration has changed."""
         self.wanted = self.wanted or self.parked or self.holding
 
-    def loan_was_lost(self) -> None:
-        """Stop lending to the node that the last loan went to."""
-        self.unreached.add(self.given_to)
+    def avoid(self, nodes: Collection[NodeId]) -> None:
+        """Stop lending to these nodes."""
+        self.unreached.update(nodes)
 
     def is_reachable(self, nodeid: NodeId) -> None:
         """Lend to this node again."""

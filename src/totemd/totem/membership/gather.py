@@ -55,7 +55,7 @@ def enter_gather(core: Core, cause: Cause) -> None:
     ordering.suspend()
     membership.originated = False
     if lending.loan_out and core.now - ordering.token_seen_at > core.parameters.token_retransmit_timeout_s:
-        lending.loan_was_lost()
+        lending.avoid([lending.given_to])
     lending.suspend()
     membership.proc.setdefault(core.me)
     membership.consensus = {core.me}

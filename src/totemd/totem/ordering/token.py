@@ -9,6 +9,7 @@ from totemd.ids import RingId
 from totemd.limits import RETRANSMIT_ENTRIES_MAX, SEQUENCE_WINDOW
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import Core, State
+from totemd.totem.detector import verdicts
 from totemd.totem.lending.resting import US_PER_S, note_visit, pass_on, show_aru
 from totemd.totem.membership.gather import enter_gather, fail_to_receive, settle
 from totemd.totem.membership.install import install_ring
@@ -88,7 +89,8 @@ def handle_token(core: Core, token: OrfToken) -> None:
     ordering.pbl = ordering.cbl
     aru, aru_addr = show_aru(core, token.aru, token.aru_addr, seq)
     ordering.aru_count = ordering.aru_count + 1 if aru == previous_last_aru and aru_addr != 0 else 0
-    if ordering.aru_count > core.parameters.fail_recv_const_rotations and aru_addr == core.me:
+    is_deaf = ordering.aru_count > core.parameters.fail_recv_const_rotations and aru_addr == core.me
+    if is_deaf and not verdicts.blames_another(core):
         fail_to_receive(core)
         return
     ordering.my_token_seq = token.token_seq
