@@ -18,6 +18,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
+from totemd import __version__
 from totemd_lab.configuration import Member, RingSettings, corosync_conf
 from totemd_lab.page import LOOK
 from totemd_lab.places import Bridge, LabError, Namespace, Process
@@ -245,9 +246,7 @@ def play_tickets(containers: Sequence[Container]) -> None:
 
 def main() -> int:
     """Gives the exit status."""
-    found = re.search(r'^version = "(.*)"$', (ROOT / "pyproject.toml").read_text(), re.MULTILINE)
-    assert found is not None
-    image = os.environ.get("IMAGE") or f"totemd:{found[1]}"
+    image = os.environ.get("IMAGE") or f"totemd:{__version__}"
     size_bytes = json.loads(buildah("images", "--json", image))[0]["size"]
     print(f"image {image}: {size_bytes}", flush=True)
     began = time.monotonic()
