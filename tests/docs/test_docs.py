@@ -5,6 +5,7 @@ import contextlib
 import io
 import re
 import shlex
+import subprocess
 import sys
 import tomllib
 from collections.abc import Iterator
@@ -117,5 +118,8 @@ def test_the_wheel_brings_man_pages_and_examples(tmp_path: Path) -> None:
 
 
 def test_the_version_is_the_same_everywhere() -> None:
-    assert tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"] == __version__
-    assert f"\n## {__version__}\n" in (ROOT / "CHANGELOG.md").read_text()
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    assert project["tool"]["hatch"]["version"]["path"] == "src/totemd/__init__.py"
+    assert subprocess.check_output([ROOT / "packaging/version"], text=True) == f"{__version__}\n"
+    heading = "Unreleased" if ".dev" in __version__ else __version__
+    assert re.findall("^## (.*)", (ROOT / "CHANGELOG.md").read_text(), re.M)[0] == heading
