@@ -2,6 +2,7 @@
 
 import json
 import sys
+import time
 from argparse import Namespace
 from collections.abc import Iterable
 from typing import Final
@@ -14,6 +15,9 @@ from totemd.client.records import Member, Node
 
 QUORATE: Final = 0
 NOT_QUORATE: Final = 2
+
+REMIND_S: Final = 60.0
+"""How often a waiting command repeats what it waits for."""
 
 
 class CommandError(TotemdClientError):
@@ -50,6 +54,20 @@ def progress(arguments: Namespace, text: str) -> None:
     """A step of something that takes long, for who waits at a terminal or reads a log; not for programs."""
     if not arguments.json:
         print(f"totemctl: {text} ...", file=sys.stderr, flush=True)
+
+
+class Reminder:
+    """Prints a text on standard error when it is new, and again every REMIND_S."""
+
+    def __init__(self) -> None:
+        self._last = ""
+        self._said_at = 0.0
+
+    def __call__(self, text: str) -> None:
+        now = time.monotonic()
+        if text != self._last or now - self._said_at >= REMIND_S:
+            print(f"totemctl: {text}", file=sys.stderr, flush=True)
+            self._last, self._said_at = text, now
 
 
 def asked(question: str, *, default: bool = False) -> bool:

@@ -8,7 +8,7 @@ from argparse import Namespace
 from collections.abc import Callable
 from typing import Final
 
-from totemd.cli.command import NOT_QUORATE, QUORATE, CommandError, print_json
+from totemd.cli.command import NOT_QUORATE, QUORATE, REMIND_S, CommandError, Reminder, print_json
 from totemd.cli.command_line import WrongUsage
 from totemd.client import blocking
 from totemd.client.blocking import ANSWER_TIMEOUT_S
@@ -18,8 +18,6 @@ from totemd.client.records import QuorumStatus
 
 RETRY_S: Final = 0.5
 """Between two attempts to reach a daemon that does not run."""
-REMIND_S: Final = 60.0
-"""So often it is said what is waited for."""
 ANSWER_MIN_S: Final = 0.5
 """A daemon that runs may take so long for an answer, even when hardly any time is left."""
 
@@ -52,7 +50,7 @@ def wait_quorum(arguments: Namespace) -> int:
 
 def _wait(arguments: Namespace, deadline: float | None) -> bool:
     """False: the time is over. Whatever is wrong with the daemon, it may be restarted, so that is waited for, too."""
-    say = _Reminder()
+    say = Reminder()
     while True:
         try:
             if _wait_with_daemon(arguments, deadline, say):
@@ -92,17 +90,3 @@ def _wait_with_daemon(arguments: Namespace, deadline: float | None, say: Callabl
 
 def _left(deadline: float | None, without: float = 1.0) -> float:
     return without if deadline is None else max(0.0, deadline - time.monotonic())
-
-
-class _Reminder:
-    """Says a thing on stderr when it is new, and again from time to time."""
-
-    def __init__(self) -> None:
-        self._last = ""
-        self._said_at = 0.0
-
-    def __call__(self, text: str) -> None:
-        now = time.monotonic()
-        if text != self._last or now - self._said_at >= REMIND_S:
-            print(f"totemctl: {text}", file=sys.stderr, flush=True)
-            self._last, self._said_at = text, now
