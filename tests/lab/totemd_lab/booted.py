@@ -17,11 +17,13 @@ from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 from totemd_lab.configuration import Member, RingSettings, corosync_conf
-from totemd_lab.places import BOUND_TO_US, PYTHON, SLOWNESS, Bridge, LabError, Place
+from totemd_lab.places import BOUND_TO_US, PYTHON, SLOWNESS, Bridge, LabError, Namespace, Place, run
 from totemd_lab.ring import wait_until
 
 PATIENCE_S = 20.0
 SERVING = ("starting", "running", "degraded")
+OTHER_ADDRESS = "192.0.2.1/32"
+"""No nodelist has it."""
 ROOT = Path(__file__).parents[3]
 TARGETS = (
     "basic",
@@ -45,8 +47,7 @@ INSTALLED = next(Path(PYTHON).parents[1].glob("lib/python*/site-packages"), site
 BOOT = """\
 set -e
 echo 0 >"$CGROUP/cgroup.procs"
-mount -t tmpfs lab "$WORK"
-mkdir "$WORK/upper" "$WORK/work" "$WORK/root"
+mkdir -p "$WORK/upper" "$WORK/work" "$WORK/root"
 mount -t overlay lab -o "lowerdir=/,upperdir=$WORK/upper,workdir=$WORK/work" "$WORK/root"
 cd "$WORK/root"
 mkdir -p lab
@@ -75,19 +76,23 @@ while read -r device; do
     : >"dev/$device"
     mount --bind "/dev/$device" "dev/$device"
 done <lab/devices
+[ ! -e "$OUT/fuse" ] || mknod -m 666 dev/fuse c 10 229
 : >dev/console
 mount --bind "$OUT/console" dev/console
-rm -rf etc/corosync var/lib/totemd var/lib/totemd-files var/log/journal etc/systemd var/lib/systemd etc/tmpfiles.d
-# Whatever is installed there would have all manuals read.
-rm -f var/lib/man-db/auto-update
-mkdir -p etc/corosync etc/systemd etc/tmpfiles.d
-[ ! -s lab/corosync.conf ] || cp lab/corosync.conf etc/corosync/corosync.conf
-cp lab/source/packaging/tmpfiles.d/totemd.conf etc/tmpfiles.d/
-rm -rf usr/local/lib/systemd
-mkdir -p usr/local/lib/systemd usr/local/sbin
-cp -r lab/source/packaging/systemd usr/local/lib/systemd/system
-ln -sf /lab/bin/totemd /lab/bin/totemctl /lab/bin/totemd-files usr/local/sbin/
-echo "$NAME" >etc/hostname
+if [ ! -e "$WORK/installed" ]; then
+    rm -rf etc/corosync var/lib/totemd var/lib/totemd-files var/log/journal etc/systemd var/lib/systemd etc/tmpfiles.d
+    # Whatever is installed there would have all manuals read.
+    rm -f var/lib/man-db/auto-update
+    mkdir -p etc/corosync etc/systemd etc/tmpfiles.d
+    [ ! -s lab/corosync.conf ] || cp lab/corosync.conf etc/corosync/corosync.conf
+    cp lab/source/packaging/tmpfiles.d/totemd.conf etc/tmpfiles.d/
+    rm -rf usr/local/lib/systemd
+    mkdir -p usr/local/lib/systemd usr/local/sbin
+    cp -r lab/source/packaging/systemd usr/local/lib/systemd/system
+    ln -sf /lab/bin/totemd /lab/bin/totemctl /lab/bin/totemd-files usr/local/sbin/
+    echo "$NAME" >etc/hostname
+    : >"$WORK/installed"
+fi
 pivot_root . .old
 exec unshare --cgroup sh -ec '
     mount -t cgroup2 cgroup2 /sys/fs/cgroup
@@ -131,9 +136,11 @@ class BootedMachine:
         (self.out / "console").touch()
         (self._directory / "disk").mkdir()
         self._write_given(corosync_conf, units)
-        self._cgroup.mkdir()
+        self._plugged = name, bridge, address
+        # Holds the disk from one boot to the next.
+        self._disk = Namespace(mounts=[str(self._directory / "disk")])
         try:
-            self._boot(name, bridge, address, enabled)
+            self._boot(enabled)
         except BaseException:
             self.close()
             raise
@@ -156,10 +163,21 @@ class BootedMachine:
             path.write_text(WRAPPER.format(module=f"totemd.cli.{module}"))
             path.chmod(0o755)
 
-    def _boot(self, name: str, bridge: Bridge, address: str, enabled: Sequence[str]) -> None:
+    def add_fuse(self) -> None:
+        """Give it /dev/fuse, now and at later boots."""
+        (self.out / "fuse").touch()
+        run(self, ["mknod", "-m", "666", "/dev/fuse", "c", "10", "229"])
+
+    def power_on(self, *, with_address: bool = True) -> None:
+        """Boot again after `power_off`, from the same disk. Everything in /run, /dev and /lab is new."""
+        self._boot((), with_address=with_address)
+
+    def _boot(self, enabled: Sequence[str], *, with_address: bool = True) -> None:
+        name, bridge, address = self._plugged
+        self._cgroup.mkdir(exist_ok=True)
         namespaces = ["--mount", "--net", "--pid", "--uts", "--ipc", "--fork", "--kill-child"]
         self._popen = subprocess.Popen(
-            [*BOUND_TO_US, "unshare", *namespaces, "sh", "-c", BOOT],
+            self._disk.command(["unshare", *namespaces, "sh", "-c", BOOT]),
             stdin=subprocess.DEVNULL,
             stdout=(self.out / "console").open("ab"),
             stderr=subprocess.STDOUT,
@@ -178,7 +196,7 @@ class BootedMachine:
             },
         )
         self.pid = self._first_process()
-        bridge.attach(self, address)
+        bridge.attach(self, address if with_address else OTHER_ADDRESS)
         if not wait_until(lambda: self.systemctl("is-system-running")[1].strip() in SERVING, PATIENCE_S):
             raise LabError(f"does not boot:\n{self.journal()}")
 
@@ -231,8 +249,8 @@ class BootedMachine:
         text = (self.out / "console").read_text(errors="replace")
         return text + self.run("journalctl", "--no-pager", "--output=short-monotonic")[1] if self.pid else text
 
-    def close(self) -> None:
-        """Pull the plug, and remove everything. Idempotent."""
+    def power_off(self) -> None:
+        """Pull the plug. Idempotent."""
         if self._popen is not None:
             self._popen.kill()
             self._popen.wait()
@@ -242,6 +260,11 @@ class BootedMachine:
                 with suppress(OSError):
                     Path(directory).rmdir()
             time.sleep(0.02)
+
+    def close(self) -> None:
+        """Pull the plug, and remove everything. Idempotent."""
+        self.power_off()
+        self._disk.close()
         shutil.rmtree(self._directory, ignore_errors=True)
 
 
