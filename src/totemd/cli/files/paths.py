@@ -7,6 +7,9 @@ from typing import Final
 ARRIVING: Final = ".arriving-"
 """How the name of a directory begins in which something comes together that others shall see as a whole."""
 
+MOUNTPOINT: Final = "/etc/totemd/shared"
+"""Where totemd-files-mount.service mounts the shared files."""
+
 
 def place(text: str) -> str:
     """A path in the files, as an argument."""
