@@ -97,7 +97,11 @@ class Interface(LockRequests, HistoryRequests):
         # A node whose disk is a new one is here, and its copy is not.
         present = () if replica is None else replica.present
         copies = [
-            {"nodeid": copy.nodeid, "name": copy.name, "here": copy.nodeid in here and ident in present}
+            {
+                "nodeid": copy.nodeid,
+                "name": store.listed_names.get(copy.nodeid, copy.name),
+                "here": copy.nodeid in here and ident in present,
+            }
             for ident, copy in state.copies.items()
         ]
         limits = tree.limits

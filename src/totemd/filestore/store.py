@@ -14,8 +14,8 @@ from typing import Final, TypeVar
 import trio
 
 from totemd.client import MembersChanged, Membership, QuorumStatus, requests
-from totemd.client.errors import TotemdClientError
-from totemd.client.records import Event
+from totemd.client.errors import Refused, TotemdClientError
+from totemd.client.records import CmapChanged, Event
 from totemd.errors import BadPacket
 from totemd.files.effects import Announce, Answer, Effect, Promise, PutAside, Send, Store, Tell, Whisper
 from totemd.files.errors import FileError, NotKnown
@@ -55,6 +55,8 @@ class FileStore:
         """Messages that were none of ours."""
         self.nodes: dict[int, str] = {}
         """Names of the nodes."""
+        self.listed_names: dict[int, str] = {}
+        """The names that the nodelist gives now. A replica's stored name is the one its node had when it was added."""
         self.nodeid = 0
         self._clock: Callable[[], float] = trio.current_time
         self._socket = socket
@@ -222,6 +224,9 @@ class FileStore:
         self.replica.set_quorate((await daemon.ask(requests.status())).quorate, self._clock())
         await daemon.ask(requests.cpg_join(FILES))
         await daemon.ask(requests.track(), self._hear_all)
+        # A renamed node changes nothing else. Without this the names are updated with the next quorum event.
+        with suppress(Refused):
+            await daemon.ask(requests.cmap_track("nodelist."))
         self._daemon = daemon
         self._send_more()
         async with trio.open_nursery() as nursery:
@@ -246,6 +251,7 @@ class FileStore:
         # A hash alone keeps nobody from reading.
         self.sealed = suite is not None and not suite.endswith(" alone")
         self.nodes = {node.nodeid: node.name or f"node {node.nodeid}" for node in nodes}
+        self.listed_names = {node.nodeid: node.name for node in nodes if node.name}
         if self.replica is None:
             self.replica = self._begin()
         # The daemon also names nodes that it has only seen at some time: they have no address.
@@ -295,6 +301,8 @@ class FileStore:
                 self.replica.ring_ends(event.left, now)
         elif isinstance(event, QuorumStatus):
             self.replica.set_quorate(event.quorate, now)
+            self._quorum_bell.set()
+        elif isinstance(event, CmapChanged):
             self._quorum_bell.set()
         self._plan()
 
