@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from totemd import __version__
 from totemd.cli.command_line import EXIT_ERROR, Help, Parser, WrongUsage, prepare_streams
+from totemd.cli.files.paths import MOUNTPOINT
 from totemd.errors import MachineError, OperatorError
 
 if TYPE_CHECKING:
@@ -19,7 +20,6 @@ if TYPE_CHECKING:
 
 STATE: Final = "/var/lib/totemd-files"
 RUN: Final = "/run/totemd-files"
-MOUNTPOINT: Final = "/etc/totemd/shared"
 
 EXAMPLES: Final = """\
 examples:
@@ -54,6 +54,21 @@ examples:
   totemd-files mount /mnt/shared              elsewhere, until umount
 
 Exit status: 0 ended as asked, 1 error, 64 wrong usage"""
+
+
+GUARD: Final = """\
+Make the mount point refuse writes, also from root, while the shared files are not mounted there. Without the guard such
+writes succeed, stay on this host and are hidden by the next mount. totemd-files-mount.service guards its own directory.
+
+The guard is the immutable attribute (chattr +i), which stays after a reboot. Where that cannot be set, an empty
+read-only tmpfs covers the directory until the next boot."""
+
+GUARD_EXAMPLES: Final = """\
+examples:
+  totemd-files guard /mnt/shared   before the first mount there
+  totemd-files guard --undo        before removing the directory
+
+Exit status: 0 done, 1 error, 64 wrong usage"""
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -96,6 +111,20 @@ def _parser() -> argparse.ArgumentParser:
     mount.add_argument(
         "--socket", metavar="PATH", help=f"the store's (default: $TOTEMD_FILES_SOCKET or {RUN}/files.sock)"
     )
+    guard = commands.add_parser(
+        "guard",
+        help="make the bare mount point refuse writes",
+        description=GUARD,
+        epilog=GUARD_EXAMPLES,
+        formatter_class=Help,
+        allow_abbrev=False,
+    )
+    guard.add_argument(
+        "directory", metavar="DIR", nargs="?", default=MOUNTPOINT, type=Path, help=f"default: {MOUNTPOINT}"
+    )
+    mode = guard.add_mutually_exclusive_group()
+    mode.add_argument("--move-aside", action="store_true", help="move local files in DIR to DIR.local-TIME")
+    mode.add_argument("--undo", action="store_true", help="remove the guard")
     return parser
 
 
@@ -109,7 +138,7 @@ def main() -> int:
     prepare_streams()
     try:
         arguments = _parser().parse_args()
-        return _mount(arguments) if arguments.command == "mount" else _serve(arguments)
+        return {"serve": _serve, "mount": _mount, "guard": _guard}[arguments.command](arguments)
     except WrongUsage as error:
         print(f"{error.usage}totemd-files: {error}", file=sys.stderr)
         return error.exit_status
@@ -178,6 +207,16 @@ def _mount(arguments: argparse.Namespace) -> int:
 
     socket = arguments.socket or os.environ.get(SOCKET_VARIABLE) or DEFAULT_SOCKET
     mount.run(arguments.directory.absolute(), socket, _log, ready)
+    return 0
+
+
+def _guard(arguments: argparse.Namespace) -> int:
+    from totemd.filestore import mountpoint
+
+    if arguments.undo:
+        mountpoint.remove_guard(arguments.directory.absolute())
+    else:
+        mountpoint.guard(arguments.directory.absolute(), _log, move_aside=arguments.move_aside)
     return 0
 
 

@@ -19,6 +19,7 @@ from totemd.filestore.mount_calls import StoreCalls
 from totemd.filestore.mount_operations import Operations
 from totemd.filestore.mount_requests import Requests
 from totemd.filestore.mount_threads import Threads, who
+from totemd.filestore.mountpoint import COVER, FILES, Log, locked, mounted_source, system_call, unmount
 from totemd.shell.core_files import keep_memory_secret
 
 STOP_S: Final = 5
@@ -26,23 +27,21 @@ STOP_S: Final = 5
 
 _SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGCHLD)
 
-# Of mount(2), umount2(2) and prctl(2).
+# Of mount(2) and prctl(2).
 _MS_NOSUID, _MS_NODEV, _MS_NOATIME = 2, 4, 1024
-_MNT_DETACH: Final = 2
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_NO_NEW_PRIVS: Final = 38
-
-Log = Callable[[str, str], None]
 
 
 def run(directory: Path, socket: str, log: Log, ready: Callable[[], None]) -> None:
     """Have the files there until SIGTERM comes or somebody unmounts them; `ready` is called when they are. MachineError
     and OperatorError: it cannot be, or the second process has ended without being told to."""
     uid, gid = _keeper(socket)
-    _prepare(directory, log)
-    signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
-    device = _open_device()
-    _mount(directory, device)
+    with locked(directory):
+        _prepare(directory, log)
+        signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
+        device = _open_device()
+        _mount(directory, device)
     server = 0
     try:
         told, telling = os.pipe()
@@ -66,7 +65,9 @@ def run(directory: Path, socket: str, log: Log, ready: Callable[[], None]) -> No
                 log("notice", f"somebody has unmounted {directory}")
                 break
     finally:
-        _unmount(directory)
+        # After an unmount by hand the topmost mount may be the guard.
+        if mounted_source(directory) == FILES:
+            unmount(directory)
         if server:
             _end(server)
 
@@ -100,9 +101,9 @@ def _prepare(directory: Path, log: Log) -> None:
                     raise taken from None
                 if error.errno != errno.ENOTCONN:
                     raise
-                _unmount(directory)
+                unmount(directory)
                 log("notice", f"{directory} was mounted by a process that is gone: cleaned up")
-        if directory.is_mount():
+        if mounted_source(directory) not in (None, COVER):
             raise taken
         hidden = sorted(os.listdir(directory))
     except OSError as error:
@@ -120,31 +121,13 @@ def _open_device() -> int:
         ) from error
 
 
-def _system_call(name: str, *arguments: object) -> None:
-    """One of the C library's. OSError."""
-    library = ctypes.CDLL(None, use_errno=True)
-    if library[name](*arguments) != 0:
-        number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number))
-
-
 def _mount(directory: Path, device: int) -> None:
     options = f"fd={device},rootmode=40755,user_id=0,group_id=0,default_permissions,allow_other"
     flags = ctypes.c_ulong(_MS_NOSUID | _MS_NODEV | _MS_NOATIME)
     try:
-        _system_call("mount", b"totemd-files", os.fsencode(directory), b"fuse.totemd-files", flags, options.encode())
+        system_call("mount", FILES.encode(), os.fsencode(directory), b"fuse.totemd-files", flags, options.encode())
     except OSError as error:
         raise MachineError(f"cannot mount at {directory}: {error.strerror}") from error
-
-
-def _unmount(directory: Path) -> None:
-    """Also while programs use it: they get errors as soon as nobody answers them."""
-    try:
-        _system_call("umount2", os.fsencode(directory), _MNT_DETACH)
-    except OSError as error:
-        # EINVAL: somebody else has done it.
-        if error.errno != errno.EINVAL:
-            raise MachineError(f"cannot unmount {directory}: {error.strerror}") from error
 
 
 def _be_server(device: int, socket: str, uid: int, gid: int, telling: int, log: Log) -> None:
@@ -157,8 +140,8 @@ def _be_server(device: int, socket: str, uid: int, gid: int, telling: int, log: 
             os.setgroups([])
             os.setgid(gid)
             os.setuid(uid)
-        _system_call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
-        _system_call("prctl", _PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0)
+        system_call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
+        system_call("prctl", _PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0)
         keep_memory_secret()
         signal.pthread_sigmask(signal.SIG_UNBLOCK, _SIGNALS)
 

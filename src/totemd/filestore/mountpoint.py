@@ -1,0 +1,216 @@
+"""The mount point of the shared files: what is mounted there, and the guard against writes to the bare directory.
+
+The guard is the directory's immutable attribute, which binds root too and survives crashes and reboots. Where the
+attribute cannot be set (some file systems, unprivileged containers) an empty read-only tmpfs covers the directory until
+the next boot. The shared files are mounted on top of either.
+"""
+
+import ctypes
+import errno
+import fcntl
+import os
+import re
+import shutil
+import struct
+import tempfile
+import time
+import zlib
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from totemd.errors import MachineError, OperatorError, printable
+
+FILES: Final = "totemd-files"
+"""The source of a mount of the shared files in the mount table."""
+
+COVER: Final = "totemd-guard"
+"""The source of the read-only tmpfs."""
+
+ATTEMPTS: Final = 5
+"""How often a directory is emptied while some process keeps writing into it."""
+
+LOCK_FILE: Final = "/run/totemd-mountpoints.lock"
+
+_LINKS_MAX: Final = 40
+_ASIDE: Final = ".local-"
+
+# From mount(2), umount2(2) and ioctl_iflags(2).
+_MS_RDONLY: Final = 1
+_MNT_DETACH: Final = 2
+_FS_IOC_GETFLAGS: Final = 0x80006601 | struct.calcsize("l") << 16
+_FS_IOC_SETFLAGS: Final = 0x40006602 | struct.calcsize("l") << 16
+_FS_IMMUTABLE_FL: Final = 0x10
+
+Log = Callable[[str, str], None]
+
+
+def system_call(name: str, *arguments: object) -> None:
+    """Call a function of the C library. Raises OSError."""
+    library = ctypes.CDLL(None, use_errno=True)
+    if library[name](*arguments) != 0:
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number))
+
+
+def mounted_source(directory: Path) -> str | None:
+    """The source of the topmost mount at the directory, or None. Does not block on an unresponsive mount there."""
+    wanted = os.fsencode(_resolved(directory))
+    source = None
+    for line in Path("/proc/self/mounts").read_bytes().split(b"\n")[:-1]:
+        name, place = line.split(b" ")[:2]
+        if re.sub(rb"\\([0-7]{3})", lambda found: bytes([int(found[1], 8)]), place) == wanted:
+            source = os.fsdecode(name)
+    return source
+
+
+def _resolved(directory: Path) -> Path:
+    """Follow symbolic links without a stat of the directory itself."""
+    for _ in range(_LINKS_MAX):
+        directory = Path(os.path.normpath(Path(os.path.realpath(directory.parent), directory.name)))
+        try:
+            directory = directory.parent / directory.readlink()
+        except OSError:
+            break
+    return directory
+
+
+@contextmanager
+def locked(directory: Path) -> Iterator[None]:
+    """Exclude other processes that mount on this directory or change its guard: systemd may run them at the same time.
+
+    Each directory has one byte of the lock file. Without a writable /run there is no systemd, and no lock."""
+    with ExitStack() as opened:
+        with suppress(OSError):
+            descriptor = os.open(LOCK_FILE, os.O_RDWR | os.O_CREAT, 0o600)
+            opened.callback(os.close, descriptor)
+            fcntl.lockf(descriptor, fcntl.LOCK_EX, 1, zlib.crc32(os.fsencode(_resolved(directory))))
+        yield
+
+
+def unmount(directory: Path) -> None:
+    """Detach the topmost mount, even while it is in use."""
+    try:
+        system_call("umount2", os.fsencode(directory), _MNT_DETACH)
+    except OSError as error:
+        # EINVAL: it is unmounted already.
+        if error.errno != errno.EINVAL:
+            raise MachineError(f"cannot unmount {directory}: {error.strerror}") from error
+
+
+def guard(directory: Path, log: Log, *, move_aside: bool) -> None:
+    """Make the bare directory refuse writes; a directory on which the shared files are mounted is left as it is.
+
+    Local files in it are an OperatorError, or with `move_aside` move to a new directory beside it."""
+    directory = _resolved(directory)
+    try:
+        with locked(directory):
+            if _live_source(directory) is None:
+                directory.mkdir(parents=True, exist_ok=True)
+                _guard_bare(directory, move_aside=move_aside)
+    except OSError as error:
+        raise MachineError(f"cannot guard {directory}: {error.strerror or error}") from error
+    if text := about_local_files(directory):
+        log("warning", text)
+
+
+def remove_guard(directory: Path) -> None:
+    """Make the directory an ordinary one again, if it exists."""
+    try:
+        with locked(directory), suppress(FileNotFoundError):
+            if _live_source(directory) == FILES:
+                raise OperatorError(f"{directory} is mounted: systemctl stop totemd-files-mount, then try again")
+            _release(directory)
+    except OSError as error:
+        raise MachineError(f"cannot remove the guard of {directory}: {error.strerror}") from error
+
+
+def about_local_files(directory: Path) -> str:
+    """A warning that names the directories to which local files were moved; empty once those are removed."""
+    try:
+        found = sorted(name for name in os.listdir(directory.parent) if name.startswith(directory.name + _ASIDE))
+    except OSError:
+        return ""
+    places = ", ".join(printable(str(directory.parent / name)) for name in found)
+    return places and (
+        f"files that were written to {directory} while it was not mounted are not shared, and were moved to {places}. "
+        "Copy what you need into the shared files, then remove the rest"
+    )
+
+
+def _live_source(directory: Path) -> str | None:
+    """FILES, COVER or None, after detaching mounts whose process has died. OperatorError for any other mount."""
+    if os.geteuid() != 0:
+        raise OperatorError(f"only root can change the guard of {directory}")
+    while (source := mounted_source(directory)) == FILES and _is_dead(directory):
+        unmount(directory)
+    if source not in (FILES, COVER, None):
+        raise OperatorError(f"another file system is mounted at {directory}: unmount it, or name another directory")
+    return source
+
+
+def _is_dead(directory: Path) -> bool:
+    try:
+        os.statvfs(directory)
+    except OSError as error:
+        return error.errno == errno.ENOTCONN
+    return False
+
+
+def _guard_bare(directory: Path, *, move_aside: bool) -> None:
+    # The descriptor still sees the directory under the tmpfs.
+    bare = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        for _ in range(ATTEMPTS):
+            if not os.listdir(bare):
+                _protect(directory)
+                # Another process may have written just before.
+                if not os.listdir(bare):
+                    return
+            if not move_aside:
+                _release(directory)
+                raise OperatorError(f"{directory} is not empty: empty it, or add --move-aside")
+            _release(directory)
+            _move_aside(directory)
+    finally:
+        os.close(bare)
+    raise MachineError(f"cannot guard {directory}: a process keeps writing into it. Stop that process, then try again")
+
+
+def _move_aside(directory: Path) -> None:
+    prefix = f"{directory.name}{_ASIDE}{time.strftime('%Y%m%d-%H%M%S')}-"
+    # Only root may enter it.
+    aside = Path(tempfile.mkdtemp(prefix=prefix, dir=directory.parent))
+    for name in os.listdir(directory):
+        with suppress(FileNotFoundError):
+            shutil.move(directory / name, aside / name)
+
+
+def _protect(directory: Path) -> None:
+    try:
+        _set_immutable(directory, immutable=True)
+    except OSError:
+        flags = ctypes.c_ulong(_MS_RDONLY)
+        system_call("mount", COVER.encode(), os.fsencode(directory), b"tmpfs", flags, b"mode=755,size=4k")
+
+
+def _release(directory: Path) -> None:
+    if mounted_source(directory) == COVER:
+        unmount(directory)
+    try:
+        _set_immutable(directory, immutable=False)
+    except OSError as error:
+        # The file system has no such attribute.
+        if error.errno not in (errno.ENOTTY, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS):
+            raise
+
+
+def _set_immutable(directory: Path, *, immutable: bool) -> None:
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        (flags,) = struct.unpack_from("I", fcntl.ioctl(descriptor, _FS_IOC_GETFLAGS, bytes(8)))
+        if bool(flags & _FS_IMMUTABLE_FL) != immutable:
+            fcntl.ioctl(descriptor, _FS_IOC_SETFLAGS, struct.pack("I4x", flags ^ _FS_IMMUTABLE_FL))
+    finally:
+        os.close(descriptor)
