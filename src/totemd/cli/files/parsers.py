@@ -4,9 +4,9 @@ import argparse
 from typing import Final
 
 from totemd.cli.command_line import FILES_EXIT_HELP as EXIT
-from totemd.cli.command_line import Commands, number
+from totemd.cli.command_line import Commands, number, seconds
 from totemd.cli.files import backup_parsers
-from totemd.cli.files.paths import add_path, place
+from totemd.cli.files.paths import MOUNTPOINT, add_path, place
 
 _VERSION_MAX: Final = 2**63 - 1
 
@@ -32,6 +32,8 @@ def _size(text: str) -> int:
 def add_commands(commands: Commands) -> None:
     """All of `totemctl files`, in the order in which one needs them."""
     _add_views(commands)
+    _add_watch(commands)
+    _add_wait(commands)
     _add_changes(commands)
     backup_parsers.add_commands(commands)
     _add_administration(commands)
@@ -82,24 +84,65 @@ examples:
     )
     add_path(get)
     get.add_argument("file", metavar="FILE", nargs="?", help="where to write it (default: standard output)")
+
+
+def _add_watch(commands: Commands) -> None:
     watch = commands.add(
         "watch",
-        "files.reading:watch",
-        "follow changes until Ctrl-C",
+        "files.watch:watch",
+        "print changes, or run a command after them, until Ctrl-C",
         epilog=f"""\
-A line has the change's version, what was done and where: put, directory, link, removed, renamed or rights. `all` says
-that nobody knows any more what was done: look anew at what is there. A restart of totemd-files ends nothing.
+Each line has the change's version, its kind (put, directory, link, removed, renamed or rights) and its path. `all`
+means that the details are lost: read everything again. The watch continues across restarts of totemd-files.
+
+With --exec, /bin/sh runs COMMAND after each burst of changes, one run at a time. Changes during a run cause another
+run, and so does a restart of totemd-files during a run. The changed paths are in "$@" (just PATH if they are unknown or
+too many), the version in $TOTEMD_FILES_VERSION. If COMMAND fails the watch continues; with --count it exits with 1 if
+the last run failed.
 
 {EXIT}
 
-example:
-  totemctl files watch --count 1 /web && systemctl reload nginx""",
+examples:
+  totemctl files watch /web --exec 'systemctl reload nginx'
+  totemctl files watch /web --exec 'logger changed: "$@"'
+  totemctl files watch --count 1 /web""",
     )
     watch.add_argument(
-        "--since", metavar="V", type=number(0, "version", _VERSION_MAX), help="and first what came after V"
+        "--since", metavar="V", type=number(0, "version", _VERSION_MAX), help="begin with the changes after version V"
     )
-    watch.add_argument("--count", metavar="N", type=number(1, "count"), help="end after N changes")
+    watch.add_argument(
+        "--count", metavar="N", type=number(1, "count"), help="end after N changes, or N runs of COMMAND"
+    )
+    watch.add_argument("--exec", metavar="COMMAND", help="run this shell command after changes")
+    watch.add_argument(
+        "--debounce",
+        metavar="SECONDS",
+        type=seconds,
+        help="run COMMAND when nothing has changed for this long (default: 0.5); continuous changes delay it "
+        "by ten times as long, or one second if that is more",
+    )
+    watch.add_argument("--initial", action="store_true", help="also run COMMAND once when the watch has begun")
     _add_top(watch)
+
+
+def _add_wait(commands: Commands) -> None:
+    wait = commands.add(
+        "wait",
+        "files.wait:wait",
+        "wait until the files are mounted and up to date",
+        "Wait until the shared files are mounted and this node's replica has every write that was acknowledged on any\n"
+        "node before the command began. That needs quorum and a majority of the replicas. Neither totemd nor\n"
+        "totemd-files has to be running yet.",
+        """\
+Exit status: 0 ready, 2 not ready within the timeout, 1 error, 64 wrong usage, 130 ended with Ctrl-C.
+
+example:
+  totemctl files wait --timeout 60 && cat /etc/totemd/shared/web/nginx.conf""",
+    )
+    wait.add_argument("--timeout", metavar="SECONDS", type=seconds, help="give up after this time (default: never)")
+    where = wait.add_mutually_exclusive_group()
+    where.add_argument("--mount", metavar="DIR", default=MOUNTPOINT, help=f"the mount point (default: {MOUNTPOINT})")
+    where.add_argument("--no-mount", action="store_true", help="wait for the replica only")
 
 
 def _add_changes(commands: Commands) -> None:

@@ -1,4 +1,4 @@
-"""`totemctl files status|ls|get|watch|old|outcome`, which change nothing."""
+"""`totemctl files status|ls|get|old|outcome`, which change nothing."""
 
 import base64
 import os
@@ -10,13 +10,14 @@ from typing import Any, Final
 
 from totemd.cli.command import CommandError, counted, print_json
 from totemd.cli.files.command import connected
-from totemd.cli.files.paths import ARRIVING
+from totemd.cli.files.paths import ARRIVING, MOUNTPOINT
 from totemd.cli.files.times import moment
 from totemd.cli.files.trees import write_file, write_tree
 from totemd.cli.render import jsonable
 from totemd.client import FileEntry, Files, OldVersion, VerifiedCopy
 from totemd.client.errors import Refused
 from totemd.errors import printable
+from totemd.filestore.mountpoint import about_local_files
 
 WRITABLE: Final = 0
 READ_ONLY: Final = 2
@@ -32,6 +33,8 @@ def status(arguments: Namespace) -> int:
         print_json(found)
     else:
         print(status_text(found), end="")
+        if warning := about_local_files(Path(MOUNTPOINT)):
+            print(f"Warning:  {warning}.")
     return WRITABLE if found["writable"] else READ_ONLY
 
 
@@ -137,23 +140,6 @@ def _with_content(entry: FileEntry, data: bytes) -> dict[str, object]:
         return {**facts, "data": data.decode()}
     except UnicodeDecodeError:
         return {**facts, "data": None, "base64": base64.b64encode(data).decode()}
-
-
-def watch(arguments: Namespace) -> int:
-    """`files watch`."""
-    left = arguments.count
-    with connected(arguments) as files, files.watch(arguments.path, since=arguments.since) as changes:
-        for change in changes:
-            if arguments.json:
-                print_json(change)
-            else:
-                to = f" -> {printable(change.to)}" if change.to else ""
-                print(f"{change.version} {change.what:9} {printable(change.path)}{to}", flush=True)
-            if left is not None:
-                left -= 1
-                if not left:
-                    break
-    return 0
 
 
 def old(arguments: Namespace) -> int:

@@ -1,0 +1,83 @@
+"""`totemctl files wait`: block until the shared files are mounted and this node's replica has caught up."""
+
+import os
+import threading
+import time
+from argparse import Namespace
+from math import inf
+from pathlib import Path
+from queue import Empty, SimpleQueue
+from typing import Final
+
+from totemd.cli.command import NoQuorumError, Reminder, print_json
+from totemd.client import open_files
+from totemd.client.errors import CannotConnect, ConnectionLost, Refused
+from totemd.filestore.mountpoint import FILES, mounted_source
+
+RETRY_S: Final = 0.2
+
+ANSWER_MIN_S: Final = 1.0
+"""The time that the store and the mount get for an answer even when the timeout has passed."""
+
+ANSWER_MAX_S: Final = 10.0
+
+
+def wait(arguments: Namespace) -> int:
+    """`files wait`."""
+    deadline = inf if arguments.timeout is None else time.monotonic() + arguments.timeout
+    mount = None if arguments.no_mount else Path(arguments.mount).absolute()
+    remind = Reminder()
+    while True:
+        answer_s = min(ANSWER_MAX_S, max(ANSWER_MIN_S, deadline - time.monotonic()))
+        try:
+            version = _caught_up(arguments.socket, answer_s)
+            if mount is not None:
+                _check_mount(mount, answer_s)
+            break
+        except (CannotConnect, ConnectionLost, Refused, _NotReady) as error:
+            reason = error.message if isinstance(error, Refused) else str(error)
+        if time.monotonic() >= deadline:
+            raise NoQuorumError(f"the shared files are not ready after {arguments.timeout:g} s: {reason}")
+        if not arguments.json:
+            remind(f"waiting for the shared files: {reason}")
+        time.sleep(RETRY_S)
+    if arguments.json:
+        print_json({"version": version, "mount": None if mount is None else str(mount)})
+    return 0
+
+
+class _NotReady(Exception):
+    """The text says what is still missing."""
+
+
+def _caught_up(socket: str | None, answer_s: float) -> int:
+    """The replica's version, once it has every write that was acknowledged on any node before this call."""
+    with open_files(socket, name="totemctl", timeout_s=answer_s) as files:
+        status = files.status()
+        if not status["writable"]:
+            raise _NotReady(status["text"] or "this node's replica is catching up")
+        # The status alone may predate a network partition.
+        return files.barrier(timeout_s=answer_s)
+
+
+def _check_mount(directory: Path, answer_s: float) -> None:
+    if mounted_source(directory) != FILES:
+        raise _NotReady(f"they are not mounted at {directory} (see --mount and --no-mount)")
+    answers = SimpleQueue[str]()
+
+    def ask() -> None:
+        try:
+            os.statvfs(directory)
+        except OSError as error:
+            answers.put(error.strerror or str(error))
+        else:
+            answers.put("")
+
+    # A system call on a stalled mount has no timeout.
+    threading.Thread(target=ask, daemon=True).start()
+    try:
+        problem = answers.get(timeout=answer_s)
+    except Empty:
+        problem = "no answer"
+    if problem:
+        raise _NotReady(f"the mount at {directory} does not work: {problem}")

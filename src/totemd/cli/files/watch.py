@@ -1,0 +1,125 @@
+"""`totemctl files watch`: print changes of the shared files, or run a command after them."""
+
+import os
+import subprocess
+import sys
+import time
+from argparse import Namespace
+from itertools import islice
+from typing import Final
+
+from totemd.cli.command import print_json
+from totemd.cli.command_line import EXIT_ERROR, WrongUsage
+from totemd.cli.files.command import connected
+from totemd.client import Files
+from totemd.client._files import Watch
+from totemd.client.errors import CannotConnect, ConnectionLost
+from totemd.client.files import FileChange
+from totemd.errors import printable
+
+DEBOUNCE_S: Final = 0.5
+
+DELAY_FACTOR: Final = 10
+DELAY_MIN_S: Final = 1.0
+"""Continuous changes delay the command by DELAY_FACTOR debounce times, or by this if it is longer."""
+
+ARGUMENT_BYTES_MAX: Final = 64 * 1024
+"""Linux guarantees 128 KiB for the arguments and the environment together."""
+
+RETRY_S: Final = 0.2
+
+
+def watch(arguments: Namespace) -> int:
+    """`files watch`."""
+    if arguments.exec is None and (arguments.initial or arguments.debounce is not None):
+        raise WrongUsage("--initial and --debounce need --exec")
+    if arguments.exec is not None and not arguments.exec.strip():
+        raise WrongUsage("the command of --exec is empty")
+    with connected(arguments) as files, files.watch(arguments.path, since=arguments.since) as changes:
+        if arguments.exec is not None:
+            return _run_after_changes(arguments, files, changes)
+        for change in islice(changes, arguments.count):
+            if arguments.json:
+                print_json(change)
+            else:
+                to = f" -> {printable(change.to)}" if change.to else ""
+                print(f"{change.version} {change.what:9} {printable(change.path)}{to}", flush=True)
+    return 0
+
+
+class _Changed:
+    """The paths that the command has yet to see. Too many of them are replaced by the watched path."""
+
+    def __init__(self, watched: str) -> None:
+        self.paths: set[str] = set()
+        self._watched = watched
+        self._bytes = 0
+
+    def add(self, change: FileChange) -> None:
+        for path in {change.path, change.to or change.path} - self.paths:
+            self.paths.add(path)
+            # With its terminator and its pointer.
+            self._bytes += len(path.encode()) + 9
+        if self._bytes > ARGUMENT_BYTES_MAX:
+            self.paths = {self._watched}
+
+
+def _run_after_changes(arguments: Namespace, files: Files, changes: Watch) -> int:
+    """Changes that arrive during a run stay queued in `changes`, and cause the next run."""
+    debounce_s = DEBOUNCE_S if arguments.debounce is None else arguments.debounce
+    changed = _Changed(arguments.path)
+    if arguments.initial:
+        changed.paths.add(arguments.path)
+    runs = 0
+    while True:
+        if not changed.paths:
+            changed.add(next(iter(changes)))
+        _collect(changes, changed, debounce_s)
+        version = _readable_version(files)
+        if version is None:
+            time.sleep(RETRY_S)
+            continue
+        status = _run(arguments, sorted(changed.paths), version)
+        if _readable_version(files) is None:
+            # The store was restarted or has fallen behind, so the command may not have been able to read the change.
+            continue
+        changed = _Changed(arguments.path)
+        runs += 1
+        if runs == arguments.count:
+            return EXIT_ERROR if status else 0
+
+
+def _collect(changes: Watch, changed: _Changed, debounce_s: float) -> None:
+    """Add changes until none has come for `debounce_s`, or the longest delay has passed."""
+    deadline = time.monotonic() + max(DELAY_MIN_S, DELAY_FACTOR * debounce_s)
+    while (left_s := deadline - time.monotonic()) > 0 and (change := changes.next_change(min(debounce_s, left_s))):
+        changed.add(change)
+
+
+def _readable_version(files: Files) -> int | None:
+    """The replica's version. None: it is empty or catching up, or the connection was lost since the last request."""
+    try:
+        status = files.status()
+    except (CannotConnect, ConnectionLost):
+        return None
+    return None if status["behind"] or not status["version"] else int(status["version"])
+
+
+def _run(arguments: Namespace, paths: list[str], version: int) -> int:
+    """Run the command to its end and return its exit status. The paths are arguments, never part of the script."""
+    status = subprocess.run(
+        ["/bin/sh", "-c", arguments.exec, "sh", *(path.encode() for path in paths)],
+        stdin=subprocess.DEVNULL,
+        # Standard output is for the JSON.
+        stdout=2 if arguments.json else None,
+        env={**os.environ, "TOTEMD_FILES_VERSION": str(version)},
+        check=False,
+    ).returncode
+    if status < 0:
+        status = 128 - status
+    if arguments.json:
+        print_json({"version": version, "paths": paths, "exit_status": status})
+    elif status:
+        text = f"the command failed with exit status {status}; it runs again after the next change"
+        print(f"totemctl: {text}", file=sys.stderr, flush=True)
+    return status

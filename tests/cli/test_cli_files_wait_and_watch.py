@@ -1,0 +1,162 @@
+"""`totemctl files wait` and `totemctl files watch --exec` on a real store."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from fake_daemon import SILENCE, FakeDaemon
+from lonely_files import LonelyFiles
+from mount_process import mounted
+from totemd.cli.ctl import main
+from totemd.cli.files import wait, watch
+from totemd.client import open_files
+from totemd.client.files import SOCKET_VARIABLE, FileChange
+from totemd_lab.requirements import require_mounts
+from totemd_lab.ring import wait_until
+
+
+@pytest.fixture
+def store(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with LonelyFiles(tmp_path / "store") as store:
+        monkeypatch.setenv(SOCKET_VARIABLE, str(store.socket))
+        yield store
+
+
+def put(*paths):
+    with open_files() as files:
+        return [files.put(path, b"") for path in paths][-1]
+
+
+def waited(capsys, *words):
+    """The exit status and the last line of standard error."""
+    status = main(["files", "wait", *map(str, words)])
+    return status, capsys.readouterr().err.strip().rpartition("\n")[2]
+
+
+def test_wait_needs_a_store_and_quorum(store, capsys):
+    version = put("/a")
+    assert main(["--json", "files", "wait", "--no-mount"]) == 0
+    assert json.loads(capsys.readouterr().out)["version"] >= version
+    store.set_quorate(False)
+    assert wait_until(lambda: store.store.replica.reason == "no_quorum", 10)
+    status, text = waited(capsys, "--no-mount", "--timeout", "0")
+    assert (status, text) == (2, "totemctl: the shared files are not ready after 0 s: the cluster has no quorum")
+    store.set_quorate(True)
+    store.stop()
+    starting = threading.Timer(0.3, store.start)
+    starting.start()
+    assert waited(capsys, "--no-mount", "--timeout", "60")[0] == 0
+    starting.join()
+
+
+def test_wait_does_not_trust_a_status_that_the_cluster_does_not_confirm(tmp_path, capsys, monkeypatch):
+    monkeypatch.setattr(wait, "ANSWER_MIN_S", 0.1)
+    with FakeDaemon(tmp_path / "files.sock") as cut_off:
+        cut_off.on("files_status", {"writable": True})
+        cut_off.on("files_barrier", SILENCE)
+        assert waited(capsys, "--socket", cut_off.path, "--no-mount", "--timeout", "0")[0] == 2
+
+
+def test_wait_needs_a_mount_that_answers(store, tmp_path, capsys):
+    require_mounts()
+    place = tmp_path / "mount"
+    assert "not mounted at" in waited(capsys, "--mount", place, "--timeout", "0")[1]
+    with mounted(store.socket, place) as process:
+        assert waited(capsys, "--mount", "mount", "--timeout", "60")[0] == 0
+        server = int(Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text())
+        os.kill(server, signal.SIGSTOP)
+        try:
+            assert wait_until(lambda: all_stopped(server), 10)
+            status, text = waited(capsys, "--mount", place, "--timeout", "0")
+        finally:
+            os.kill(server, signal.SIGCONT)
+        assert (status, text.endswith("does not work: no answer")) == (2, True)
+
+
+def all_stopped(pid):
+    return all("State:\tT" in task.read_text() for task in Path(f"/proc/{pid}/task").glob("*/status"))
+
+
+@contextmanager
+def watching(*words):
+    """Yields a function that returns the next run's report."""
+    command = [sys.executable, "-m", "totemd.cli.ctl", "--json", "files", "watch", *words]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, start_new_session=True) as process:
+        try:
+            yield lambda: json.loads(process.stdout.readline())
+        finally:
+            os.killpg(process.pid, signal.SIGKILL)
+
+
+def test_a_burst_is_one_run_and_paths_are_never_code(store, capfd):
+    since = put("/before")
+    names = ["/$(touch pwned)", "/`touch pwned`", "/a;touch pwned", "/'\"", "/*", "/-n", "/{}", "/ü ber"]
+    version = put(*names)
+    script = 'printf "%s\\0" "$TOTEMD_FILES_VERSION" "$@" >seen; echo noise; exit 3'
+    assert main(["--json", "files", "watch", "--since", str(since), "--count", "1", "--exec", script]) == 1
+    assert json.loads(capfd.readouterr().out) == {"version": version, "paths": sorted(names), "exit_status": 3}
+    assert Path("seen").read_bytes().decode().split("\0")[:-1] == [str(version), *sorted(names)]
+    assert not Path("pwned").exists()
+
+
+HELD = "touch running; timeout 60 sh -c 'until rm go 2>/dev/null; do sleep 0.01; done'; rm running; exit 1"
+"""A run that lasts until the test creates `go`, and fails."""
+
+
+@pytest.mark.timeout(120)
+def test_no_change_is_missed_during_a_run_or_a_restart_of_the_store(store):
+    def finish_run(meanwhile=lambda: None):
+        assert wait_until(Path("running").exists, 30)
+        meanwhile()
+        Path("go").touch()
+        return next_run()
+
+    def restart():
+        store.stop()
+        store.start()
+
+    with watching("--initial", "--debounce", "0.05", "--exec", HELD) as next_run:
+        assert finish_run(lambda: put("/a", "/b"))["paths"] == ["/"]
+        assert finish_run(restart)["paths"] == ["/a", "/b"]
+        # That run could not read the files.
+        assert {"/a", "/b"} <= set(finish_run()["paths"])
+        restart()
+        version = put("/c")
+        assert any(finish_run()["version"] >= version for _ in range(3))
+
+
+def test_continuous_changes_do_not_postpone_the_command_for_ever(store, monkeypatch):
+    monkeypatch.setattr(watch, "DELAY_FACTOR", 0)
+    monkeypatch.setattr(watch, "DELAY_MIN_S", 0.2)
+    since = put("/a")
+    put("/a")
+    began = time.monotonic()
+    assert main(["files", "watch", "--since", str(since), "--count", "1", "--debounce", "60", "--exec", "true"]) == 0
+    assert time.monotonic() - began < 30
+
+
+@settings(max_examples=30)
+@given(st.lists(st.tuples(st.sampled_from("aü€"), st.integers(1, 20_000)), max_size=12))
+def test_the_arguments_are_bounded_and_cover_every_change(names):
+    changed = watch._Changed("/web")
+    paths = {f"/web/{name * times}" for name, times in names}
+    for path in paths:
+        changed.add(FileChange(1, "put", path))
+    assert changed.paths in (paths, {"/web"})
+    assert sum(len(path.encode()) for path in changed.paths) <= watch.ARGUMENT_BYTES_MAX
+
+
+@pytest.mark.parametrize("words", [["--initial"], ["--debounce", "1"], ["--exec", " "], ["--exec=x", "--debounce=-1"]])
+def test_wrong_usage_of_watch(words):
+    assert main(["files", "watch", *words]) == 64
