@@ -35,3 +35,15 @@ def test_waits_until_the_address_is_there(monkeypatch: pytest.MonkeyPatch) -> No
 
 def test_an_address_that_is_there_is_not_worth_a_word() -> None:
     assert once_at_home(lambda: ("127.0.0.1", 7), pytest.fail) == 7
+
+
+def test_the_service_manager_is_not_kept_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(address_wait, "LOOK_S", 0.01)
+    notices: list[tuple[str, ...]] = []
+    monkeypatch.setattr(address_wait, "notify_service_manager", lambda *words, wait_s: notices.append(words))
+    for boot_s in (3600.0, 0.0):
+        monkeypatch.setattr(address_wait, "BOOT_S", boot_s)
+        looks = iter((("198.51.100.1", 0), ("127.0.0.1", 0)))
+        once_at_home(looks.__next__, lambda text: None)
+    status = "STATUS=waiting for the address 198.51.100.1"
+    assert notices == [(status, "WATCHDOG=1"), (status, "WATCHDOG=1", "READY=1")]

@@ -3,6 +3,7 @@ out whether another one has the IPv6 address.
 """
 
 import select
+import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from typing import Final, TypeVar
@@ -14,8 +15,9 @@ from totemd.shell.service_manager import notify_service_manager, one_line
 LOOK_S: Final = 1.0
 """How often everything is looked at again if the kernel tells of no change: the file may have been corrected."""
 
-EXTENSION_S: Final = 30
-"""How long the service manager is to go on waiting, from each look on."""
+BOOT_S: Final = 15.0
+"""How long the service manager is kept waiting. Then the daemon reports that it has started, so that the host finishes
+booting, and goes on waiting."""
 
 Found = TypeVar("Found")
 
@@ -24,6 +26,7 @@ def once_at_home(find: Callable[[], tuple[str, Found]], tell: Callable[[str], No
     """What `find` gives along with this node's numeric address, once this machine has that address: however long that
     takes, and looking again meanwhile. `tell` is told what is waited for."""
     awaited = ""
+    ready_at = time.monotonic() + BOOT_S
     with ExitStack() as opened:
         changes: AddressMonitor | None = None
         while True:
@@ -41,15 +44,16 @@ def once_at_home(find: Callable[[], tuple[str, Found]], tell: Callable[[str], No
                 awaited = address
                 has = ", ".join(machine_addresses()) or "none"
                 tell(f"waiting for this node's address {address}, which no interface has yet; this machine has {has}")
-            _wait(address, changes)
+            _wait(address, changes, is_late=time.monotonic() >= ready_at)
     if awaited:
         tell(f"the address {address} is there")
     return found
 
 
-def _wait(address: str, changes: AddressMonitor | None) -> None:
-    extension = f"EXTEND_TIMEOUT_USEC={EXTENSION_S * 1_000_000}"
-    notify_service_manager(extension, f"STATUS={one_line(f'waiting for the address {address}')}", wait_s=0)
+def _wait(address: str, changes: AddressMonitor | None, *, is_late: bool) -> None:
+    status = f"STATUS={one_line(f'waiting for the address {address}')}"
+    # The watchdog also runs when a daemon that has served loses its address and starts over.
+    notify_service_manager(status, "WATCHDOG=1", *(["READY=1"] if is_late else []), wait_s=0)
     select.select([] if changes is None else [changes], [], [], LOOK_S)
     if changes is not None:
         changes.forget()
