@@ -1,26 +1,56 @@
-"""totemd-files-mount.service on a machine that is booted for it: everybody there sees the mount, and nobody with rights
-answers for it."""
+"""The shared files on booted hosts: the mount's unit, its guard, and the manual's services that read from the mount."""
 
 import re
 from contextlib import closing
 
 import pytest
 
-from totemd_lab.booted import MachineRoom
+from totemd_lab.booted import ROOT, MachineRoom
 from totemd_lab.requirements import require
 from totemd_lab.ring import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
 
-UNIT = "totemd-files-mount.service"
-STORE = "totemd-files.service"
+MOUNT, STORE, TARGET = "totemd-files-mount.service", "totemd-files.service", "totemd-files.target"
+SHARED = "/etc/totemd/shared"
+CONF = f"{SHARED}/app/app.conf"
+APP = f"""\
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+StandardOutput=append:/lab/out/%N
+ExecStart=
+ExecStart=cat {CONF}
+ExecReload=cat {CONF}
+"""
+"""Records each configuration that it reads."""
+
+
+def documented(unit):
+    page = (ROOT / "docs/service.md").read_text()
+    return re.search(rf"^# /etc/systemd/system/{unit}\n(.*?)^```", page, re.MULTILINE | re.DOTALL)[1]
+
+
+def units():
+    """The manual's units, and one for each row of its table that is wanted by multi-user.target, as packages are."""
+    packaged = "[Unit]\n{0}={1}\nAfter={1}\n" + APP + "[Install]\nWantedBy=multi-user.target {2}\n"
+    return {
+        "app.service": documented("app.service"),
+        "app.service.d/lab.conf": APP,
+        "app-reload.service": documented("app-reload.service"),
+        "strict.service": packaged.format("Requires", TARGET, TARGET),
+        "lenient.service": packaged.format("Wants", TARGET, ""),
+        "early.service": packaged.format("Wants", MOUNT, ""),
+        "totemd-files-wait.service.d/lab.conf": "[Service]\nExecStart=\nExecStart=totemctl files wait --timeout 2\n",
+        "totemd-.service.d/quick.conf": "[Service]\nRestartSec=300ms\n",
+    }
 
 
 @pytest.fixture
-def machine(request):
+def room(request):
     require(request.node)
     with closing(MachineRoom()) as room:
-        yield room.power_on(1, 0, {}, [])
+        yield room
 
 
 def told(machine, *argv):
@@ -29,31 +59,109 @@ def told(machine, *argv):
     return text
 
 
-def succeeds(machine, text):
-    return wait_until(lambda: machine.run("sh", "-c", text)[0] == 0, 60)
+def eventually(machine, condition):
+    assert wait_until(condition, 30), machine.journal()
 
 
-def test_the_machine_sees_the_files(machine):
-    told(machine, "mknod", "-m", "666", "/dev/fuse", "c", "10", "229")
-    told(machine, "totemctl", "cluster", "create", "sea", "--transport", "udpu")
-    told(machine, "systemctl", "enable", UNIT)
-    told(machine, "systemctl", "enable", "--now", "totemd.service")
-    machine.wait_active(UNIT)
-    assert succeeds(machine, "echo one > /etc/totemd/shared/f"), machine.journal()
-    assert told(machine, "cat", "/etc/totemd/shared/f") == "one\n"
+def read_by(machine, service):
+    """The configurations that a service has read since `forget_reads`, without repetitions."""
+    file = machine.out / service
+    return list(dict.fromkeys(file.read_text().split())) if file.exists() else []
 
-    main = machine.property(UNIT, "MainPID")
-    server = told(machine, "cat", f"/proc/{main}/task/{main}/children").strip()
-    assert told(machine, "ps", "-o", "user=", "-p", server).strip() == "totemd"
-    rights = told(machine, "cat", f"/proc/{server}/status")
+
+def forget_reads(machine):
+    for service in ("app", "strict", "lenient", "early"):
+        (machine.out / service).unlink(missing_ok=True)
+
+
+def refuses_writes(machine):
+    return machine.run("sh", "-c", f"echo lost >{SHARED}/lost || mkdir -p {SHARED}/lost")[0] != 0
+
+
+def test_services_find_current_files_and_the_host_boots_without_them(room):
+    first, _, host = machines = [room.power_on(number, 3, units(), ["totemd.service"]) for number in (1, 2, 3)]
+    host.add_fuse()
+    told(host, "sh", "-c", f"mkdir -p {SHARED} && echo mine >{SHARED}/hidden")
+    for machine in machines:
+        told(machine, "systemctl", "enable", STORE)
+        told(machine, "systemctl", "start", "--no-block", STORE)
+    told(host, "totemctl", "files", "wait", "--timeout", "60")
+    host.wait_active(TARGET)
+    assert first.property(TARGET, "ActiveState") == "inactive", "it has no /dev/fuse"
+    told(host, "sh", "-c", f"mkdir {SHARED}/app && echo one >{CONF}")
+    assert told(host, "sh", "-c", f"cat {SHARED}.local-*/hidden") == "mine\n"
+    assert f"{SHARED}.local-" in told(host, "totemctl", "files", "status")
+    told(host, "systemctl", "enable", "--now", "app", "app-reload", "strict", "lenient", "early")
+
+    def write(text):
+        put = f"echo {text} | totemctl files put /app/app.conf"
+        eventually(first, lambda: first.run("sh", "-c", put)[0] == 0)
+
+    write("two")
+    eventually(host, lambda: read_by(host, "app") == ["one", "two"])
+    check_the_mount_has_no_privileges(host)
+    check_restarts(host)
+
+    host.power_off()
+    write("three")
+    forget_reads(host)
+    host.power_on()
+    eventually(host, lambda: read_by(host, "app") and read_by(host, "strict"))
+    assert read_by(host, "app") == read_by(host, "strict") == ["three"]
+
+    host.power_off()
+    write("four")
+    forget_reads(host)
+    host.power_on(with_address=False)
+    host.wait_active("multi-user.target", 40)
+    assert host.property("totemd.service", "StatusText") == "waiting for the address 10.78.0.3"
+    assert read_by(host, "early") == read_by(host, "lenient") == ["three"]
+    assert read_by(host, "app") == read_by(host, "strict") == []
+    started = [int(host.property(unit, "ActiveEnterTimestampMonotonic")) for unit in (MOUNT, "totemd.service")]
+    assert started == sorted(started), "the local replica does not wait for the daemon"
+    assert refuses_writes(host)
+    told(host, "ip", "address", "add", "10.78.0.3/24", "dev", "eth0")
+    eventually(host, lambda: read_by(host, "app") and read_by(host, "strict"))
+    assert read_by(host, "app") == read_by(host, "strict") == ["four"]
+
+    check_a_downgrade(host)
+
+
+def check_the_mount_has_no_privileges(host):
+    main = host.property(MOUNT, "MainPID")
+    server = told(host, "cat", f"/proc/{main}/task/{main}/children").strip()
+    assert told(host, "ps", "-o", "user=", "-p", server).strip() == "totemd"
+    rights = told(host, "cat", f"/proc/{server}/status")
     assert re.findall(r"^Cap(Inh|Prm|Eff|Amb):\s*0*$", rights, re.MULTILINE) == ["Inh", "Prm", "Eff", "Amb"]
 
-    told(machine, "kill", "-KILL", server, main)
-    assert succeeds(machine, "grep -q one /etc/totemd/shared/f"), machine.journal()
-    before = machine.property(UNIT, "MainPID")
-    told(machine, "systemctl", "restart", STORE)
-    assert succeeds(machine, "grep -q one /etc/totemd/shared/f"), machine.journal()
-    assert machine.property(UNIT, "MainPID") == before
-    told(machine, "systemctl", "stop", STORE)
-    assert told(machine, "ls", "-A", "/etc/totemd/shared") == ""
-    assert machine.property(UNIT, "Result") == "success"
+
+def check_restarts(host):
+    def running():
+        return [host.property(unit, "InvocationID") for unit in (MOUNT, "app.service")]
+
+    before = running()
+    for command in (["restart"], ["kill", "--signal=KILL"]):
+        store = host.property(STORE, "MainPID")
+        told(host, "systemctl", *command, STORE)
+        eventually(host, lambda store=store: host.property(STORE, "MainPID") not in ("0", store))
+        told(host, "totemctl", "files", "wait", "--timeout", "60")
+        assert running() == before, f"{command}: {host.journal()}"
+
+    told(host, "systemctl", "kill", "--signal=KILL", MOUNT)
+    eventually(host, lambda: not {"", *before}.intersection(running()))
+    host.wait_active("app.service")
+
+    told(host, "systemctl", "stop", STORE)
+    eventually(host, lambda: host.property(MOUNT, "ActiveState") == "inactive")
+    assert host.property(MOUNT, "Result") == "success"
+    assert [host.property(unit, "ActiveState") for unit in (TARGET, "app", "lenient")] == [*["inactive"] * 2, "active"]
+    assert told(host, "ls", "-A", SHARED) == ""
+    assert refuses_writes(host)
+
+
+def check_a_downgrade(host):
+    """`make install` of a version without totemd-files leaves its units and a dangling link."""
+    told(host, "rm", "/lab/bin/totemd-files")
+    host.systemctl("restart", STORE)
+    eventually(host, lambda: host.property(STORE, "ActiveState") == "failed")
+    assert (host.property(STORE, "ExecMainStatus"), host.property(STORE, "NRestarts")) == ("203", "0")

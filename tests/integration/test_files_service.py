@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from totemd_lab.booted import BootedMachine, MachineRoom
+from totemd_lab.booted import ROOT, BootedMachine, MachineRoom
 from totemd_lab.ring import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
@@ -83,6 +83,10 @@ def test_they_come_with_the_cluster_and_stay_apart_from_its_daemon(room: Machine
     assert pid(machine, STORE) == before[1]
     assert pid(machine, DAEMON) != before[0]
 
+    rename = "totemctl cluster config show | sed 's/name: n1$/name: pike/' >/tmp/new"
+    told(machine, "sh", "-c", f"{rename} && totemctl cluster config apply /tmp/new")
+    answers(machine, "status()", "'name': 'pike'")
+
     told(machine, "systemctl", "disable", "--now", STORE)
     told(machine, "systemctl", "stop", DAEMON)
     told(machine, "totemctl", "cluster", "separate", "--i-know")
@@ -93,6 +97,24 @@ def test_they_come_with_the_cluster_and_stay_apart_from_its_daemon(room: Machine
     # The new cluster has files of its own, and those of the earlier one are kept.
     answers(machine, "entries()", "entries=()")
     told(machine, "sh", "-c", "ls /var/lib/totemd-files/separated-*/files.sqlite")
+
+    answers(machine, "put('/b', b'kept')")
+    restore_as_documented(machine)
+    answers(machine, "get('/b')", "data=b'kept'")
+    answers(machine, "put('/b', b'writable')")
+
+
+def restore_as_documented(machine: BootedMachine) -> None:
+    """Back the node up, make the host a freshly installed one, and follow the manual."""
+    places = ("etc/corosync", "var/lib/totemd", "var/lib/totemd-files")
+    told(machine, "systemctl", "disable", "--now", STORE, DAEMON)
+    told(machine, "tar", "--create", "--file=/tmp/node.tar", "--directory=/", *places)
+    told(machine, "rm", "-r", *(f"/{place}" for place in places))
+    told(machine, "tar", "--extract", "--same-owner", "--file=/tmp/node.tar", "--directory=/")
+    page = (ROOT / "docs/maintenance.md").read_text()
+    command = re.search(r"All nodes are lost.*?`(systemctl .*?)`", page, re.DOTALL)
+    assert command is not None
+    told(machine, *command[1].split())
 
 
 def test_they_come_with_a_daemon_in_corosyncs_place(room: MachineRoom) -> None:

@@ -17,6 +17,7 @@ PAGE = Path(__file__).parents[2] / "docs" / "service.md"
 REPLACING = Path(__file__).parents[2] / "src" / "totemd" / "cli" / "corosync.service"
 UNITS = (
     *("totemd.service", "totemd-files.service", "totemd-quorum.service", "totemd-quorum.target", "corosync.service"),
+    *("totemd-files-mount.service", "totemd-files-guard.service", "totemd-files-wait.service", "totemd-files.target"),
     *("totemd-metrics.service", "totemd-metrics.timer", "totemd-web.service"),
     *("totemd-alerts.service", "totemd-alerts-run.socket", "totemd-alerts-run@.service"),
 )
@@ -36,7 +37,7 @@ def units(tmp_path: Path) -> Path:
     for name in UNITS:
         text = unit_file(name).read_text()
         (tmp_path / name).write_text(
-            re.sub("^(Exec[A-Z][a-z]+=)totem", rf"\1{tmp_path}/totem", text, flags=re.MULTILINE)
+            re.sub("^(Exec[A-Za-z]+=[-+]*)totem", rf"\1{tmp_path}/totem", text, flags=re.MULTILINE)
         )
     return tmp_path
 
@@ -60,6 +61,7 @@ def test_verify_finds_nothing(units: Path) -> None:
     [
         *(("totemd.service", 2.0), ("totemd-quorum.service", 1.0), ("totemd-files.service", 1.0)),
         *(("totemd-metrics.service", 1.0), ("totemd-web.service", 2.0), ("totemd-alerts.service", 1.0)),
+        ("totemd-files-wait.service", 1.0),
     ],
 )
 def test_security(units: Path, unit: str, most: float) -> None:
@@ -82,6 +84,13 @@ def test_the_wait_for_quorum_has_no_end() -> None:
     (command,) = setting("totemd-quorum.service", "ExecStart")
     parsed = build_parser().parse_args(command.split()[1:])
     assert (parsed.timeout, parsed.command) == (None, [])
+
+
+def test_the_wait_for_the_files_is_as_long_as_the_manual_says() -> None:
+    (command,) = setting("totemd-files-wait.service", "ExecStart")
+    parsed = build_parser().parse_args(command.split()[1:])
+    assert not parsed.no_mount
+    assert f"fails after {parsed.timeout:g} s" in PAGE.read_text()
 
 
 def service_settings(unit: str) -> dict[str, list[str]]:
