@@ -1,8 +1,8 @@
 """Machines that are booted: systemd as the first process of namespaces of its own, with totemd's units as installed.
 
 Its disk is this machine's, beneath a layer in memory that takes what is written, so that everything installed here is
-there and nothing here changes. systemd is given only the units it needs, not this machine's. The daemon's interpreter
-and packages are where an unprivileged user may read them: /lab.
+there (except pcs and sbd) and nothing here changes. systemd is given only the units it needs, not this machine's. The
+daemon's interpreter and packages are where an unprivileged user may read them: /lab.
 """
 
 import os
@@ -100,6 +100,13 @@ exec unshare --cgroup sh -ec '
     ip link set lo up
     until ip link show up dev eth0 2>/dev/null | grep -q eth0; do
         sleep 0.02
+    done
+    # Tests bring these two themselves, and crmsh configures a cluster differently where it finds sbd.
+    for package in pcs sbd; do
+        [ -e "/var/lib/dpkg/info/$package.list" ] || continue
+        # It would stop a service, and systemd does not run yet.
+        rm -f "/var/lib/dpkg/info/$package.prerm"
+        dpkg --purge --force-depends --no-triggers "$package"
     done
     systemd-sysusers /lab/source/packaging/sysusers.d/totemd.conf
     export SYSTEMD_UNIT_PATH=/etc/systemd/system:/usr/local/lib/systemd/system:/lab/units
