@@ -103,7 +103,7 @@ def _prepare(directory: Path, log: Log) -> None:
                     raise
                 unmount(directory)
                 log("notice", f"{directory} was mounted by a process that is gone: cleaned up")
-        if mounted_source(directory) not in (None, COVER):
+        if directory.is_mount() and mounted_source(directory) != COVER:
             raise taken
         hidden = sorted(os.listdir(directory))
     except OSError as error:
