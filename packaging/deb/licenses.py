@@ -10,6 +10,7 @@ for library in sorted(distributions(), key=lambda one: one.name.lower()):
     if library.name != "totemd":
         said = library.metadata.get_all("License-Expression") or library.metadata.get_all("License") or ["see there"]
         print(f"  {library.name} {library.version}: {said[0]}")
+print("\nOn Debian the text of the Apache License 2.0 is in /usr/share/common-licenses/Apache-2.0.")
 mypyc = Path(str(distribution("totemd").locate_file("totemd/mypyc-LICENSE.txt")))
 if mypyc.exists():
     print("\nCompiled modules of totemd contain the runtime of mypyc, which has this license:\n")

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from totemd import __version__
 from totemd_lab.booted import BootedMachine, MachineRoom
 from totemd_lab.requirements import refuse, require
 from totemd_lab.ring import wait_until
@@ -22,6 +23,12 @@ INSTALL = ("dpkg", "--install")
 PATIENCE_S = 30.0
 BUILD_S = 400
 """It takes a minute; on a machine where everything is built at once, several."""
+PYTHON_WITHOUT_PIP = """\
+#!/bin/sh
+mkdir -p "$3/bin" && cd "$3/bin" && ln -s /lab/bin/totem* . && ln -s /bin/true pip && ln -s /bin/true python
+touch ../pyvenv.cfg
+"""
+"""Answers `-m venv DIRECTORY` with an environment that has the laboratory's totemd. test_new_machines.py runs pip."""
 pytestmark = [
     pytest.mark.root,
     pytest.mark.systemd,
@@ -126,8 +133,14 @@ def test_what_is_in_it(packages: dict[str, Path], tmp_path: Path) -> None:
     } <= set(listed)
     # Nothing in a place that is the administrator's or another package's.
     assert {path.split("/")[1] for path in listed} <= {"", "usr"}
+    assert fields["Version"].startswith(__version__.replace(".dev", "~dev") + "+")
+    # The errors that lintian has found in the past. It takes too long to run here.
+    assert not [path for path in listed if "__pycache__" in path]
+    assert re.fullmatch(r".+ <\S+@\S+>", fields["Maintainer"])
+    assert ran("ar", "t", packages["totemd"]).split() == ["debian-binary", "control.tar.gz", "data.tar.gz"]
     tree = tmp_path / "tree"
     ran("dpkg-deb", "--extract", packages["totemd"], tree)
+    assert ".symtab" not in ran("readelf", "--sections", *tree.rglob("*.so"))
     # Nor of the machine that built it.
     found = subprocess.run(["grep", "-rlF", "-e", str(ROOT), "-e", "/tmp/tmp.", tree], capture_output=True, check=False)
     assert (found.returncode, found.stdout) == (1, b"")
@@ -173,6 +186,8 @@ def test_three_nodes_from_installation_to_purge(packages: dict[str, Path], room:
             # One by one costs no quorum.
             wait_for_all(each)
 
+    told(third, "sh", "-c", "ls /usr/lib/totemd/lib/*/site-packages/totemd/sim/__pycache__/*.pyc")
+    told(third, "sh", "-c", "ls -d /etc/totemd/shared && ! touch /etc/totemd/shared/lost")
     told(third, "dpkg", "--remove", "totemd")
     assert {third.property(unit, "ActiveState") for unit in SERVICES} == {"inactive"}
     told(third, "sh", "-c", "! command -v totemctl && ls /var/lib/totemd/identity")
@@ -181,6 +196,7 @@ def test_three_nodes_from_installation_to_purge(packages: dict[str, Path], room:
     wait_for_all(first)
     told(third, "dpkg", "--purge", "totemd")
     places = ("/etc", "/usr/sbin", "/usr/bin", "/usr/lib/systemd", "/usr/share/man", "/var/lib", "/var/log")
+    told(third, "test", "!", "-e", "/usr/lib/totemd")
     # The machine sees this one's files, and so what `make image` has made here.
     images = ("(", "-path", "/var/lib/containers", "-o", "-path", "/var/lib/docker", ")", "-prune", "-o")
     assert told(third, "find", *places, *images, "-name", "totem[dc]*", "-print") == ""
@@ -218,6 +234,10 @@ def test_it_and_make_install_make_way_for_each_other(packages: dict[str, Path], 
     machine = room.power_on(1, 1, {}, ["totemd.service"])
     machine.wait_active("totemd.service")
     heed_packages(machine)
+    (machine.out / "python").write_text(PYTHON_WITHOUT_PIP)
+    (machine.out / "python").chmod(0o755)
+    text = told(machine, "env", "PYTHON=/lab/out/python", "/lab/source/packaging/install")
+    assert "still runs the previous version. Next, on one node at a time:\n  systemctl restart totemd\n" in text
     package = put(machine, packages["totemd"])
     status, text = machine.run(*INSTALL, package, timeout_s=60)
     assert status != 0
