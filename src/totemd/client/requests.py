@@ -198,6 +198,21 @@ def pause(seconds: int) -> Request[None]:
     return Request("pause", {"seconds": seconds}, records.nothing)
 
 
+def presence_watch(timeout_s: float) -> Request[None]:
+    """Have the daemon close this connection when the process sends no `presence_confirm` in time. For the store."""
+    return Request("presence_watch", {"timeout_ms": round(timeout_s * 1000)}, records.nothing)
+
+
+def presence_confirm(timeout_s: float) -> Request[tuple[int, tuple[NodeId, ...]]]:
+    """Restart that timeout. Returns the process's term (0: not confirmed) and the nodes whose grants the node holds."""
+
+    def decode(value: object) -> tuple[int, tuple[NodeId, ...]]:
+        fields = records.as_map(value)
+        return int(fields.get("term", 0)), tuple(fields.get("nodes", ()))
+
+    return Request("presence_confirm", {"timeout_ms": round(timeout_s * 1000)}, decode)
+
+
 def readmit(nodeid: NodeId) -> Request[None]:
     """End the quarantine wait of a node on all members; it still has to pass a probation. Refused ("not_exist") if the
     node is not quarantined."""

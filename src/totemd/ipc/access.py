@@ -27,6 +27,9 @@ RESERVED: Final = b"totemd."
 FILES: Final = RESERVED + b"files"
 """The group of the copies of the cluster's files."""
 
+LOCKS: Final = RESERVED + b"locks"
+"""The group of the stores that extend their own clients' locks, and leave those of its other members alone."""
+
 ALERTS: Final = b"totemd.alerts"
 """The group by which those who tell alerts know which of them does. One may be in it who else may only look."""
 

@@ -4,7 +4,7 @@ The node implements `NodePort`; sessions call it synchronously while the node ha
 is plain data (dict, list, str, int, float, bool, bytes, None) in the shapes of protocol/, chapter "Native socket".
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 
 from totemd.ids import NodeId, RingId
@@ -51,6 +51,16 @@ class SharedBuffers(Protocol):
         ServiceError: INVALID_PARAM (no such file, not there, too short); ACCESS (not a file of the owner's);
         NO_RESOURCES (too many are open).
         """
+
+
+class PresencePort(Protocol):
+    """Confirms to a local file store that the cluster still counts it as present (`node.presence`)."""
+
+    def watch(self, pid: int, timeout_s: float, evict: Callable[[], None]) -> bool: ...
+
+    def unwatch(self, pid: int) -> None: ...
+
+    def confirm(self, pid: int, timeout_s: float) -> tuple[int, tuple[NodeId, ...]]: ...
 
 
 class NodePort(Protocol):

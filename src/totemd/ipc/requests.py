@@ -10,6 +10,7 @@ from totemd.ipc.config_requests import CONFIG_REQUESTS
 from totemd.ipc.group_requests import GROUP_REQUESTS
 from totemd.ipc.history_requests import HISTORY_REQUESTS
 from totemd.ipc.node_requests import NODE_REQUESTS
+from totemd.ipc.presence_requests import PRESENCE_REQUESTS
 from totemd.ipc.quorum_requests import QUORUM_REQUESTS
 from totemd.ipc.table import Request
 
@@ -24,6 +25,7 @@ REQUESTS: Final = {
         *CLUSTER_REQUESTS,
         *CONFIG_REQUESTS,
         *HISTORY_REQUESTS,
+        *PRESENCE_REQUESTS,
     )
 }
 

@@ -9,7 +9,7 @@ from totemd.ipc.backlog import Backlog
 from totemd.ipc.cluster_requests import ClusterPort
 from totemd.ipc.config_requests import ConfigurationPort
 from totemd.ipc.events import GroupEventEncoder
-from totemd.ipc.ports import Credentials, NodePort, SharedBuffer, SharedBuffers
+from totemd.ipc.ports import Credentials, NodePort, PresencePort, SharedBuffer, SharedBuffers
 from totemd.limits import READERS_MAX
 from totemd.services.cfg import Cfg
 from totemd.services.cmap import Cmap
@@ -51,6 +51,7 @@ class Services:
         pauses: Pauses,
         history: History | None = None,
         readmissions: Readmissions | None = None,
+        presence: PresencePort | None = None,
     ) -> None:
         self.node = node
         self.access = access
@@ -61,6 +62,7 @@ class Services:
         self.votequorum = votequorum
         self.pauses = pauses
         self.readmissions = readmissions
+        self.presence = presence
         self.history = history
         self.shared_buffers: SharedBuffers = NoSharedBuffers()
         """The shell puts its own here."""

@@ -36,7 +36,7 @@ from totemd.limits import READER_SUBSCRIPTIONS_MAX, READERS_MAX, SUBSCRIPTIONS_M
 
 PROTOCOL_VERSION: Final = 1
 
-FEATURES: Final = ("quiet", "whisper")
+FEATURES: Final = ("quiet", "whisper", "presence")
 """What a client may use that older servers of this version do not know."""
 
 FRAMES_PER_TURN_MAX: Final = 256

@@ -39,6 +39,7 @@ from totemd.node.host import ServiceHost
 from totemd.node.kept_out import KeptOut
 from totemd.node.keys import Traffic, publish_knet_defaults, publish_services
 from totemd.node.nodelists import Nodelists
+from totemd.node.presence import Presence
 from totemd.node.processor_report import Processor
 from totemd.node.reload import ReloadDone, Reloads
 from totemd.node.settings import LiveSettings
@@ -156,6 +157,7 @@ class Node:
         upcalls = Upcalls()
         parameters = self.ring_parameters(configuration.totem)
         self.ring = Ring(self.nodeid, parameters, stored_ring_seq, upcalls, random, emit, ring_seq_margin)
+        self.presence = Presence(self)
         self.voting = NodeVoting(self, restarted=stored_ring_seq > 0)
         self.ring.use_voting(self.voting)
         self.groups = Groups(self.ring, self, self.ring.payload_size)
@@ -269,6 +271,7 @@ class Node:
             votequorum=self.votequorum,
             pauses=self.pauses,
             readmissions=self.readmissions,
+            presence=self.presence,
             history=None if self.reporter is None else self.reporter.history,
         )
         self.nodelists = Nodelists(self, self._nodelists_agree)

@@ -69,6 +69,7 @@ class NodeVoting:
 
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
         self._granted = granted
+        self._node.presence.grants_changed(granted)
         if self._node.votequorum is not None:
             self._node.votequorum.count_only(granted, withheld)
 

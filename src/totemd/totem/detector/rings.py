@@ -95,7 +95,7 @@ def ring_installed(core: Core) -> None:
     detector.marks = {nodeid: marks for nodeid, marks in detector.marks.items() if nodeid in membership.trans}
     detector.gone, detector.suspects, detector.renounced = set(), [], False
     detector.links = {nodeid: link for nodeid, link in detector.links.items() if nodeid in listed}
-    detector.progress_at = now
+    detector.progress_at, detector.token_seq = now, 0
     if not detector.active:
         detector.deadline = now + detector.timing.late_s if detector.guards else inf
     detector.hosts.begin_ring(membership.trans, now, survey=detector.guards)

@@ -96,6 +96,8 @@ class Detector:
         self.visited_at = -inf
         """When the token last visited a settled ring."""
         self.token_aru = 0
+        self.token_seq = 0
+        """The highest message of the installed ring that the token has shown."""
         self.slow_laps = 0
         """How many rotations in a row have been slow."""
         self.assessed_at = -inf
@@ -153,6 +155,7 @@ class Detector:
         """Note what the token of a settled ring shows. The ring works if messages become stable, and the
         token is not persistently slow."""
         self.visited_at = now
+        self.token_seq = seq
         is_slow = now - self.lease.lap_begun_at - rested_s > self.timing.slow_lap_s
         self.slow_laps = self.slow_laps + 1 if is_slow else 0
         if (aru == seq or aru != self.token_aru) and self.slow_laps < SLOW_LAPS:

@@ -1,0 +1,95 @@
+"""Confirms to the local file store that the whole cluster still counts it as present (docs/locks.md, "Why two holders
+never overlap"). The store extends its clients' locks on that basis, also while the ring is stalled."""
+
+from collections.abc import Callable, Collection
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from totemd.ids import NodeId
+from totemd.ipc.access import FILES, LOCKS
+from totemd.services.cpg.events import CpgMember
+from totemd.services.votequorum.electorate import configured_device_votes
+from totemd.totem.core import State
+
+if TYPE_CHECKING:
+    from totemd.node.node import Node
+
+TICKS: Final = 4
+"""A store's timeout is counted in this many timers. A stall of the daemon itself then uses up only one of them."""
+
+
+class Presence:
+    """Implements `ipc.ports.PresencePort`. A *term* is a period in which a store has been present without a break."""
+
+    def __init__(self, node: "Node") -> None:
+        self._node = node
+        self._granted: tuple[NodeId, ...] = ()
+        """The nodes whose grants this node holds; empty unless they are a majority of all votes."""
+        self._last_term = 0
+        self._terms: dict[int, int] = {}
+        """The current term of each watched store, by process id."""
+        self._evict: dict[int, Callable[[], None]] = {}
+
+    def grants_changed(self, granted: Collection[NodeId] | None) -> None:
+        """Note whose votes count now; None: those of all members. Without a majority of grants every term ends."""
+        node = self._node
+        leased = node.ring.core.detector.lease.members
+        nodes = tuple(nodeid for nodeid in leased if granted is None or nodeid in granted)
+        votes = node.voting.votes()
+        # The vote of a quorum device has no lease, so it may count for the other side.
+        total = sum(votes.values()) + configured_device_votes(node.configuration.quorum)
+        self._granted = nodes if 2 * sum(votes.get(nodeid, 0) for nodeid in nodes) > total else ()
+        if not self._granted:
+            self._terms = {pid: self._new_term() for pid in self._terms}
+
+    def _new_term(self) -> int:
+        self._last_term += 1
+        return self._last_term
+
+    def watch(self, pid: int, timeout_s: float, evict: Callable[[], None]) -> bool:
+        """Call `evict` when the store with this process id does not call `confirm` in time. Return False if that
+        process is watched already."""
+        if pid in self._terms:
+            return False
+        self._terms[pid], self._evict[pid] = self._new_term(), evict
+        self._tick(pid, timeout_s, TICKS)
+        return True
+
+    def unwatch(self, pid: int) -> None:
+        """Forget a store: its connection has ended."""
+        if self._terms.pop(pid, None) is not None:
+            del self._evict[pid]
+            self._node.timers.cancel(f"presence {pid}")
+
+    def _tick(self, pid: int, timeout_s: float, left: int) -> None:
+        node = self._node
+        if left:
+            again = partial(self._tick, pid, timeout_s, left - 1)
+            node.timers.set(f"presence {pid}", node.now + timeout_s / TICKS, again)
+            return
+        node.log("warning", "MAIN", f"totemd-files (pid {pid}) was unresponsive for {timeout_s:g} s; disconnecting it")
+        evict = self._evict[pid]
+        self.unwatch(pid)
+        evict()
+
+    def confirm(self, pid: int, timeout_s: float) -> tuple[int, tuple[NodeId, ...]]:
+        """Restart a store's timeout. Return its term and the nodes that grant to this one, or 0 and none if its
+        presence cannot be confirmed now."""
+        if pid not in self._terms:
+            return 0, ()
+        self._tick(pid, timeout_s, TICKS)
+        if not self._granted or self._node.stopping or not self._all_stores_defer(pid) or self._lacks_messages():
+            return 0, ()
+        return self._terms[pid], self._granted
+
+    def _all_stores_defer(self, pid: int) -> bool:
+        """Whether every store, this one included, leaves the locks of a present store alone. Older versions do not."""
+        cpg = self._node.cpg
+        stores = set(cpg.members(FILES))
+        return CpgMember(self._node.nodeid, pid) in stores and stores.issubset(cpg.members(LOCKS))
+
+    def _lacks_messages(self) -> bool:
+        """Whether the token has shown messages that have not arrived. One could be the join of an older store."""
+        core = self._node.ring.core
+        recovering = core.membership.state is State.RECOVERY
+        return (core.ordering.old_aru if recovering else core.ordering.aru) < core.detector.token_seq

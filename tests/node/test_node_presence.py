@@ -1,0 +1,129 @@
+"""The daemon confirms a store's presence only while no other store can count it as absent."""
+
+import pytest
+
+from detector_world import cut_off, formed, power_off, stall
+from totemd.ipc.access import FILES, LOCKS
+from totemd.ipc.frames import REPLY_BOUNDS, FrameDecoder, encode_frame
+from totemd.ipc.ports import Credentials
+
+PID = 7
+
+
+class Client:
+    """A connection to the native socket."""
+
+    def __init__(self, world, nodeid, pid=PID):
+        self.life = life = world.lives[nodeid]
+        self.session = life.node.open_session(Credentials(pid, 0, 0), life.node.now)
+        self._ident = 0
+        self._send({"hello": {"protocol": 1}})
+
+    def _send(self, frame):
+        node = self.life.node
+        self.life.call(lambda: node.session_receive(self.session, encode_frame(frame), node.now))
+
+    def ask(self, request, **arguments):
+        self._ident += 1
+        self._send({"id": self._ident, "do": request, "with": arguments})
+        decoder = FrameDecoder(REPLY_BOUNDS)
+        decoder.append(b"".join(self.session.take_output()))
+        reply = next(frame for frame in iter(decoder.take, None) if frame.get("id") == self._ident)
+        return reply["ok"] if "ok" in reply else reply["error"]["code"]
+
+    def confirm(self, timeout_s=60):
+        answer = self.ask("presence_confirm", timeout_ms=1000 * timeout_s)
+        return answer["term"], answer["nodes"]
+
+    def close(self):
+        self.life.call(lambda: self.life.node.session_closed(self.session, self.life.node.now))
+
+
+def store(world, nodeid=1):
+    client = Client(world, nodeid)
+    assert client.ask("presence_watch", timeout_ms=60_000) == {}
+    for group in (LOCKS, FILES):
+        client.ask("cpg_join", group=group)
+    world.run(0.5)
+    return client
+
+
+def test_a_term_outlasts_the_failure_of_a_bystander_but_not_a_lapse_of_the_lease():
+    world = formed(3)
+    client = store(world)
+    term, nodes = client.confirm()
+    assert term
+    assert nodes == [1, 2, 3]
+    power_off(world, 3)
+    for _ in range(40):
+        world.run(0.1)
+        assert client.confirm()[0] == term
+    cut_off(world, 1)
+    world.run(2)
+    assert client.confirm() == (0, [])
+    world.network.heal()
+    world.run(10)
+    assert client.confirm()[0] not in (0, term)
+
+
+def test_a_daemon_that_wakes_up_late_confirms_nothing():
+    world = formed(3)
+    client = store(world)
+    stall(world, 1, 5)
+    world.run(4.9)
+    assert client.confirm() == (0, [])
+
+
+def test_nothing_is_confirmed_without_a_lease():
+    assert store(formed(3, silence_ms=0)).confirm() == (0, [])
+
+
+def test_nothing_is_confirmed_beside_an_older_store():
+    world = formed(3)
+    client, older = store(world), Client(world, 2)
+    term = client.confirm()[0]
+    older.ask("cpg_join", group=FILES)
+    world.run(0.5)
+    assert client.confirm() == (0, [])
+    older.close()
+    world.run(0.5)
+    assert client.confirm()[0] == term != 0
+
+
+def test_nothing_is_confirmed_while_the_join_of_an_older_store_is_missing(monkeypatch):
+    world = formed(3)
+    client, life = store(world), world.lives[1]
+    arrive = life.arrive
+    monkeypatch.setattr(
+        life, "arrive", lambda data, source, unicast: FILES in data or arrive(data, source, unicast=unicast)
+    )
+    Client(world, 2).ask("cpg_join", group=FILES)
+    world.run(0.5)
+    assert len(life.node.cpg.members(FILES)) == 1
+    assert client.confirm() == (0, [])
+
+
+def test_a_term_ends_with_the_connection():
+    world = formed(3)
+    client, second = store(world), Client(world, 1)
+    term = second.confirm()[0]
+    assert second.ask("presence_watch", timeout_ms=1000) == "exist"
+    assert Client(world, 1, PID + 1).confirm() == (0, [])
+    client.close()
+    assert second.confirm() == (0, [])
+    world.run(0.5)
+    store(world)
+    assert second.confirm()[0] not in (0, term)
+
+
+@pytest.mark.parametrize("daemon_stalls_s", [0, 5])
+def test_a_frozen_store_is_disconnected_but_not_for_a_stall_of_the_daemon(daemon_stalls_s):
+    world = formed(3)
+    client = store(world)
+    client.confirm(timeout_s=2)
+    stall(world, 1, daemon_stalls_s)
+    world.run(daemon_stalls_s + 1.4)
+    assert client.session.closing is None
+    world.run(0.7)
+    assert client.session.closing == "presence_confirm was overdue"
+    assert Client(world, 1).confirm() == (0, [])
