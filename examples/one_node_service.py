@@ -4,8 +4,8 @@ fails another one does. What it says is in the cluster's files, and can be chang
     echo '{"port": 7000, "text": "hello"}' | totemctl files put /greeter.json
     python examples/one_node_service.py [SOCKET]
 
-A lock decides who serves. It has to be renewed, which takes quorum: so on a node that was cut off the service stops
-before another one begins.
+A lock decides who serves. Renewing it takes quorum, so on a node that is cut off the service stops before it starts on
+another. Failures of other nodes do not interrupt it.
 """
 
 import json
@@ -18,7 +18,7 @@ from totemd.client import AsyncFiles, LockLost, open_files_async
 
 SETTINGS = "/greeter.json"
 LEASE_S = 5.0
-"""After so long without a renewal another node may begin."""
+"""Another node takes over this long after the service has failed."""
 
 FOR_EVER_S = 1e9
 

@@ -18,7 +18,7 @@ T = TypeVar("T")
 Plan: TypeAlias = Generator[Request[Any] | float, Any, T]
 
 LEASE_S: Final = 20.0
-"""The default lease of a lock. It survives a failover of half that length (`Status.failure_timeout`)."""
+"""The default lease of a lock: it passes on this long after its holder has failed."""
 
 GOODBYE_S: Final = 2.0
 """How long giving a lock back may take."""

@@ -28,6 +28,13 @@ class Whisper:
 
 
 @record
+class ShareCountdowns:
+    """Multicast this to the group `totemd.locks`, for `Leases.shared`. It may get lost."""
+
+    data: bytes
+
+
+@record
 class Cause:
     """An operation as it was done: done again (`State.apply`) with the state before it, it has the same effect."""
 
@@ -84,4 +91,4 @@ class Tell:
     text: str
 
 
-Effect: TypeAlias = Send | Whisper | Announce | Store | Promise | Answer | PutAside | Tell
+Effect: TypeAlias = Send | Whisper | ShareCountdowns | Announce | Store | Promise | Answer | PutAside | Tell

@@ -1,5 +1,5 @@
 """Locks that one session in the cluster has at a time, and who waits for them. What is done here is done in the common
-order on all copies; how long a lease lasts is judged by one of them (`leases.py`)."""
+order on all copies; `leases.py` decides when a lock expires."""
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final

@@ -26,8 +26,8 @@ from totemd.client.records import Welcome
 from totemd.client.requests import Request
 from totemd.client.sockets import new_socket
 from totemd.filestore.readiness import Readiness
-from totemd.ipc.access import FILES
-from totemd.ipc.frames import frame_head
+from totemd.ipc.access import FILES, LOCKS
+from totemd.ipc.frames import encode_frame, frame_head
 from totemd.limits import FILES_BUFFER_BYTES
 from totemd.packed import bytes_head
 from totemd.record import record
@@ -52,11 +52,20 @@ class GroupMessage:
     is_ordered: bool
 
 
+@record
+class Countdowns:
+    """A message of the group `totemd.locks`."""
+
+    data: bytes
+
+
 def _decode_event(name: str, value: object) -> object:
     """Messages without the client's records, which are not compiled: each change brings three."""
     if name in ("deliver", "whisper") and isinstance(value, dict):
         nodeid, pid, data = value.get("nodeid"), value.get("pid"), value.get("data")
         if isinstance(nodeid, int) and isinstance(pid, int) and isinstance(data, bytes):
+            if value.get("group") == LOCKS:
+                return Countdowns(data)
             return GroupMessage((nodeid, pid), data, name == "deliver")
     return TOTEMD.decode_event(name, value)
 
@@ -118,6 +127,11 @@ class Daemon:
         """What the daemon says of itself."""
         assert self._protocol.welcome is not None
         return self._protocol.welcome
+
+    @property
+    def confirms_presence(self) -> bool:
+        """Whether the daemon knows `presence_watch` and `presence_confirm`. Older versions do not."""
+        return "presence" in self.welcome.features
 
     async def _greet(self) -> None:
         self._send(self._protocol.hello())
@@ -197,6 +211,12 @@ class Daemon:
             self._send(*pieces)
         return True
 
+    def share(self, data: bytes) -> None:
+        """Multicast to the group `totemd.locks`, unless the socket is full."""
+        if self.confirms_presence and not self._unsent and self.failure is None:
+            request = requests.cpg_post(LOCKS, data, safe=False)
+            self._send(encode_frame({"id": POST, "do": request.do, "with": request.arguments}))
+
     def _send(self, *pieces: bytes) -> None:
         taken = 0 if self._unsent else self._take(pieces)
         for piece in pieces:
@@ -235,7 +255,7 @@ class Daemon:
         except BlockingIOError:
             return
         except OSError as error:
-            self._end(self._protocol.ended(error.strerror or str(error)))
+            self.end(self._protocol.ended(error.strerror or str(error)))
             return
         try:
             if not data:
@@ -244,7 +264,7 @@ class Daemon:
             while self.failure is None and (incoming := self._protocol.take()) is not None:
                 self._sort(incoming)
         except TotemdClientError as error:
-            self._end(error)
+            self.end(error)
 
     def _sort(self, incoming: Incoming) -> None:
         if isinstance(incoming, Pushed):
@@ -262,7 +282,8 @@ class Daemon:
         else:
             self._changed.set()
 
-    def _end(self, failure: TotemdClientError) -> None:
+    def end(self, failure: TotemdClientError) -> None:
+        """Treat the connection as lost."""
         if self.failure is None:
             self.failure = failure
             self._readiness.unregister(self._socket.fileno())
@@ -272,7 +293,7 @@ class Daemon:
 
     def close(self) -> None:
         """Nothing is heard any more."""
-        self._end(ConnectionLost("this store ends"))
+        self.end(ConnectionLost("this store ends"))
         self._socket.close()
 
 

@@ -6,7 +6,8 @@ from typing import Final
 import trio
 
 from totemd.files.errors import FileError
-from totemd.files.locks import Lock, Session
+from totemd.files.extensions import AGAIN_S
+from totemd.files.locks import LEASE_MS, Lock, Session
 from totemd.files.operations import Acquire, Operation, Release, Renew, Withdraw
 from totemd.files.rights import Caller
 from totemd.files.state import Stored
@@ -67,11 +68,10 @@ class LockRequests(Handler):
                 wanted = Acquire(name, self._session, given["lease_ms"], waits=trio.current_time() < deadline)
                 may_be_left = True
                 try:
-                    _, outcome = await self._do(wanted, TIMEOUT_S)
+                    token = await self._hold(wanted, wanted.lease_ms, TIMEOUT_S)
                 except FileError as error:
                     may_be_left = error.code == "open"
                     raise
-                token = outcome.token
                 if not token:
                     with trio.move_on_at(deadline):
                         token = await self._granted(name)
@@ -88,10 +88,55 @@ class LockRequests(Handler):
             if may_be_left and not has_it:
                 await self._give_up(name, min(TIMEOUT_S, GIVE_UP_AGAIN_S + wait_s))
 
+    async def _renew(self, name: str, token: int, timeout_s: float) -> int:
+        lock = self._store.state.locks.get(name)
+        return await self._hold(Renew(name, token), LEASE_MS[1] if lock is None else lock.lease_ms, timeout_s)
+
+    async def _hold(self, operation: Acquire | Renew, lease_ms: int, timeout_s: float) -> int:
+        """Acquire or renew a lock for one lease from now, and return its token; 0 if the client has to wait. A renewal
+        is not replicated if this store can extend the lock by itself."""
+        presence = self._store.presence
+        if presence is None:
+            return (await self._do(operation, timeout_s))[1].token
+        extensions, name, asked_at = presence.extensions, operation.name, trio.current_time()
+        extensions.expect(lease_ms / 1000)
+
+        async def is_extended() -> bool:
+            await presence.confirm()
+            now = trio.current_time()
+            return isinstance(operation, Renew) and extensions.extend(name, operation.token, asked_at, now)
+
+        async def keep_trying(scope: trio.CancelScope) -> None:
+            while extensions.may_extend(name, trio.current_time()):
+                await trio.sleep(AGAIN_S)
+                if await is_extended():
+                    scope.cancel()
+
+        token = operation.token if isinstance(operation, Renew) else 0
+        with trio.move_on_after(timeout_s) as patience:
+            if await is_extended():
+                return token
+        if patience.cancelled_caught:
+            raise FileError("busy", f"the daemon did not answer within {timeout_s:g} s")
+        term, submitted_at, failure = extensions.term, trio.current_time(), None
+        async with trio.open_nursery() as nursery:
+            if token:
+                nursery.start_soon(keep_trying, nursery.cancel_scope)
+            try:
+                token = (await self._do(operation, asked_at + timeout_s - submitted_at))[1].token
+                extensions.committed(name, token, term, submitted_at)
+            except FileError as error:
+                # Raised outside the nursery, so that it is not wrapped in an exception group.
+                failure = error
+            nursery.cancel_scope.cancel()
+        if failure is not None:
+            raise failure
+        return token
+
     async def _is_kept(self, name: str, token: int) -> bool:
         """Whether the others agree that the lock is this session's: what was done here last may not count."""
         try:
-            await self._do(Renew(name, token), TIMEOUT_S)
+            await self._renew(name, token, TIMEOUT_S)
         except FileError as error:
             if error.code != "conflict":
                 raise
@@ -161,12 +206,14 @@ class LockRequests(Handler):
 
     async def renew(self, given: Arguments, ident: int) -> Answer:
         """Keep a lock for its lease again."""
-        _, outcome = await self._do(Renew(self._lock_name(given), given["token"]), given["timeout_s"])
-        return {"token": outcome.token}
+        return {"token": await self._renew(self._lock_name(given), given["token"], given["timeout_s"])}
 
     async def release(self, given: Arguments, ident: int) -> Answer:
         """Give a lock back."""
-        await self._do(Release(self._lock_name(given), given["token"]), given["timeout_s"])
+        name = self._lock_name(given)
+        if self._store.presence is not None:
+            self._store.presence.extensions.drop(name, given["token"])
+        await self._do(Release(name, given["token"]), given["timeout_s"])
         return {}
 
     def locks(self, given: Arguments, ident: int) -> Answer:
