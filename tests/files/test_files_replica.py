@@ -256,9 +256,9 @@ def test_copies_change_one_at_a_time(group):
 
 
 def test_a_lock_passes_on_though_the_first_member_stands_still(group):
-    replica, now = group[2].replica, group.now
-    replica.submit(Acquire("l", 1, 500), now, 5.0)
-    replica.submit(Acquire("l", 2, 500, waits=True), now, 5.0)
+    group[1].replica.submit(Acquire("l", 1, 500), group.now, 5.0)
+    group.settle()
+    group[2].replica.submit(Acquire("l", 2, 500, waits=True), group.now, 5.0)
     group.settle(0.1)
     holder = group[3].replica.state.locks.get("l")
     group[1].stands = True

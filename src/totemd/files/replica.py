@@ -138,7 +138,7 @@ class Replica:
         self._had: Buckets = {}
         """What had come when catching up was interrupted."""
         self._pending = PendingOperations(lambda number, outcome: emit(Answer(number, outcome)))
-        self._leases = Leases()
+        self.leases = Leases(identity.life, emit)
         self._round_deadline = inf
         self._soon_deadline = self._later_deadline = inf
         """When all are told of the progress: as the disk takes long, or at any rate."""
@@ -201,6 +201,7 @@ class Replica:
         self.now = now
         self._joiner.keep(self._members, members)
         self._me, self._members = me, tuple(sorted(members))
+        self.leases.members_are(members)
         self._left_out = frozenset()
         self._has_begun = self._goes_on = False
         self._close("comparing")
@@ -324,7 +325,7 @@ class Replica:
             self._soon_deadline,
             self._later_deadline,
             self._behind_deadline,
-            self._leases.next_deadline(),
+            self.leases.next_deadline(),
         )
 
     def handle_timer(self, now: float) -> None:
@@ -346,7 +347,7 @@ class Replica:
         if self._behind_deadline <= now:
             self._behind_deadline = now + BEHIND_S
             self._ask()
-        for expired in self._leases.take_expired(now):
+        for expired in self.leases.take_expired(now):
             self._do(expired)
         if self._pending.deadline <= now:
             late = self._pending.look(now)
@@ -369,7 +370,7 @@ class Replica:
         self._source = self._receiver = None
         self.state.tree.thaw()
         self._round_deadline = self._soon_deadline = self._later_deadline = self._behind_deadline = inf
-        self._leases = Leases()
+        self.leases.round_ended()
         self._has_sent = False
         self._pending.round_ended()
 
@@ -438,6 +439,7 @@ class Replica:
         if isinstance(message, Hello):
             if self._decision is None:
                 self._peers[sender] = Peer(message)
+                self.leases.met(sender, message.life)
                 if len(self._peers) == len(self._awaited):
                     self._decide()
             return
@@ -521,12 +523,13 @@ class Replica:
             self._begin_leases()
             self._send_pending()
         else:
+            self.leases.fell_behind()
             self._receiver = Receiver(self.state, self._round, self._send, self._had)
             self._behind_deadline = self.now + BEHIND_S
 
     def _begin_leases(self) -> None:
-        self._leases = Leases(later_s=SILENT_S * sorted(self._peers).index(self._me))
-        self._leases.begin(self.state.locks.all(), self.now)
+        later_s = SILENT_S * sorted(self._peers).index(self._me)
+        self.leases.begin(self._round, self.state.locks.all(), later_s, self.now)
 
     # Operations
 
@@ -608,7 +611,7 @@ class Replica:
         if outcome.code == "fault":
             self._emit(Tell("error", f"an operation was refused: {outcome.text}"))
         for name in self.state.locks.named(changes.items):
-            self._leases.follow(name, self.state.locks.get(name), self.now)
+            self.leases.follow(name, self.state.locks.get(name), self.now)
         self._emit(Store(changes, cause))
         return outcome
 

@@ -17,19 +17,32 @@ from totemd.client import MembersChanged, Membership, QuorumStatus, requests
 from totemd.client.errors import TotemdClientError
 from totemd.client.records import Event
 from totemd.errors import BadPacket
-from totemd.files.effects import Announce, Answer, Effect, Promise, PutAside, Send, Store, Tell, Whisper
+from totemd.files.effects import (
+    Announce,
+    Answer,
+    Effect,
+    Promise,
+    PutAside,
+    Send,
+    ShareCountdowns,
+    Store,
+    Tell,
+    Whisper,
+)
 from totemd.files.errors import FileError, NotKnown
+from totemd.files.extensions import TIMEOUT_S, Extensions
 from totemd.files.fragments import is_followed
 from totemd.files.messages import LIFE_BYTES, NODE_NAME_MAX
 from totemd.files.notes import Notes
 from totemd.files.operations import COPY_BYTES, Change, Operation
 from totemd.files.replica import SOON_S, Identity, Replica
 from totemd.files.state import Outcome, State, Stored
-from totemd.filestore.daemon import Daemon, GroupMessage
+from totemd.filestore.daemon import Countdowns, Daemon, GroupMessage
 from totemd.filestore.disk import Disk
+from totemd.filestore.presence import Presence
 from totemd.filestore.readiness import Readiness
 from totemd.filestore.unwritten import Unwritten
-from totemd.ipc.access import FILES
+from totemd.ipc.access import FILES, LOCKS
 
 T = TypeVar("T")
 
@@ -74,6 +87,8 @@ class FileStore:
         """Who is told what became of an operation."""
         self.replica: Replica | None = None
         """None until the daemon has said who this node is."""
+        self.presence: Presence | None = None
+        """None: there is no connection, or the daemon is too old to confirm this store's presence."""
 
     # Programs
 
@@ -143,6 +158,8 @@ class FileStore:
                 answer(effect.outcome)
         elif isinstance(effect, PutAside):
             self._put_aside(effect)
+        elif isinstance(effect, ShareCountdowns) and self._daemon is not None:
+            self._daemon.share(effect.data)
         elif isinstance(effect, Tell):
             self.log(effect.severity, effect.text)
 
@@ -202,7 +219,7 @@ class FileStore:
                 except TotemdClientError as error:
                     failure = error
                 finally:
-                    self._daemon = None
+                    self._daemon = self.presence = None
                 if self.replica is not None:
                     self.replica.apart(self._clock())
                 text = f"no connection to the daemon: {failure}"
@@ -220,12 +237,18 @@ class FileStore:
         assert self.replica is not None
         # Else the others would have to wait for this one.
         self.replica.set_quorate((await daemon.ask(requests.status())).quorate, self._clock())
+        if daemon.confirms_presence:
+            await daemon.ask(requests.presence_watch(TIMEOUT_S[1]))
+            await daemon.ask(requests.cpg_join(LOCKS))
         await daemon.ask(requests.cpg_join(FILES))
         await daemon.ask(requests.track(), self._hear_all)
         self._daemon = daemon
         self._send_more()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._follow_nodes, daemon)
+            if daemon.confirms_presence:
+                self.presence = Presence(Extensions(self.replica.identity.life, self.state, self.replica.leases))
+                nursery.start_soon(self.presence.run, daemon, self._socket, self.readiness)
             failure = await daemon.ended()
             nursery.cancel_scope.cancel()
         return failure
@@ -275,7 +298,7 @@ class FileStore:
         for event in events:
             self._hear(event)
 
-    def _hear(self, event: Event | GroupMessage) -> None:
+    def _hear(self, event: Event | GroupMessage | Countdowns) -> None:
         assert self.replica is not None
         now = self._clock()
         if isinstance(event, GroupMessage):
@@ -289,7 +312,15 @@ class FileStore:
                 self.log("debug", f"node {event.member[0]} has sent something else: {error}")
         elif isinstance(event, MembersChanged):
             members = [(member.nodeid, member.pid) for member in event.members]
-            self.replica.view((self.nodeid, os.getpid()), members, now)
+            if event.group == LOCKS:
+                self.replica.leases.watched_are(members)
+            else:
+                self.replica.view((self.nodeid, os.getpid()), members, now)
+        elif isinstance(event, Countdowns):
+            try:
+                self.replica.leases.shared(event.data, self.state.locks.all(), now)
+            except BadPacket:
+                self.refused += 1
         elif isinstance(event, Membership):
             if event.kind == "transitional":
                 self.replica.ring_ends(event.left, now)
