@@ -5,14 +5,19 @@ import signal
 import subprocess
 import sys
 import time
+from itertools import combinations
+from pathlib import Path
 
 import pytest
 
 from lonely_files import LonelyFiles
 from store_process import stores
 from totemd.cli.demo_cluster import Cluster
+from totemd.cli.files import cgroups
 from totemd.client import open_files
+from totemd.client.blocking import connect
 from totemd.client.files import SOCKET_VARIABLE
+from totemd_lab.ring import wait_until
 
 CHILDREN = """
 import os, signal, sys, time
@@ -24,9 +29,12 @@ if not os.fork():
 os.write(int(sys.argv[1]), b".")
 while True:
     os.write(int(sys.argv[1]), b"%f\\n" % time.clock_gettime(time.CLOCK_BOOTTIME))
-    time.sleep(0.01)
+    time.sleep(0.02)
 """
 """Several processes in sessions of their own that ignore SIGTERM, and tell the time for as long as they live."""
+
+AS_SERVICE = ("sh", "-c", 'SYSTEMD_EXEC_PID=$$ exec "$@"', "sh")
+"""The main process of a systemd service makes no cgroup of its own."""
 
 
 @pytest.fixture
@@ -44,11 +52,11 @@ def files(lonely):
 class Running:
     """`totemctl lock` with a command. All that it has started keeps `said` open."""
 
-    def __init__(self, lonely, *words, children=False):
+    def __init__(self, lonely, *words, children=False, cgroup=True):
         reading, writing = os.pipe()
         command = [sys.executable, "-c", CHILDREN, str(writing)] if children else []
         self.process = subprocess.Popen(
-            [sys.executable, "-m", "totemd.cli.ctl", "lock", *words, *command],
+            [*(() if cgroup else AS_SERVICE), sys.executable, "-m", "totemd.cli.ctl", "lock", *words, *command],
             env={**os.environ, SOCKET_VARIABLE: str(lonely.socket)},
             stdout=writing,
             stderr=subprocess.PIPE,
@@ -57,6 +65,13 @@ class Running:
         )
         os.close(writing)
         self.said = open(reading, "rb", buffering=0)  # noqa: SIM115 - closed by `end`
+
+    def pids(self):
+        """The processes above the command, by name."""
+        pids = [self.process.pid]
+        for _ in PARTS[1:]:
+            pids.append(int(Path(f"/proc/{pids[-1]}/task/{pids[-1]}/children").read_text().split()[0]))
+        return dict(zip(PARTS, pids, strict=True))
 
     def end(self):
         """What it said until all of it had ended, its exit status, and its errors."""
@@ -98,16 +113,74 @@ def test_it_waits_for_its_turn(lonely, files):
         assert running.end() == (b"now\n", 0, "")
 
 
-@pytest.mark.parametrize("killed", ["totemctl", "keeper"])
-def test_whichever_part_is_killed_nothing_is_left(lonely, killed):
+PARTS = ("totemctl", "keeper", "supervisor")
+
+
+def kill_together(running, parts):
+    """Stop them first, so that none can react to the end of another."""
+    pids = running.pids()
+    for number in (signal.SIGSTOP, signal.SIGKILL):
+        for part in reversed(parts):
+            os.kill(pids[part], number)
+
+
+def lock_cgroups():
+    parent = cgroups.own_cgroup()
+    return set() if parent is None else set(parent.glob(f"{cgroups.PREFIX}*"))
+
+
+@pytest.mark.parametrize("killed", [*combinations(PARTS, 1), *combinations(PARTS, 2)], ids="+".join)
+def test_while_one_part_is_left_no_child_survives(lonely, killed):
+    """Without a cgroup, as for a user who may not make one."""
+    with Running(lonely, "web", "--lease", "2", "--", children=True, cgroup=False) as running:
+        running.said.read(1)
+        kill_together(running, killed)
+        assert running.end()[1] in (-9, 137)
+
+
+def test_a_frozen_job_is_killed_before_its_lease_ends(lonely):
+    with Running(lonely, "web", "--lease", "2", "--", children=True) as running:
+        running.said.read(1)
+        pids = running.pids()
+        os.kill(pids["keeper"], signal.SIGSTOP)
+        frozen_at = time.clock_gettime(time.CLOCK_BOOTTIME)
+        assert wait_until(lambda: Path(f"/proc/{pids['supervisor']}/stat").read_text().split()[2] == "Z", 30)
+        os.kill(pids["keeper"], signal.SIGCONT)
+        said, status, _ = running.end()
+    assert status == 124
+    assert max(times(said)) < frozen_at + 2
+
+
+@pytest.mark.parametrize("killed", [PARTS[:2], PARTS], ids="+".join)
+def test_a_cgroup_holds_the_command_and_is_removed(lonely, killed):
+    probe = cgroups.create()
+    if probe is None:
+        pytest.skip("this user cannot make a cgroup")
+    probe.destroy()
     with Running(lonely, "web", "--", children=True) as running:
         running.said.read(1)
-        pid = running.process.pid
-        if killed == "keeper":
-            with open(f"/proc/{pid}/task/{pid}/children") as children:
-                pid = int(children.read().split()[0])
-        os.kill(pid, signal.SIGKILL)
-        assert running.end()[1] in (-9, 137)
+        (cgroup,) = [path for path in lock_cgroups() if f"-{running.pids()['supervisor']}-" in path.name]
+        assert (cgroup / "cgroup.procs").read_text()
+        kill_together(running, killed)
+        if killed == PARTS:
+            # The next command that gets a lock on this host cleans up.
+            with Running(lonely, "other", "--", "true") as other:
+                assert other.end() == (b"", 0, "")
+        running.end()
+    assert wait_until(lambda: not cgroup.exists(), 30)
+
+
+def test_a_pid_namespace_ends_when_all_parts_are_killed(lonely):
+    script = "read pid rest < /proc/self/stat; echo $$ $pid; exit 3"
+    with Running(lonely, "web", "--pid-namespace", "--", "sh", "-c", script) as running:
+        ended = running.end()
+    if "cannot create a PID namespace" in ended[2]:
+        pytest.skip("needs CAP_SYS_ADMIN")
+    assert ended == (b"2 2\n", 3, "")
+    with Running(lonely, "web", "--pid-namespace", "--", children=True, cgroup=False) as running:
+        running.said.read(1)
+        kill_together(running, PARTS)
+        assert running.end()[1] == -9
 
 
 def test_who_is_told_to_end_passes_it_on(lonely, files):
@@ -140,7 +213,7 @@ def test_without_quorum_the_command_ends_before_the_lease(lonely):
 
 
 @pytest.mark.slow
-def test_it_never_runs_on_two_nodes(tmp_path):
+def test_it_survives_a_stalled_ring_and_never_runs_on_two_nodes(tmp_path):
     """The clock is the same for both, since they are on one machine."""
     with Cluster() as cluster:
         for daemon in cluster.daemons:
@@ -154,8 +227,17 @@ def test_it_never_runs_on_two_nodes(tmp_path):
             with Running(nodes[1], "web", "--lease", "4", "--wait", "1d", "--", children=True) as second:
                 while not files.locks()[0].waiting:
                     pass
+                with connect(cluster.daemons[2].socket) as bystander, files.lock("python", lease_s=4) as lock:
+                    bystander.pause(8)
+                    os.kill(cluster.daemons[2].pid, signal.SIGSTOP)
+                    time.sleep(5)
+                    os.kill(cluster.daemons[2].pid, signal.SIGCONT)
+                    lock.check()
+                survived = time.clock_gettime(time.CLOCK_BOOTTIME)
                 os.kill(cluster.daemons[0].pid, signal.SIGSTOP)
                 last = max(times(first.end()[0]))
+                os.kill(cluster.daemons[0].pid, signal.SIGKILL)
+                assert last > survived
                 assert second.said.read(1)
                 second.process.kill()
                 assert last < min(times(second.end()[0]))

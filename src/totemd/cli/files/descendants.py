@@ -1,46 +1,71 @@
-"""Processes that a command has started, also those that have left its process group: to be ended with it."""
+"""Finds and kills all processes that a command has started, also those that have left its process group."""
 
 import ctypes
 import os
 import signal
 import time
-from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
 _SET_CHILD_SUBREAPER: Final = 36
 _SET_DEATH_SIGNAL: Final = 1
+_CLONE_NEWNS: Final = 0x20000
+_CLONE_NEWPID: Final = 0x20000000
+_MS_SLAVE_RECURSIVE: Final = 0x84000
+_MS_NOSUID_NODEV_NOEXEC: Final = 0xE
 
-LOOK_S: Final = 0.03
-"""So often it is looked whether they have ended."""
+
+def _call(function: str, *arguments: object) -> None:
+    if getattr(ctypes.CDLL(None, use_errno=True), function)(*arguments):
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
 def adopt() -> None:
-    """Have every process that is started from here on come back to this one when its own parent has ended."""
-    _control(_SET_CHILD_SUBREAPER, 1)
+    """Become the parent of every descendant whose own parent ends."""
+    _call("prctl", _SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
 def die_with_parent(number: int) -> None:
-    """Have this process get a signal when the one ends that has started it."""
-    _control(_SET_DEATH_SIGNAL, number)
+    """Ask for a signal when this process's parent ends."""
+    _call("prctl", _SET_DEATH_SIGNAL, number, 0, 0, 0)
 
 
-def _control(option: int, value: int) -> None:
-    libc = ctypes.CDLL(None, use_errno=True)
-    if libc.prctl(option, value, 0, 0, 0):
-        raise OSError(ctypes.get_errno(), "prctl")
+def start_pid_namespace() -> int:
+    """Put all later children into a new PID namespace, and return its init process. That ends with this process, and
+    the kernel then kills the whole namespace. Raise OSError without CAP_SYS_ADMIN."""
+    _call("unshare", _CLONE_NEWPID)
+    parent_ends, kept_open = os.pipe()
+    init = os.fork()
+    if init:
+        os.close(parent_ends)
+        return init
+    try:
+        os.close(kept_open)
+        # The kernel reaps the orphans of a process that ignores this signal.
+        signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+        os.read(parent_ends, 1)
+    finally:
+        os._exit(0)
+
+
+def mount_own_proc() -> None:
+    """Give this process a /proc that shows its PID namespace. Mounts made by others still reach it."""
+    _call("unshare", _CLONE_NEWNS)
+    _call("mount", None, b"/", None, ctypes.c_ulong(_MS_SLAVE_RECURSIVE), None)
+    _call("mount", b"proc", b"/proc", b"proc", ctypes.c_ulong(_MS_NOSUID_NODEV_NOEXEC), None)
 
 
 def find() -> list[int]:
-    """All processes below this one, those that have ended and were not waited for excepted."""
+    """Return all running processes below this one."""
     children: dict[int, list[int]] = {}
     for name in os.listdir("/proc"):
         if name.isdecimal():
             # It may be gone by now.
-            with suppress(OSError), open(f"/proc/{name}/stat", "rb") as file:
-                # The program's name is in brackets, and may have any.
-                state, parent = file.read().rpartition(b")")[2].split()[:2]
-                if state not in (b"Z", b"X"):
+            with suppress(OSError, ValueError), open(f"/proc/{name}/stat", "rb") as file:
+                # The program's name is in brackets, and may contain some.
+                state, parent, *rest = file.read().rpartition(b")")[2].split()
+                # A process whose first thread has ended looks like a zombie while its other threads run.
+                if state not in (b"Z", b"X") or int(rest[15]) > 1:
                     children.setdefault(int(parent), []).append(int(name))
     found, waiting = [], [os.getpid()]
     while waiting:
@@ -51,7 +76,7 @@ def find() -> list[int]:
 
 
 def tell(number: int) -> list[int]:
-    """Send all of them a signal. Those whom it has reached."""
+    """Send a signal to all descendants, and return those that it has reached."""
     reached = []
     for pid in find():
         with suppress(ProcessLookupError, PermissionError):
@@ -60,12 +85,24 @@ def tell(number: int) -> list[int]:
     return reached
 
 
-def end(left_s: Callable[[], float]) -> None:
-    """Have all of them end: by SIGTERM, and when no time is left by SIGKILL. Returns when there are none."""
-    tell(signal.SIGTERM)
-    # Who is stopped would hear of it later.
-    tell(signal.SIGCONT)
-    while left_s() > 0 and find():
-        time.sleep(LOOK_S)
+def reap() -> dict[int, int]:
+    """Collect the children that have ended; return their exit statuses, as shells give them."""
+    statuses = {}
+    with suppress(ChildProcessError):
+        while (ended := os.waitpid(-1, os.WNOHANG))[0]:
+            statuses[ended[0]] = exit_status(ended[1])
+    return statuses
+
+
+def exit_status(wait_status: int) -> int:
+    """Return the exit status that a shell would give."""
+    code = os.waitstatus_to_exitcode(wait_status)
+    return 128 - code if code < 0 else code
+
+
+def kill_all() -> None:
+    """Kill all descendants, and return when there are none."""
     while tell(signal.SIGKILL):
         time.sleep(0.005)
+        # The init process of a PID namespace does not end before all others in it are reaped.
+        reap()

@@ -1,25 +1,27 @@
-"""`totemctl lock`: run a command while a lock is held, and have it end before another node can have the lock.
+"""`totemctl lock`: run a command while a lock is held, and stop it before another node can get the lock.
 
-    totemctl           waits, and ends whatever is left
-      keeper           has the lock, renews it, and ends the command in time
-        COMMAND ...
+    totemctl             waits for the keeper
+      keeper             holds and renews the lock, also while the terminal has stopped its job
+        supervisor       stops the command in time (`supervisor.py`)
+          COMMAND ...
 
-Whichever of the two is killed, the other one ends the command. The keeper goes on while the terminal has stopped its
-job, so that the command still has the lock when it goes on.
+As long as one of the three is left, it kills whatever the command has started.
 """
 
+import json
 import os
 import signal
 import sys
-import time
 from argparse import Namespace
+from contextlib import suppress
 from typing import Final
 
 from totemd.cli.command import CommandError
 from totemd.cli.command_line import Parser, WrongUsage, common_options
-from totemd.cli.files import descendants
+from totemd.cli.files import cgroups, descendants, supervisor
 from totemd.cli.files.command import connected
 from totemd.cli.files.lock_parser import add_lock_options
+from totemd.cli.files.supervisor import KILL_SHARE, PASSED_ON, TERM_SHARE, TERMINALS, Failure, Job
 from totemd.client import Lease, LockLost
 from totemd.client.errors import Refused
 
@@ -32,25 +34,8 @@ LOST: Final = 124
 CANNOT_RUN: Final = 126
 NOT_FOUND: Final = 127
 
-TERM_SHARE: Final = 0.25
-"""Of the lease: so long before its end the command is told to end."""
-
-KILL_SHARE: Final = 0.05
-"""So long before its end it is killed."""
-
-GRACE_S: Final = 5.0
-"""How long the command, or what it has left, may take to end when nothing presses."""
-
-PASSED_ON: Final = (signal.SIGTERM, signal.SIGHUP)
-"""Whoever gets one of these passes it on to the command, and waits for its end."""
-
-TERMINALS: Final = (signal.SIGINT, signal.SIGQUIT)
-"""All processes of a terminal's job get these, so the command has heard already."""
-
-STOPPING: Final = (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
-
-WAITED: Final = frozenset({signal.SIGCHLD, *PASSED_ON})
-"""What the keeper waits for, besides the lease's end."""
+LOOK_SHARE: Final = 0.05
+"""The keeper looks for a renewal after this share of the lease, and at least once a second."""
 
 TOKEN: Final = "TOTEMD_LOCK_TOKEN"
 """In the command's environment: larger than that of whoever had the lock before."""
@@ -106,32 +91,32 @@ def _command(arguments: Namespace) -> list[str]:
 
 
 def _watch(keeper: int) -> int:
-    """Wait for the keeper, and hand on its exit status."""
-    for number in TERMINALS:
+    """Wait for the keeper, and return its exit status."""
+    for number in (signal.SIGINT, signal.SIGQUIT):
         signal.signal(number, signal.SIG_IGN)
     for number in PASSED_ON:
         signal.signal(number, lambda number, _: os.kill(keeper, number))
-    status = _status(os.waitpid(keeper, 0)[1])
-    # Something is left if somebody has killed the keeper.
-    while descendants.tell(signal.SIGKILL):
-        time.sleep(descendants.LOOK_S)
+    status = descendants.exit_status(os.waitpid(keeper, 0)[1])
+    for number in PASSED_ON:
+        signal.signal(number, signal.SIG_IGN)
+    _kill_leftovers()
     return status
 
 
-def _status(ended: int) -> int:
-    """An exit status as shells have it."""
-    code = os.waitstatus_to_exitcode(ended)
-    return 128 - code if code < 0 else code
+def _kill_leftovers() -> None:
+    """Something is left if a process between this one and the command was killed."""
+    descendants.kill_all()
+    cgroups.destroy_abandoned()
 
 
 def _keep(arguments: Namespace, command: list[str], parent: int) -> int:
-    """Have the lock, and the command running meanwhile; its exit status."""
+    """Hold the lock while the command runs; return its exit status."""
     descendants.adopt()
-    starter = _Starter(command)
+    run = _Run(command, parent, pid_namespace=arguments.pid_namespace)
     with connected(arguments, at_once=False) as files:
         try:
             with files.lock(arguments.name, lease_s=arguments.lease, wait_s=arguments.wait) as held:
-                return _Run(held.lease, parent).until_end(starter)
+                return run.until_end(held.lease)
         except LockLost as error:
             raise LostError(f"{error}; {command[0]} was ended") from None
         except Refused as error:
@@ -140,96 +125,82 @@ def _keep(arguments: Namespace, command: list[str], parent: int) -> int:
             raise TakenError(error.message) from None
 
 
-class _Starter:
-    """A process that becomes the command when it is told to. It is made before there are threads, which no process can
-    be copied with."""
-
-    def __init__(self, command: list[str]) -> None:
-        self._command = command
-        ready, self._go = os.pipe()
-        self._failed, failed = os.pipe()
-        self.pid = os.fork()
-        if self.pid:
-            os.close(ready)
-            os.close(failed)
-            return
-        status = NOT_FOUND
-        try:
-            os.close(self._go)
-            # Nobody ends it with the others if they are killed together.
-            descendants.die_with_parent(signal.SIGKILL)
-            token = os.read(ready, 100)
-            if token:
-                # Python ignores these, and the command would inherit that.
-                for number in (signal.SIGPIPE, signal.SIGXFSZ):
-                    signal.signal(number, signal.SIG_DFL)
-                os.execvpe(command[0], command, {**os.environ, TOKEN: token.decode()})
-        except OSError as error:
-            os.write(failed, str(error.errno).encode())
-        finally:
-            os._exit(status)
-
-    def start(self, token: int) -> int:
-        """Have the command run: its process. CannotRunError."""
-        os.write(self._go, str(token).encode())
-        os.close(self._go)
-        with os.fdopen(self._failed, "rb") as failed:
-            said = failed.read()
-        if said:
-            raise CannotRunError(self._command[0], OSError(int(said), os.strerror(int(said))))
-        return self.pid
-
-
 class _Run:
-    """The command while the lock is held, from the keeper's side."""
+    """The keeper's side of the supervisor, which is started at once and waits for its job."""
 
-    def __init__(self, lease: Lease, parent: int) -> None:
-        self._lease = lease
+    def __init__(self, command: list[str], parent: int, *, pid_namespace: bool) -> None:
+        self._command = command
         self._parent = parent
+        self._pid_namespace = pid_namespace
+        self._blocked = signal.pthread_sigmask(signal.SIG_BLOCK, ())
+        orders, self._orders = os.pipe()
+        self._failures, failures = os.pipe()
+        os.set_inheritable(orders, True)
+        os.set_inheritable(failures, True)
+        words = [sys.executable, "-P", "-m", supervisor.__name__, str(orders), str(failures)]
+        self._pid = os.posix_spawn(sys.executable, words, os.environ, setsigmask=supervisor.BLOCKED)
+        os.close(orders)
+        os.close(failures)
 
-    def until_end(self, starter: _Starter) -> int:
-        """The command's exit status. LockLost: it was ended, as the lock could not be renewed."""
-        for number in (*TERMINALS, *STOPPING):
-            # The lock is kept while the terminal has stopped the command.
+    def until_end(self, lease: Lease) -> int:
+        """Run the command and return its exit status. Raise LockLost if it was stopped for lack of a renewal."""
+        for number in TERMINALS:
             signal.signal(number, signal.SIG_IGN)
-        signal.pthread_sigmask(signal.SIG_BLOCK, WAITED)
+        signal.pthread_sigmask(signal.SIG_BLOCK, supervisor.WAITED)
         try:
-            status = self._wait(starter.start(self._lease.token))
-            # What it has left behind would go on without the lock.
-            self._end_all(GRACE_S)
-            return status
+            status = self._wait(lease)
         finally:
-            # Whatever has gone wrong here.
-            self._end_all(0.0)
-
-    def _wait(self, command: int) -> int:
-        lease = self._lease
-        while (status := _ended(command)) is None:
-            left_s = lease.left_s - TERM_SHARE * lease.lease_s
-            if left_s <= 0:
-                self._end_all(lease.left_s)
-                lease.lost = lease.lost or f"it could not be renewed for {lease.lease_s * (1 - TERM_SHARE):g} s"
-                raise LockLost(f"lock {lease.name!r} is lost: {lease.lost}")
-            if os.getppid() != self._parent:
-                # It was killed, and so is the command.
-                self._end_all(GRACE_S)
-                return 1
-            told = signal.sigtimedwait(WAITED, left_s)
-            if told is not None and told.si_signo in PASSED_ON:
-                os.kill(command, told.si_signo)
+            _kill_leftovers()
+        os.set_blocking(self._failures, False)
+        with suppress(BlockingIOError):
+            if said := os.read(self._failures, 4096):
+                raise self._error(json.loads(said.splitlines()[0]), lease)
+        if status is None:
+            raise self._error(Failure(step="lease", errno=0), lease)
         return status
 
-    def _end_all(self, within_s: float) -> None:
-        end = time.monotonic() + within_s
-        margin_s = KILL_SHARE * self._lease.lease_s
-        descendants.end(lambda: min(end - time.monotonic(), self._lease.left_s) - margin_s)
+    def _wait(self, lease: Lease) -> int | None:
+        """Return the supervisor's exit status; None if the lease ends and it is still there."""
+        until = lease.until
+        self._order(
+            Job(
+                command=self._command,
+                environment={TOKEN: str(lease.token)},
+                blocked=sorted(self._blocked),
+                lease_s=lease.lease_s,
+                until=until,
+                # When the main process of a service ends, systemd kills the service's cgroup.
+                cgroup=os.environ.get("SYSTEMD_EXEC_PID") != str(self._parent),
+                pid_namespace=self._pid_namespace,
+            )
+        )
+        is_stopping = False
+        while (status := descendants.reap().get(self._pid)) is None:
+            left_s = lease.left_s - KILL_SHARE / 2 * lease.lease_s
+            if left_s <= 0:
+                return None
+            if lease.until != until:
+                self._order(until := lease.until)
+            if os.getppid() != self._parent and not is_stopping:
+                is_stopping = True
+                self._order(None)
+            told = signal.sigtimedwait(supervisor.WAITED, min(left_s, LOOK_SHARE * lease.lease_s, 1.0))
+            if told is not None and told.si_signo in PASSED_ON and os.getppid() == self._parent:
+                os.kill(self._pid, told.si_signo)
+        return status
 
+    def _order(self, order: Job | float | None) -> None:
+        # A supervisor that has ended is noticed by its exit status.
+        with suppress(BrokenPipeError), open(self._orders, "wb", closefd=False) as pipe:
+            pipe.write(json.dumps(order).encode() + b"\n")
 
-def _ended(command: int) -> int | None:
-    """The command's exit status, once it has ended. Others that came back to this process are let go."""
-    while True:
-        pid, status = os.waitpid(-1, os.WNOHANG)
-        if not pid:
-            return None
-        if pid == command:
-            return _status(status)
+    def _error(self, failure: Failure, lease: Lease) -> Exception:
+        error = OSError(failure["errno"], os.strerror(failure["errno"]))
+        if failure["step"] == "exec":
+            return CannotRunError(self._command[0], error)
+        if failure["step"] == "namespace":
+            return CommandError(
+                f"cannot create a PID namespace: {error.strerror}; run as root, or omit --pid-namespace"
+            )
+        lease.lost = lease.lost or f"it could not be renewed for {lease.lease_s * (1 - TERM_SHARE):g} s"
+        return LockLost(f"lock {lease.name!r} is lost: {lease.lost}")

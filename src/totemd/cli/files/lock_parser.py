@@ -19,7 +19,7 @@ def add_lock_options(lock: argparse.ArgumentParser, *, default: bool) -> None:
         metavar="SECONDS",
         type=time_up_to(3600, 1),
         default=20.0 if default else argparse.SUPPRESS,
-        help="how long it holds without a renewal (default: 20)",
+        help="how long after its holder has failed the lock passes on (default: 20)",
     )
     lock.add_argument(
         "--wait",
@@ -27,4 +27,11 @@ def add_lock_options(lock: argparse.ArgumentParser, *, default: bool) -> None:
         type=time_up_to(10**9),
         default=0.0 if default else argparse.SUPPRESS,
         help="how long to wait until it is free (default: 0)",
+    )
+    lock.add_argument(
+        "--pid-namespace",
+        action="store_true",
+        default=False if default else argparse.SUPPRESS,
+        help="run the command in its own PID namespace, which the kernel kills even if all of totemctl's processes "
+        "are killed together (needs root)",
     )

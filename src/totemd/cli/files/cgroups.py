@@ -1,0 +1,84 @@
+"""A cgroup (version 2) for a locked command. One write kills everything in it, also processes that fork faster than
+they can be found, or that run as another user."""
+
+import fcntl
+import os
+import re
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+PREFIX: Final = "totemd-lock-"
+
+EMPTY_S: Final = 2.0
+"""How long killed processes are waited for. One that is stuck in the kernel can take longer."""
+
+
+class Cgroup:
+    """A child of this process's cgroup. Its owner holds a file lock on it, so an abandoned one can be recognized."""
+
+    def __init__(self, path: Path) -> None:
+        """Raise OSError if it does not exist or has an owner."""
+        self._path = path
+        self._descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError:
+            os.close(self._descriptor)
+            raise
+
+    def enter(self) -> None:
+        """Move this process into the cgroup, if the kernel allows it."""
+        with suppress(OSError):
+            (self._path / "cgroup.procs").write_text("0")
+
+    def destroy(self) -> None:
+        """Kill all processes in the cgroup, and remove it."""
+        with suppress(OSError):
+            (self._path / "cgroup.kill").write_text("1")
+            deadline = time.monotonic() + EMPTY_S
+            while "populated 1" in (self._path / "cgroup.events").read_text() and time.monotonic() < deadline:
+                time.sleep(0.005)
+        for directory, _, _ in os.walk(self._path, topdown=False):
+            with suppress(OSError):
+                os.rmdir(directory)
+        os.close(self._descriptor)
+
+
+def own_cgroup() -> Path | None:
+    """Return the directory of this process's cgroup; None if no version 2 hierarchy shows it."""
+    with suppress(OSError, ValueError):
+        own = re.search(r"^0::(.*)$", Path("/proc/self/cgroup").read_text(), re.MULTILINE)
+        for line in Path("/proc/self/mountinfo").read_text().splitlines():
+            root, mount_point = line.split()[3:5]
+            if own and " - cgroup2 " in line and Path(own[1]).is_relative_to(root) and ".." not in Path(own[1]).parts:
+                return Path(mount_point) / Path(own[1]).relative_to(root)
+    return None
+
+
+def create() -> Cgroup | None:
+    """Return a new cgroup; None if this user cannot make one, or the kernel (before 5.14) cannot kill one."""
+    parent = own_cgroup()
+    if parent is None:
+        return None
+    path = parent / f"{PREFIX}{os.getpid()}-{os.urandom(4).hex()}"
+    try:
+        # Other users must not be able to take its file lock.
+        path.mkdir(mode=0o711)
+        cgroup = Cgroup(path)
+    except OSError:
+        return None
+    if (path / "cgroup.kill").exists():
+        return cgroup
+    cgroup.destroy()
+    return None
+
+
+def destroy_abandoned() -> None:
+    """Kill and remove the cgroups beside this process whose owners were killed."""
+    parent = own_cgroup()
+    with suppress(OSError):
+        for path in () if parent is None else parent.glob(f"{PREFIX}*"):
+            with suppress(OSError):
+                Cgroup(path).destroy()

@@ -1,0 +1,200 @@
+"""Runs the command of `totemctl lock`, and stops it and all its descendants before the lease ends.
+
+This is a program of its own, in its own process group, so that it survives whatever kills or stops the `totemctl`
+processes. It reads JSON lines from a pipe: first a `Job`, then the end of the lease (CLOCK_BOOTTIME) after each
+renewal, or null to stop the command. When the pipe is closed it kills the command at once. It exits with the command's
+status, and writes a `Failure` to a second pipe if there was one.
+"""
+
+import fcntl
+import json
+import os
+import signal
+import sys
+import time
+from contextlib import suppress
+from math import inf
+from typing import Final, TypedDict
+
+from totemd.cli.files import cgroups, descendants
+
+TERM_SHARE: Final = 0.25
+"""The command gets SIGTERM when this share of the lease is left."""
+
+KILL_SHARE: Final = 0.05
+"""It gets SIGKILL when this share is left."""
+
+GRACE_S: Final = 5.0
+"""How long the command, or what it leaves behind, may take to end while the lock is held."""
+
+LOOK_S: Final = 0.03
+"""How often the processes are counted meanwhile."""
+
+SLEEP_MAX_S: Final = 1.0
+"""Timeouts do not count the time for which the host is suspended, but the lease does."""
+
+PASSED_ON: Final = (signal.SIGTERM, signal.SIGHUP)
+"""Each process passes these on, down to the command."""
+
+TERMINALS: Final = (signal.SIGINT, signal.SIGQUIT, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
+"""A terminal sends these to its whole job, so the command gets them directly."""
+
+WAITED: Final = frozenset({signal.SIGCHLD, signal.SIGIO, *PASSED_ON})
+BLOCKED: Final = WAITED.union(TERMINALS)
+"""The supervisor is started with these signals blocked."""
+
+
+class Job(TypedDict):
+    """What to run, and how."""
+
+    command: list[str]
+    environment: dict[str, str]
+    """Further variables."""
+    blocked: list[int]
+    """The command's signal mask."""
+    lease_s: float
+    until: float
+    cgroup: bool
+    pid_namespace: bool
+
+
+class Failure(TypedDict):
+    """Why the command did not run to its end."""
+
+    step: str
+    """namespace or exec, with `errno`; lease: it ran out."""
+    errno: int
+
+
+class Supervisor:
+    """One run of a command."""
+
+    def __init__(self, orders: int, failures: int) -> None:
+        self._orders = orders
+        self._failures = failures
+        self._unread = b""
+        self._job: Job | None = None
+        self._until = 0.0
+        self._stop_by = inf
+        """When the command is killed although the lock is held."""
+        self._init = 0
+
+    def run(self) -> int:
+        """Wait for the job and run it; return the exit status."""
+        descendants.adopt()
+        while self._job is None and self._stop_by == inf:
+            self._read()
+        job = self._job
+        if job is None:
+            return 1
+        fcntl.fcntl(self._orders, fcntl.F_SETOWN, os.getpid())
+        fcntl.fcntl(self._orders, fcntl.F_SETFL, os.O_NONBLOCK | os.O_ASYNC)
+        cgroups.destroy_abandoned()
+        cgroup = cgroups.create() if job["cgroup"] else None
+        try:
+            status = self._run(job, cgroup)
+            self._terminate(job)
+            return status
+        finally:
+            if cgroup is not None:
+                cgroup.destroy()
+            descendants.kill_all()
+
+    def _read(self) -> None:
+        try:
+            data = os.read(self._orders, 1 << 16)
+        except BlockingIOError:
+            return
+        if not data:
+            self._stop_by = -inf
+        *lines, self._unread = (self._unread + data).split(b"\n")
+        for order in map(json.loads, lines):
+            if order is None:
+                self._stop_by = min(self._stop_by, _now() + GRACE_S)
+            elif self._job is None:
+                self._job, self._until = order, order["until"]
+            else:
+                self._until = order
+
+    def _left_s(self, job: Job, share: float) -> float:
+        """Return the time until only this share of the lease is left."""
+        self._read()
+        return self._until - share * job["lease_s"] - _now()
+
+    def _run(self, job: Job, cgroup: cgroups.Cgroup | None) -> int:
+        """Return the command's exit status, or 1 when it has to be stopped."""
+        try:
+            self._init = descendants.start_pid_namespace() if job["pid_namespace"] else 0
+        except OSError as error:
+            return self._fail("namespace", error.errno)
+        command = 0
+        while (left_s := self._left_s(job, TERM_SHARE)) > 0:
+            if self._stop_by != inf:
+                return 1
+            command = command or self._start(job, cgroup)
+            told = signal.sigtimedwait(WAITED, min(left_s, SLEEP_MAX_S))
+            if told is not None and told.si_signo in PASSED_ON:
+                with suppress(PermissionError):
+                    os.kill(command, told.si_signo)
+            if (status := descendants.reap().get(command)) is not None:
+                return status
+        return self._fail("lease", 0)
+
+    def _start(self, job: Job, cgroup: cgroups.Cgroup | None) -> int:
+        command = os.fork()
+        if command:
+            # The command stays in the terminal's job.
+            os.setpgid(0, 0)
+            return command
+        step = "namespace"
+        try:
+            descendants.die_with_parent(signal.SIGKILL)
+            if cgroup is not None:
+                cgroup.enter()
+            if job["pid_namespace"]:
+                descendants.mount_own_proc()
+            step = "exec"
+            # Python ignores these, and the command would inherit that.
+            for number in (signal.SIGPIPE, signal.SIGXFSZ):
+                signal.signal(number, signal.SIG_DFL)
+            signal.pthread_sigmask(signal.SIG_SETMASK, job["blocked"])
+            os.execvpe(job["command"][0], job["command"], {**os.environ, **job["environment"]})
+        except OSError as error:
+            self._fail(step, error.errno)
+        finally:
+            os._exit(1)
+
+    def _fail(self, step: str, errno: int | None) -> int:
+        with suppress(BrokenPipeError):
+            os.write(self._failures, json.dumps(Failure(step=step, errno=errno or 0)).encode() + b"\n")
+        return 1
+
+    def _terminate(self, job: Job) -> None:
+        """Send SIGTERM to all descendants, and wait for them while there is time."""
+        if self._stop_by == -inf:
+            return
+        if self._left_s(job, TERM_SHARE) > 0:
+            self._stop_by = min(self._stop_by, _now() + GRACE_S)
+        else:
+            self._stop_by = min(self._stop_by, self._until)
+        descendants.tell(signal.SIGTERM)
+        # A stopped process would not get it.
+        descendants.tell(signal.SIGCONT)
+        while self._left_s(job, KILL_SHARE) > 0 and _now() < self._stop_by and set(descendants.find()) - {self._init}:
+            time.sleep(LOOK_S)
+
+
+def _now() -> float:
+    return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+def main() -> int:
+    """The arguments are the descriptors of the two pipes."""
+    orders, failures = map(int, sys.argv[1:])
+    os.set_inheritable(orders, False)
+    os.set_inheritable(failures, False)
+    return Supervisor(orders, failures).run()
+
+
+if __name__ == "__main__":
+    sys.exit(main())
