@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 import totemd.files.catching_up
+import totemd.files.extensions
 import totemd.files.leases
 import totemd.files.notes
 import totemd.files.replica
@@ -32,6 +33,7 @@ import totemd.knet.link
 import totemd.knet.peer
 import totemd.node.host
 import totemd.node.nodelists
+import totemd.node.presence
 import totemd.node.voting
 import totemd.services.changes.attempts
 import totemd.services.changes.majorities
@@ -227,6 +229,10 @@ HARD = Faults(
 FILES = PRESETS["files"]
 PARTED_FILES = replace(PRESETS["partitions"], files=True)
 """Copies come and go while files are changed, and nothing else goes wrong."""
+
+LOCKS = PRESETS["locks"]
+TWO_HOLDERS = ("a lock is one's at a time",)
+NO_FAILOVER = ("a lock fails over",)
 
 LOST = ("self-delivery", "all delivered", "settles", "no gaps", "virtual synchrony")
 """What shows that messages are lost."""
@@ -1074,12 +1080,104 @@ MUTATIONS = (
     Mutation(
         "a lease ends before its time",
         totemd.files.leases.Leases,
-        "follow",
-        "GRACE * lock.lease_ms / 1000",
+        "restart",
+        "_wait_s(lock.lease_ms)",
         "lock.lease_ms / 10000",
-        ("a lock is one's at a time",),
-        faults=FILES,
-        nodes=(3, 5),
+        TWO_HOLDERS,
+        faults=LOCKS,
+        nodes=(3, 3),
+    ),
+    Mutation(
+        "a store extends no locks",
+        totemd.files.extensions.Extensions,
+        "extend",
+        "not self._is_confirmed or",
+        "True or",
+        ("a holder survives stalls",),
+        faults=LOCKS,
+        nodes=(3, 3),
+    ),
+    Mutation(
+        "other stores count a lease while the holder's store is present",
+        totemd.files.leases.Leases,
+        "_may_extend",
+        "return True",
+        "return False",
+        TWO_HOLDERS,
+        faults=LOCKS,
+        nodes=(3, 3),
+    ),
+    Mutation(
+        "an extension does not restart the store's own countdown",
+        totemd.files.extensions.Extensions,
+        "extend",
+        "self._leases.restart(name, lock, now)",
+        "pass",
+        TWO_HOLDERS,
+        faults=LOCKS,
+        nodes=(3, 3),
+    ),
+    Mutation(
+        "a lock is extended after its node was cut off",
+        totemd.files.extensions.Extensions,
+        "may_extend",
+        " and hold.term == self.term",
+        "",
+        TWO_HOLDERS,
+        faults=LOCKS,
+        schedule="planted/holder-returns.txt",
+        seeds=5,
+    ),
+    Mutation(
+        "a lock is extended beside an older store",
+        totemd.node.presence.Presence,
+        "_all_stores_defer",
+        " and stores.issubset(cpg.members(LOCKS))",
+        "",
+        TWO_HOLDERS,
+        faults=LOCKS,
+        nodes=(3, 3),
+    ),
+    Mutation(
+        "a lock is extended in a ring without a lease",
+        totemd.node.presence.Presence,
+        "grants_changed",
+        "node.ring.core.detector.lease.members",
+        "node.ring.members",
+        TWO_HOLDERS,
+        faults=LOCKS,
+        schedule="planted/holder-without-a-lease.txt",
+        seeds=5,
+    ),
+    Mutation(
+        "a frozen store stays present",
+        totemd.node.presence.Presence,
+        "_tick",
+        "evict()",
+        "pass",
+        NO_FAILOVER,
+        faults=LOCKS,
+        nodes=(3, 3),
+    ),
+    Mutation(
+        "a new round restarts the leases",
+        totemd.files.leases.Leases,
+        "round_ended",
+        "self._round, self._due,",
+        "self._countdowns = {}\n    self._round, self._due,",
+        NO_FAILOVER,
+        faults=LOCKS,
+        nodes=(3, 3),
+    ),
+    Mutation(
+        "a restarted store is not told the countdowns",
+        totemd.files.leases.Leases,
+        "_share",
+        "if rows:",
+        "if False:",
+        NO_FAILOVER,
+        faults=LOCKS,
+        nodes=(3, 3),
     ),
     Mutation(
         "who is new is not told the status values",

@@ -39,5 +39,5 @@ def test_what_finds_a_fault_is_a_property() -> None:
     names = {checker.name for checker in ALL} | {"settles", "no exception escapes", "last wills"}
     names |= {"only what was sent", "links are used again", "only who is there", "changes go on", "all count alike"}
     names |= {"one order of files", "files are the same everywhere", "what was answered stays", "notes are everywhere"}
-    names |= {"a lock is one's at a time"}
+    names |= {"a lock is one's at a time", "a holder survives stalls", "a lock fails over"}
     assert {name for mutation in MUTATIONS for name in mutation.finds} <= names

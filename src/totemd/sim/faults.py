@@ -25,6 +25,8 @@ that a schedule knows and this record has a weight for:
     dislike                       the host refuses every new configuration for a while
     device                        a file gives the quorum device other votes, or has none any more
     ghost                         a node that dies as soon as it is in a given phase of forming a ring
+    freeze                        the node's file store is not scheduled for a while
+    respawn N SECONDS OLD         the store is killed, and starts again later: as an older version (1) or not (0)
     accuse                        a node gives up a member for no reason, as if its detector of failures lied
 
 Network faults of one node (`impairments.py`) last until `cure N` or the calm, and add up:
@@ -111,6 +113,8 @@ class Faults:
     """Programs multicast much at once, others come and are killed, and some have nodes killed."""
     files: bool = False
     """Programs change the cluster's files."""
+    locks: bool = False
+    """Every run is one of `lock_runs.py`. With `files` alone, every fourth is."""
     history: bool = False
     """The nodes keep a history of what happens."""
     lies: bool = False
@@ -196,6 +200,7 @@ PRESETS: Final[dict[str, Faults]] = {
     "history": replace(_ALL, counts=(1, 6), history=True),
     "lies": replace(_ALL, counts=(1, 6), lies=True),
     "files": replace(_ALL, counts=(1, 6), files=True),
+    "locks": Faults(locks=True),
     "programs": replace(_ALL, counts=(1, 6), programs=True),
     "device": replace(_ALL, counts=(1, 6), device=True),
     "sealed": replace(_ALL, counts=(3, 12), attacks=10, sealed=True),
@@ -247,6 +252,8 @@ def _conflict(union: Faults, chosen: dict[str, Faults]) -> str:
     short = [name for name, faults in chosen.items() if faults.nodelists or faults.device or faults.keys or faults.lies]
     if union.disturbed and union != PRESETS["disturbed"]:
         return "disturbed checks that healthy nodes are never evicted, so it runs alone"
+    if union.locks and union != PRESETS["locks"]:
+        return "locks checks that holders survive and fail over in time, so it runs alone"
     if len(transports) > 1:
         return f"a ring has one transport, not {' and '.join(sorted(transports))}"
     if union.attacks and "knet" in transports:

@@ -1,8 +1,9 @@
 """The schedule of a seed: picks the generator that fits the fault set."""
 
 from totemd.sim.disturbances import disturbed
-from totemd.sim.faults import Faults
+from totemd.sim.faults import PRESETS, Faults
 from totemd.sim.generator import Generator
+from totemd.sim.lock_runs import LockRun
 from totemd.sim.long_runs import LongRunGenerator
 from totemd.sim.schedule import Schedule
 
@@ -12,4 +13,6 @@ def generate(seed: int, nodes: tuple[int, int], faults: Faults) -> Schedule:
     if faults.long_run:
         return LongRunGenerator(seed, nodes, faults).schedule()
     generator = Generator(seed, nodes, faults)
+    if faults.locks or (faults == PRESETS["files"] and seed % 4 == 3 and generator.count > 2):
+        return LockRun(seed, generator.count).schedule()
     return disturbed(seed, generator.count) if faults.disturbed else generator.schedule()

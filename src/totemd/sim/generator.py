@@ -460,6 +460,8 @@ class Generator:
         while at_s < calm_s + 0.2:
             self._add(at_s, "work", random.randint(1, self.count), random.choice((1, 1, 1, 2, 10)))
             at_s += random.expovariate(1 / pace_s)
+        for nodeid in random.sample(range(1, self.count + 1), min(self.count, 3)):
+            self._add(begin_s, "hold", nodeid, random.choice((0.5, 1.0, 2.0)), max(0.0, calm_s - begin_s), 0)
 
     def _lies(self, begin_s: float, calm_s: float) -> None:
         """Drawn apart: all else stays as it was."""

@@ -124,6 +124,12 @@ class Life:
         if self.store is not None:
             self.store.start()
 
+    def restart_store(self, is_old: bool) -> None:
+        """Start another store after the last one was killed."""
+        if self.alive and self.store is not None and self.world.witness is not None:
+            self.store = SimulatedStore(self, self.world.witness, self.store.restarts + 1, is_old=is_old)
+            self.store.start()
+
     def invite(self, pid: int, seconds: float) -> None:
         """Another program joins the group, and is killed so much later."""
         guest = Guest()

@@ -27,6 +27,9 @@ Verbs of faults are described in `faults.py`; those of the workload are:
     burst N COUNT SIZE       the process hands over COUNT agreed messages together
     guest N SECONDS          another program on the node joins the group, and is killed after SECONDS
     work N COUNT             programs on the node change COUNT of the cluster's files at once
+    hold N LEASE SECONDS SAFE  a client on the node takes a lock whenever it is free, and is killed after SECONDS; it
+                             must not lose the lock in the first SAFE seconds
+    failover SECONDS         the lock must be taken from its current holder within SECONDS
     part N, join N           the process leaves the group; it joins it again
     expect N VOTES           expected votes, as by `totemctl expected`
     vote N NODE VOTES        a node's votes, as by `totemctl votes`
@@ -129,6 +132,8 @@ class Schedule:
     """Of each node, on transport knet; 0: the transport is udp."""
     history: int = 0
     """Whether the nodes keep a history of what happens."""
+    locks: int = 0
+    """Whether the timing of locks is checked: stores then freeze only when the schedule says so."""
 
     @property
     def token_ms(self) -> int:
@@ -178,6 +183,10 @@ ARGUMENTS: Final[dict[str, tuple[bool, int]]] = {
     "kill": (True, 1),
     "accuse": (True, 1),
     "work": (True, 1),
+    "hold": (True, 3),
+    "failover": (False, 1),
+    "freeze": (True, 1),
+    "respawn": (True, 2),
     "leave": (True, 0),
     "pause": (True, 1),
     "stall": (True, 1),
@@ -224,6 +233,7 @@ def encode_schedule(schedule: Schedule) -> str:
     lines += [f"link {name} {getattr(schedule.path, name)!r}" for name in _LINK_FIELDS]
     lines += [f"one_socket {schedule.one_socket}"]
     lines += [f"history {schedule.history}"] if schedule.history else []
+    lines += [f"locks {schedule.locks}"] if schedule.locks else []
     lines += [f"at {action}" for action in schedule.actions]
     lines += [f"calm {schedule.calm_s!r}", *(f"stop {stop}" for stop in schedule.stops)]
     return "\n".join([*lines, ""])
@@ -269,7 +279,7 @@ class _Reader:
     def read(self, line: int, words: list[str]) -> None:
         self.line = line
         match words:
-            case [("seed" | "nodes" | "one_socket" | "links" | "history") as key, value]:
+            case [("seed" | "nodes" | "one_socket" | "links" | "history" | "locks") as key, value]:
                 self.numbers[key] = self.whole(value)
             case ["votes", *values]:
                 self.votes = tuple(map(self.whole, values))
@@ -349,6 +359,7 @@ class _Reader:
             stops=tuple(self.stops),
             links=links,
             history=self.numbers.get("history", 0),
+            locks=self.numbers.get("locks", 0),
         )
 
     def whole(self, word: str) -> int:

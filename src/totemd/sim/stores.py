@@ -6,15 +6,17 @@ the daemon goes on.
 """
 
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 from random import Random
 from typing import TYPE_CHECKING, Final
 
 from totemd.errors import BadPacket, ServiceError
-from totemd.files.effects import Answer, Effect, Promise, PutAside, Send, Store, Whisper
+from totemd.files.effects import Answer, Effect, Promise, PutAside, Send, ShareCountdowns, Store, Whisper
 from totemd.files.entry import Entry, entry_from
 from totemd.files.errors import FileError
+from totemd.files.extensions import TIMEOUT_S as PRESENCE_S
 from totemd.files.locks import Locks
 from totemd.files.operation_bytes import unpack
 from totemd.files.operations import Acquire, Change, Operation, Release, Renew
@@ -22,10 +24,11 @@ from totemd.files.replica import Identity, Replica
 from totemd.files.state import State, Stored
 from totemd.files.steps import MakeDirectory, Put, Remove, Rename, SetRights, Step
 from totemd.files.tree import bucket_of
-from totemd.ipc.access import FILES
+from totemd.ipc.access import FILES, LOCKS
 from totemd.services.cpg import CpgDelivered, CpgMembershipChanged, CpgWhispered
 from totemd.services.cpg.run import CpgRun
 from totemd.services.quorum import MODEL_NOTIFICATION, QuorumNotification
+from totemd.sim.lock_holders import SimulatedPresence
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.wire.cpg import MCAST_OVERHEAD
 
@@ -45,12 +48,14 @@ STANDS: Final = 0.002
 
 STANDS_S: Final = 0.01, 2.5
 RETRY_S: Final = 0.02
+RECONNECT_S: Final = 0.5
 TIMEOUT_S: Final = 2.0
 """After so long a program gives up."""
 
 LEASE_S: Final = 0.5
 
 _DIRECTORIES: Final = ("", "a", "b", "a/c", "b/c")
+_LOCKS: Final = "lm"
 _NAMES: Final = ("x", "y", "z", "c")
 _SIZES: Final = (*(0, 10, 10, 10, 100, 100, 3000) * 10, 300_000)
 
@@ -192,18 +197,38 @@ class Witness:
                 self._world.violated("notes are everywhere", "FIL-16", text)
 
 
-class SimulatedStore:
-    """The store beside one life of a daemon."""
+class _LocksEndpoint:
+    """A store's membership in the group `totemd.locks`."""
 
-    def __init__(self, life: "Life", witness: Witness) -> None:
+    def __init__(self, store: "SimulatedStore") -> None:
+        self.push = store.push
+        self.push_run = store.push_run
+
+
+_DISCONNECTED: Final = object()
+"""The last event of a connection that the daemon has closed."""
+
+
+class SimulatedStore:
+    """A store beside one life of a daemon, which has seen `restarts` stores before. An old one treats locks as versions
+    up to commit 7ea02d0 do: it extends none, counts every lease itself, and restarts them in each round."""
+
+    def __init__(self, life: "Life", witness: Witness, restarts: int = 0, *, is_old: bool = False) -> None:
+        self.restarts = restarts
+        self._is_old = is_old
+        self._is_killed = False
+        self._is_connected = False
+        self._locks_endpoint = _LocksEndpoint(self)
+        self.presence: SimulatedPresence | None = None
+        number = life.number + (restarts << 20)
         self._life = life
         self._world = life.world
         self._witness = witness
         self.nodeid = life.nodeid
-        self._me = (life.nodeid, PID + life.number)
-        self._random = Random(f"{life.world.schedule.seed} store {life.number}")
+        self._me = (life.nodeid, PID + number)
+        self._random = Random(f"{life.world.schedule.seed} store {number}")
         self._disk = witness.disk(life.host)
-        self.identity = Identity(life.number.to_bytes(8, "big"), self._disk.copy, life.nodeid, f"n{life.nodeid}")
+        self.identity = Identity(number.to_bytes(8, "big"), self._disk.copy, life.nodeid, f"n{life.nodeid}")
         self._heard: deque[tuple[float, object]] = deque()
         self._stands_until = 0.0
         self._outbox: deque[Send] = deque()
@@ -227,22 +252,93 @@ class SimulatedStore:
         self.replica.set_listed(range(1, len(life.world.hosts) + 1), life.world.now)
         self._wanted: dict[int, tuple[float, Operation]] = {}
         """What programs have asked for, and when."""
+        self._granted: dict[int, Callable[[int], None]] = {}
+        """Holders that wait for the token of an operation."""
         self._timer_at = inf
 
-    def start(self) -> None:
-        """Listen, and join the group as soon as that can be done."""
-        self._life.node.subscribe_membership(self)
-        self._life.node.quorum.track_start(self, MODEL_NOTIFICATION, current=True, changes=True)
-        self._join()
+    @property
+    def alive(self) -> bool:
+        """Whether the process exists."""
+        return self._life.alive and not self._is_killed
 
-    def _join(self) -> None:
+    def start(self) -> None:
+        """Connect to the daemon, and join the groups as soon as that can be done."""
+        node = self._life.node
+        self._is_connected = True
+        self._outbox.clear()
+        node.subscribe_membership(self)
+        node.quorum.track_start(self, MODEL_NOTIFICATION, current=True, changes=True)
+        if not self._is_old:
+            self._life.call(lambda: node.presence.watch(self._me[1], PRESENCE_S[1], self._evicted))
+        self._join(FILES if self._is_old else LOCKS)
+
+    def _join(self, group: bytes) -> None:
         life = self._life
-        if not life.alive:
+        if not self.alive or not self._is_connected:
             return
         try:
-            life.call(lambda: life.node.cpg.join(self, FILES, self._me[1]))
+            life.call(lambda: life.node.cpg.join(self if group == FILES else self._locks_endpoint, group, self._me[1]))
         except ServiceError:
-            self._world.at(self._world.now + RETRY_S, self._join)
+            self._world.at(self._world.now + RETRY_S, self._join, group)
+            return
+        if group == LOCKS:
+            self._join(FILES)
+        elif not self._is_old:
+            self.presence = SimulatedPresence(self._world, self)
+            self.presence.review()
+
+    def _disconnect(self) -> None:
+        node = self._life.node
+        if self._is_connected:
+            self._is_connected = False
+            node.presence.unwatch(self._me[1])
+            node.cpg.disconnect(self._locks_endpoint)
+            node.cpg.disconnect(self)
+            node.unsubscribe_membership(self)
+            node.quorum.track_stop(self)
+
+    def _evicted(self) -> None:
+        self._disconnect()
+        self.push(_DISCONNECTED)
+
+    def kill(self) -> None:
+        """End the process; the daemon goes on."""
+        self._life.call(self._disconnect)
+        self.ended(survives=self._random.random() < 0.5)
+        self._is_killed = True
+
+    def freeze(self, seconds: float) -> None:
+        """Do nothing for a while."""
+        self._stands_until = max(self._stands_until, self._world.now + seconds)
+
+    def when_running(self, time: float, action: Callable[[], None]) -> None:
+        """Do something at `time`, or when the store is no longer frozen."""
+
+        def run() -> None:
+            if self._stands_until > self._world.now:
+                self._world.at(self._stands_until, run)
+            elif self.alive:
+                action()
+                self._plan()
+
+        self._world.at(time, run)
+
+    def confirm(self, timeout_s: float, answered: Callable[[tuple[int, tuple[int, ...]]], None]) -> None:
+        """Ask the daemon to confirm this store's presence."""
+        life, world = self._life, self._world
+
+        def handle() -> None:
+            life.node.set_time(life.node.now)
+            answer = life.node.presence.confirm(self._me[1], timeout_s)
+            self.when_running(world.now + self._random.uniform(*HEARS_S), lambda: answered(answer))
+
+        def arrive() -> None:
+            if life.host.busy_until > world.now:
+                world.at(life.host.free_at(world.now), arrive)
+            elif self.alive:
+                life.call(handle)
+
+        world.at(world.now + self._random.uniform(*HEARS_S), arrive)
 
     # What the daemon says
 
@@ -253,7 +349,8 @@ class SimulatedStore:
 
     def push(self, event: object) -> None:
         """An event, which is heard a little later."""
-        if isinstance(event, CpgDelivered | CpgWhispered | CpgMembershipChanged | QuorumNotification | RingMembership):
+        heard = CpgDelivered | CpgWhispered | CpgMembershipChanged | QuorumNotification | RingMembership
+        if isinstance(event, heard) or event is _DISCONNECTED:
             at = self._world.now + self._random.uniform(*HEARS_S)
             if self._heard:
                 at = max(at, self._heard[-1][0])
@@ -262,12 +359,12 @@ class SimulatedStore:
 
     def _hear(self) -> None:
         world = self._world
-        if not self._life.alive:
+        if not self.alive:
             return
         if self._stands_until > world.now:
             world.at(self._stands_until, self._hear)
             return
-        if self._random.random() < STANDS and not world.is_calm:
+        if self._random.random() < STANDS and not world.is_calm and not world.schedule.locks:
             self._stands_until = world.now + self._random.uniform(*STANDS_S)
             world.at(self._stands_until, self._hear)
             return
@@ -277,7 +374,17 @@ class SimulatedStore:
 
     def _take(self, event: object) -> None:
         now = self._world.now
-        if isinstance(event, CpgDelivered):
+        if self._is_old and self.replica.reason:
+            self.replica.leases.fell_behind()
+        if event is _DISCONNECTED:
+            self.presence = None
+            self.replica.apart(now)
+            self.when_running(now + RECONNECT_S, self.start)
+        elif isinstance(event, CpgDelivered) and event.group == LOCKS:
+            self.replica.leases.shared(event.data, self.replica.state.locks.all(), now)
+        elif isinstance(event, CpgMembershipChanged) and event.group == LOCKS:
+            self.replica.leases.watched_are([(member.nodeid, member.pid) for member in event.members])
+        elif isinstance(event, CpgDelivered):
             was_behind = self.replica.behind
             try:
                 self.replica.received((event.nodeid, event.pid), event.data, now)
@@ -303,6 +410,8 @@ class SimulatedStore:
                 self._world.at(self._world.now + self._random.uniform(*HEARS_S), self._flush)
         elif isinstance(effect, Whisper):
             self._world.at(self._world.now + self._random.uniform(*HEARS_S), self._whisper, effect)
+        elif isinstance(effect, ShareCountdowns):
+            self._world.at(self._world.now + self._random.uniform(*HEARS_S), self._share, effect.data)
         elif isinstance(effect, Store | Promise):
             if isinstance(effect, Store):
                 self._applied(effect.changes)
@@ -320,7 +429,7 @@ class SimulatedStore:
                 match unpack(value):
                     case [bytes(life), int(number), int(), int(version), str(), int()]:
                         self._witness.applied(version, life, number)
-        for name in Locks.named(changes.items):
+        for name in sorted(set(_LOCKS).intersection(Locks.named(changes.items))):
             lock = self.replica.state.locks.get(name)
             if lock is not None and lock.holder.life == self.identity.life and lock.token not in self._known_tokens:
                 # Who has waited does not know since when it is theirs, and so renews it first.
@@ -328,21 +437,29 @@ class SimulatedStore:
                 self._world.at(self._world.now + self._random.uniform(*HEARS_S), self._take_lock, name, lock.token)
 
     def _take_lock(self, name: str, token: int) -> None:
-        if self._life.alive:
+        if self.alive:
             self._locks[name] = token
-            self._submit(Renew(name, token))
+            self.submit(Renew(name, token))
             self._plan()
 
     def _whisper(self, whisper: Whisper) -> None:
-        if self._life.alive and not self._outbox:
+        if self.alive and not self._outbox:
             # Where it cannot be done the order may have no room for it either.
             with suppress(ServiceError):
                 self._life.call(lambda: self._life.node.cpg.whisper(self, whisper.member[0], whisper.data))
 
+    def _share(self, data: bytes) -> None:
+        if self.alive:
+            with suppress(ServiceError):
+                self._life.call(lambda: self._life.node.cpg.multicast(self._locks_endpoint, data))
+
     def _flush(self) -> None:
-        self._retrying = False
         life = self._life
-        while self._outbox and life.alive:
+        if life.host.busy_until > self._world.now:
+            self._world.at(life.host.free_at(self._world.now), self._flush)
+            return
+        self._retrying = False
+        while self._outbox and self.alive and self._is_connected:
             if not self.replica.counts(self._outbox[0]):
                 self._outbox.popleft()
                 continue
@@ -361,7 +478,7 @@ class SimulatedStore:
 
     def _written(self) -> None:
         world, host = self._world, self._life.host
-        if not self._life.alive:
+        if not self.alive:
             return
         if host.full_until > world.now:
             world.at(host.full_until, self._written)
@@ -379,7 +496,7 @@ class SimulatedStore:
 
     def ended(self, *, survives: bool) -> None:
         """The machine's processes are gone; what was being written may be there."""
-        if survives:
+        if survives and not self._is_killed:
             self._disk.write(self._writing)
 
     def _plan(self) -> None:
@@ -390,7 +507,7 @@ class SimulatedStore:
 
     def _timer(self) -> None:
         self._timer_at = inf
-        if not self._life.alive:
+        if not self.alive:
             return
         if self._stands_until > self._world.now:
             self._timer_at = self._stands_until
@@ -404,8 +521,10 @@ class SimulatedStore:
 
     def work(self, count: int) -> None:
         """Programs on this node change so many things at once."""
+        if not self.alive:
+            return
         for _ in range(count):
-            self._submit(self._some_operation())
+            self.submit(self._some_operation())
         notes, random = self.replica.notes, self._random
         if random.random() < 0.1:
             notes.say("info", f"node {self.nodeid} does something")
@@ -413,7 +532,8 @@ class SimulatedStore:
             notes.set(random.choice(_NAMES), random.choice((None, random.randbytes(10))))
         self._plan()
 
-    def _submit(self, operation: Operation) -> None:
+    def submit(self, operation: Operation, granted: Callable[[int], None] | None = None) -> None:
+        """Submit an operation. `granted` gets the token, if it results in one."""
         if isinstance(operation, Release):
             self._witness.gives_back(operation.name, operation.token)
         try:
@@ -421,12 +541,14 @@ class SimulatedStore:
         except FileError:
             return
         self._wanted[number] = self._world.now, operation
+        if granted is not None:
+            self._granted[number] = granted
 
     def _some_operation(self) -> Operation:
         random = self._random
         if random.random() < 0.15:
             return Acquire(
-                random.choice("lm"), random.randint(1, 3), round(1000 * LEASE_S), waits=random.random() < 0.5
+                random.choice(_LOCKS), random.randint(1, 3), round(1000 * LEASE_S), waits=random.random() < 0.5
             )
         if self._locks and random.random() < 0.5:
             name = min(self._locks)
@@ -462,6 +584,9 @@ class SimulatedStore:
         since, operation = self._wanted.pop(answer.number)
         outcome = answer.outcome
         self._witness.answered(self, answer.number, outcome.version, outcome.code)
+        granted = self._granted.pop(answer.number, None)
+        if granted is not None and outcome.token:
+            granted(outcome.token)
         if isinstance(operation, Renew) and self._locks.get(operation.name) == operation.token:
             if outcome.token:
                 self._witness.holds(operation.name, outcome.token, since + LEASE_S)
@@ -481,6 +606,6 @@ class SimulatedStore:
         """Whether nothing is under way, and no lock is held whose lease is to end yet."""
         replica = self.replica
         idle = not (self._wanted or self._outbox or self._writing or self._unwritten or self._heard)
-        if not idle or replica.behind or replica.reason == "comparing":
+        if not idle or not self._is_connected or replica.behind or replica.reason == "comparing":
             return False
         return replica.reason != "" or (replica.committed == replica.state.version and not len(replica.state.locks))

@@ -8,6 +8,7 @@ from totemd.sim.host import Host
 from totemd.sim.knet_life import KnetLife
 from totemd.sim.life import KILLED
 from totemd.sim.links import PROTECTIONS
+from totemd.sim.lock_holders import Holder
 from totemd.sim.network import Network
 from totemd.sim.wills import say
 from totemd.totem.causes import Cause, CauseKind
@@ -259,6 +260,21 @@ def _work(world: "World", life: "Life", count: float) -> None:
         life.store.work(int(count))
 
 
+def _hold(world: "World", host: Host, lease_s: float, seconds: float, survives_s: float) -> None:
+    Holder(world, host.nodeid, min(max(0.5, lease_s), 3600.0), world.now + seconds, world.now + survives_s)
+
+
+def _freeze(world: "World", life: "Life", seconds: float) -> None:
+    if life.store is not None:
+        life.store.freeze(seconds)
+
+
+def _respawn(world: "World", life: "Life", seconds: float, is_old: float) -> None:
+    if life.store is not None and life.store.alive:
+        life.store.kill()
+        world.at(world.now + seconds, life.restart_store, bool(is_old))
+
+
 def _send(world: "World", life: "Life", count: float, size: float, safe: float) -> None:
     accepted = life.process.accepted
     life.process.send(int(count), int(size), bool(safe))
@@ -321,6 +337,7 @@ HOST_ACTIONS: Final[dict[str, Callable[..., None]]] = {
     "direct": _direct,
     "choke": _choke,
     "dislike": _dislike,
+    "hold": _hold,
 }
 LIFE_ACTIONS: Final[dict[str, Callable[..., None]]] = {
     "send": _send,
@@ -328,6 +345,8 @@ LIFE_ACTIONS: Final[dict[str, Callable[..., None]]] = {
     "guest": _guest,
     "kill": _kill,
     "work": _work,
+    "freeze": _freeze,
+    "respawn": _respawn,
     "accuse": _accuse,
     "announce": _announce,
     "part": lambda world, life: life.process.part(),

@@ -38,6 +38,7 @@ from totemd.sim.impairments import IMPAIRMENT_ACTIONS, Impairments
 from totemd.sim.knet_life import KnetLife
 from totemd.sim.life import TAKEN_OUT, Life
 from totemd.sim.links import USED_S, Links, link_address
+from totemd.sim.lock_holders import expect_failover
 from totemd.sim.network import Network
 from totemd.sim.process import GROUP, Process
 from totemd.sim.replicated import has_settled, taken_out, try_change
@@ -91,6 +92,8 @@ WORKLOAD: Final = frozenset(
         "send",
         "burst",
         "guest",
+        "hold",
+        "failover",
         "part",
         "join",
         "expect",
@@ -191,7 +194,7 @@ class World:
         self._events: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
         self._event_count = 0
         self._life_count = 0
-        self.witness = Witness(self) if any(action.verb == "work" for action in schedule.actions) else None
+        self.witness = Witness(self) if any(action.verb in ("work", "hold") for action in schedule.actions) else None
         """None: the nodes have no files in common."""
         self.guests = 0
         """How many there have been."""
@@ -504,6 +507,8 @@ class World:
                 self.start_daemon(self.hosts[action.node])
         elif action.verb == "stay":
             self._leave_links(float(action.arguments[0]))
+        elif action.verb == "failover":
+            expect_failover(self, float(action.arguments[0]))
         elif action.verb == "watch":
             self.note(Watched(self.now, self.now + float(action.arguments[0])))
         elif action.verb in NETWORK_ACTIONS:
