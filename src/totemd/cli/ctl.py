@@ -76,7 +76,8 @@ examples:
 
 LOCK_EPILOG: Final = """\
 The command has the lock's token in TOTEMD_LOCK_TOKEN: a number larger than that of whoever had the lock before.
-No lease is renewed during a failover: choose a --lease of more than twice the failover time (see `totemctl status`).
+The lock is kept through failures and pauses of other nodes, with any --lease, as long as this node has quorum.
+During an upgrade from an older version, choose a --lease of more than twice the failover time (`totemctl status`).
 
 Exit status: that of COMMAND; 75 the lock is taken, 124 it was lost and COMMAND ended, 126 COMMAND cannot be run,
 127 there is none, 1 error, 2 no quorum, 64 wrong usage.
@@ -574,6 +575,7 @@ Runs of seconds, mostly with short timeouts:
                        all, with a quorum device, shared files, event history,
                        busy clients
   lies                 all, with failure detectors that accuse healthy nodes
+  locks                a lock's holder and its bystanders fail (runs alone)
   cuts                 links stay cut (a long run if combined)
   machines             hosts lose power or stall (a long run if combined)
 
