@@ -606,6 +606,9 @@ class SimulatedStore:
         """Whether nothing is under way, and no lock is held whose lease is to end yet."""
         replica = self.replica
         idle = not (self._wanted or self._outbox or self._writing or self._unwritten or self._heard)
-        if not idle or not self._is_connected or replica.behind or replica.reason == "comparing":
+        if not idle or not self._is_connected or replica.behind or replica.reason in ("comparing", "apart"):
+            return False
+        if replica.reason == "no_quorum" and self._life.node.ring.core.detector.lease.withheld:
+            # Quorum may come when a restarted node stops withholding its vote.
             return False
         return replica.reason != "" or (replica.committed == replica.state.version and not len(replica.state.locks))
