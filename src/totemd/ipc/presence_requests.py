@@ -10,7 +10,7 @@ from totemd.ipc.table import Request
 if TYPE_CHECKING:
     from totemd.ipc.session import Session
 
-_TIMEOUT: Final = Argument("timeout_ms", integer(100, 3_600_000))
+_TIMEOUT: Final = Argument("timeout_ms", integer(1, 3_600_000))
 
 
 class _Watch:
