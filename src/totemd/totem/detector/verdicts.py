@@ -176,7 +176,9 @@ def postpones(core: Core) -> bool:
 def blames_another(core: Core) -> bool:
     """Whether a node that misses messages has to stay in the ring: their sender may be the one whose links are faulty.
     With a long failure timeout, Totem's count of rotations would run out before the detector has judged."""
-    return postpones(core) and core.me not in core.detector.suspects
+    detector = core.detector
+    measuring = detector.guards and core.now < detector.progress_at + PATIENCE_LEASES * detector.timing.lease_s
+    return (measuring or postpones(core)) and core.me not in detector.suspects
 
 
 def _listed(nodes: Collection[NodeId]) -> str:
