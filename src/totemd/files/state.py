@@ -98,6 +98,10 @@ class Stored:
     events: tuple[Event, ...] = ()
     replaced: tuple[tuple[str, Entry], ...] = ()
     """Files as they were before, by path."""
+    previous: tuple[tuple[int, Entry | None], ...] = ()
+    """Every changed entry as it was before, by ident. None: it is new."""
+    is_transfer: bool = False
+    """Whether this is the net effect of operations that the replica has missed."""
 
 
 def whole_digest(version: int, items_digest: int, tree_digest: int) -> bytes:
@@ -303,8 +307,8 @@ class State:
         for name, value in items.items():
             self._set_item(name, value)
         events, self._events = tuple(self._events), []
-        replaced = self.tree.replaced()
-        return Stored(self.version, self.tree.settle(), items, events, replaced)
+        replaced, previous = self.tree.replaced(), self.tree.previous()
+        return Stored(self.version, self.tree.settle(), items, events, replaced, previous)
 
     def _remember(self, life: bytes, number: int, outcome: Outcome) -> str:
         slot = self.count % OUTCOMES_MAX
@@ -363,8 +367,8 @@ class State:
             self.count = max(self.count, count)
         for name, after in changed.items():
             self._set_item(name, after)
-        replaced = self.tree.replaced()
-        return Stored(version, self.tree.settle(), changed, replaced=replaced)
+        replaced, previous = self.tree.replaced(), self.tree.previous()
+        return Stored(version, self.tree.settle(), changed, (), replaced, previous, is_transfer=True)
 
 
 def _packed(value: object) -> bytes:

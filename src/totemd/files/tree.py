@@ -223,6 +223,15 @@ class Tree:
         self._touched.clear()
         return changed
 
+    def previous(self) -> tuple[tuple[int, Entry | None], ...]:
+        """The entries that have changed since the last `settle`, as they were then, by ident. None: it is new."""
+        found = []
+        for ident, before in self._touched.items():
+            now = self.get(ident)
+            if (0 if now is None else now.version) != (0 if before is None else before.version):
+                found.append((ident, before))
+        return tuple(found)
+
     def replaced(self) -> tuple[tuple[str, Entry], ...]:
         """What was removed since the last `settle`, contents that files had before, and files that lie elsewhere now:
         as it was, and where."""
