@@ -7,6 +7,7 @@ where it is, for who wants an older version back.
 
 import shutil
 import sqlite3
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from hashlib import blake2b
@@ -20,6 +21,8 @@ from totemd.files.entry import Entry, entry_from
 from totemd.files.operations import COPY_BYTES
 from totemd.files.state import State
 from totemd.files.tree import LARGE_BYTES, bucket_of
+from totemd.filestore.change_times import ChangeTimes
+from totemd.filestore.history import History, Page
 from totemd.filestore.unwritten import OLD_COST_BYTES, Unwritten
 from totemd.record import record
 
@@ -38,6 +41,9 @@ OLD_BYTES_MAX: Final = 512 * 1024 * 1024
 
 OLD_DISK_SHARE: Final = 0.25
 """Of a small disk. All copies grow alike: older versions would fill their disks together, and end all changes."""
+
+HISTORY_RECORD_BYTES: Final = 512
+"""The undo log has one record for this many bytes of the older versions' space. A record takes about 100."""
 
 _OLD_BYTES: Final = f"SELECT coalesce(sum(bytes + {OLD_COST_BYTES}), 0) FROM old"
 
@@ -100,6 +106,7 @@ class Loaded:
     copy: bytes
     store: bytes
     promised: int
+    ctimes: ChangeTimes
 
 
 class Database:
@@ -191,7 +198,9 @@ class Database:
             digest = self._fact("digest")
             if self.has_digests and digest is not None and digest != state.digest():
                 raise BadPacket("digest", "some of it is not what was written")
-            return Loaded(state, copy, self._fact("store") or b"", int(self._fact("promised") or b"0"))
+            self._history = History(self._connection, time.time_ns())
+            promised = int(self._fact("promised") or b"0")
+            return Loaded(state, copy, self._fact("store") or b"", promised, self._history.change_times())
         except (BadPacket, *_DAMAGE) as error:
             raise self.failure(error) from error
 
@@ -202,8 +211,11 @@ class Database:
         try:
             run("BEGIN IMMEDIATE")
             try:
+                if not self._history.is_prepared:
+                    self._history.prepare()
                 yield
                 run("COMMIT")
+                self._history.is_prepared = True
             except BaseException:
                 if self._connection.in_transaction:
                     run("ROLLBACK")
@@ -226,6 +238,7 @@ class Database:
                 self._set_fact("format", str(FORMAT).encode())
             if self._old_bytes > self._old_bytes_max:
                 self._prune(now_ns)
+            self._history.limit(self._old_bytes_max // HISTORY_RECORD_BYTES)
 
     def _digest_of(self, content: bytes) -> bytes:
         """By which it is found. Nobody can make two with the same who does not know the copy's identity, which never
@@ -237,37 +250,46 @@ class Database:
     def _write_changes(self, new: Unwritten) -> None:
         run_all = self._connection.executemany
         contents: dict[bytes, bytes] = {}
+        digests: dict[int, bytes] = {}
+
+        def digest_of(data: bytes) -> bytes:
+            # Successive versions of an entry share the object, which `new` keeps alive.
+            return digests.get(id(data)) or digests.setdefault(id(data), self._digest_of(data))
 
         def facts(entry: Entry) -> tuple[object, ...]:
             return entry.kind, entry.version, entry.mtime_ns, entry.mode, entry.owner, entry.group
 
         def content(data: bytes) -> bytes:
             """Have it there, once; its digest."""
-            digest = self._digest_of(data)
+            digest = digest_of(data)
             contents[digest] = data
             return digest
 
         # Of changes that came together the contents in between were never written.
         old = [
-            (path, *facts(entry), until_ns, len(entry.data), content(entry.data))
-            for path, entry, until_ns in new.replaced
+            (path, *facts(entry), change.time_ns, len(entry.data), content(entry.data))
+            for change in new.changes
+            for path, entry in change.replaced
         ]
         # In the order of their keys: else the same pages are written again and again.
         entries = [one for ident in sorted(new.entries) if (one := new.entries[ident])]
         there = [(one.ident, one.parent, one.name, *facts(one), content(one.data)) for one in entries]
         run_all("INSERT OR IGNORE INTO contents VALUES (?, ?)", ((key, contents[key]) for key in sorted(contents)))
         run_all(f"INSERT INTO old ({_OLD}, content) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", old)
-        self._old_bytes += new.replaced_bytes
+        self._old_bytes += sum(len(one.data) + OLD_COST_BYTES for change in new.changes for _, one in change.replaced)
         run_all("DELETE FROM entries WHERE ident = ?", [(ident,) for ident, one in new.entries.items() if not one])
         run_all("INSERT OR REPLACE INTO entries VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", there)
         run_all("DELETE FROM items WHERE name = ?", [(name,) for name, value in new.items.items() if value is None])
         items = [(name, value) for name, value in new.items.items() if value is not None]
         run_all("INSERT OR REPLACE INTO items VALUES (?, ?)", items)
+        if new.version is not None:
+            self._history.write(new, new.version, digest_of)
 
     def tidy(self, now_ns: int) -> None:
         """Forget older versions whose time is over. OSError."""
         with self._transaction():
             self._prune(now_ns)
+            self._history.expire(now_ns - OLD_S * 10**9)
 
     def _prune(self, now_ns: int) -> None:
         run = self._connection.execute
@@ -308,6 +330,16 @@ class Database:
         with self._transaction():
             self._connection.executemany("DELETE FROM contents WHERE digest = ?", lost)
             self._write_changes(again)
+
+    def history(self, time_ns: int, after: int, limit: int, now_ns: int) -> Page:
+        """See `History.since`. OSError."""
+        with self._transaction():
+            return self._history.since(time_ns, after, limit, now_ns)
+
+    def history_content(self, number: int, version: int) -> bytes | None:
+        """See `History.content`. OSError."""
+        with self._transaction():
+            return self._history.content(number, version)
 
     def old_versions(self, path: str, limit: int) -> list[OldVersion]:
         """What was at that path before and, of a directory, in it: the latest first."""

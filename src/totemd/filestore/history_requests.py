@@ -1,6 +1,10 @@
 """Requests for older versions of files (protocol/, chapter "Files")."""
 
-from typing import Final
+import time
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+import trio
 
 from totemd.errors import printable
 from totemd.files.entry import split
@@ -10,14 +14,22 @@ from totemd.filestore.arguments import (
     TEXT,
 )
 from totemd.filestore.database import Database, OldVersion
-from totemd.filestore.requests import AFTER, KINDS, PART_BYTES, Answer, Handler, Request
+from totemd.filestore.requests import AFTER, KINDS, PART_BYTES, Answer, Handler, Request, optional
 from totemd.ipc.arguments import Argument, Arguments
+
+T = TypeVar("T")
 
 OLD_MAX: Final = 1000
 """Older versions in one answer."""
 
 OLD_PATHS: Final = 100
 """Paths in one answer of which it is told how they were."""
+
+RECORDS_MAX: Final = 1000
+"""Records of the undo log in one answer. With the longest names they still fit in a frame."""
+
+DATABASE_S: Final = 5.0
+"""How long a request for the undo log waits for the disk."""
 
 
 class HistoryRequests(Handler):
@@ -43,6 +55,45 @@ class HistoryRequests(Handler):
             raise FileError("not_found", f"version {version} of {printable(path)} is not kept on this node")
         return {"data": data}
 
+    async def history(self, given: Arguments, ident: int) -> Answer:
+        """The entries that have changed since a time, each as it was before. The next part follows `after`, unless that
+        is 0."""
+        if not given["after"]:
+            await self._wait_for_database()
+        page = await self._ask(Database.history, given["time_ns"], given["after"], RECORDS_MAX, time.time_ns())
+        return {
+            "entries": [_as_map(one) | {"kind": KINDS[one.kind]} for one in page.entries],
+            "version": page.version,
+            "gaps": [_as_map(gap) for gap in page.gaps],
+            "after": page.after,
+        }
+
+    async def history_get(self, given: Arguments, ident: int) -> Answer:
+        """The content of an entry from `history`."""
+        data = await self._ask(Database.history_content, given["number"], given["version"])
+        if data is None:
+            raise FileError("not_found", f"the content of version {given['version']} is no longer kept on this node")
+        return {"data": data}
+
+    async def _wait_for_database(self) -> None:
+        """Wait until the log covers every change that a client can have seen on this node."""
+        version = self._store.state.version
+        deadline = trio.current_time() + DATABASE_S
+        while (await self._ask(Database.entries, ()))[0] < version:
+            if trio.current_time() > deadline:
+                raise FileError("busy", "this node's disk has not taken the latest changes; try another node")
+            await trio.sleep(0.01)
+
+    async def _ask(self, question: Callable[..., T], *arguments: object) -> T:
+        try:
+            return await self._store.disk.ask(question, *arguments)
+        except OSError as error:
+            raise FileError("fault", f"cannot read this node's history: {error}; try another node") from None
+
+
+def _as_map(one: object) -> dict[str, object]:
+    return {name: getattr(one, name) for name in type(one).__slots__}  # type: ignore[attr-defined]
+
 
 def _old_maps(found: list[OldVersion]) -> list[Answer]:
     maps: list[Answer] = []
@@ -52,8 +103,7 @@ def _old_maps(found: list[OldVersion]) -> list[Answer]:
         if size > PART_BYTES:
             # Of names that are so long nobody needs as many.
             break
-        names = type(one).__slots__  # type: ignore[attr-defined]
-        maps.append({name: getattr(one, name) for name in names} | {"kind": KINDS[one.kind]})
+        maps.append(_as_map(one) | {"kind": KINDS[one.kind]})
     return maps
 
 
@@ -65,4 +115,18 @@ HISTORY_REQUESTS: Final = (
         "files_old_at", (_BELOW, Argument("time_ns", NUMBER), AFTER), HistoryRequests.old_at, waits=True, for_root=True
     ),
     Request("files_old_get", (_BELOW, Argument("version", NUMBER)), HistoryRequests.old_get, waits=True, for_root=True),
+    Request(
+        "files_history",
+        (Argument("time_ns", NUMBER), optional("after", NUMBER, 0)),
+        HistoryRequests.history,
+        waits=True,
+        for_root=True,
+    ),
+    Request(
+        "files_history_get",
+        (Argument("number", NUMBER), Argument("version", NUMBER)),
+        HistoryRequests.history_get,
+        waits=True,
+        for_root=True,
+    ),
 )
