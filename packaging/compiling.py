@@ -44,6 +44,7 @@ HOT: Final = (
     "node/whispers.py",
     "files/{effects,entry,fragments,leases,locks,messages,operation_bytes,pending,replica,round,state,tree}.py",
     "filestore/{arguments,daemon,disk,helper,journal,kernel_writes,readiness,store,unwritten,watching}.py",
+    "filestore/change_times.py",
     "filestore/mount_*.py",
     "client/protocol.py",
 )

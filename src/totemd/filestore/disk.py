@@ -92,7 +92,7 @@ class Disk:
                 for cause in batch.causes:
                     operation = decode_operation(cause.operation)
                     _, changes = state.apply(cause.life, cause.number, cause.time_ns, operation)
-                    missed.add(Store(changes), batch.time_ns)
+                    missed.add(Store(changes, cause), batch.time_ns, loaded.ctimes)
         except (BadPacket, OSError) as error:
             raise self._database.failure(error) from error
         self._version, self._digest = state.version, state.digest()
@@ -129,10 +129,10 @@ class Disk:
     def put(self, effect: Store | Promise) -> None:
         """Have it there, once `begin` is called."""
         if not self._announced:
-            self._next.add(effect, time.time_ns())
+            self._next.add(effect, time.time_ns(), self.loaded.ctimes)
             return
         assert self._present is not None
-        self._present.add(effect, time.time_ns())
+        self._present.add(effect, time.time_ns(), self.loaded.ctimes)
         self._announced -= 1
         if not self._announced:
             self._present.digest = self.loaded.state.digest()
