@@ -21,13 +21,14 @@ def record(cls: type[T]) -> type[T]:
     make: Callable[[type[T]], Any] = dataclass(init=False, repr=False, eq=False, slots=True)
     made = make(cls)
     names = tuple(field.name for field in fields(made))
-    values: Callable[[object], object] = attrgetter(*names) if names else lambda _: ()
+    values = _getter(names)
+    compared = _getter(tuple(field.name for field in fields(made) if field.compare))
 
     def __eq__(self: object, other: object) -> bool:  # noqa: N807 - becomes the class's method
-        return values(self) == values(other) if self.__class__ is other.__class__ else NotImplemented
+        return compared(self) == compared(other) if self.__class__ is other.__class__ else NotImplemented
 
     def __hash__(self: object) -> int:  # noqa: N807
-        return hash(values(self))
+        return hash(compared(self))
 
     made._record_places = {name: place for place, name in enumerate(names)}
     made._record_values = staticmethod(values)
@@ -47,6 +48,10 @@ else:
         for name, value in changes.items():
             made[kind._record_places[name]] = value
         return kind(*made)
+
+
+def _getter(names: tuple[str, ...]) -> Callable[[object], object]:
+    return attrgetter(*names) if names else lambda _: ()
 
 
 def _constructor(made: Any) -> Callable[..., None]:
