@@ -124,11 +124,16 @@ class Interface(LockRequests, HistoryRequests):
     def _path(self, entry: Entry) -> str:
         return self._store.state.tree.path_of(entry)
 
+    def _entry_map(self, entry: Entry, path: str) -> Answer:
+        found = entry_map(entry, path)
+        found["ctime_ns"] = self._store.disk.loaded.ctimes.of(entry)
+        return found
+
     def stat(self, given: Arguments, ident: int) -> Answer:
         """An entry without its content; and how large a file may be, if changes are taken: who looks in order to write
         need not ask for that."""
         entry, replica = self._found(given), self._store.replica
-        found = entry_map(entry, self._path(entry))
+        found = self._entry_map(entry, self._path(entry))
         if replica is not None and not replica.reason:
             return {**found, "file_bytes": self._store.state.tree.limits.file_bytes}
         return found
@@ -142,7 +147,7 @@ class Interface(LockRequests, HistoryRequests):
         if entry.kind == LINK:
             raise FileError("invalid", f"{path} is a link to {printable(entry.data.decode())}: ask for that")
         check(self._caller, self._store.state.tree, entry, READ)
-        return {**entry_map(entry, path), "data": entry.data}
+        return {**self._entry_map(entry, path), "data": entry.data}
 
     def list(self, given: Arguments, ident: int) -> Answer:
         """What lies in a directory, by path; `whole`: and in those below it, as far as the caller may look. If there is
@@ -150,7 +155,7 @@ class Interface(LockRequests, HistoryRequests):
         tree, entry = self._store.state.tree, self._found(given)
         path = self._path(entry)
         if entry.kind != DIRECTORY:
-            return {"entries": [entry_map(entry, path)], "version": self._store.state.version, "more": False}
+            return {"entries": [self._entry_map(entry, path)], "version": self._store.state.version, "more": False}
         check(self._caller, tree, entry, READ | SEARCH)
         names = tree.names_of(entry)
         after = split(given["after"])
@@ -163,8 +168,8 @@ class Interface(LockRequests, HistoryRequests):
             if size > PART_BYTES or len(entries) == PART_ENTRIES:
                 more = True
                 break
-            entries.append(entry_map(found, place))
-            size += 4 * len(place) + 200 + (len(found.data) if found.kind == LINK else 0)
+            entries.append(self._entry_map(found, place))
+            size += _map_bytes(found, place)
         return {"entries": entries, "version": self._store.state.version, "more": more}
 
     def _below(self, above: Entry, path: str, after: tuple[str, ...], *, whole: bool) -> Iterator[tuple[Entry, str]]:
@@ -214,7 +219,7 @@ class Interface(LockRequests, HistoryRequests):
             self._place += 1
             if not contents:
                 entries.append({**entry_map(entry, entry.name), "parent": entry.parent})
-                size += 4 * len(entry.name) + 200
+                size += _map_bytes(entry, entry.name)
             elif entry.kind == FILE:
                 entries.append({"ident": entry.ident, "data": entry.data})
                 size += len(entry.data) + 50
@@ -485,6 +490,11 @@ def entry_map(entry: Entry, path: str) -> dict[str, object]:
         "size": len(entry.data),
         "to": entry.data.decode() if entry.kind == LINK else None,
     }
+
+
+def _map_bytes(entry: Entry, path: str) -> int:
+    """An upper bound for the size of an `entry_map` in a frame."""
+    return 4 * (len(path) + len(entry.owner) + len(entry.group)) + 200 + (len(entry.data) if entry.kind == LINK else 0)
 
 
 def _may_look(caller: Caller, entry: Entry) -> bool:
