@@ -15,6 +15,7 @@ exception is `Undecided`) and others.
 """
 
 from collections.abc import Mapping, Sequence
+from dataclasses import field
 from typing import Any, Final, TypeVar
 
 from totemd.client import records
@@ -52,6 +53,8 @@ class FileEntry:
     ident: int
     to: str | None = None
     data: bytes | None = None
+    ctime_ns: int = field(default=0, compare=False)
+    """The time of its last change of any kind; 0 if unknown. It may differ between replicas, so `==` ignores it."""
 
 
 @record
@@ -104,6 +107,53 @@ class OldPart:
     versions: tuple[OldVersion, ...]
     after: str
     more: bool
+
+
+@record
+class PastEntry:
+    """An entry as it was until the change `until_version`; `parent` is the ident of its directory.
+
+    If the entry still has this content, `same_as` is its current version, otherwise 0.
+    """
+
+    number: int
+    until_version: int
+    ident: int
+    parent: int
+    name: str
+    kind: str
+    version: int
+    mtime_ns: int
+    mode: int
+    owner: str
+    group: str
+    same_as: int
+
+
+@record
+class HistoryGap:
+    """A period whose changes this node has not recorded one by one; `version` is that at its end.
+
+    `reason` is away, unrecorded (an earlier release ran), pruned, or clock (it was set back).
+    """
+
+    reason: str
+    since_ns: int
+    until_ns: int
+    version: int
+
+
+@record
+class HistoryPart:
+    """Some of the entries that have changed since a time. `after` continues the list, and is 0 at its end.
+
+    In the first part `version` is the last one that is known to have been applied by that time.
+    """
+
+    entries: tuple[PastEntry, ...]
+    version: int
+    gaps: tuple[HistoryGap, ...]
+    after: int
 
 
 @record
@@ -335,6 +385,23 @@ def old_at(path: str, time_ns: int, after: str = "") -> Request[OldPart]:
 def old_content(path: str, version: int) -> Request[bytes]:
     """The content of an older version; of a link, where it led."""
     return Request("files_old_get", {"path": path, "version": version}, lambda value: bytes(_field(value, "data")))
+
+
+def history(time_ns: int, after: int = 0) -> Request[HistoryPart]:
+    """The entries that have changed since that time on this node's clock. The first mention of an ident says how it was
+    then."""
+
+    def decode(value: object) -> HistoryPart:
+        entries, gaps = _all(PastEntry, value, "entries"), _all(HistoryGap, value, "gaps")
+        return HistoryPart(entries, _version(value), gaps, int(_field(value, "after")))
+
+    return Request("files_history", {"time_ns": time_ns, "after": after}, decode)
+
+
+def history_content(entry: PastEntry) -> Request[bytes]:
+    """The content of an entry from `history`; for a link, its target."""
+    wanted = {"number": entry.number, "version": entry.version}
+    return Request("files_history_get", wanted, lambda value: bytes(_field(value, "data")))
 
 
 def set_limits(
