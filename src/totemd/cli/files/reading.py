@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from totemd.cli.command import CommandError, counted, print_json
 from totemd.cli.files.command import connected
-from totemd.cli.files.paths import ARRIVING
+from totemd.cli.files.staging import is_staged
 from totemd.cli.files.times import moment
 from totemd.cli.files.trees import write_file, write_tree
 from totemd.cli.render import jsonable
@@ -159,7 +159,7 @@ def watch(arguments: Namespace) -> int:
 def old(arguments: Namespace) -> int:
     """`files old`."""
     with connected(arguments) as files:
-        versions = [one for one in files.old_versions(arguments.path) if ARRIVING not in one.path]
+        versions = [one for one in files.old_versions(arguments.path) if not is_staged(one.path)]
     if arguments.json:
         print_json({"versions": versions})
         return 0
