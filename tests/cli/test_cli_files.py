@@ -14,7 +14,7 @@ from fake_daemon import FakeDaemon
 from lonely_files import LonelyFiles
 from totemd.cli.command import CommandError
 from totemd.cli.ctl import main
-from totemd.cli.files import arriving, whole
+from totemd.cli.files import restoring, uploading
 from totemd.cli.files.sources import open_source
 from totemd.cli.files.times import moment, moment_from
 from totemd.client import open_files
@@ -73,7 +73,7 @@ def fill(files):
             {"do": "put", "path": "/web/empty", "data": b""},
             {"do": "link", "path": "/web/link", "to": "../top"},
             {"do": "put", "path": "/top", "data": b"y"},
-            {"do": "directory", "path": "/private"},
+            {"do": "directory", "path": "/private", "may_exist": True},
             {"do": "put", "path": "/private/key", "data": b"secret"},
             {"do": "rights", "path": "/web/empty", "mtime_ns": 1_000_000_000_123_456_000},
         ]
@@ -131,7 +131,7 @@ def test_mistakes_are_told_in_a_line(lonely, files, capsys):
     ):
         found, text = failed(capsys, *words)
         assert (found, said in text) == (status, True), text
-    assert [entry.path for entry in files.list()] == ["/web"]
+    assert [entry.path for entry in files.list()] == ["/private", "/web"]
     lonely.set_quorate(False)
     while files.status()["writable"]:
         pass
@@ -143,7 +143,7 @@ def test_mistakes_are_told_in_a_line(lonely, files, capsys):
 
 
 def test_a_directory_goes_in_and_comes_out(told, files, tmp_path, monkeypatch):
-    monkeypatch.setattr(arriving, "BATCH_BYTES", 500)
+    monkeypatch.setattr(uploading, "BATCH_BYTES", 500)
     top = tmp_path / "top"
     (top / "sub").mkdir(parents=True)
     for number in range(20):
@@ -153,7 +153,7 @@ def test_a_directory_goes_in_and_comes_out(told, files, tmp_path, monkeypatch):
     told("put", "-r", "/new", top)
     told("get", "-r", "/new", tmp_path / "back")
     assert not os.system(f"diff -r --no-dereference {top} {tmp_path / 'back'}")
-    assert [entry.path for entry in files.list()] == ["/new"]
+    assert [entry.path for entry in files.list()] == ["/new", "/private"]
 
 
 def test_a_backup_is_put_back_on_a_new_cluster(lonely, files, told, tmp_path, monkeypatch, capsys):
@@ -175,7 +175,7 @@ def test_a_backup_is_put_back_on_a_new_cluster(lonely, files, told, tmp_path, mo
                 seen.append(changes.next_change(30).what)
         assert everything(new) == before
         status, text = failed(capsys, "import", archive)
-        assert (status, "there is already /top, /web" in text) == (1, True)
+        assert (status, "there is already /private/key, /top, /web" in text) == (1, True)
         new.put("/web/more", b"")
         told("import", "--replace", archive)
         assert everything(new) == before
@@ -192,7 +192,7 @@ def test_ordinary_users_back_up_what_they_may_read(lonely, files, tmp_path, monk
     monkeypatch.setattr(server, "caller_with", lambda *_: Caller("alice", ("alice",)))
     assert main(["files", "backup", str(tmp_path / "a.tar")]) == 0
     with tarfile.open(tmp_path / "a.tar") as found:
-        assert found.getnames() == ["private", "top", "web"]
+        assert found.getnames() == [".", "private", "top", "web"]
     assert failed(capsys, "old", "/top")[0] == 1
 
 
@@ -206,7 +206,7 @@ def test_nothing_is_imported_unless_all_of_it_can_be(told, files, tmp_path, caps
     status, text = failed(capsys, "import", top)
     assert status == 1
     assert all(word in text for word in ("out leads out of the files", "large has 1048577 bytes", "pipe is neither"))
-    assert files.list() == ()
+    assert [entry.path for entry in files.list()] == ["/private"]
 
 
 @pytest.mark.parametrize("end", ["", ".gz", ".bz2", ".xz"])
@@ -280,7 +280,7 @@ def test_what_was_removed_comes_back(told, files, capsys):
 
     def restore(path):
         """As the command does it, but to the nanosecond."""
-        return whole.restore(Namespace(socket=None, json=False, path=path, at=at))
+        return restoring.restore(Namespace(socket=None, json=False, path=path, at=at))
 
     with pytest.raises(CommandError, match="/web is gone as well: restore that"):
         restore("/web/sub")
@@ -329,7 +329,7 @@ def test_limits(told, files, capsys):
         files.put("/a", bytes(1025))
     assert "from 1 to" in failed(capsys, "limits", "--file", "2M")[1]
     files.put("/a", bytes(1000))
-    assert "there are 1000 bytes in 2 entries already" in failed(capsys, "limits", "--total", "999")[1]
+    assert "there are 1000 bytes in 3 entries already" in failed(capsys, "limits", "--total", "999")[1]
 
 
 def test_a_backup_goes_through_a_pipe(files, tmp_path, monkeypatch):
@@ -338,7 +338,7 @@ def test_a_backup_goes_through_a_pipe(files, tmp_path, monkeypatch):
         monkeypatch.setattr("sys.stdout", io.TextIOWrapper(out))
         assert main(["files", "backup", "-"]) == 0
     with tarfile.open(tmp_path / "out") as found:
-        assert found.getnames() == ["a"]
+        assert found.getnames() == [".", "private", "a"]
 
 
 def test_a_copy_that_is_damaged_is_mended(lonely, files, told, capsys):

@@ -1,169 +1,233 @@
-"""Whole directories on their way into the files.
+"""Put a whole tree into the shared files.
 
-What is more than one change holds comes together in a directory that nobody but root looks into, and gets its place in
-one step: so others see all of it or nothing."""
+Where possible the tree is assembled in a staging directory and renamed into place in one change, so that other clients
+see all of it or nothing. It is written in place if the limits leave no room for that. A command that was interrupted
+can be repeated: it finds its staging directory, and starts again.
+"""
 
-import os
-from collections.abc import Collection, Iterable, Iterator, Sequence
+import sys
+from argparse import Namespace
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
-from typing import Final
 
 from totemd.cli.command import CommandError
+from totemd.cli.files import staging
+from totemd.cli.files.checks import Usage, check_items, listed
 from totemd.cli.files.command import kind_of
-from totemd.cli.files.paths import ARRIVING, below
-from totemd.cli.files.sources import OTHER, Item
-from totemd.client import Files
+from totemd.cli.files.paths import below, parent
+from totemd.cli.files.sources import Item
+from totemd.cli.files.uploading import KINDS, PRIVATE_PATH, Group, Step, Uploader, batches
+from totemd.client import FileEntry, Files
 from totemd.client.errors import TotemdClientError
 from totemd.errors import printable
-from totemd.files.entry import DIRECTORY, FILE, LINK, PRIVATE, check_name, is_safe_link
-from totemd.files.errors import FileError
-from totemd.files.operations import STEPS_MAX
-
-BATCH_BYTES: Final = 512 * 1024
-"""Of what one change has, unless one file has more."""
-
-TOLD_MAX: Final = 20
-"""Problems that are named one by one."""
-
-Step = dict[str, object]
+from totemd.files.entry import DEPTH_MAX, DIRECTORY, FILE, PATH_BYTES_MAX
+from totemd.files.rights import LOOKS_MAX
 
 
-def problems(items: Sequence[Item], path: str, limits: dict[str, int]) -> list[str]:
-    """Why some of these cannot be put there."""
-    found = []
-    above = tuple(name for name in path.split("/") if name)
-    seen = set()
-    for item in items:
-        name = printable("/".join(item.names))
-        try:
-            for one in item.names:
-                check_name(one)
-        except FileError as error:
-            found.append(f"{name}: {error}")
-            continue
-        if item.kind == OTHER:
-            found.append(f"{name} is neither a file nor a directory nor a link")
-        elif item.kind == LINK and not is_safe_link((*above, *item.names), item.read().decode(errors="replace")):
-            found.append(f"{name} leads out of the files: only relative links that stay inside are possible")
-        elif item.size > limits["file_bytes"]:
-            found.append(f"{name} has {item.size} bytes, and a file may have {limits['file_bytes']}")
-        elif item.names in seen:
-            found.append(f"{name} is there twice")
-        seen.add(item.names)
-    return found
+def path_of(directory: str, names: Sequence[str]) -> str:
+    """The path of an item that is put into `directory`."""
+    return below(directory, "/".join(names)) if names else directory
 
 
-def check(items: Sequence[Item], path: str, files: Files) -> None:
-    """CommandError unless all of these can be put there."""
+def report_refused(arguments: Namespace, uploader: Uploader, directory: str) -> list[str]:
+    """Warn about the entries whose mode or owner could not be set, and return their paths."""
+    paths = sorted(path_of(directory, names) for names in uploader.refused)
+    if paths and not arguments.json:
+        reason = printable(next(iter(uploader.refused.values())))
+        print(f"totemctl: cannot set the mode or owner of {listed(paths)}: {reason}", file=sys.stderr)
+    return paths
+
+
+def merge(uploader: Uploader, items: Sequence[Item], path: str) -> None:
+    """Write items into the existing directory `path`, in place. Its other entries stay."""
+    files = uploader.files
     status = files.status()
-    limits = status["limits"]
-    found = problems(items, path, limits)
-    if found:
-        more = [f"and {len(found) - TOLD_MAX} more"] if len(found) > TOLD_MAX else []
-        raise CommandError(
-            "nothing was changed, as not all of it can be in the files: " + "; ".join(found[:TOLD_MAX] + more)
-        )
-    size, count = sum(item.size for item in items), len(items)
-    if status["bytes"] + size > limits["total_bytes"] or status["entries"] + count > limits["entries"]:
-        text = f"there is no room for {count} entries with {size} bytes: totemctl files limits shows and sets how much"
-        raise CommandError(text)
+    check_items(items, path, status)
+    wanted = {path_of(path, item.names): item for item in items}
+    present = _by_path([files.stat(path), *files.list(path, whole=True)])
+    if path == "/" and _has_other_entries(present, wanted):
+        wanted.pop(path, None)
+    filled = {parent(one) for one in present if one != "/"}
+    in_the_way = sorted(one for one in filled & wanted.keys() if wanted[one].kind != DIRECTORY)
+    if in_the_way:
+        raise CommandError(f"nothing was changed, as directories are in the way: remove {listed(in_the_way)}")
+    (Usage.of(wanted.values()) - Usage.of(present[one] for one in wanted if one in present)).check(status)
+    uploader.write(wanted, present)
 
 
-def arrive(files: Files, items: Sequence[Item], path: str, *, replaces: bool | None = None) -> None:
-    """Have these in a directory that is there, all at one moment. CommandError if something has the name of one of them
-    already, unless it `replaces` that; None: nobody can choose that. What the topmost directory has as private comes
-    there in the same moment."""
-    private = [item for item in items if path == "/" and item.names[0] == PRIVATE]
-    groups = {path: [item for item in items if path != "/" or item.names[0] != PRIVATE]}
-    if private:
-        files.make_directory(f"/{PRIVATE}", may_exist=True)
-        groups[f"/{PRIVATE}"] = [replace(item, names=item.names[1:]) for item in private if len(item.names) > 1]
-    steps: list[Step] = []
-    for place, group in groups.items():
-        present = {entry.path for entry in files.list(place)} if group else set()
-        taken = sorted(present & {below(place, item.names[0]) for item in group})
-        if taken and not replaces:
-            named = ", ".join(map(printable, taken[:TOLD_MAX]))
+def arrive(uploader: Uploader, items: Sequence[Item], path: str, *, replaces: bool | None = None) -> bool:
+    """Put items into the existing directory `path`, and return whether that was atomic.
+
+    Raises CommandError if a name is taken, unless it `replaces` that entry. None: the command has no such option.
+    """
+    status = uploader.files.status()
+    check_items(items, path, status)
+    arrival = _Arrival(uploader, {path_of(path, item.names): item for item in items}, path)
+    arrival.check_names(replaces)
+    return arrival.run(status)
+
+
+class _Arrival:
+    """One tree and its destination.
+
+    The containers are the directories that stay and receive the tops: the destination, and /private, because nothing
+    can be renamed into that from outside.
+    """
+
+    def __init__(self, uploader: Uploader, wanted: dict[str, Item], path: str) -> None:
+        self._uploader = uploader
+        self._files = files = uploader.files
+        self._wanted = wanted
+        self._containers = [path]
+        if path == "/" and PRIVATE_PATH in wanted and wanted[PRIVATE_PATH].kind == DIRECTORY:
+            self._containers.append(PRIVATE_PATH)
+        self._tops = [one for one in wanted if parent(one) in self._containers and one not in self._containers]
+        existing = [one for one in self._containers if one == path or kind_of(files, one)]
+        self._listing = _by_path(entry for one in existing for entry in files.list(one))
+        self._taken = sorted(self._listing.keys() & set(self._tops))
+        self._present = _by_path(map(files.stat, existing)) | self._trees(self._taken)
+        self._prefix = staging.prefix_for(self._tops)
+        staged = [one for one in self._listing if staging.is_staged(one)]
+        self._leftovers = [one for one in staged if _name(one).startswith(self._prefix)]
+        for other in sorted(set(staged) - set(self._leftovers)):
+            uploader.progress.note(f"{other} belongs to another import; remove it if that was interrupted")
+        self._replaces = False
+
+    def _trees(self, tops: Iterable[str]) -> dict[str, FileEntry]:
+        found = {}
+        for top in tops:
+            found[top] = self._listing[top]
+            if found[top].kind == "directory":
+                found |= _by_path(self._files.list(top, whole=True))
+        return found
+
+    def check_names(self, replaces: bool | None) -> None:
+        """Refuse to replace anything unasked, except what an interrupted run of the same command has written."""
+        self._replaces = bool(replaces)
+        if self._taken and not replaces and not (self._leftovers and all(map(self._is_ours, self._present.values()))):
             hint = "" if replaces is None else " (--replace has the new instead)"
-            raise CommandError(f"nothing was changed, as there is already {named}{hint}")
-        steps += [{"do": "remove", "path": one, "whole": True} for one in taken]
-    if len(steps) + len({item.names[:2] for item in items}) + len(groups) > STEPS_MAX:
-        raise CommandError(f"so many entries cannot come into {path} at one moment: put them into a directory")
-    begun: list[str] = []
-    try:
-        for place, group in groups.items():
-            if group:
-                aside = below(place, f"{ARRIVING}{os.urandom(4).hex()}")
-                files.make_directory(aside, mode=0o700)
-                begun.append(aside)
-                upload(files, group, aside)
-                names = sorted({item.names[0] for item in group})
-                steps += [{"do": "rename", "path": below(aside, name), "to": below(place, name)} for name in names]
-                steps.append({"do": "remove", "path": aside})
-        if steps:
-            files.change(steps)
-    except BaseException:
-        _clear(files, begun)
-        raise
+            raise CommandError(f"nothing was changed, as there is already {listed(self._taken)}{hint}")
+        if not replaces and _has_other_entries(self._listing, self._wanted):
+            self._wanted.pop("/", None)
 
+    def _is_ours(self, entry: FileEntry) -> bool:
+        item = self._wanted.get(entry.path)
+        if entry.path in self._containers:
+            return True
+        if item is None or (item.kind, item.size) != (KINDS[entry.kind], entry.size):
+            return False
+        content = self._files.get(entry.path).data if item.kind == FILE else (entry.to or "").encode()
+        return item.kind == DIRECTORY or item.read() == content
 
-def _clear(files: Files, begun: Iterable[str]) -> None:
-    for aside in begun:
-        with suppress(TotemdClientError):
-            files.remove(aside, whole=True)
-
-
-def upload(files: Files, items: Sequence[Item], path: str, *, keeps_times: bool = True) -> None:
-    """Have these in a directory, one part after the other. Files that are there already get the new content, and links
-    lead elsewhere."""
-    present = {_at(path, item) for item in items if item.kind == LINK and kind_of(files, _at(path, item))}
-    for steps in _batches(_steps(items, path, present, keeps_times=keeps_times)):
-        files.change(steps)
-
-
-def _steps(items: Sequence[Item], path: str, present: Collection[str], *, keeps_times: bool) -> Iterator[list[Step]]:
-    """What has to be done together for each."""
-    directories = sorted((item for item in items if item.kind == DIRECTORY), key=lambda item: item.names)
-    for item in directories:
-        yield [{"do": "directory", "path": _at(path, item), "may_exist": True, **_rights(item)}]
-    for item in items:
-        place = _at(path, item)
-        steps: list[Step]
-        if item.kind == LINK:
-            steps = [{"do": "remove", "path": place}] if place in present else []
-            steps.append({"do": "link", "path": place, "to": item.read().decode()})
-        elif item.kind == FILE:
-            steps = [{"do": "put", "path": place, "data": item.read(), **_rights(item)}]
+    def run(self, status: Mapping[str, object]) -> bool:
+        """Write the tree; return whether that was atomic."""
+        replaced = Usage.of(entry for path, entry in self._present.items() if path not in self._containers)
+        new = (item for path, item in self._wanted.items() if path not in self._containers or path not in self._present)
+        growth = Usage.of(new) - replaced - Usage.of(self._trees(self._leftovers).values())
+        growth.check(status)
+        places = {one: below(one, staging.new_name(self._prefix)) for one in sorted(set(map(parent, self._tops)))}
+        staged = self._staged(places)
+        if not (growth + replaced + Usage(len(places))).fits(status):
+            obstacle = "the limits leave no room for a second tree"
+        elif any(len(one.encode()) > PATH_BYTES_MAX or one.count("/") > DEPTH_MAX for one in staged):
+            obstacle = "the paths are too long for a staging directory"
+        elif PRIVATE_PATH in self._tops or (len(staged) > LOOKS_MAX and not self._uploader.is_root):
+            obstacle = "the tree cannot be renamed into place"
         else:
-            continue
-        if keeps_times:
-            steps.append({"do": "rights", "path": place, "mtime_ns": item.mtime_ns})
-        yield steps
-    for item in reversed(directories if keeps_times else []):
-        # What came into it has changed this.
-        yield [{"do": "rights", "path": _at(path, item), "mtime_ns": item.mtime_ns}]
+            return self._stage(places, staged)
+        self._announce_parts(obstacle)
+        # An empty staging directory shows a repeated command that the entries are its own.
+        has_room = (growth + Usage(1)).fits(status) and not self._replaces and self._containers[0] == "/"
+        self._write_in_place([below("/", staging.new_name(self._prefix))] if has_room else [])
+        return False
+
+    def _staged(self, places: Mapping[str, str]) -> dict[str, Item]:
+        """The items by their paths in the staging directories."""
+        staged = {}
+        for path, item in self._wanted.items():
+            if path not in self._containers:
+                container = next(one for one in reversed(self._containers) if path.startswith(below(one, "")))
+                staged[below(places[container], path.removeprefix(below(container, "")))] = item
+        return staged
+
+    def _stage(self, places: Mapping[str, str], staged: Mapping[str, Item]) -> bool:
+        renames = []
+        for top in self._tops:
+            steps: list[Step] = [_remove(top)] if top in self._present else []
+            steps.append({"do": "rename", "path": below(places[parent(top)], _name(top)), "to": top, "replaces": False})
+            renames.append(Group(steps))
+        changes = list(batches([*renames, self._last_steps(places.values())]))
+        if len(changes) > 1:
+            self._announce_parts(f"{len(self._tops)} entries at the top are too many for one change")
+        is_partly_there = bool(self._taken) and not self._replaces
+        try:
+            self._begin(places.values())
+            self._uploader.write(staged, {})
+            is_partly_there = is_partly_there or len(changes) > 1
+            for change in changes:
+                self._uploader.commit(change)
+        except BaseException:
+            if not is_partly_there:
+                _clear(self._files, places.values())
+            raise
+        return len(changes) == 1
+
+    def _write_in_place(self, markers: Sequence[str]) -> None:
+        self._begin(markers)
+        directories = {path for path, item in self._wanted.items() if item.kind == DIRECTORY}
+        surplus = [path for path in self._present if path not in self._wanted and path not in self._containers]
+        remove = [path for path in surplus if parent(path) in directories]
+        self._uploader.write(self._wanted, self._present, remove=remove)
+        self._uploader.commit([self._last_steps(markers)])
+
+    def _announce_parts(self, reason: str) -> None:
+        self._uploader.progress.note(f"{reason}, so other clients will see the entries arrive in parts")
+
+    def _begin(self, places: Collection[str]) -> None:
+        """Exchange the staging directories of an earlier run for new ones."""
+        steps = [_remove(one) for one in self._leftovers]
+        if any(parent(one) == PRIVATE_PATH for one in places) and PRIVATE_PATH not in self._listing:
+            steps.append({"do": "directory", "path": PRIVATE_PATH, "may_exist": True})
+        steps += [{"do": "directory", "path": one, "mode": 0o700} for one in places]
+        self._uploader.commit([Group(steps)])
+
+    def _last_steps(self, places: Iterable[str]) -> Group:
+        """Remove the staging directories, and set the containers' metadata."""
+        steps: list[Step] = [{"do": "remove", "path": one} for one in places]
+        optional: list[tuple[Item, Step]] = []
+        for path in reversed(self._containers):
+            if path in self._wanted:
+                if path not in self._present:
+                    steps.append({"do": "directory", "path": path, "may_exist": True})
+                metadata = self._uploader.metadata(path, self._wanted[path], is_new=False)
+                steps += metadata.steps
+                optional += metadata.optional
+        return Group(steps, optional)
 
 
-def _at(path: str, item: Item) -> str:
-    return below(path, "/".join(item.names))
+def _has_other_entries(present: Iterable[str], wanted: Collection[str]) -> bool:
+    """Whether the top directory is shared with other trees. Their readers depend on its mode and owner."""
+    return any(
+        parent(path) == "/" and path not in wanted and path not in ("/", PRIVATE_PATH) and not staging.is_staged(path)
+        for path in present
+    )
 
 
-def _rights(item: Item) -> Step:
-    return {"mode": item.mode, "owner": item.owner, "group": item.group}
+def _by_path(entries: Iterable[FileEntry]) -> dict[str, FileEntry]:
+    return {entry.path: entry for entry in entries}
 
 
-def _batches(groups: Iterable[list[Step]]) -> Iterator[list[Step]]:
-    """As many steps at a time as fit in a change."""
-    steps: list[Step] = []
-    size = 0
-    for group in groups:
-        cost = sum(200 + sum(4 * len(value) for value in step.values() if isinstance(value, str)) for step in group)
-        cost += sum(len(value) for step in group for value in step.values() if isinstance(value, bytes))
-        if steps and (size + cost > BATCH_BYTES or len(steps) + len(group) > STEPS_MAX):
-            yield steps
-            steps, size = [], 0
-        steps += group
-        size += cost
-    if steps:
-        yield steps
+def _name(path: str) -> str:
+    return path.rpartition("/")[2]
+
+
+def _remove(path: str) -> Step:
+    return {"do": "remove", "path": path, "whole": True}
+
+
+def _clear(files: Files, places: Iterable[str]) -> None:
+    # Ctrl-C may have left half a request on the connection.
+    files.close()
+    for place in places:
+        with suppress(TotemdClientError):
+            files.remove(place, whole=True)

@@ -26,7 +26,7 @@ Each node keeps its own, for 14 days and up to 512 MiB or a quarter of its disk:
     add_path(old)
     restore = commands.add(
         "restore",
-        "files.whole:restore",
+        "files.restoring:restore",
         "bring back how a file or a directory was",
         "Have a file, or a directory with all that was in it, as it was at that time. For root.",
         f"""\

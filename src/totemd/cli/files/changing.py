@@ -39,8 +39,10 @@ def put(arguments: Namespace) -> int:
 
 def _put_directory(arguments: Namespace) -> int:
     # These need SQLite and tar, which the other commands start without.
-    from totemd.cli.files.arriving import arrive, check, upload
-    from totemd.cli.files.sources import item_of, read_directory
+    from totemd.cli.files.arriving import arrive, merge, report_refused
+    from totemd.cli.files.progress import Progress
+    from totemd.cli.files.sources import read_directory
+    from totemd.cli.files.uploading import Uploader
 
     if arguments.file in (None, "-") or not Path(arguments.file).is_dir():
         raise CommandError("with -r name the directory whose contents shall be there")
@@ -49,15 +51,21 @@ def _put_directory(arguments: Namespace) -> int:
     path, top = arguments.path, Path(arguments.file)
     items = list(read_directory(top))
     with connected(arguments) as files:
-        check(items, path, files)
-        if kind_of(files, path):
-            upload(files, items, path, keeps_times=False)
+        uploader = Uploader(files, Progress(arguments))
+        kind = kind_of(files, path)
+        if kind not in ("", "directory"):
+            raise CommandError(f"{printable(path)} is no directory")
+        # The store gives the path in its normal form.
+        directory, is_atomic = files.stat(path if kind else parent(path)).path, False
+        if kind:
+            merge(uploader, items, directory)
         else:
             name = path.rpartition("/")[2]
-            renamed = [replace(item, names=(name, *item.names)) for item in (item_of(top, ()), *items)]
-            arrive(files, renamed, parent(path))
-    text = f"{printable(path)} has what is in {printable(str(top))}: {len(items)} entries."
-    say(arguments, text, path=path, entries=len(items))
+            is_atomic = arrive(uploader, [replace(item, names=(name, *item.names)) for item in items], directory)
+    count = len(items) - 1
+    text = f"{printable(path)} has what is in {printable(str(top))}: {count} entries."
+    refused = report_refused(arguments, uploader, directory)
+    say(arguments, text, path=path, entries=count, atomic=is_atomic, metadata_refused=refused)
     return 0
 
 

@@ -2,10 +2,6 @@
 before any is installed."""
 
 from argparse import ArgumentParser, ArgumentTypeError
-from typing import Final
-
-ARRIVING: Final = ".arriving-"
-"""How the name of a directory begins in which something comes together that others shall see as a whole."""
 
 
 def place(text: str) -> str:

@@ -10,13 +10,15 @@ import tarfile
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
+from decimal import Decimal
 from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
 from totemd.cli.command import CommandError
 from totemd.errors import printable
-from totemd.files.entry import DIRECTORY, FILE, LINK, PRIVATE
+from totemd.files.entry import DEPTH_MAX, DIRECTORY, FILE, LINK, MODE_MAX, PRIVATE
+from totemd.files.operations import NUMBER_MAX
 from totemd.record import record
 
 OTHER: Final = 0
@@ -25,14 +27,15 @@ OTHER: Final = 0
 
 @record
 class Item:
-    """What is to be in the files. `names` are its path from where it is put."""
+    """What is to be in the files. `names` are its path from where it is put; none for that directory itself."""
 
     names: tuple[str, ...]
     kind: int
     mode: int
     owner: str
     group: str
-    mtime_ns: int
+    mtime_ns: int | None
+    """None leaves the time to the store."""
     size: int = 0
     read: Callable[[], bytes] = bytes
     """Its content, or where a link leads."""
@@ -47,33 +50,34 @@ def open_source(place: Path) -> Iterator[list[Item]]:
     with place.open("rb") as file:
         is_database = file.read(16) == b"SQLite format 3\0"
     if is_database:
-        yield list(_read_pmxcfs(place))
+        yield _with_parents(list(_read_pmxcfs(place)))
         return
     with _open_archive(place) as archive:
-        yield list(_read_archive(archive))
+        yield _with_parents(list(_read_archive(archive)))
 
 
 def read_directory(top: Path) -> Iterator[Item]:
-    """What lies in a directory of this machine, the directories before what is in them. OSError."""
+    """A local directory itself, then everything in it. OSError."""
+    yield _item_of(top.resolve(), ())
     for directory, subdirectories, names in os.walk(top, onerror=_raise):
         subdirectories.sort()
         for name in [*subdirectories, *sorted(names)]:
             place = Path(directory, name)
-            yield item_of(place, place.relative_to(top).parts)
+            yield _item_of(place, place.relative_to(top).parts)
 
 
-def item_of(place: Path, names: tuple[str, ...]) -> Item:
+def _item_of(place: Path, names: tuple[str, ...]) -> Item:
     """A file of this machine, or whatever it is. OSError."""
     found = place.lstat()
     kind = {stat.S_IFREG: FILE, stat.S_IFDIR: DIRECTORY, stat.S_IFLNK: LINK}.get(stat.S_IFMT(found.st_mode), OTHER)
     return Item(
         names,
         kind,
-        stat.S_IMODE(found.st_mode),
+        found.st_mode & MODE_MAX,
         _user(found.st_uid),
         _group(found.st_gid),
-        max(0, found.st_mtime_ns),
-        found.st_size if kind == FILE else 0,
+        max(0, min(found.st_mtime_ns, NUMBER_MAX)),
+        found.st_size if kind in (FILE, LINK) else 0,
         (lambda: os.fsencode(os.readlink(place))) if kind == LINK else place.read_bytes,
     )
 
@@ -125,30 +129,48 @@ def _open_archive(place: Path) -> tarfile.TarFile:
 
 
 def _read_archive(archive: tarfile.TarFile) -> Iterator[Item]:
+    sizes: dict[tuple[str, ...], int] = {}
     for member in archive:
-        names = tuple(name for name in member.name.split("/") if name not in ("", "."))
-        if not names:
+        names = _names_in(member.name)
+        if not names and not member.isdir():
             continue
-        kind = (
-            FILE
-            if member.isreg() or member.islnk()
-            else DIRECTORY
-            if member.isdir()
-            else LINK
-            if member.issym()
-            else OTHER
-        )
-        yield Item(
-            names,
-            kind,
-            member.mode,
-            member.uname or "root",
-            member.gname or "root",
-            # A float has no more than microseconds.
-            max(0, round(member.mtime * 10**6) * 1000),
-            member.size,
-            _reader(archive, member),
-        )
+        kind, size = OTHER, 0
+        if member.isdir():
+            kind = DIRECTORY
+        elif member.issym():
+            kind, size = LINK, len(os.fsencode(member.linkname))
+        elif member.islnk():
+            kind, size = FILE, sizes.get(_names_in(member.linkname), 0)
+        elif member.isreg():
+            kind, size = FILE, member.size
+        sizes[names] = size
+        rights = member.mode & MODE_MAX, member.uname or "root", member.gname or "root"
+        yield Item(names, kind, *rights, _mtime_ns(member), size, _reader(archive, member))
+
+
+def _names_in(path: str) -> tuple[str, ...]:
+    return tuple(name for name in path.split("/") if name not in ("", "."))
+
+
+def _mtime_ns(member: tarfile.TarInfo) -> int:
+    # The header's text has nanoseconds; tarfile's float does not.
+    try:
+        seconds = Decimal(member.pax_headers.get("mtime", member.mtime))
+        return int(min(max(seconds * 10**9, Decimal(0)), Decimal(NUMBER_MAX)))
+    except ArithmeticError:
+        return 0
+
+
+def _with_parents(items: list[Item]) -> list[Item]:
+    """Add the directories that a source implies but does not list."""
+    known = {item.names for item in items}
+    for item in list(items):
+        names = item.names[:-1]
+        while names and names not in known and len(names) <= DEPTH_MAX:
+            known.add(names)
+            items.append(Item(names, DIRECTORY, 0o700 if names[0] == PRIVATE else 0o755, "root", "root", item.mtime_ns))
+            names = names[:-1]
+    return items
 
 
 def _reader(archive: tarfile.TarFile, member: tarfile.TarInfo) -> Callable[[], bytes]:
@@ -172,34 +194,29 @@ _PMXCFS_KINDS: Final = {4: DIRECTORY, 8: FILE}
 def _read_pmxcfs(place: Path) -> Iterator[Item]:
     """Its files, the secrets among them as secrets: `priv/X` as `private/X`, and `nodes/N/priv/X` as
     `private/nodes/N/X`. Locks are left out, as nobody has them any more."""
+    # SQLite stores any type in any column, and an edit by hand usually leaves TEXT.
+    numbers = ", ".join(f"CAST(coalesce({name}, 0) AS INTEGER)" for name in ("inode", "parent", "type", "mtime"))
+    texts = ", ".join(f"CAST(coalesce({name}, '') AS BLOB)" for name in ("name", "data"))
     try:
         with closing(_open_database(place)) as database:
-            rows = database.execute(
-                "SELECT inode, parent, name, type, mtime, data FROM tree WHERE inode != 0"
-            ).fetchall()
+            rows = database.execute(f"SELECT {numbers}, {texts} FROM tree WHERE inode != 0").fetchall()
     except sqlite3.Error as error:
         raise CommandError(f"{place} is no database of pmxcfs: {error}") from None
-    found = {inode: (parent, str(name)) for inode, parent, name, *_ in rows}
-    seen = set()
-    for inode, _, _, kind, mtime, data in rows:
+    found = {inode: (parent, (name or b"").decode(errors="surrogateescape")) for inode, parent, _, _, name, _ in rows}
+    directories = set()
+    for inode, _, type_, mtime, _, data in rows:
         names = _names_of(inode, found, place)
-        if names[:2] == ("priv", "lock"):
+        if not names or names[:2] == ("priv", "lock"):
             continue
         names, is_private = _place_of(names)
-        content = bytes(data or b"")
-        # Others lie in these as well.
-        for depth in range(1, len(names)) if is_private else ():
-            if names[:depth] not in seen:
-                seen.add(names[:depth])
-                yield Item(names[:depth], DIRECTORY, 0o700, "root", "root", mtime * 10**9)
-        if names in seen and _PMXCFS_KINDS.get(kind) == DIRECTORY:
-            continue
-        seen.add(names)
-        mode = 0o755 if kind == 4 else 0o640
-        owners = ("root", "root" if kind == 4 else _PMXCFS_GROUP)
-        yield Item(
-            names, _PMXCFS_KINDS.get(kind, OTHER), mode, *owners, mtime * 10**9, len(content), _constant(content)
-        )
+        kind, mtime_ns = _PMXCFS_KINDS.get(type_, OTHER), max(0, min(mtime * 10**9, NUMBER_MAX))
+        if kind != DIRECTORY:
+            mode, group = (0o600, "root") if is_private else (0o640, _PMXCFS_GROUP)
+            yield Item(names, kind, mode, "root", group, mtime_ns, len(data or b""), constant(data or b""))
+        elif names not in directories:
+            # priv/nodes/N and nodes/N/priv become one directory.
+            directories.add(names)
+            yield Item(names, kind, 0o700 if is_private else 0o755, "root", "root", mtime_ns)
 
 
 def _open_database(place: Path) -> sqlite3.Connection:
@@ -209,7 +226,8 @@ def _open_database(place: Path) -> sqlite3.Connection:
     return sqlite3.connect(f"{address}?mode=ro{'&immutable=1' if alone else ''}", uri=True)
 
 
-def _constant(content: bytes) -> Callable[[], bytes]:
+def constant(content: bytes) -> Callable[[], bytes]:
+    """An `Item.read` for a content that is in memory."""
     return lambda: content
 
 

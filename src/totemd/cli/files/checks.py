@@ -1,0 +1,99 @@
+"""Checks that a tree fits into the shared files, made before anything is changed."""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from totemd.cli.command import CommandError
+from totemd.cli.files.sources import OTHER, Item
+from totemd.client import FileEntry
+from totemd.errors import printable
+from totemd.files.entry import DIRECTORY, FILE, LINK, check_length, check_name, is_safe_link, size_of, split
+from totemd.files.errors import FileError
+from totemd.files.operations import NAME_MAX
+from totemd.record import record
+
+NAMED_MAX: Final = 20
+"""Paths or problems in one message."""
+
+
+def listed(texts: Sequence[str], separator: str = ", ") -> str:
+    """The first of these, and the number of the rest."""
+    more = [f"and {len(texts) - NAMED_MAX} more"] if len(texts) > NAMED_MAX else []
+    return separator.join([*map(printable, texts[:NAMED_MAX]), *more])
+
+
+def check_items(items: Sequence[Item], path: str, status: Mapping[str, Any]) -> None:
+    """Raise CommandError unless each item can exist below `path`."""
+    found = list(_problems(items, path, status["limits"]["file_bytes"]))
+    if found:
+        raise CommandError(f"nothing was changed, as not all of it can be in the files: {listed(found, '; ')}")
+
+
+def _problems(items: Sequence[Item], path: str, file_bytes: int) -> Iterator[str]:
+    kinds = {item.names: item.kind for item in items}
+    seen = set()
+    for item in items:
+        name = "/".join(item.names) or "."
+        try:
+            for one in item.names:
+                check_name(one)
+            names = (*split(path), *item.names)
+            check_length(len(names), size_of(names))
+        except FileError as error:
+            yield f"{name}: {error}"
+            continue
+        if item.kind == OTHER:
+            yield f"{name} is neither a file nor a directory nor a link"
+        elif item.kind == LINK and not _is_text(target := item.read().decode(errors="surrogateescape")):
+            yield f"{name} is a link whose target is not UTF-8"
+        elif item.kind == LINK and not is_safe_link(names, target):
+            yield f"{name} leads out of the files: only relative links that stay inside are possible"
+        elif item.kind == FILE and item.size > file_bytes:
+            yield f"{name} has {item.size} bytes, and a file may have {file_bytes}"
+        elif not all(_is_text(one) and len(one) <= NAME_MAX for one in (item.owner, item.group)):
+            yield f"{name} has an invalid owner or group: expected 1 to {NAME_MAX} characters of UTF-8"
+        elif kinds.get(item.names[:-1], DIRECTORY) != DIRECTORY:
+            yield f"{name} is below something that is not a directory"
+        elif item.names in seen:
+            yield f"{name} is there twice"
+        seen.add(item.names)
+
+
+def _is_text(text: str) -> bool:
+    return text != "" and not any(letter == "\0" or "\ud800" <= letter <= "\udfff" for letter in text)
+
+
+@record
+class Usage:
+    """Entries and bytes, as the limits count them."""
+
+    entries: int
+    size: int = 0
+
+    @staticmethod
+    def of(entries: Iterable[Item | FileEntry]) -> "Usage":
+        """What these take."""
+        sizes = [entry.size for entry in entries]
+        return Usage(len(sizes), sum(sizes))
+
+    def __add__(self, other: "Usage") -> "Usage":
+        return Usage(self.entries + other.entries, self.size + other.size)
+
+    def __sub__(self, other: "Usage") -> "Usage":
+        return Usage(self.entries - other.entries, self.size - other.size)
+
+    def fits(self, status: Mapping[str, Any]) -> bool:
+        """Whether this much can be added to the files."""
+        limits = status["limits"]
+        has_entries = status["entries"] + self.entries <= limits["entries"]
+        return bool(has_entries and status["bytes"] + self.size <= limits["total_bytes"])
+
+    def check(self, status: Mapping[str, Any]) -> None:
+        """Raise CommandError unless this much can be added to the files."""
+        if not self.fits(status):
+            limits = status["limits"]
+            raise CommandError(
+                f"nothing was changed, as there is no room: the files would have {status['entries'] + self.entries} "
+                f"entries with {status['bytes'] + self.size} bytes, and the limits are {limits['entries']} and "
+                f"{limits['total_bytes']}. Raise them with totemctl files limits"
+            )

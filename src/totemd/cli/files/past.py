@@ -1,0 +1,193 @@
+"""Reconstruct how a part of the shared files was at a past time, from the current tree and a node's undo log.
+
+Nothing here looks at an mtime. The ident of an entry is the version that created it, so the last version before the
+time tells which entries existed. Where the log has a gap, the closest known state is used and marked as doubtful.
+"""
+
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
+from typing import Final
+
+from totemd.cli.files.paths import below, parent
+from totemd.cli.files.staging import is_staged
+from totemd.client import FileEntry, Files
+from totemd.client import files as requests
+from totemd.client.errors import Refused
+from totemd.client.files import HistoryGap, PastEntry
+from totemd.files.entry import ROOT
+from totemd.files.operations import NUMBER_MAX
+from totemd.record import record
+
+AWAY: Final = "away"
+UNRECORDED: Final = "unrecorded"
+
+Image = FileEntry | PastEntry
+"""The first known state of an entry since the time. A FileEntry has not changed, and has its name for a path."""
+
+
+@record
+class Past:
+    """What was at a path. `read` raises Refused if the content is gone."""
+
+    kind: str
+    mode: int
+    owner: str
+    group: str
+    mtime_ns: int | None
+    read: Callable[[], bytes] = bytes
+    content_in: int = 0
+    """The ident of a current entry that is known to have this content."""
+
+
+class PastTree:
+    """The tree at and below `path` as it was at `time_ns`, and as it is now."""
+
+    def __init__(self, files: Files, path: str, time_ns: int) -> None:
+        self.then: Final[dict[str, Past]] = {}
+        self.doubts: Final[dict[str, HistoryGap]] = {}
+        """Paths that may have been different, and directories that may have had other entries."""
+        self._files = files
+        self._path = path
+        self._time_ns = time_ns
+        # In this order, so that the log covers every change up to the snapshot.
+        self._current = _snapshot(files)
+        self._version, self._gaps, changed = _read_log(files, time_ns)
+        self.now: Final = self._current_entries()
+        self._undo(changed)
+        self._add_older_versions()
+        self._repair()
+        for gap in self._gaps:
+            if gap.reason != AWAY:
+                # Entries may have come and gone without a trace.
+                self.doubts.setdefault(path, gap)
+        if path != "/" and (self.then or len(self.doubts) > 1):
+            # The top directory cannot have been renamed, so it matters only if the path is missing from it.
+            self.doubts.pop("/", None)
+
+    def _current_entries(self) -> dict[str, FileEntry]:
+        children: dict[int, dict[str, FileEntry]] = defaultdict(dict)
+        for entry, above in self._current.values():
+            children[above][entry.path] = entry
+        found = self._walk(self._current[ROOT][0], children)
+        return {path: entry for path, entry in found if isinstance(entry, FileEntry) and self._is_inside(path)}
+
+    def _is_inside(self, path: str) -> bool:
+        return path == self._path or path.startswith(below(self._path, ""))
+
+    def _walk(self, root: Image, children: Mapping[int, Mapping[str, Image]]) -> Iterator[tuple[str, Image]]:
+        """The directories that lead to the path, and everything at and below it."""
+        waiting = [("/", root)]
+        while waiting:
+            path, image = waiting.pop()
+            yield path, image
+            for name, child in children.get(image.ident, {}).items():
+                place = below(path, name)
+                if (self._is_inside(place) or self._path.startswith(f"{place}/")) and not is_staged(place):
+                    waiting.append((place, child))
+
+    def _undo(self, changed: Mapping[int, PastEntry]) -> None:
+        last_ident = max([self._version, *(gap.version for gap in self._gaps if gap.since_ns <= self._time_ns)])
+        images: dict[int, Image] = {ident: entry for ident, (entry, _) in self._current.items()}
+        images.update(changed)
+        children: dict[int, dict[str, Image]] = defaultdict(dict)
+        # Around a gap two entries can claim a name. One without doubt wins, then the older one.
+        for image in sorted(images.values(), key=lambda one: (self._doubt(one) is not None, one.ident)):
+            if image.ident <= last_ident and isinstance(image, PastEntry):
+                children[image.parent].setdefault(image.name, image)
+            elif image.ident <= last_ident and isinstance(image, FileEntry):
+                children[self._current[image.ident][1]].setdefault(image.path, image)
+        for path, image in self._walk(images[ROOT], children):
+            if self._is_inside(path):
+                self.then[path] = self._past(image)
+            if gap := self._doubt(image):
+                self.doubts[path] = gap
+
+    def _doubt(self, image: Image) -> HistoryGap | None:
+        """The gap because of which the entry may not have been like this at the time."""
+        for gap in self._gaps:
+            if self._version < image.version <= gap.version:
+                return gap
+            if gap.reason == AWAY and isinstance(image, PastEntry) and image.until_version <= gap.version:
+                return gap
+        return self._gaps[-1] if self._gaps and image.version > self._version else None
+
+    def _past(self, image: Image) -> Past:
+        if isinstance(image, FileEntry):
+            read, content_in = partial(current_content, self._files, image), image.ident
+        else:
+            read = partial(self._files.call, requests.history_content(image))
+            is_same = image.ident in self._current and self._current[image.ident][0].version == image.same_as
+            content_in = image.ident if is_same else 0
+        return Past(image.kind, image.mode, image.owner, image.group, image.mtime_ns, read, content_in)
+
+    def _add_older_versions(self) -> None:
+        """Add what an earlier release has kept: replaced and removed entries by path, without a time of creation."""
+        gaps = [gap for gap in self._gaps if gap.reason == UNRECORDED]
+        for old in self._files.old_at(self._path, self._time_ns) if gaps else ():
+            gap = next((one for one in gaps if one.since_ns <= old.until_ns <= one.until_ns), None)
+            if gap is None or is_staged(old.path) or (old.path in self.then and old.path not in self.doubts):
+                continue
+            read = partial(self._files.old_content, old.path, old.version)
+            self.then[old.path] = Past(old.kind, old.mode, old.owner, old.group, old.mtime_ns, read)
+            self.doubts[old.path] = gap
+
+    def _repair(self) -> None:
+        """Make a tree of `then`. Older versions may lack their directory, or take its place."""
+        for path in sorted(self.then):
+            way = []
+            above = path
+            while above != self._path:
+                above = parent(above)
+                way.append(above)
+            if any(one in self.then and self.then[one].kind != "directory" for one in way):
+                self.doubts.setdefault(path, self._gaps[0])
+                del self.then[path]
+                continue
+            for one in way:
+                if one not in self.then:
+                    now = self.now.get(one)
+                    is_there = now is not None and now.kind == "directory"
+                    self.then[one] = (
+                        self._past(now) if now and is_there else Past("directory", 0o700, "root", "root", None)
+                    )
+                    self.doubts[one] = self._gaps[0]
+
+
+def current_content(files: Files, entry: FileEntry) -> bytes:
+    """The content of a file or the target of a link. Raises Refused if the file has changed since it was listed."""
+    if entry.kind != "file":
+        return (entry.to or "").encode()
+    found = files.get(entry.ident)
+    if found.version != entry.version:
+        raise Refused("conflict", f"{found.path} has changed")
+    return found.data or b""
+
+
+def _snapshot(files: Files) -> dict[int, tuple[FileEntry, int]]:
+    """All entries at one moment, each with the ident of its directory."""
+    found: dict[int, tuple[FileEntry, int]] = {}
+    more = True
+    while more:
+        part, more = files.call(requests.copy_entries(begin=not found))
+        found.update((entry.ident, (entry, above)) for entry, above in part)
+    return found
+
+
+def _read_log(files: Files, time_ns: int) -> tuple[int, Sequence[HistoryGap], dict[int, PastEntry]]:
+    """The last version before the time, the gaps, and the first record of each entry that has changed since."""
+    try:
+        part = first = files.call(requests.history(time_ns))
+    except Refused as error:
+        if error.code != "bad_request":
+            raise
+        # The store has not been restarted since the upgrade.
+        return ROOT, [HistoryGap(UNRECORDED, 0, time.time_ns(), NUMBER_MAX)], {}
+    changed = {entry.ident: entry for entry in part.entries}
+    while part.after:
+        part = files.call(requests.history(time_ns, part.after))
+        for entry in part.entries:
+            changed.setdefault(entry.ident, entry)
+    # The log may have been pruned while it was read.
+    return max(ROOT, first.version), list(dict.fromkeys((*first.gaps, *part.gaps))), changed

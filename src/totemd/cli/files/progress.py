@@ -1,0 +1,33 @@
+"""Progress lines for commands that work through many entries."""
+
+import time
+from argparse import Namespace
+from collections.abc import Collection, Iterable, Iterator
+from typing import Final, TypeVar
+
+from totemd.cli.command import progress
+
+T = TypeVar("T")
+
+INTERVAL_S: Final = 1.0
+
+
+class Progress:
+    """Prints at most one count a second, so a command that is done sooner prints none."""
+
+    def __init__(self, arguments: Namespace) -> None:
+        self._arguments = arguments
+        self._printed_at = time.monotonic()
+
+    def note(self, text: str) -> None:
+        """Print a line now."""
+        progress(self._arguments, text)
+        self._printed_at = time.monotonic()
+
+    def count(self, verb: str, entries: Iterable[T], total: int = 0) -> Iterator[T]:
+        """Iterate over entries, and report how many are done. `total` is needed if they have no length."""
+        total = len(entries) if isinstance(entries, Collection) else total
+        for done, entry in enumerate(entries):
+            if time.monotonic() - self._printed_at >= INTERVAL_S:
+                self.note(f"{verb} {done} of {total} entries")
+            yield entry

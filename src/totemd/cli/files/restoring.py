@@ -1,0 +1,172 @@
+"""`totemctl files restore`: bring back how a file or a directory was."""
+
+import sys
+import time
+from argparse import Namespace
+from collections import defaultdict
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from totemd.cli.command import CommandError, counted, say
+from totemd.cli.files.arriving import arrive, path_of
+from totemd.cli.files.checks import Usage, check_items
+from totemd.cli.files.command import connected, kind_of
+from totemd.cli.files.past import Past, PastTree, current_content
+from totemd.cli.files.paths import below, parent
+from totemd.cli.files.progress import Progress
+from totemd.cli.files.sources import Item, constant
+from totemd.cli.files.times import moment
+from totemd.cli.files.uploading import KINDS, Uploader
+from totemd.client import FileEntry, Files
+from totemd.client.errors import Refused
+from totemd.client.files import HistoryGap
+from totemd.errors import printable
+from totemd.files.entry import DIRECTORY
+from totemd.record import record
+
+KEPT_S: Final = 14 * 86400
+"""For so long older versions are kept at most."""
+
+PRINTED_MAX: Final = 100
+"""Paths for each problem. --json has all."""
+
+INCOMPLETE: Final = 1
+"""The exit status if something was not restored, or may differ."""
+
+
+@record
+class Problem:
+    """Why a path is not known to be as it was. `reason` is for programs."""
+
+    reason: str
+    text: str
+
+
+_GONE: Final = Problem("pruned", "not restored, as this node no longer keeps the content; try another node")
+_CHANGED: Final = Problem("changed", "not restored, as it was changed during the restore; try again")
+_IN_THE_WAY: Final = Problem("in_the_way", "not restored, as a later directory has the name; move that away")
+
+_GAPS: Final = {
+    "away": "may differ, as this node missed the changes {period}; try another node",
+    "unrecorded": "may differ, as an earlier release ran {period} and kept only replaced contents",
+    "pruned": "may differ, as this node has dropped its history {period}; try another node",
+    "clock": "may differ, as this node's clock was set back around that time; try another node",
+}
+
+
+def restore(arguments: Namespace) -> int:
+    """`files restore`."""
+    path, time_ns = "/" + "/".join(name for name in arguments.path.split("/") if name), arguments.at
+    at = moment(time_ns)
+    if time_ns < time.time_ns() - KEPT_S * 10**9:
+        raise CommandError(f"older versions are kept for {KEPT_S // 86400} days, and {at} is before that")
+    with connected(arguments) as files:
+        files.barrier()
+        plan = _Plan(files, PastTree(files, path, time_ns), Progress(arguments))
+        if not plan.wanted and not plan.problems:
+            text = f"at {at} {printable(path)} was as it is now, or was not there, as far as this node knows"
+            raise CommandError(f"there is nothing to bring back: {text}")
+        if plan.wanted:
+            plan.carry_out(path)
+    restored = sorted(one for one, item in plan.wanted.items() if item.kind != DIRECTORY)
+    directories = sorted(plan.wanted.keys() - set(restored))
+    counts = f"{counted(len(restored), 'file')} and {counted(len(directories), 'directory', 'directories')}"
+    if plan.problems:
+        text = f"{printable(path)} may not be as it was at {at}. Restored: {counts}."
+    else:
+        text = f"{printable(path)} has again what was there at {at}: {counts}."
+    incomplete = [{"path": one, "reason": why.reason, "text": why.text} for one, why in sorted(plan.problems.items())]
+    say(arguments, text, path=path, at_ns=time_ns, files=restored, directories=directories, incomplete=incomplete)
+    if not arguments.json:
+        _print_problems(plan.problems)
+    return INCOMPLETE if plan.problems else 0
+
+
+def _print_problems(problems: Mapping[str, Problem]) -> None:
+    grouped = defaultdict(list)
+    for path, problem in sorted(problems.items()):
+        grouped[problem].append(printable(path))
+    for problem, paths in grouped.items():
+        more = [f"and {len(paths) - PRINTED_MAX} more (--json lists all)"] if len(paths) > PRINTED_MAX else []
+        print(f"totemctl: {printable(problem.text)}:", *paths[:PRINTED_MAX], *more, sep="\n  ", file=sys.stderr)
+
+
+def _problem_of(gap: HistoryGap) -> Problem:
+    since = f"from {moment(gap.since_ns)} " if gap.since_ns else ""
+    text = _GAPS.get(gap.reason, "may differ, as this node's history has a gap {period}")
+    return Problem(gap.reason, text.format(period=f"{since}until {moment(gap.until_ns)}"))
+
+
+class _Plan:
+    """The differences between then and now. All contents are read first, since some come from current files."""
+
+    def __init__(self, files: Files, tree: PastTree, progress: Progress) -> None:
+        self.wanted: Final[dict[str, Item]] = {}
+        self.problems: Final = {path: _problem_of(gap) for path, gap in tree.doubts.items()}
+        self._files = files
+        self._progress = progress
+        self._now = tree.now
+        self._same_content: set[str] = set()
+        self._filled = {parent(path) for path in tree.now if path != "/"}
+        # A directory with other entries than it had then keeps a later time.
+        self._differing = {parent(path) for path in tree.now.keys() - tree.then.keys()}
+        self._touched: set[str] = set()
+        # In reverse, so that a directory comes after its entries.
+        for path in progress.count("compared", sorted(tree.then, reverse=True)):
+            try:
+                self._compare(path, tree.then[path])
+            except Refused as error:
+                if error.code not in ("not_found", "conflict"):
+                    raise
+                self.problems[path] = _CHANGED if error.code == "conflict" else _GONE
+                self._differing.add(parent(path))
+
+    def _compare(self, path: str, past: Past) -> None:
+        now = self._now.get(path)
+        if past.kind != "directory" and path in self._filled:
+            self.problems[path] = _IN_THE_WAY
+            return
+        is_same = (
+            now is not None and now.kind == past.kind and (past.kind == "directory" or now.ident == past.content_in)
+        )
+        data = b"" if is_same or past.kind == "directory" else past.read()
+        if now is not None and now.kind == past.kind and not is_same:
+            is_same = self._has_content(now, data)
+        mtime_ns = None if path in self._differing else past.mtime_ns
+        if now is not None and is_same:
+            rights_match = (now.mode, now.owner, now.group) == (past.mode, past.owner, past.group)
+            if rights_match and (mtime_ns is None or (mtime_ns == now.mtime_ns and path not in self._touched)):
+                return
+            self._same_content.add(path)
+        else:
+            self._touched.add(parent(path))
+        size = now.size if now is not None and is_same else len(data)
+        names = tuple(name for name in path.split("/") if name)
+        rights = past.mode, past.owner, past.group
+        if is_same and now is not None and now.kind == "link":
+            data = current_content(self._files, now)
+        self.wanted[path] = Item(names, KINDS[past.kind], *rights, mtime_ns, size, constant(data))
+
+    def _has_content(self, entry: FileEntry, data: bytes) -> bool:
+        with suppress(Refused):
+            return entry.size == len(data) and current_content(self._files, entry) == data
+        return False
+
+    def carry_out(self, path: str) -> None:
+        """Write the differences. What is missing altogether comes back atomically."""
+        above, uploader = parent(path), Uploader(self._files, self._progress)
+        if kind_of(self._files, above) != "directory":
+            raise CommandError(f"{printable(above)} is gone as well: restore that")
+        if self._now:
+            above, status = "/", self._files.status()
+            check_items(list(self.wanted.values()), above, status)
+            replaced = Usage.of(self._now[one] for one in self.wanted if one in self._now)
+            (Usage.of(self.wanted.values()) - replaced).check(status)
+            uploader.write(self.wanted, self._now, same_content=self._same_content)
+        else:
+            depth = below(above, "").count("/") - 1
+            arrive(uploader, [replace(item, names=item.names[depth:]) for item in self.wanted.values()], above)
+        for names, text in uploader.refused.items():
+            self.problems[path_of(above, names)] = Problem("refused", f"mode and owner not restored: {text}")
