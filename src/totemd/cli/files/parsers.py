@@ -110,8 +110,8 @@ def _add_changes(commands: Commands) -> None:
         "Have a file with the content of one on this machine, or of standard input. When the command ends all nodes\n"
         "have it, and nobody ever sees a part of it.",
         f"""\
-With -r a directory gets what is in FILE: all at one moment if it is new, else one part after the other, and what else
-is in it stays.
+With -r a directory gets what is in FILE, with modes, times and (for root) owners: all at one moment if it is new, else
+one part after the other, and what else is in it stays.
 
 {EXIT}
 
