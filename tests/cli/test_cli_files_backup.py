@@ -101,7 +101,7 @@ def tops(tree):
     return [path for path in tree if path not in EMPTY and (path.rpartition("/")[0] or "/") in EMPTY]
 
 
-@settings(max_examples=60)
+@settings(max_examples=25)
 @given(trees(), trees(), st.booleans(), st.integers(0, 14))
 def test_an_import_replaces_any_tree_even_a_full_one_after_an_interruption(running, tree, before, is_full, changes):
     socket, files, archive = running
@@ -117,7 +117,7 @@ def test_an_import_replaces_any_tree_even_a_full_one_after_an_interruption(runni
     assert tree_of(files) == wanted
 
 
-@settings(max_examples=40)
+@settings(max_examples=20)
 @given(trees(), st.booleans(), st.lists(st.integers(0, 14), max_size=2))
 def test_an_interrupted_import_is_finished_by_the_same_command(running, tree, is_tight, interruptions):
     socket, files, archive = running

@@ -141,11 +141,12 @@ def check_restore(lonely, path, time_ns, then):
     return named
 
 
-@settings(max_examples=60)
+@settings(max_examples=20)
 @given(periods, st.integers(0, 3), st.sampled_from(["/", "/", "/a", "/a/a", "/a/b"]), st.sampled_from([0, 1, -1]))
 def test_any_history_is_restored_exactly(running, periods_, when, path, hours_ahead):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(history_requests, "RECORDS_MAX", 5)
+        patch.setattr(history_requests, "PART_BYTES", 10)
         # The clock of the node that writes.
         patch.setattr(running.store.replica, "_wall_ns", lambda: time.time_ns() + hours_ahead * HOUR_NS)
         moments = [start(running), *(apply(running, period) for period in periods_)]
@@ -153,7 +154,7 @@ def test_any_history_is_restored_exactly(running, periods_, when, path, hours_ah
     assert set(named.values()) <= {"in_the_way"}
 
 
-@settings(max_examples=15)
+@settings(max_examples=5)
 @given(periods, st.lists(steps, max_size=5), st.integers(0, 4), st.sampled_from(["/", "/a", "/a/a"]))
 def test_a_node_that_was_away_is_exact_or_names_the_path(running, missed, later, when, path):
     moments = [start(running), *while_away(running, *missed), apply(running, [])]

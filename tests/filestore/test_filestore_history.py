@@ -51,7 +51,7 @@ def test_records_expire_into_one_gap(database, state):
     assert database.history(0, 0, 10, 5 * DAY_NS).gaps == [Gap(PRUNED, 0, 2 * DAY_NS, state.version - 2)]
     page = database.history(2 * DAY_NS, 0, 10, 5 * DAY_NS)
     assert (page.gaps, page.version) == ([], state.version - 2)
-    assert [database.history_content(one.number, one.version) for one in page.entries] == [b"2"]
+    assert database.history_contents([(one.number, one.version) for one in page.entries], 0) == [b"2"]
 
 
 @pytest.mark.parametrize(

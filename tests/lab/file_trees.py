@@ -4,9 +4,11 @@ import io
 import json
 from argparse import Namespace
 from contextlib import redirect_stderr, redirect_stdout
+from functools import cache
 from typing import NamedTuple
+from unittest.mock import patch
 
-from totemd.cli.ctl import main
+from totemd.cli import ctl
 from totemd.cli.files.restoring import restore
 
 
@@ -52,10 +54,20 @@ def set_tree(files, tree):
         files.change(steps[first : first + count])
 
 
+@cache
+def _parser():
+    """Building it takes longer than most commands."""
+    return ctl.build_parser(["files"])
+
+
 def totemctl(socket, *words):
     """Run `totemctl --json files WORDS`; return the exit status and the result or the error."""
-    with redirect_stdout(io.StringIO()) as out, redirect_stderr(io.StringIO()) as errors:
-        status = main(["--json", "files", "--socket", str(socket), *map(str, words)])
+    with (
+        patch.object(ctl, "build_parser", return_value=_parser()),
+        redirect_stdout(io.StringIO()) as out,
+        redirect_stderr(io.StringIO()) as errors,
+    ):
+        status = ctl.main(["--json", "files", "--socket", str(socket), *map(str, words)])
     return status, json.loads(out.getvalue() or errors.getvalue())
 
 

@@ -398,10 +398,11 @@ def history(time_ns: int, after: int = 0) -> Request[HistoryPart]:
     return Request("files_history", {"time_ns": time_ns, "after": after}, decode)
 
 
-def history_content(entry: PastEntry) -> Request[bytes]:
-    """The content of an entry from `history`; for a link, its target."""
-    wanted = {"number": entry.number, "version": entry.version}
-    return Request("files_history_get", wanted, lambda value: bytes(_field(value, "data")))
+def history_contents(wanted: Sequence[PastEntry]) -> Request[tuple[bytes | None, ...]]:
+    """The contents or link targets of up to 1000 entries from `history`: of as many of the first as fit in an answer.
+    None: it is no longer kept."""
+    pairs = [[entry.number, entry.version] for entry in wanted]
+    return Request("files_history_get", {"records": pairs}, lambda value: tuple(_field(value, "contents")))
 
 
 def set_limits(

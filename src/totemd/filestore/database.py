@@ -336,10 +336,10 @@ class Database:
         with self._transaction():
             return self._history.since(time_ns, after, limit, now_ns)
 
-    def history_content(self, number: int, version: int) -> bytes | None:
-        """See `History.content`. OSError."""
+    def history_contents(self, records: Sequence[tuple[int, int]], bytes_max: int) -> list[bytes | None]:
+        """See `History.contents`. OSError."""
         with self._transaction():
-            return self._history.content(number, version)
+            return self._history.contents(records, bytes_max)
 
     def old_versions(self, path: str, limit: int) -> list[OldVersion]:
         """What was at that path before and, of a directory, in it: the latest first."""

@@ -8,7 +8,7 @@ That is how a downgrade is noticed afterwards.
 """
 
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from itertools import groupby
 from operator import attrgetter
 from typing import Final
@@ -225,8 +225,15 @@ class History:
         later = "SELECT 1 FROM history WHERE number < ? AND until_ns > ? AND until_ns <= ? LIMIT 1"
         return next_ns > now_ns or self._number(later, number, time_ns, now_ns) > 0
 
-    def content(self, number: int, version: int) -> bytes | None:
-        """The content of a record; None if it is no longer kept."""
+    def contents(self, records: Sequence[tuple[int, int]], bytes_max: int) -> list[bytes | None]:
+        """The contents of the first of these records, each given by number and version. None: it is no longer kept."""
         query = "SELECT data FROM history JOIN contents ON content = digest WHERE number = ? AND version = ?"
-        row = self._connection.execute(query, (number, version)).fetchone()
-        return None if row is None else bytes(row[0])
+        found: list[bytes | None] = []
+        for key in records:
+            row = self._connection.execute(query, key).fetchone()
+            data = None if row is None else bytes(row[0])
+            bytes_max -= len(data or b"")
+            if found and bytes_max < 0:
+                break
+            found.append(data)
+        return found

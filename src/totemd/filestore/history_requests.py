@@ -15,7 +15,7 @@ from totemd.filestore.arguments import (
 )
 from totemd.filestore.database import Database, OldVersion
 from totemd.filestore.requests import AFTER, KINDS, PART_BYTES, Answer, Handler, Request, optional
-from totemd.ipc.arguments import Argument, Arguments
+from totemd.ipc.arguments import Argument, Arguments, Kind
 
 T = TypeVar("T")
 
@@ -69,11 +69,8 @@ class HistoryRequests(Handler):
         }
 
     async def history_get(self, given: Arguments, ident: int) -> Answer:
-        """The content of an entry from `history`."""
-        data = await self._ask(Database.history_content, given["number"], given["version"])
-        if data is None:
-            raise FileError("not_found", f"the content of version {given['version']} is no longer kept on this node")
-        return {"data": data}
+        """The contents of entries from `history`, for as many of the first as fit in the answer."""
+        return {"contents": await self._ask(Database.history_contents, given["records"], PART_BYTES)}
 
     async def _wait_for_database(self) -> None:
         """Wait until the log covers every change that a client can have seen on this node."""
@@ -107,6 +104,12 @@ def _old_maps(found: list[OldVersion]) -> list[Answer]:
     return maps
 
 
+def _records(value: object) -> list[tuple[int, int]]:
+    if type(value) is not list or any(type(pair) is not list or len(pair) != 2 for pair in value):
+        raise ValueError
+    return [(NUMBER.convert(number), NUMBER.convert(version)) for number, version in value]
+
+
 _BELOW: Final = Argument("path", TEXT)
 
 HISTORY_REQUESTS: Final = (
@@ -124,7 +127,7 @@ HISTORY_REQUESTS: Final = (
     ),
     Request(
         "files_history_get",
-        (Argument("number", NUMBER), Argument("version", NUMBER)),
+        (Argument("records", Kind("a list of pairs of number and version", _records)),),
         HistoryRequests.history_get,
         waits=True,
         for_root=True,

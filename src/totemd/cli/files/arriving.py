@@ -104,17 +104,20 @@ class _Arrival:
     def check_names(self, replaces: bool | None) -> None:
         """Refuse to replace anything unasked, except what an interrupted run of the same command has written."""
         self._replaces = bool(replaces)
-        if self._taken and not replaces and not (self._leftovers and all(map(self._is_ours, self._present.values()))):
+        if self._taken and not replaces and not (self._leftovers and self._is_all_ours()):
             hint = "" if replaces is None else " (--replace has the new instead)"
             raise CommandError(f"nothing was changed, as there is already {listed(self._taken)}{hint}")
         if not replaces and _has_other_entries(self._listing, self._wanted):
             self._wanted.pop("/", None)
 
-    def _is_ours(self, entry: FileEntry) -> bool:
-        item = self._wanted.get(entry.path)
-        if entry.path in self._containers:
-            return True
-        if item is None or (item.kind, item.size) != (KINDS[entry.kind], entry.size):
+    def _is_all_ours(self) -> bool:
+        taken = self._present.keys() - set(self._containers)
+        # In the source's order, because a compressed archive is slow to read in any other.
+        pairs = ((self._present[path], item) for path, item in self._wanted.items() if path in taken)
+        return taken <= self._wanted.keys() and all(self._is_same(*pair) for pair in pairs)
+
+    def _is_same(self, entry: FileEntry, item: Item) -> bool:
+        if (item.kind, item.size) != (KINDS[entry.kind], entry.size):
             return False
         content = self._files.get(entry.path).data if item.kind == FILE else (entry.to or "").encode()
         return item.kind == DIRECTORY or item.read() == content

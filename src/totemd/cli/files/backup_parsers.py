@@ -30,9 +30,12 @@ Each node keeps its own, for 14 days and up to 512 MiB or a quarter of its disk:
         "bring back how a file or a directory was",
         "Have a file, or a directory with all that was in it, as it was at that time. For root.",
         f"""\
-That is a new change: what is there now becomes an older version. What came later stays. TIME is a time of day on this
-node (2026-12-24 18:00, or 18:00 for today), or how long ago: 10m, 2h, 3d. A file that was renamed since is in both
-places then; a directory that was renamed has to be renamed back.
+Contents, modes, owners and times are restored. That is a new change: what is there now becomes an older version. What
+came later stays, so what was renamed since is in both places afterwards. TIME is a time of day on this node
+(2026-12-24 18:00, or 18:00 for today), or how long ago: 10m, 2h, 3d.
+
+If this node's history has a gap, the command restores the closest state that it knows, lists the paths that are missing
+or may differ, and exits with status 1. Try another node then.
 
 {EXIT}
 
@@ -73,9 +76,12 @@ example:
         "import",
         "files.whole:import_",
         "take over a backup, a directory, or Proxmox's config.db",
-        "Have all that is in a backup, in a directory, or in the database of Proxmox's pmxcfs. Other programs see all\n"
-        "of it at one moment or, if something is wrong, nothing. For root.",
+        "Import a backup, a directory, or the database of Proxmox's pmxcfs, with modes, owners and times. Nothing is\n"
+        "changed unless all of it fits. For root.",
         f"""\
+Other clients see all of it at one moment, unless the command says that it arrives in parts. After an interruption run
+the same command again.
+
 What is in private/ becomes a secret. Of pmxcfs that is priv/, which becomes private/, and nodes/N/priv/, which becomes
 private/nodes/N/.
 

@@ -8,6 +8,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
+from operator import itemgetter
 from typing import Final
 
 from totemd.cli.files.paths import below, parent
@@ -22,6 +23,9 @@ from totemd.record import record
 
 AWAY: Final = "away"
 UNRECORDED: Final = "unrecorded"
+
+CONTENTS_MAX: Final = 500
+"""In one request."""
 
 Image = FileEntry | PastEntry
 """The first known state of an entry since the time. A FileEntry has not changed, and has its name for a path."""
@@ -51,6 +55,11 @@ class PastTree:
         self._files = files
         self._path = path
         self._time_ns = time_ns
+        self._recorded: list[PastEntry] = []
+        """The files and links whose content is in the log, in reverse order of their paths."""
+        self._places: dict[int, int] = {}
+        """Indexes into `_recorded`, by record number."""
+        self._contents: dict[int, bytes | None] = {}
         # In this order, so that the log covers every change up to the snapshot.
         self._current = _snapshot(files)
         self._version, self._gaps, changed = _read_log(files, time_ns)
@@ -98,9 +107,12 @@ class PastTree:
                 children[image.parent].setdefault(image.name, image)
             elif image.ident <= last_ident and isinstance(image, FileEntry):
                 children[self._current[image.ident][1]].setdefault(image.path, image)
-        for path, image in self._walk(images[ROOT], children):
+        for path, image in sorted(self._walk(images[ROOT], children), key=itemgetter(0), reverse=True):
             if self._is_inside(path):
                 self.then[path] = self._past(image)
+                if isinstance(image, PastEntry) and image.kind != "directory":
+                    self._places[image.number] = len(self._recorded)
+                    self._recorded.append(image)
             if gap := self._doubt(image):
                 self.doubts[path] = gap
 
@@ -117,10 +129,22 @@ class PastTree:
         if isinstance(image, FileEntry):
             read, content_in = partial(current_content, self._files, image), image.ident
         else:
-            read = partial(self._files.call, requests.history_content(image))
+            read = partial(self._old_content, image)
             is_same = image.ident in self._current and self._current[image.ident][0].version == image.same_as
             content_in = image.ident if is_same else 0
         return Past(image.kind, image.mode, image.owner, image.group, image.mtime_ns, read, content_in)
+
+    def _old_content(self, entry: PastEntry) -> bytes:
+        """Read a content from the log. Those of the paths before it are likely to be next, and come with it."""
+        if entry.number not in self._contents:
+            place = self._places[entry.number]
+            wanted = self._recorded[place : place + CONTENTS_MAX]
+            contents = self._files.call(requests.history_contents(wanted))
+            self._contents = {one.number: data for one, data in zip(wanted, contents, strict=False)}
+        data = self._contents[entry.number]
+        if data is None:
+            raise Refused("not_found", f"version {entry.version} is no longer kept")
+        return data
 
     def _add_older_versions(self) -> None:
         """Add what an earlier release has kept: replaced and removed entries by path, without a time of creation."""
