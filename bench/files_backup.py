@@ -62,7 +62,7 @@ def fill(files: Files, count: int) -> None:
         steps.append({"do": "put", "path": path, "data": chance.randbytes(chance.randrange(2000))})
         if number % 100 == 0:
             steps.append({"do": "link", "path": f"{path}.link", "to": f"größe {number}"})
-    for path in ["/", *(step["path"] for step in steps)]:
+    for path in ["/", *(str(step["path"]) for step in steps)]:
         rights = {"mode": chance.randrange(0o1000), "owner": chance.choice(OWNERS), "group": chance.choice(OWNERS)}
         steps.append({"do": "rights", "path": path, "mtime_ns": chance.randrange(2**61), **rights})
     change(files, steps)

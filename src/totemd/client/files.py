@@ -33,6 +33,9 @@ SOCKET_VARIABLE: Final = "TOTEMD_FILES_SOCKET"
 TIMEOUT_S: Final = 10.0
 """How long a change may take before it is said that nobody knows."""
 
+HISTORY_S: Final = 120.0
+"""How long the store may take to write its history first, as after the removal of a large tree."""
+
 VERIFY_S: Final = 300.0
 """How long the copies may take to look at all that they have."""
 
@@ -387,7 +390,7 @@ def old_content(path: str, version: int) -> Request[bytes]:
     return Request("files_old_get", {"path": path, "version": version}, lambda value: bytes(_field(value, "data")))
 
 
-def history(time_ns: int, after: int = 0) -> Request[HistoryPart]:
+def history(time_ns: int, after: int = 0, *, timeout_s: float = HISTORY_S) -> Request[HistoryPart]:
     """The entries that have changed since that time on this node's clock. The first mention of an ident says how it was
     then."""
 
@@ -395,7 +398,7 @@ def history(time_ns: int, after: int = 0) -> Request[HistoryPart]:
         entries, gaps = _all(PastEntry, value, "entries"), _all(HistoryGap, value, "gaps")
         return HistoryPart(entries, _version(value), gaps, int(_field(value, "after")))
 
-    return Request("files_history", {"time_ns": time_ns, "after": after}, decode)
+    return Request("files_history", {"time_ns": time_ns, "after": after, "timeout_s": timeout_s}, decode)
 
 
 def history_contents(wanted: Sequence[PastEntry]) -> Request[tuple[bytes | None, ...]]:

@@ -12,6 +12,7 @@ from totemd.files.errors import FileError
 from totemd.filestore.arguments import (
     NUMBER,
     TEXT,
+    TIMEOUT,
 )
 from totemd.filestore.database import Database, OldVersion
 from totemd.filestore.requests import AFTER, KINDS, PART_BYTES, Answer, Handler, Request, optional
@@ -27,9 +28,6 @@ OLD_PATHS: Final = 100
 
 RECORDS_MAX: Final = 1000
 """Records of the undo log in one answer. With the longest names they still fit in a frame."""
-
-DATABASE_S: Final = 5.0
-"""How long a request for the undo log waits for the disk."""
 
 
 class HistoryRequests(Handler):
@@ -59,7 +57,7 @@ class HistoryRequests(Handler):
         """The entries that have changed since a time, each as it was before. The next part follows `after`, unless that
         is 0."""
         if not given["after"]:
-            await self._wait_for_database()
+            await self._wait_for_database(given["timeout_s"])
         page = await self._ask(Database.history, given["time_ns"], given["after"], RECORDS_MAX, time.time_ns())
         return {
             "entries": [_as_map(one) | {"kind": KINDS[one.kind]} for one in page.entries],
@@ -72,10 +70,10 @@ class HistoryRequests(Handler):
         """The contents of entries from `history`, for as many of the first as fit in the answer."""
         return {"contents": await self._ask(Database.history_contents, given["records"], PART_BYTES)}
 
-    async def _wait_for_database(self) -> None:
+    async def _wait_for_database(self, timeout_s: float) -> None:
         """Wait until the log covers every change that a client can have seen on this node."""
         version = self._store.state.version
-        deadline = trio.current_time() + DATABASE_S
+        deadline = trio.current_time() + timeout_s
         while (await self._ask(Database.entries, ()))[0] < version:
             if trio.current_time() > deadline:
                 raise FileError("busy", "this node's disk has not taken the latest changes; try another node")
@@ -120,7 +118,7 @@ HISTORY_REQUESTS: Final = (
     Request("files_old_get", (_BELOW, Argument("version", NUMBER)), HistoryRequests.old_get, waits=True, for_root=True),
     Request(
         "files_history",
-        (Argument("time_ns", NUMBER), optional("after", NUMBER, 0)),
+        (Argument("time_ns", NUMBER), optional("after", NUMBER, 0), TIMEOUT),
         HistoryRequests.history,
         waits=True,
         for_root=True,

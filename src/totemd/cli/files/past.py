@@ -139,7 +139,7 @@ class PastTree:
         if entry.number not in self._contents:
             place = self._places[entry.number]
             wanted = self._recorded[place : place + CONTENTS_MAX]
-            contents = self._files.call(requests.history_contents(wanted))
+            contents = self._files.call(requests.history_contents(wanted), timeout_s=requests.HISTORY_S)
             self._contents = {one.number: data for one, data in zip(wanted, contents, strict=False)}
         data = self._contents[entry.number]
         if data is None:

@@ -18,7 +18,7 @@ from totemd.cli.files.paths import below, parent
 from totemd.cli.files.progress import Progress
 from totemd.cli.files.sources import Item, constant
 from totemd.cli.files.times import moment
-from totemd.cli.files.uploading import KINDS, Uploader
+from totemd.cli.files.uploading import KINDS, TIMEOUT_S, Uploader
 from totemd.client import FileEntry, Files
 from totemd.client.errors import Refused
 from totemd.client.files import HistoryGap
@@ -63,7 +63,7 @@ def restore(arguments: Namespace) -> int:
     if time_ns < time.time_ns() - KEPT_S * 10**9:
         raise CommandError(f"older versions are kept for {KEPT_S // 86400} days, and {at} is before that")
     with connected(arguments) as files:
-        files.barrier()
+        files.barrier(timeout_s=TIMEOUT_S)
         plan = _Plan(files, PastTree(files, path, time_ns), Progress(arguments))
         if not plan.wanted and not plan.problems:
             text = f"at {at} {printable(path)} was as it is now, or was not there, as far as this node knows"
