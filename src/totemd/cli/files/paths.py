@@ -2,6 +2,10 @@
 before any is installed."""
 
 from argparse import ArgumentParser, ArgumentTypeError
+from typing import Final
+
+MOUNTPOINT: Final = "/etc/totemd/shared"
+"""Where totemd-files-mount.service mounts the shared files."""
 
 
 def place(text: str) -> str:
