@@ -4,9 +4,6 @@ before any is installed."""
 from argparse import ArgumentParser, ArgumentTypeError
 from typing import Final
 
-ARRIVING: Final = ".arriving-"
-"""How the name of a directory begins in which something comes together that others shall see as a whole."""
-
 MOUNTPOINT: Final = "/etc/totemd/shared"
 """Where totemd-files-mount.service mounts the shared files."""
 
