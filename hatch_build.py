@@ -93,7 +93,7 @@ def compile_hot_modules(root: Path, into: Path, tools: Path) -> str:
     obstacle = last_line([*script, "--check"], environment)
     if not obstacle and find_spec("mypyc") is None:
         # With this Python's own pip, which the build environment hides, and its settings.
-        pip = [sys.executable, "-I", "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
+        pip = [sys.executable, "-I", "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile"]
         # Who has no way to an index should not wait long for that to be found.
         if last_line([*pip, "--retries=1", "--timeout=15", "--target", str(tools), *TOOLS], environment):
             return "pip cannot fetch mypy"

@@ -15,8 +15,10 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from importlib.metadata import distribution
+from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -57,6 +59,9 @@ EFFORT: Final = "1"
 
 COMPILER_KB: Final = 300_000
 """What one compiler may need."""
+
+SHARED_HEADER_MIN: Final = 10
+"""Headers are precompiled when at least this many sources start with them."""
 
 LICENSE: Final = "totemd/mypyc-LICENSE.txt"
 """Where the license of what mypyc adds to the libraries lies beside them."""
@@ -99,8 +104,9 @@ def compile_hot_modules(root: Path, into: Path) -> list[Path]:
         jobs = [(Path(source), extension) for extension in extensions for source in extension.sources]
         # The largest first, so that nobody is left with it at the end.
         jobs.sort(key=lambda job: job[0].stat().st_size, reverse=True)
+        commands = _compiler_commands(jobs, Path(scratch))
         with ThreadPoolExecutor(_workers()) as workers:
-            list(workers.map(_compile, *zip(*jobs, strict=True)))
+            list(workers.map(lambda command: _run(*command), commands))
             _copy_license(into / LICENSE)
             return sorted(workers.map(_link, extensions, [into] * len(extensions)))
 
@@ -166,12 +172,38 @@ def _object(source: Path) -> Path:
     return source.with_suffix(".o")
 
 
-def _compile(source: Path, extension: "Extension") -> None:
+def _compiler_commands(jobs: "list[tuple[Path, Extension]]", scratch: Path) -> list[list[str | Path]]:
+    """Return the command that compiles each source, after precompiling the headers that many sources start with.
+
+    Parsing those headers again for each of several hundred files would take a quarter of the compiler's time.
+    """
+    kinds = [(_compiler_for(extension), _leading_includes(source)) for source, extension in jobs]
+    options: dict[tuple[tuple[str, ...], str], list[str | Path]] = {}
+    for number, (kind, count) in enumerate(Counter(kinds).items()):
+        compiler, includes = kind
+        options[kind] = [*compiler]
+        if includes and count >= SHARED_HEADER_MIN:
+            header = scratch / f"shared{number}.h"
+            header.write_text(includes)
+            precompile = [*compiler, "-x", "c-header", str(header), "-o", f"{header}.gch"]
+            # A compiler without precompiled headers is only slower.
+            if subprocess.run(precompile, capture_output=True, check=False).returncode == 0:
+                options[kind] += ["-include", header]
+    sources = [source for source, _ in jobs]
+    return [[*options[kind], "-c", source, "-o", _object(source)] for kind, source in zip(kinds, sources, strict=True)]
+
+
+def _leading_includes(source: Path) -> str:
+    with source.open(encoding="utf-8") as lines:
+        return "".join(takewhile(lambda line: line.startswith("#include"), lines))
+
+
+def _compiler_for(extension: "Extension") -> tuple[str, ...]:
     wanted = [*shlex.split(sysconfig.get_config_var("CFLAGS")), *shlex.split(sysconfig.get_config_var("CCSHARED"))]
     wanted += [*extension.extra_compile_args, *(f"-I{directory}" for directory in extension.include_dirs)]
     # Last, so that it counts. Generated code needs no warnings.
     wanted += ["-w", *shlex.split(os.environ.get("CFLAGS", ""))]
-    _run(*c_compiler(), *wanted, "-c", source, "-o", _object(source))
+    return (*c_compiler(), *wanted)
 
 
 def _link(extension: "Extension", into: Path) -> Path:
