@@ -1,14 +1,14 @@
 """Who waits for the disk, so that nobody else has to: the kernel, or a thread."""
 
-import os
 from collections.abc import Callable
 from contextlib import suppress
 from queue import SimpleQueue
-from resource import RUSAGE_THREAD, getrusage
+from resource import getrusage
 from threading import Thread
 from typing import Final, TypeAlias
 
 from totemd.filestore.kernel_writes import KernelWrites
+from totemd.shell.portability import RUSAGE_THREAD, Wakeup
 
 Job: TypeAlias = Callable[[], int]
 
@@ -24,10 +24,12 @@ class Helper:
     """Does one thing at a time. `bell` can be read when that has come to its end, and then `end` has to be called."""
 
     def __init__(self) -> None:
-        self.bell = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._wakeup = Wakeup()
+        self.bell = self._wakeup.descriptor
         self._writes: KernelWrites | None = None
-        with suppress(OSError):
-            self._writes = KernelWrites(self.bell)
+        if self._wakeup.is_eventfd:
+            with suppress(OSError):
+                self._writes = KernelWrites(self.bell)
         self._is_kernels = False
         """Whether it is at work, and not the thread."""
         self._sleeps = 0
@@ -46,7 +48,7 @@ class Helper:
                 self._done = job()
             except BaseException as error:
                 self._done = error
-            os.eventfd_write(self.bell, 1)
+            self._wakeup.set()
 
     def begin(self, job: Job) -> None:
         """Have the thread do it."""
@@ -74,7 +76,7 @@ class Helper:
 
     def end(self) -> int:
         """What the job gave, or how many bytes were written; raises what it has raised."""
-        os.eventfd_read(self.bell)
+        self._wakeup.clear()
         if self._is_kernels and self._writes is not None:
             self._is_kernels = False
             return self._writes.end()
@@ -88,4 +90,4 @@ class Helper:
             self._writes.close()
         self._jobs.put(None)
         self._thread.join()
-        os.close(self.bell)
+        self._wakeup.close()

@@ -6,6 +6,8 @@ import platform
 from struct import Struct
 from typing import Final
 
+from totemd.shell.portability import RWF_DSYNC
+
 _CALLS: Final = {"x86_64": (206, 207, 208, 209), "aarch64": (0, 1, 4, 2)}
 """The numbers of io_setup, io_destroy, io_getevents and io_submit."""
 
@@ -51,7 +53,7 @@ class KernelWrites:
     def begin(self, file: int, address: int, size: int, place: int) -> bool:
         """Write what is in memory there. OSError, or False: it has not begun."""
         _CONTROL.pack_into(
-            self._control, 0, 0, 0, os.RWF_DSYNC, _PWRITE, 0, file, address, size, place, 0, _RINGS, self._bell
+            self._control, 0, 0, 0, RWF_DSYNC, _PWRITE, 0, file, address, size, place, 0, _RINGS, self._bell
         )
         return self._call(self._submit, self._context, _ONE, self._pointer) == 1
 

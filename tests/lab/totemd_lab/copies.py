@@ -38,6 +38,7 @@ SETTINGS: Final = ("PYTHON", "LANG", "LC_")
 REQUEST_MAX: Final = 1 << 17
 DESCRIPTORS_MAX: Final = 4096
 PR_SET_PDEATHSIG: Final = 1
+SYS_PIDFD_OPEN: Final = 434
 
 enabled = False
 
@@ -251,7 +252,7 @@ def _serve(channel: socket.socket) -> dict[str, Any] | None:
                     return request
                 for stream in streams:
                     os.close(stream)
-                handle = os.pidfd_open(pid)
+                handle = _pidfd_open(pid)
                 watched.register(handle, select.POLLIN)
                 copies[handle] = pid, end
                 channel.send(b"%d" % pid)
@@ -264,6 +265,14 @@ def _serve(channel: socket.socket) -> dict[str, Any] | None:
                 with suppress(BrokenPipeError):
                     os.write(end, b"%d" % os.waitstatus_to_exitcode(status))
                 os.close(end)
+
+
+def _pidfd_open(pid: int) -> int:
+    """Call the kernel directly: not every Python has `os.pidfd_open`."""
+    handle: int = ctypes.CDLL(None, use_errno=True).syscall(SYS_PIDFD_OPEN, pid, 0)
+    if handle < 0:
+        raise OSError(ctypes.get_errno(), "pidfd_open")
+    return handle
 
 
 def _become(request: dict[str, Any]) -> None:

@@ -1,0 +1,97 @@
+"""Features that a Python build, its C library or the kernel may lack, each with a fallback.
+
+CPython leaves out whatever the headers lacked when it was built: conda-forge's builds have no `os.memfd_create` and no
+`os.RWF_DSYNC`. Old kernels and seccomp filters refuse calls that Python does have. The optional names are
+listed in tests/lab/optional_features.py, and a test checks that other modules do not depend on them.
+"""
+
+import errno
+import mmap
+import os
+import resource
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+O_DIRECT: Final[int] = getattr(os, "O_DIRECT", 0)
+O_PATH: Final[int] = getattr(os, "O_PATH", os.O_RDONLY)
+
+# These numbers are part of the kernel's interface.
+MADV_HUGEPAGE: Final[int] = getattr(mmap, "MADV_HUGEPAGE", 14)
+RUSAGE_THREAD: Final[int] = getattr(resource, "RUSAGE_THREAD", 1)
+RWF_DSYNC: Final[int] = getattr(os, "RWF_DSYNC", 2)
+
+_UNSUPPORTED: Final = frozenset({errno.ENOSYS, errno.EOPNOTSUPP, errno.EPERM})
+"""Errors of a system call that the kernel lacks, or that a seccomp filter refuses."""
+
+_SHARED_MEMORY: Final = "/dev/shm"
+_ONE: Final = (1).to_bytes(8, sys.byteorder)
+
+
+def anonymous_file(name: str) -> int:
+    """Open an empty file that has no path, in memory if possible, and return its descriptor. Raises OSError."""
+    with suppress(AttributeError, OSError):
+        return os.memfd_create(name)
+    # Imported here: it would slow down every start.
+    import tempfile
+
+    directory = _SHARED_MEMORY if os.access(_SHARED_MEMORY, os.W_OK) else None
+    descriptor, path = tempfile.mkstemp(prefix=name, dir=directory)
+    os.unlink(path)
+    return descriptor
+
+
+def write_durably(descriptor: int, data: memoryview, offset: int) -> int:
+    """Write `data`, wait until it is on the disk, and return the number of bytes written. Raises OSError."""
+    try:
+        return os.pwritev(descriptor, [data], offset, RWF_DSYNC)
+    except (AttributeError, NotImplementedError):
+        pass
+    except OSError as error:
+        if error.errno not in _UNSUPPORTED:
+            raise
+    written = os.pwrite(descriptor, data, offset)
+    os.fdatasync(descriptor)
+    return written
+
+
+def set_attribute(file: Path | int, name: str, value: bytes) -> None:
+    """Set an extended attribute. Raises OSError, as for a file system without them if Python has no such call."""
+    if not hasattr(os, "setxattr"):
+        raise OSError(errno.EOPNOTSUPP, "this Python cannot set extended attributes")
+    os.setxattr(file, name, value)
+
+
+class Wakeup:
+    """A descriptor that becomes readable on request: an eventfd, or else a pipe."""
+
+    def __init__(self) -> None:
+        try:
+            self.descriptor = self._writing = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        except (AttributeError, OSError):
+            self.descriptor, self._writing = os.pipe()
+            os.set_blocking(self.descriptor, False)
+            os.set_blocking(self._writing, False)
+
+    @property
+    def is_eventfd(self) -> bool:
+        """Whether the kernel can signal it, too."""
+        return self.descriptor == self._writing
+
+    def set(self) -> None:
+        """Make the descriptor readable. Any thread may call this."""
+        try:
+            os.write(self._writing, _ONE)
+        except BlockingIOError:
+            # A full pipe is readable already.
+            return
+
+    def clear(self) -> None:
+        """Undo all calls of `set`. Raises BlockingIOError if there was none."""
+        os.read(self.descriptor, 8 if self.is_eventfd else 1 << 20)
+
+    def close(self) -> None:
+        """Release the descriptors."""
+        for descriptor in {self.descriptor, self._writing}:
+            os.close(descriptor)
