@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from ctypes import addressof, c_char
 from functools import partial
-from mmap import MADV_HUGEPAGE, MAP_PRIVATE, mmap
+from mmap import MAP_PRIVATE, mmap
 from pathlib import Path
 from shutil import disk_usage
 from struct import Struct
@@ -22,6 +22,7 @@ from totemd.files.effects import Cause
 from totemd.filestore.helper import Helper
 from totemd.packed import packed_up_to_bytes
 from totemd.record import record
+from totemd.shell.portability import MADV_HUGEPAGE, O_DIRECT, write_durably
 
 BLOCK_BYTES: Final = 4096
 """Each batch begins with a block: so nothing is written again that is needed, and the kernel has no part in it."""
@@ -126,7 +127,7 @@ class Journal:
                 return
             for number, file in enumerate(self._files):
                 for place in range(_whole(self._sizes[number], BLOCK_BYTES), PART_BYTES, _USUAL_BYTES):
-                    os.pwritev(file, [self._memory[: PART_BYTES - place]], place)
+                    os.pwrite(file, self._memory[: PART_BYTES - place], place)
                 os.fdatasync(file)
                 self._sizes[number] = os.fstat(file).st_size
 
@@ -170,7 +171,7 @@ class Journal:
         return self._write(memory, size)
 
     def _write(self, memory: memoryview, size: int) -> int:
-        return os.pwritev(self._files[self._present], [memory[:size]], self._place, os.RWF_DSYNC)
+        return write_durably(self._files[self._present], memory[:size], self._place)
 
     def end(self) -> None:
         """What `begin` has begun is on the disk."""
@@ -200,7 +201,7 @@ def _in_one_piece(size: int) -> memoryview:
 def _opened(path: Path) -> int:
     flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
     try:
-        return os.open(path, flags | os.O_DIRECT, 0o600)
+        return os.open(path, flags | O_DIRECT, 0o600)
     except OSError:
         # Some file systems have no such thing.
         return os.open(path, flags, 0o600)
