@@ -268,7 +268,7 @@ def test_machine_without_memory_files_is_a_plain_error(monkeypatch: pytest.Monke
     def refuse(name: str) -> int:
         raise OSError(38, "Function not implemented")
 
-    monkeypatch.setattr(os, "memfd_create", refuse)
+    monkeypatch.setattr(qb_memory, "anonymous_file", refuse)
     with pytest.raises(MachineError, match="Function not implemented"):
         check_machine()
 

@@ -644,6 +644,12 @@ def main(argv: Sequence[str] | None = None) -> int:
         # Whoever read our output has seen enough; Python would complain once more when it flushes at exit.
         settle_output()
         return EXIT_PIPE_CLOSED
+    except ModuleNotFoundError as error:
+        if error.name not in sys.stdlib_module_names:
+            raise
+        text = f"this command needs Python's optional module {error.name}: install totemd with a Python that has it"
+        tell_failure(text, EXIT_ERROR, as_json=as_json, also_as_result="cluster" in words)
+        return EXIT_ERROR
     except OSError as error:
         tell_failure(trouble(error), EXIT_ERROR, as_json=as_json, also_as_result="cluster" in words)
         settle_output()

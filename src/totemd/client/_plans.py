@@ -74,9 +74,13 @@ def locks() -> Plan[tuple[HeldLock, ...]]:
     return tuple(found)
 
 
+_CLOCK_BOOTTIME = getattr(time, "CLOCK_BOOTTIME", 7)
+"""Python builds may lack the name; the number is part of the kernel's interface."""
+
+
 def clock() -> float:
     """Seconds that go on while the machine sleeps, as they do for the others."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
+    return time.clock_gettime(_CLOCK_BOOTTIME)
 
 
 class Lease:

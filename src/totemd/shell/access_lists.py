@@ -3,10 +3,11 @@
 A list is an extended attribute, a version and entries sorted by tag, in little endian on every machine.
 """
 
-import os
 from pathlib import Path
 from struct import Struct
 from typing import Final
+
+from totemd.shell.portability import set_attribute
 
 READ: Final = 4
 WRITE: Final = 2
@@ -28,4 +29,4 @@ def let_in(what: Path | int, uid: int, permissions: int) -> None:
         (_MASK, permissions, _NOBODY),
         (_OTHERS, 0, _NOBODY),
     ]
-    os.setxattr(what, ATTRIBUTE, _VERSION.pack(2) + b"".join(_ENTRY.pack(*entry) for entry in entries))
+    set_attribute(what, ATTRIBUTE, _VERSION.pack(2) + b"".join(_ENTRY.pack(*entry) for entry in entries))

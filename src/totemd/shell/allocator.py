@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import Final
 
 from totemd.limits import MESSAGE_SIZE_MAX
+from totemd.shell.portability import MADV_HUGEPAGE
 
 LARGE_BYTES: Final = 2 * MESSAGE_SIZE_MAX
 """Smaller buffers may lie where others lay before."""
@@ -46,6 +47,6 @@ def reserve_huge_pages(size: int) -> None:
             blocks.append(library.malloc(MESSAGE_SIZE_MAX))
         library.mallopt(_TOP_PAD, _USUAL_PAD_BYTES)
         begin -= begin % mmap.PAGESIZE
-        library.madvise(ctypes.c_size_t(begin), ctypes.c_size_t(library.sbrk(0) - begin), mmap.MADV_HUGEPAGE)
+        library.madvise(ctypes.c_size_t(begin), ctypes.c_size_t(library.sbrk(0) - begin), MADV_HUGEPAGE)
         for block in blocks:
             library.free(ctypes.c_size_t(block))

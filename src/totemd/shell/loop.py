@@ -6,13 +6,14 @@ task being woken; as soon as trio has something to do (its epoll is readable, a 
 was handled) it gets its turn. With no limit but the next deadline on the sleep an idle daemon stays asleep.
 """
 
-import os
 import select
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, Protocol
 
 import trio
+
+from totemd.shell.portability import Wakeup
 
 BLIND_S: Final = 0.005
 """How long trio may have to wait where its epoll cannot be found."""
@@ -37,16 +38,17 @@ class Loop(trio.abc.Instrument):
         """`epoll` is the driver's."""
         self._driver = driver
         self._epoll = epoll
-        self._bell = -1
+        self._wakeup: Wakeup
+        """Open while `run` runs."""
         self._failure: BaseException | None = None
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled. What a handler raises is raised here."""
-        self._bell = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._wakeup = Wakeup()
         try:
             async with trio.open_nursery() as nursery:
                 await nursery.start(self._answer_bell)
-                self._driver.trio_descriptor = watching_epoll(self._bell)
+                self._driver.trio_descriptor = watching_epoll(self._wakeup.descriptor)
                 if self._driver.trio_descriptor >= 0:
                     self._epoll.register(self._driver.trio_descriptor, select.EPOLLIN)
                 trio.lowlevel.add_instrument(self)
@@ -59,13 +61,13 @@ class Loop(trio.abc.Instrument):
             trio.lowlevel.remove_instrument(self)
         if self._driver.trio_descriptor >= 0:
             self._epoll.unregister(self._driver.trio_descriptor)
-        os.close(self._bell)
+        self._wakeup.close()
 
     async def _answer_bell(self, task_status: trio.TaskStatus[None]) -> None:
         task_status.started()
         while True:
-            await trio.lowlevel.wait_readable(self._bell)
-            os.eventfd_read(self._bell)
+            await trio.lowlevel.wait_readable(self._wakeup.descriptor)
+            self._wakeup.clear()
             if self._failure is not None:
                 raise self._failure
 
@@ -86,11 +88,11 @@ class Loop(trio.abc.Instrument):
             if timeout > 0:
                 # Else trio would begin to sleep now, also if its epoll was readable: a socket that had room may have
                 # been filled since.
-                os.eventfd_write(self._bell, 1)
+                self._wakeup.set()
         except BaseException as error:
             # trio would log it and go on without us.
             self._failure = error
-            os.eventfd_write(self._bell, 1)
+            self._wakeup.set()
 
 
 def watching_epoll(descriptor: int) -> int:

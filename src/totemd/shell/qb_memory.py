@@ -29,6 +29,7 @@ from totemd.ipc.ports import Credentials
 from totemd.qb import ring
 from totemd.qb.ring import RingReader, RingWriter
 from totemd.shell.access_lists import ENTER, READ, WRITE, let_in
+from totemd.shell.portability import anonymous_file
 
 DIRECTORY: Final = Path("/dev/shm")
 DIRECTORY_PREFIX: Final = "qb-"
@@ -197,7 +198,7 @@ def check_machine() -> None:
 
 def _try_semaphore() -> None:
     with ExitStack() as opened:
-        descriptor = os.memfd_create("totemd-semaphore")
+        descriptor = anonymous_file("totemd-semaphore")
         opened.callback(os.close, descriptor)
         os.ftruncate(descriptor, ring.HEADER_SIZE)
         os.pwrite(descriptor, new_semaphore(5), ring.SEMAPHORE)

@@ -19,10 +19,13 @@ def raise_priority(settings: SystemSettings) -> str | None:
     """Become a round-robin real-time process if the configuration wants it. Gives why not, None if all is as wanted."""
     if not settings.sched_rr:
         return _be_nice(settings.nice)
-    priority = os.sched_get_priority_max(os.SCHED_RR)
     try:
+        priority = os.sched_get_priority_max(os.SCHED_RR)
         # Not for children, should there ever be one.
         os.sched_setscheduler(0, os.SCHED_RR | os.SCHED_RESET_ON_FORK, os.sched_param(priority))
+    except AttributeError:
+        _be_nice(NICE_BEST)
+        return "no real-time scheduling (this Python lacks it): on a busy machine the token may be late"
     except OSError as error:
         _be_nice(NICE_BEST)
         return (
@@ -35,8 +38,12 @@ def raise_priority(settings: SystemSettings) -> str | None:
 def at_this_priority(action: Callable[[Argument], None]) -> Callable[[Argument], None]:
     """`action` for another thread, which runs it at this thread's priority: the ring waits for it. A thread begins at
     the ordinary one, and is to go on at that."""
-    policy, parameters = os.sched_getscheduler(0), os.sched_getparam(0)
-    if policy & ~os.SCHED_RESET_ON_FORK != os.SCHED_RR:
+    try:
+        policy, parameters = os.sched_getscheduler(0), os.sched_getparam(0)
+        if policy & ~os.SCHED_RESET_ON_FORK != os.SCHED_RR:
+            return action
+    except (AttributeError, OSError):
+        # Optional in Python builds, and musl refuses these calls.
         return action
 
     def run(argument: Argument) -> None:

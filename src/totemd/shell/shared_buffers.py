@@ -14,6 +14,7 @@ from typing import Final
 from totemd.errors import Code, ServiceError
 from totemd.ipc.ports import Credentials
 from totemd.limits import MESSAGE_SIZE_MAX
+from totemd.shell.portability import O_PATH
 
 DIRECTORY: Final = "/dev/shm"
 PREFIX: Final = b"corosync_zerocopy-"
@@ -41,7 +42,7 @@ class FileBuffers:
         if size_bytes > SIZE_MAX:
             raise ServiceError(Code.INVALID_PARAM, f"a buffer has at most {SIZE_MAX} bytes, not {size_bytes}")
         try:
-            directory = os.open(self._directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+            directory = os.open(self._directory, O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
         except OSError as error:
             raise _refusal(error) from None
         try:

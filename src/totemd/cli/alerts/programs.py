@@ -17,6 +17,7 @@ import trio
 
 from totemd.errors import OperatorError, printable
 from totemd.record import record
+from totemd.shell.portability import anonymous_file
 
 DIRECTORY: Final = Path("/etc/totemd/alerts.d")
 
@@ -130,7 +131,7 @@ async def _run(program: Program, document: bytes) -> Outcome:
     begun = trio.current_time()
     output = bytearray()
     # Not a pipe: a program need not read what it is told.
-    told = os.memfd_create("alert")
+    told = anonymous_file("alert")
     try:
         os.write(told, document)
         os.lseek(told, 0, os.SEEK_SET)
