@@ -45,6 +45,10 @@ def test_only_what_is_urgent_enough_is_written(log_file: Path, least: str) -> No
     assert [line.split()[0] for line in lines] == wanted
 
 
+def test_debug_overrides_the_levels(log_file: Path) -> None:
+    assert len(written(log_file, each_level, logfile_level="err", debug=True)) == len(LEVELS)
+
+
 def test_a_log_file_that_was_moved_away_is_opened_anew(log_file: Path) -> None:
     rotated = log_file.with_name("log.1")
 

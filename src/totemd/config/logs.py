@@ -49,6 +49,7 @@ def read_logging(document: Document) -> LoggingSettings:
         timestamp=logging.text("timestamp") != "off",
         subsystems=tuple(subsystems),
         places=tuple(places),
+        debug=logging.text("debug") in ("on", "trace"),
     )
 
 

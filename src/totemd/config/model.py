@@ -254,6 +254,8 @@ class LoggingSettings:
     """Of subsystems, by upper-cased name, whose lines go elsewhere."""
     logfile_level: str = "info"
     """The same as `level` for the log file, which has a priority of its own."""
+    debug: bool = False
+    """Write debug lines, whatever `level` and `logfile_level` say."""
 
 
 @record

@@ -59,7 +59,7 @@ from totemd.services.links import Network, OneLink
 from totemd.services.pauses import PAUSE_FUNCTION, Pauses
 from totemd.services.quorum import Quorum, QuorumView
 from totemd.services.readmissions import READMIT_FUNCTION, Readmissions
-from totemd.services.votequorum.service import VoteQuorum
+from totemd.services.votequorum.service import EV_TRACKING_FILE, VoteQuorum, encode_ev_tracking
 from totemd.sync.api import Synchronizable
 from totemd.sync.engine import SyncEngine
 from totemd.totem.api import MembershipKind, RingMembership
@@ -88,6 +88,13 @@ SBD_GROUP = b"sbd:cluster\0"
 _NOTHING_STORED: Mapping[str, bytes] = {}
 
 
+def _with_tracked_votes(load: Load, votes: int | None) -> Load:
+    if votes is None:
+        return load
+    stored = encode_ev_tracking(votes)
+    return lambda name: stored if name == EV_TRACKING_FILE else load(name)
+
+
 class Node:
     """All of one node's state. `now` is always the caller's clock: seconds, never going back."""
 
@@ -108,6 +115,7 @@ class Node:
         open_box: "OpenBox | None" = None,
         ring_seq_margin: int = RING_SEQ_MARGIN,
         boot: str | None = None,
+        tracked_expected_votes: int | None = None,
     ) -> None:
         """`stored_ring_seq` is what the last life persisted, as are the services' files: `load_file` gives them by
         name, while the node is made. `incarnation` is a word that no other life has; `own_uid` is the daemon's user,
@@ -117,7 +125,8 @@ class Node:
         has the files of the replicated configuration's state, "committed" at least, whose text `configuration` is
         (BadPacket: they are damaged); `open_box` gives the key ring in this node's box of a change. Ring numbers are
         stored `ring_seq_margin` ahead of their use. With `boot`, a word that is new whenever the machine has started,
-        the node takes part in the cluster's history."""
+        the node takes part in the cluster's history. `tracked_expected_votes`, if given, replaces the stored value of
+        expected_votes_tracking."""
         self.configuration = configuration
         self.nodeid: NodeId = configuration.local.nodeid
         self.now = now
@@ -125,7 +134,7 @@ class Node:
         self.incarnation = incarnation
         self.emit = emit
         self.timers = Timers()
-        self.files = Files(load_file, emit)
+        self.files = Files(_with_tracked_votes(load_file, tracked_expected_votes), emit)
         self.gate = Gate(self.nodeid, configuration)
         self.unlisted_peers = UnlistedPeers(self)
         self.synchronizing = True
@@ -576,6 +585,11 @@ class Node:
         return self.groups.multicast(SERVICE_GROUP, message, after_sync=True)
 
     @property
+    def nodelist(self) -> tuple[NodeId, ...]:
+        """The configured nodes, in the file's order."""
+        return tuple(node.nodeid for node in self.configuration.nodes)
+
+    @property
     def netmtu_bytes(self) -> int:
         """What a packet of the ring may have: less than the file's netmtu if it is sealed."""
         return self.ring.core.parameters.netmtu_bytes
@@ -679,6 +693,10 @@ class Node:
             return False
         self.traffic.received(ServiceId.CPG, CpgFunction.MCAST, len(bodies))
         return True
+
+    def configuration_changed(self, change: RingMembership) -> None:
+        """The first release's name for `membership_changed`."""
+        self.membership_changed(change)
 
     def membership_changed(self, change: RingMembership) -> None:
         self.synchronizing = True

@@ -51,9 +51,10 @@ class Logger:
         """Take (new) settings. The thread opens the log file before the next line; one that cannot be opened is
         reported in the other logs and done without."""
         self._settings = settings
-        self._least = _priorities(settings.level, settings.logfile_level)
+        levels = ("debug", "debug") if settings.debug else (settings.level, settings.logfile_level)
+        self._least = _priorities(*levels)
         self._places = dict(settings.places)
-        self._by_subsystem = {name: _priorities(*levels) for name, *levels in settings.subsystems}
+        self._by_subsystem = {name: _priorities(*own) for name, *own in settings.subsystems}
 
     def reopen(self) -> None:
         """Have the thread close the log file and open it anew; what it writes next is in the new one."""

@@ -3,4 +3,8 @@
 from totemd.services.changes.api import Environment, Outcome, OutcomeDone
 from totemd.services.changes.service import ReplicatedConfiguration
 
-__all__ = ["Environment", "Outcome", "OutcomeDone", "ReplicatedConfiguration"]
+# The first release's names.
+Changes = ReplicatedConfiguration
+Surroundings = Environment
+
+__all__ = ["Changes", "Environment", "Outcome", "OutcomeDone", "ReplicatedConfiguration", "Surroundings"]

@@ -230,6 +230,10 @@ class ReplicatedConfiguration:
 
     # --- the ring
 
+    def configuration_changed(self, change: RingMembership) -> None:
+        """The first release's name for `membership_changed`."""
+        self.membership_changed(change)
+
     def membership_changed(self, change: RingMembership) -> None:
         """Nothing: synchronization brings the members."""
 

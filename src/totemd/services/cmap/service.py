@@ -45,7 +45,7 @@ class Cmap:
     name: ClassVar[str] = "cmap"
     message_kinds: ClassVar[int] = 1
 
-    def __init__(self, host: Host, addresses_of: Callable[[NodeId], Sequence[str]]) -> None:
+    def __init__(self, host: Host, addresses_of: Callable[[NodeId], Sequence[str] | str | None]) -> None:
         self._host = host
         self._addresses_of = addresses_of
         self._store = Store()
@@ -261,6 +261,10 @@ class Cmap:
             self._versions[sender] = version
         self.publish(f"runtime.members.{sender}.config_version", CmapEntry(CmapType.U64, version))
 
+    def configuration_changed(self, change: RingMembership) -> None:
+        """The first release's name for `membership_changed`."""
+        self.membership_changed(change)
+
     def membership_changed(self, change: RingMembership) -> None:
         """Keep runtime.members up to date: who left, who joined, and how often."""
         for nodeid in change.left:
@@ -273,8 +277,11 @@ class Cmap:
 
     def _publish_joined(self, nodeid: NodeId) -> None:
         prefix = f"runtime.members.{nodeid}"
+        found = self._addresses_of(nodeid)
+        # The first release took a function that returns one address or None.
+        addresses = (found,) if isinstance(found, str) else found or ()
         # Counted, whatever the links' numbers; the blank that corosync writes between them is behind the last one too.
-        text = "".join(f"r({count}) ip({address}) " for count, address in enumerate(self._addresses_of(nodeid)))
+        text = "".join(f"r({count}) ip({address}) " for count, address in enumerate(addresses))
         if text:
             self.publish(f"{prefix}.ip", CmapEntry(CmapType.STRING, text))
         count = self._store.find(f"{prefix}.join_count")

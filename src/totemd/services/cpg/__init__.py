@@ -15,6 +15,9 @@ from totemd.services.cpg.run import CpgRun, McastHead
 from totemd.services.cpg.service import Cpg
 from totemd.wire.cpg import CpgFragment, CpgReason
 
+TotemConfigurationChanged = TotemMembershipChanged
+"""The first release's name."""
+
 __all__ = [
     "Cpg",
     "CpgChange",
@@ -29,5 +32,6 @@ __all__ = [
     "CpgWhispered",
     "EndpointState",
     "McastHead",
+    "TotemConfigurationChanged",
     "TotemMembershipChanged",
 ]

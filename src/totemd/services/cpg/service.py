@@ -432,6 +432,10 @@ class Cpg:
 
     # synchronization
 
+    def configuration_changed(self, change: RingMembership) -> None:
+        """The first release's name for `membership_changed`."""
+        self.membership_changed(change)
+
     def membership_changed(self, change: RingMembership) -> None:
         """Nothing yet: memberships follow when synchronization has completed."""
 
