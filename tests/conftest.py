@@ -2,13 +2,13 @@
 
 import gc
 import os
-import signal
 import sys
 from typing import Any
 
 import pytest
 from hypothesis import settings
 
+import inherited
 import lanes
 from totemd_lab import copies
 
@@ -25,12 +25,14 @@ sys.dont_write_bytecode = False
 # every simulated world: a quarter of the time went there.
 gc.set_threshold(50_000)
 
-# A shell that starts us in the background has us ignore Ctrl-C, and so would programs that tests start and interrupt.
-if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
-    signal.signal(signal.SIGINT, signal.default_int_handler)
-
 COPYING = ("tests/integration/test_copies.py", "tests/integration/test_managed_configuration.py")
 """Tests that start totemd's programs as copies (tests/lab/totemd_lab/copies.py). Others also test how they start."""
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _ordinary_process() -> None:
+    """Do not let the tests depend on how pytest was started."""
+    inherited.reset()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -596,14 +596,13 @@ def without_rights(directory: Path, module: str, *words: str) -> "subprocess.Com
     private = directory / "private"
     (private / "state").mkdir(parents=True)
     private.chmod(0o700)
-    # Imported before: somebody else may not be able to read where Python is.
     program = f"""
-import os, sys
-import {module} as command, totemd.cli.cluster.create, totemd.cli.cluster.separate, totemd.shell.daemon, grp
-os.setgroups([])
-os.setresgid(65534, 65534, 65534)
-os.setresuid(65534, 65534, 65534)
-sys.exit(command.main(sys.argv[1:]))
+import sys
+sys.path.append({str(Path(__file__).parents[1] / "lab")!r})
+from totemd_lab.unprivileged import acting_as
+with acting_as(65534):
+    import {module} as command
+    sys.exit(command.main(sys.argv[1:]))
 """
     return subprocess.run(
         [sys.executable, "-c", program, *(word.format(private=private) for word in words)],

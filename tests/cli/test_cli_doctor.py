@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 from argparse import Namespace
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -30,6 +31,7 @@ from totemd.config import load
 from totemd.config.model import Configuration
 from totemd.ids import RingId
 from totemd.shell.addresses import IFF_UP, Interface
+from totemd_lab.unprivileged import acting_as
 
 NODES = {1: "192.0.2.1", 2: "192.0.2.2"}
 FULL_BYTES = 1455
@@ -380,12 +382,8 @@ def test_ports_that_somebody_else_uses(free: bool, verdict: str, monkeypatch: py
 
 def test_ports_of_a_daemon_that_does_not_answer_this_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "closed").mkdir(0o000)
-    user = os.geteuid()
-    os.seteuid(user or NOBODY)
-    try:
+    with nullcontext() if os.geteuid() else acting_as(NOBODY):
         told = cluster_doctor.ask_daemon(Namespace(socket=str(tmp_path / "closed" / "socket")))
-    finally:
-        os.seteuid(user)
     assert (told.status, told.refused) == (None, True), told.reason
     monkeypatch.setattr(doctor_checks, "port_is_free", lambda address, port: False)
     assert verdicts(list(doctor_checks.check_ports(configuration(), None, refused=True)))["ports"] == "unknown"

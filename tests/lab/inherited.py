@@ -1,0 +1,20 @@
+"""Process state that pytest inherits from whoever starts it, and would pass on to the programs under test."""
+
+import os
+import signal
+
+IGNORED_BY_PYTHON = {signal.SIGPIPE, signal.SIGXFSZ}
+"""`subprocess` restores these in its children."""
+
+
+def reset() -> None:
+    """Stop ignoring and blocking signals, and set the usual umask.
+
+    nohup ignores SIGHUP, and a shell's background job ignores SIGINT and SIGQUIT. A handler that does nothing keeps
+    this process as safe as before, but is not inherited by the programs that it starts.
+    """
+    for number in signal.valid_signals() - IGNORED_BY_PYTHON:
+        if signal.getsignal(number) is signal.SIG_IGN:
+            signal.signal(number, signal.default_int_handler if number == signal.SIGINT else lambda *_: None)
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+    os.umask(0o022)
