@@ -68,13 +68,15 @@ def edited(machine: Machine) -> Path:
 def restart(machine: Machine, among: list[Machine], installed: Installed) -> None:
     """As an upgrade does it: on the node's own files, while the others go on."""
     others = [other for other in among if other is not machine]
-    kept = (machine.state / "identity").read_bytes(), machine.key.read_bytes()
+    identity, keys = (machine.state / "identity").read_bytes(), machine.key.read_bytes()
     machine.stop()
     left(others)
     machine.python = installed.python
     machine.start()
     agreed(among)
-    assert ((machine.state / "identity").read_bytes(), machine.key.read_bytes()) == kept
+    assert (machine.state / "identity").read_bytes() == identity
+    # Some seconds after a rotation the daemon retires the old key and rewrites the file. That may have been now.
+    assert machine.key.read_bytes() in (keys, KeyRing.parse(keys).settled().to_bytes())
 
 
 def left(others: list[Machine]) -> None:
