@@ -12,7 +12,7 @@ SEED ?=
 CHAOS_ARGS ?=
 BENCH_ARGS ?=
 
-.PHONY: help demo test quick lint compiled bench fuzz chaos man pages install deb image image-test clean
+.PHONY: help demo test test-bytecode quick lint compiled bench fuzz chaos man pages install deb image image-test clean FORCE
 
 help:
 	@echo "make demo    three daemons on this machine: one order, a crash, quorum lost and healed (no root)"
@@ -49,8 +49,12 @@ lint: $(VENV)/installed
 quick: lint
 	$(BIN)/pytest -n 2 --quick -q $(PYTEST_ARGS)
 
+# Writes the tests' bytecode once, while the C compiler runs. Otherwise all workers would compile the same files.
+test-bytecode: $(VENV)/installed
+	$(BIN)/pytest --collect-only -qq >/dev/null || true
+
 # Daemons are those that people get; whatever else is tested is the source.
-test: lint .venv-compiled/installed
+test: .venv-compiled/installed lint test-bytecode
 	TOTEMD_LAB_PYTHON=$(CURDIR)/.venv-compiled/bin/python $(BIN)/pytest -n $(WORKERS) $(PYTEST_ARGS)
 
 $(VENV)/fuzz-installed: $(VENV)/installed
@@ -68,8 +72,18 @@ $(VENV)/bench-installed: $(VENV)/installed
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable ".[bench]"
 	touch $@
 
+# Everything that goes into the wheel or builds it, except README.md, which is only its description.
+SHIPPED := pyproject.toml hatch_build.py LICENSE src protocol/totemd_protocol examples \
+	$(addprefix packaging/,compiling.py manuals.py systemd sysusers.d tmpfiles.d sysctl.d monitoring alerts)
+
+# Names and checksums, replaced only when they differ: modification times do not show that a file was deleted.
+.venv-compiled/sources: FORCE
+	@mkdir -p $(@D)
+	@find $(SHIPPED) -name __pycache__ -prune -o -type f -exec sha256sum {} + | LC_ALL=C sort >$@.new
+	@if cmp -s $@.new $@; then rm $@.new; else mv $@.new $@; fi
+
 # What people install has an environment of its own, so that no stale library stands beside the source.
-.venv-compiled/installed: pyproject.toml hatch_build.py packaging/compiling.py $(shell find src -name '*.py')
+.venv-compiled/installed: .venv-compiled/sources
 	test -x .venv-compiled/bin/python || $(PYTHON) -m venv .venv-compiled
 	.venv-compiled/bin/python -m pip install --quiet --disable-pip-version-check ".[web]"
 	touch $@

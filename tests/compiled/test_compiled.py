@@ -1,6 +1,7 @@
 """The compiled form does what the plain one does: in the virtual world, the same to the byte."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -14,6 +15,7 @@ from totemd_lab.places import PYTHON
 from totemd_lab.requirements import refuse
 
 ROOT = Path(__file__).parents[2]
+GENERATED = r"\.dist-info/|/man8/|/__pycache__/"
 
 PLAY = """
 import gc
@@ -121,6 +123,16 @@ def test_who_wants_plain_python_gets_it(tmp_path: Path) -> None:
     done = build_wheel(tmp_path, TOTEMD_COMPILE="0")
     assert done.returncode == 0, done.stderr
     assert version(tmp_path / "unpacked") == f"totemctl {__version__} (plain Python)\n"
+    assert unwatched(tmp_path / "unpacked") == [], "add their sources to SHIPPED in the Makefile"
+
+
+def unwatched(wheel: Path) -> list[Path]:
+    """List the files of an unpacked wheel whose change would not make `make test` rebuild it."""
+    ask = ["make", "--silent", "--no-print-directory", "--eval", "list: ; @find $(SHIPPED) -type f", "list"]
+    names = subprocess.run(ask, cwd=ROOT, capture_output=True, text=True, check=True).stdout.splitlines()
+    watched = {(ROOT / name).read_bytes() for name in names if "__pycache__" not in name}
+    copied = [file for file in wheel.rglob("*") if file.is_file() and not re.search(GENERATED, str(file))]
+    return [file for file in copied if file.read_bytes() not in watched]
 
 
 def require_compiled() -> None:
