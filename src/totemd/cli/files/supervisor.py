@@ -185,7 +185,7 @@ class Supervisor:
 
 
 def _now() -> float:
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
+    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", 7))
 
 
 def main() -> int:
