@@ -247,6 +247,19 @@ def test_all_links_are_used_while_the_ring_misses_something(mode):
     assert len(used(node)) == (3 if mode is LinkMode.ACTIVE else 1)
 
 
+@pytest.mark.parametrize(
+    ("kind", "on_one_link"), [(PacketType.ORF_TOKEN, 1), (PacketType.COMMIT_TOKEN, 1), (PacketType.TOKEN_LOAN, 2)]
+)
+def test_a_token_that_stays_unanswered_goes_over_all_links(kind, on_one_link):
+    node = Network(2, links=2).nodes[1]
+    token = packet(b"", kind)
+    for _ in range(on_one_link):
+        node.say(token, 2)
+        assert used(node) == [0]
+    node.say(token, 2)
+    assert used(node) == [0, 1]
+
+
 def test_all_links_are_tried_when_none_is_up():
     network = Network(2, links=2, start=False)
     assert used(network.nodes[1]) == [0, 1]

@@ -15,7 +15,7 @@ LOCAL = NetworkPath(delay_s=0.0005, jitter=0.6)
 class World(simulated.World):
     """`totem` and `quorum` are lines of those sections. What the simulator notes as a violation is an error here."""
 
-    def __init__(self, count, seed=0, *, totem=(), quorum=(), path=LOCAL, one_socket=False, history=False):
+    def __init__(self, count, seed=0, *, totem=(), quorum=(), path=LOCAL, one_socket=False, history=False, links=0):
         totem = (("token", "300"), *totem)
         schedule = Schedule(
             seed,
@@ -28,6 +28,7 @@ class World(simulated.World):
             NEVER_S,
             one_socket=int(one_socket),
             history=int(history),
+            links=links,
         )
         super().__init__(schedule)
 

@@ -15,6 +15,10 @@ from totemd.wire.packets import PacketType
 DOUBT_S: Final = 0.5
 """How long after the ring has missed something all links are used."""
 
+LOAN_POLLS: Final = 1
+"""Retransmissions of a token loan that are no sign of loss. A borrower acknowledges only a duplicate, so a healthy ring
+repeats a loan once whenever the borrower has nothing to send."""
+
 _TYPE: Final = 3
 _FLAGS: Final = 4
 _TOKENS: Final = (PacketType.ORF_TOKEN, PacketType.COMMIT_TOKEN, PacketType.TOKEN_LOAN)
@@ -32,6 +36,8 @@ class Watch:
         self._links: list[Link] = []
         self._all_until = -inf
         self._last_token = b""
+        self._retransmits = 0
+        """Of `_last_token`."""
 
     @property
     def misses_something(self) -> bool:
@@ -50,10 +56,10 @@ class Watch:
             if kind == PacketType.HEARTBEAT and packet[_FLAGS] & STALLED:
                 self._doubt(now)
         elif kind in _TOKENS:
-            if packet is self._last_token:
-                # It is sent again, for it did not come back.
-                self._doubt(now)
+            self._retransmits = self._retransmits + 1 if packet is self._last_token else 0
             self._last_token = packet
+            if self._retransmits > (LOAN_POLLS if kind == PacketType.TOKEN_LOAN else 0):
+                self._doubt(now)
 
     def _doubt(self, now: float) -> None:
         if now >= self._all_until:
