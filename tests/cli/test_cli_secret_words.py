@@ -38,6 +38,18 @@ def test_standard_input_is_read_if_it_is_no_terminal() -> None:
             assert process.communicate("totemd1-AAAA\n", timeout=30)[0].split() == ["totemd1-AAAA"]
 
 
+def test_a_pipe_is_read_only_as_far_as_the_secret() -> None:
+    """The command at the other end may wait for this one, and keep the pipe open."""
+    ticket = World().issue()
+    code = "from totemd.cluster.ticket import parse_ticket as p\nprint(p(secret_word('-', 'Ticket', 4096, p)).ident)"
+    with started(code) as process:
+        assert process.stdin is not None
+        assert process.stdout is not None
+        print("Leave this running.", ticket.to_text(), sep="\n", file=process.stdin, flush=True)
+        assert process.wait(30) == 0
+        assert process.stdout.read().strip() == ticket.ident
+
+
 @pytest.mark.parametrize("words", [("join",), ("adopt", "-")])
 def test_what_is_no_text_is_no_secret(tmp_path: Path, words: tuple[str, ...]) -> None:
     """The wrong file behind `<`."""

@@ -208,10 +208,11 @@ def test_what_is_chosen_is_run_with_the_rights_of_who_logged_in(page, session, d
     daemon.on("reload", {})
     assert run("", "totemctl reload").status == 401
     assert run(session, "totemctl reload").status == 403, "it was made to look"
-    command = [sys.executable, "-m", "totemd.cli.ctl", "web", "login", "--act", "--json", "--socket", str(page.socket)]
-    environment = {**os.environ, "TOTEMD_SOCKET": str(daemon.path)}
+    command = [sys.executable, "-m", "totemd.cli.ctl", "web", "login", "--act", "--socket", str(page.socket)]
+    environment = {**os.environ, "TOTEMD_SOCKET": str(daemon.path), "PYTHONUNBUFFERED": ""}
     with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as acts, ending(acts):
-        link = json.loads(acts.stdout.readline())["link"].partition("#login=")[2]
+        # The link reaches a pipe while the command is still waiting.
+        link = acts.stdout.readline().strip().partition("#login=")[2]
         acting = json.loads(page.ask("/login", "POST", link, Origin=page.origin).text)["session"]
         assert 'data-run="totemctl reload"' in page.ask("/view/commands", Authorization=f"Bearer {acting}").text
         assert run(acting, "totemctl reload").status == 200

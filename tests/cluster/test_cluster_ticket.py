@@ -38,6 +38,17 @@ def test_a_ticket_that_was_broken_into_lines() -> None:
     assert parse_ticket(f"  {text[:50]}\n  {text[50:]}\r\n") == TICKET
 
 
+@given(
+    before=st.sampled_from(["", "\ufeff", "Ticket: ", '{"id": "1", "ticket": "', "hake# totemctl cluster invite\r\n"]),
+    width=st.integers(len(PREFIX), 300),
+    after=st.sampled_from(["", '", "votes": 1}', "\n\nOn the new machine, until 12:00:", " On the new machine"]),
+)
+def test_a_ticket_is_found_in_the_text_around_it(before: str, width: int, after: str) -> None:
+    text = TICKET.to_text()
+    wrapped = "\n".join(text[at : at + width] for at in range(0, len(text), width))
+    assert parse_ticket(before + wrapped + after) == TICKET
+
+
 def test_a_ticket_of_another_implementation() -> None:
     assert parse_ticket(text_of(FIELDS)).contacts == (("192.0.2.1", 5406),)
     # Keys that a later version adds.

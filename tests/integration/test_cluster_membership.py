@@ -218,8 +218,12 @@ def test_tickets_that_are_not_right(one: Machines) -> None:
     time.sleep(1.2)
     assert "has expired" in joins(expired)
     revoked = ticket(hake)
-    assert "Nobody can join with" in hake.run("invite", "--revoke", revoked)
+    assert "Nobody can join with" in hake.run("invite", "--revoke", "-", text=revoked)
     assert "was revoked" in joins(revoked)
+    # `invite > file`, then `join < file`: all that invite prints, in either form.
+    for form in ([], ["--json"]):
+        printed = hake.run("invite", "--node-name", "tope", *form)
+        assert 'is for the node "tope"' in ling.run(*ling.join_words("-", "--timeout", "1"), text=printed, status=1)
     [shown] = [one for one in hake.ask("invite", "--list")["tickets"] if one["state"] == "revoked"]
     assert [use["what"] for use in shown["uses"]] == ["was refused (revoked)"]
     assert f"{shown['id']}  revoked, was good until" in hake.run("invite", "--list")

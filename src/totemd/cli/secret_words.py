@@ -5,9 +5,12 @@ import getpass
 import os
 import re
 import sys
+from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from totemd.cli.command import CommandError
+from totemd.errors import OperatorError
 
 _ARGUMENTS_AT: Final = 45
 """In /proc/self/stat, of what follows the program's name: where the arguments begin in memory; then where they end."""
@@ -31,18 +34,29 @@ def without_secrets(text: str) -> str:
     return text
 
 
-def secret_word(given: str | None, name: str, size_max: int) -> str:
+def secret_word(given: str | None, name: str, size_max: int, parse: Callable[[str], object] | None = None) -> str:
     """The secret `name`: `given`, if it is neither None nor "-"; else it is asked for, or read from standard input if
-    that one is no terminal. CommandError if there is none."""
+    that one is no terminal. CommandError if there is none. Reading ends as soon as `parse` raises no OperatorError,
+    because the command that writes into the pipe may be waiting for this one."""
     if given not in (None, "-"):
         hide_argument(given)
         return given
     if given == "-" or not sys.stdin.isatty():
-        return sys.stdin.read(size_max)
+        return sys.stdin.read(size_max) if parse is None else _read_until(parse, size_max)
     try:
         return getpass.getpass(f"{name} (it is not shown): ")
     except EOFError:
         raise CommandError(f"no {name.lower()} was given") from None
+
+
+def _read_until(parse: Callable[[str], object], size_max: int) -> str:
+    text = ""
+    while len(text) < size_max and (line := sys.stdin.readline(size_max - len(text))):
+        text += line
+        with suppress(OperatorError):
+            parse(text)
+            break
+    return text
 
 
 def hide_argument(secret: str) -> None:

@@ -18,6 +18,7 @@ from typing import Any, Final, TypeAlias
 import msgpack
 
 from totemd.cluster.boxes import BOX_DATA_MAX, BOX_OVERHEAD_BYTES, open_box, seal_boxes
+from totemd.cluster.carried_text import candidates
 from totemd.cluster.change import TEXT_MAX_BYTES
 from totemd.cluster.identity import KEY_SIZE, UUID_SIZE, Identity
 from totemd.config.identity import is_low_order
@@ -97,12 +98,10 @@ def code_of(secret: bytes) -> str:
 
 
 def parse_code(text: str) -> bytes:
-    """The secret in it. OperatorError."""
-    body = "".join(text.split())
-    if body.startswith(CODE_PREFIX):
-        body = body[len(CODE_PREFIX) :].upper()
+    """The secret of the code in `text`, which may have other text around it. OperatorError."""
+    for body in candidates(text, CODE_PREFIX):
         try:
-            secret = base64.b32decode(body + "=" * (-len(body) % 8))
+            secret = base64.b32decode(body.upper() + "=" * (-len(body) % 8))
         except binascii.Error:
             secret = b""
         if len(secret) == SECRET_SIZE:

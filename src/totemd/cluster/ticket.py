@@ -8,12 +8,14 @@ Whoever has the text may join once, until it expires. The member keeps the secre
 
 import base64
 import binascii
+from contextlib import suppress
 from hashlib import sha256
 from ipaddress import ip_address
 from typing import Any, Final
 
 import msgpack
 
+from totemd.cluster.carried_text import candidates
 from totemd.errors import OperatorError
 from totemd.limits import VOTES_MAX
 from totemd.record import record
@@ -81,20 +83,19 @@ def ticket_ident(digest: bytes) -> str:
 
 
 def parse_ticket(text: str) -> Ticket:
-    """The ticket in `text`, which may have been broken into lines. BadTicket: what is wrong with it."""
+    """The ticket in `text`, which may be wrapped into lines or have other text around it. BadTicket."""
     if len(text) > 2 * TICKET_SIZE_MAX:
         raise BadTicket(
             f"this is no ticket: it has {len(text)} characters, and no ticket has more than {TICKET_SIZE_MAX}"
         )
-    text = "".join(text.split())
-    if not text.startswith(PREFIX):
+    if PREFIX not in text:
         raise BadTicket(
             f'this is no ticket: it does not begin with "{PREFIX}"; copy the whole line that invite printed'
         )
-    try:
-        return _read(_decoded(text[len(PREFIX) :]))
-    except (ValueError, TypeError, OperatorError, binascii.Error):
-        raise BadTicket("this ticket is damaged or incomplete; copy the whole line that invite printed") from None
+    for body in candidates(text, PREFIX):
+        with suppress(ValueError, TypeError, OperatorError, binascii.Error):
+            return _read(_decoded(body))
+    raise BadTicket("this ticket is damaged or incomplete; copy the whole line that invite printed")
 
 
 def _decoded(body: str) -> dict[Any, Any]:

@@ -33,7 +33,8 @@ from totemd.services.changes.majorities import can_go_back
 from totemd.shell.configuration_files import committed_change
 from totemd.shell.core_files import keep_memory_secret
 
-CODE_SIZE_MAX: Final = 1024
+CODE_SIZE_MAX: Final = 65536
+"""Characters of input; the leader prints the names of all nodes before the code."""
 LOOK_S: Final = 0.05
 
 
@@ -51,7 +52,7 @@ def adopt(arguments: Namespace) -> int:
         return _change_over(arguments, files)
     secret = None
     if arguments.code is not None:
-        secret = parse_code(secret_word(arguments.code, "Code", CODE_SIZE_MAX))
+        secret = parse_code(secret_word(arguments.code, "Code", CODE_SIZE_MAX, parse_code))
     try:
         with connect(arguments) as client:
             machine = AdoptedMachine(arguments, client, files)

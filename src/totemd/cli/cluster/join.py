@@ -78,7 +78,7 @@ def join(arguments: Namespace) -> int:
 
 
 def _join(arguments: Namespace, signals: Signals) -> int:
-    ticket = parse_ticket(secret_word(arguments.ticket, "Ticket", 2 * TICKET_SIZE_MAX))
+    ticket = parse_ticket(secret_word(arguments.ticket, "Ticket", 2 * TICKET_SIZE_MAX, parse_ticket))
     name = arguments.node_name or default_node_name()
     check_node_name(name)
     _check_wishes(arguments, ticket)

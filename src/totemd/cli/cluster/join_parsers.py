@@ -77,7 +77,9 @@ examples:
     about.add_argument(
         "--list", action="store_true", help="print no ticket, but which there are, and who came with them"
     )
-    about.add_argument("--revoke", metavar="ID", help='let nobody join with that ticket any more, or with "all"')
+    about.add_argument(
+        "--revoke", metavar="ID", help='revoke a ticket: its id, the ticket, "-" for standard input, or "all"'
+    )
     invite.add_argument(
         "--ttl",
         metavar="SECONDS",

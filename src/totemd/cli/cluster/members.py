@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING, Any, Final
 from totemd.cli.cluster import files_copy
 from totemd.cli.command import CommandError, NoQuorumError, connect, counted, progress, say
 from totemd.cli.interrupted import telling_what_goes_on
+from totemd.cli.secret_words import secret_word
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import Refused
-from totemd.cluster.ticket import PREFIX, parse_ticket
+from totemd.cluster.ticket import PREFIX, TICKET_SIZE_MAX, parse_ticket
 
 if TYPE_CHECKING:
     from totemd.client.requests import Request
@@ -60,8 +61,10 @@ def _revoke(arguments: Namespace) -> int:
 
 
 def _ticket_id(given: str) -> str:
-    """Of a ticket that is given as a whole, too."""
-    return parse_ticket(given).ident if given.startswith(PREFIX) else given
+    """Accept a ticket, its id, or "-" for either on standard input; return the id."""
+    if given == "-":
+        given = secret_word(given, "Ticket", 2 * TICKET_SIZE_MAX, parse_ticket).strip()
+    return parse_ticket(given).ident if PREFIX in given else given
 
 
 def _ticket_text(ticket: dict[str, Any]) -> str:

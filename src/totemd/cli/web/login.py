@@ -3,6 +3,7 @@
 import json
 import os
 import socket
+import sys
 from argparse import Namespace
 from collections.abc import Mapping
 from typing import Any, Final, Self
@@ -24,6 +25,8 @@ def login(arguments: Namespace) -> int:
             print_json(told)
         else:
             _tell(told)
+            # With --act this command keeps running, and a pipe would get the link only when it ends.
+            sys.stdout.flush()
         if arguments.act:
             _act(service, arguments)
     return 0

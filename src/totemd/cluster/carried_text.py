@@ -1,0 +1,14 @@
+"""Find a ticket or an adoption code in what was pasted or piped: a command's whole output, its JSON, or a mail."""
+
+import re
+from collections.abc import Iterator
+from itertools import accumulate
+
+
+def candidates(text: str, prefix: str) -> Iterator[str]:
+    """Yield what may be the body after the first `prefix`, shortest first.
+
+    The body may have been wrapped into lines, and prose may follow it, so only its parser can tell where it ends.
+    """
+    found = re.search(rf"{re.escape(prefix)}([A-Za-z0-9_\s-]*)", text)
+    return accumulate(found[1].split() if found else ())
