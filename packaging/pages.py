@@ -56,7 +56,7 @@ MEANINGS: Final = {
     "totem.clear_node_high_bit": "node ids made from IPv4 addresses have their highest bit cleared",
     "totem.crypto_cipher": "encrypt and authenticate each packet by this cipher (chacha20 is totemd's own, and not for "
     "knet, which needs crypto_hash as well)",
-    "totem.secauth": "`on`: the same with aes256",
+    "totem.secauth": "`on`: the same with aes256. With knet, a file that says nothing about encryption gets a warning",
     "totem.keyfile": "the key of a sealed ring",
     "totem.cluster_id": OWN + "it makes the cluster a managed one; written by `totemctl cluster create`",
     "totem.cluster_uuid": "written by pcs, for itself",
@@ -236,7 +236,8 @@ def values(directive: Directive) -> str:
         return f"`{directive.minimum}`"
     if MEANINGS[place(directive)].startswith("1: "):
         return "`0`, `1`"
-    return "number" if directive.maximum > 2**31 else f"{directive.minimum} to {directive.maximum}"
+    numbers = "number" if directive.maximum > 2**31 else f"{directive.minimum} to {directive.maximum}"
+    return f"{numbers}, or {directive.aliases_text}" if directive.aliases_text else numbers
 
 
 def table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> Iterator[str]:

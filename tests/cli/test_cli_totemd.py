@@ -462,3 +462,10 @@ def test_service_manager_hears_of_start_and_stop(make: MakeTotemd, abstract: boo
         daemon.signal(signal.SIGTERM)
         assert heard(manager) == b"STOPPING=1"
     assert daemon.wait() == 0
+
+
+def test_a_state_directory_that_cannot_be_made_is_not_valid(check: Check, tmp_path: Path) -> None:
+    (tmp_path / "file").touch()
+    result = check(small_text("127.0.0.1"), "--state-dir", str(tmp_path / "file" / "state"))
+    assert (result.status, result.out) == (1, "")
+    assert f"{tmp_path}/file is a file" in result.err

@@ -68,7 +68,7 @@ def test_a_hash_alone_is_warned_of(load_conf, conf):
 )
 def test_a_node_does_more_than_to_ping(load_conf, conf, interface, times, told):
     """Somebody has written seconds, or very large numbers."""
-    loaded = load_conf(conf(totem="transport: knet", interface=interface))
+    loaded = load_conf(conf(totem="transport: knet\nsecauth: off", interface=interface))
     (link,) = loaded.transport.knet.links
     assert (link.ping_interval_s, link.ping_timeout_s) == times
     assert {warning.key: warning.text for warning in loaded.warnings} == {
@@ -126,3 +126,30 @@ def test_link_0_may_be_taken_out_by_a_reload(load_conf, conf):
     transport = plan.configuration.transport
     assert [link.number for link in transport.knet.links] == [1]
     assert (transport.local_address, transport.port) == ("10.0.1.1", 5406)
+
+
+@pytest.mark.parametrize(
+    ("totem", "warned"),
+    [
+        ("", True),
+        ("transport: knet", True),
+        ("secauth: off", False),
+        ("crypto_cipher: none", False),
+        ("secauth: on", False),
+    ],
+)
+def test_a_ring_is_never_unencrypted_by_omission_without_a_warning(load_conf, conf, totem, warned):
+    warnings = load_conf(conf(totem=totem)).warnings
+    assert [(each.key, "NOT encrypted" in each.text) for each in warnings] == [("totem.secauth", True)] * warned
+
+
+def test_two_links_cannot_share_a_socket(load_conf, conf):
+    def text(first, second):
+        node = f"node {{\nname: a\nnodeid: 1\nring0_addr: {first}\nring1_addr: {second}\n}}\n"
+        return conf(totem="secauth: off", interface="linknumber: 1\nmcastport: 5405", nodes=node)
+
+    with pytest.raises(ConfigError, match=r"links 0 and 1 both use 10\.0\.0\.1 port 5405"):
+        load_conf(text("10.0.0.1", "10.0.0.1"))
+    loaded = load_conf(text("fe80::1%eth0", "fe80::1%eth1"), local=["fe80::1"])
+    assert loaded.local.links == ((0, "fe80::1"), (1, "fe80::1"))
+    assert loaded.local.bind_addresses == {0: "fe80::1%eth0", 1: "fe80::1%eth1"}

@@ -48,6 +48,11 @@ def test_advice() -> None:
     assert SCHEMA.nearest_key("nodelist.node", "Ring0_Addr") == "did you mean ring0_addr?"
     assert SCHEMA.nearest_key("totem", "Two_Node") == "this key belongs in section quorum"
     assert SCHEMA.nearest_key("totem", "CLUSTER_ID") == "did you mean cluster_name?"
+    # "key" would take the path for the secret.
+    for key in ("authkey", "auth_key", "AuthKey", "key_file", "keypath"):
+        assert SCHEMA.nearest_key("totem", key) == "did you mean keyfile?"
+    for key in ("keys", "kye", "akey"):
+        assert SCHEMA.nearest_key("totem", key) != "did you mean key?"
     assert SCHEMA.nearest_section("Logging") == "did you mean logging?"
     # What totemctl alone writes would make a managed cluster of another.
     assert SCHEMA.nearest_key("totem", "cluster_ids") == "did you mean cluster_name?"

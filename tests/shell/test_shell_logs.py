@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from totemd.config.model import LoggingSettings, LogPlaces
+from totemd.config.model import SYSLOG_FACILITIES, LoggingSettings, LogPlaces
 from totemd.shell import logs
 from totemd.shell.logs import DIFFERENT_PER_PERIOD, LEVELS, REPEATS_PER_PERIOD, Logger
 
@@ -303,3 +303,9 @@ def test_the_journal_is_told_the_priority_and_no_time(tmp_path: Path, monkeypatc
         logger.log("warning", "QUORUM", "lost")
         logger.close()
     assert (tmp_path / "stderr").read_text() == "<4>[QUORUM] lost\n"
+
+
+def test_facilities_have_the_codes_of_the_c_library() -> None:
+    known = {name: getattr(syslog, f"LOG_{name.upper()}", None) for name in SYSLOG_FACILITIES}
+    assert sum(code is not None for code in known.values()) >= 18
+    assert all(code in (None, SYSLOG_FACILITIES[name] << 3) for name, code in known.items())

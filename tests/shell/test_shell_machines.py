@@ -94,3 +94,9 @@ def test_what_others_send_to_who_asks_is_thrown_away(transport: TransportSetting
 
     with closing(Machines(transport, lambda nodeid, has_daemon: None)) as machines:
         trio.run(hear, machines)
+
+
+def test_the_highest_port_leaves_one_to_ask_at() -> None:
+    with closing(Machines(replace(CONFIGURATION.transport, port=65535), lambda *_: None)) as machines:
+        machines.ask({2: [("127.0.0.2", 65535)]}, {})
+        assert select.select([machines._socket], [], [], 5)[0], "the kernel's refusal"

@@ -133,6 +133,7 @@ def _test(options: argparse.Namespace) -> int:
     from totemd.cli.failure_timeout import configured, timeout_lines
 
     configuration = read_configuration(options.config, options.node, keyfile=options.keyfile)
+    _check_state_dir(_state_dir(options, configuration))
     warnings = [*map(str, configuration.warnings), *check_key(configuration), *_check_version(configuration, options)]
     local, transport, timeout = configuration.local, configuration.transport.kind.value, configured(configuration)
     if options.json:
@@ -148,6 +149,13 @@ def _test(options: argparse.Namespace) -> int:
     )
     print(*timeout_lines(timeout), sep="\n")
     return EXIT_OK
+
+
+def _check_state_dir(state_dir: Path) -> None:
+    """MachineError if the daemon could not create it, whichever user runs it."""
+    for path in (state_dir, *state_dir.parents):
+        if os.path.isfile(path):
+            raise MachineError(f"cannot use the state directory {state_dir}: {path} is a file; choose a directory")
 
 
 def protection(configuration: Configuration) -> str:
@@ -172,7 +180,7 @@ def _in_force_at_home(options: argparse.Namespace) -> "tuple[Configuration, Chan
         if not found[0].uses_several_networks:
             return first, found
         # Links whose addresses come later are used later.
-        return next((address for _, address in found[0].local.links if may_bind(address)), first), found
+        return next(filter(may_bind, found[0].local.bind_addresses.values()), first), found
 
     return once_at_home(find, lambda text: print(f"totemd: {text}", file=sys.stderr, flush=True))
 

@@ -9,8 +9,10 @@ from pathlib import Path
 from typing import Final
 
 from totemd.config import Configuration, load
+from totemd.config.addresses import needs_zone
 from totemd.config.encoding import decode
-from totemd.errors import ConfigError, MachineError
+from totemd.config.model import ConfigWarning
+from totemd.errors import AddressAway, ConfigError, MachineError
 
 DEFAULT_FILE: Final = "/etc/corosync/corosync.conf"
 FIRST_STEPS: Final = (
@@ -66,6 +68,7 @@ def read_configuration(
         resolve_group=lambda name: grp.getgrnam(name).gr_gid,
         is_guest=is_virtual_machine(),
     )
+    configuration = _with_zones_checked(configuration, running=bool(more_addresses))
     if keyfile is None:
         return configuration
     own, transport = str(Path(keyfile).absolute()), configuration.transport
@@ -74,6 +77,36 @@ def read_configuration(
     if configuration.seal is None:
         return configuration
     return replace(configuration, seal=replace(configuration.seal, keyfile=own))
+
+
+def _with_zones_checked(configuration: Configuration, *, running: bool) -> Configuration:
+    """Add warnings about this node's link-local addresses. AddressAway: a node that is not `running` has none of its
+    addresses, because each zone names an interface that lacks the address."""
+    from totemd.shell.addresses import interfaces_with
+
+    local, lines = configuration.local, dict(configuration.lines)
+    warnings, misplaced = [], []
+    for number, address in local.bind_addresses.items():
+        if not needs_zone(address):
+            continue
+        bare, _, zone = address.partition("%")
+        try:
+            found, having = ([*map(socket.if_indextoname, interfaces_with(each))] for each in (address, bare))
+        except OSError:
+            continue
+        if len(found) > 1:
+            text = f"interfaces {', '.join(found)} all have {bare}, and {found[0]} is used; write {bare}%INTERFACE"
+        elif having and not found:
+            text = f"interface {zone} does not have {bare}, but {having[0]} does; write {bare}%{having[0]}"
+            misplaced.append(address)
+        else:
+            continue
+        key = f"nodelist.node.{local.position}.ring{number}_addr"
+        warnings.append(ConfigWarning(configuration.file, lines.get(key, 0), key, text))
+    if misplaced and len(misplaced) == len(local.links) and not running:
+        first = warnings[0]
+        raise AddressAway(ConfigError(first.text, file=first.file, line=first.line, key=first.key), misplaced[0])
+    return replace(configuration, warnings=(*configuration.warnings, *warnings)) if warnings else configuration
 
 
 def is_virtual_machine() -> bool:

@@ -39,6 +39,17 @@ def numeric(text: str) -> Address | None:
         return None
 
 
+def without_zone(address: str) -> str:
+    """Return fe80::1 for fe80::1%eth0."""
+    return address.partition("%")[0]
+
+
+def needs_zone(address: str) -> bool:
+    """Whether `address` is an IPv6 link-local one, which is unique only together with an interface."""
+    parsed = numeric(address) if ":" in address else None
+    return parsed is not None and parsed.is_link_local
+
+
 def is_loopback(address: str) -> bool:
     """Whether `address` (numeric) never leaves its machine."""
     return ip_address(address).is_loopback
@@ -47,7 +58,7 @@ def is_loopback(address: str) -> bool:
 def same_address(one: str, other: str) -> bool:
     """Whether two numeric addresses are the same, however they are spelt; an IPv6 zone is not compared."""
     first, second = numeric(one), numeric(other)
-    return first is not None and second is not None and _without_zone(first) == _without_zone(second)
+    return first is not None and second is not None and _identity(first) == _identity(second)
 
 
 def is_local(address: str, local_addresses: Iterable[str]) -> bool:
@@ -55,7 +66,7 @@ def is_local(address: str, local_addresses: Iterable[str]) -> bool:
     return is_loopback(address) or any(same_address(address, local) for local in local_addresses)
 
 
-def _without_zone(address: Address) -> tuple[int, int]:
+def _identity(address: Address) -> tuple[int, int]:
     return address.version, int(address)
 
 

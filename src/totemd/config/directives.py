@@ -1,8 +1,9 @@
 """The table of all directives of corosync.conf(5) and votequorum(5)."""
 
-from totemd.config.model import CmapType
+from totemd.config.model import SYSLOG_FACILITIES, CmapType
 from totemd.config.schema import INTEGER_RANGES, Directive, Reload, Schema, Status
 from totemd.limits import LINKS_MAX
+from totemd.record import replace
 
 _KNET_NOTE = "only transport knet uses it; remove it"
 _HASH_NOTE = "every cipher here authenticates as well (AES-GCM, ChaCha20-Poly1305); remove it"
@@ -10,7 +11,14 @@ _NOZZLE_NOTE = "totemd makes no network interface of the ring; remove it. With t
 _OLD_NOTE = "without effect since corosync 3; remove it"
 _YES_NO = ("yes", "no")
 _PRIORITIES = ("alert", "crit", "debug", "emerg", "err", "info", "notice", "warning")
-_FACILITIES = ("daemon", *(f"local{number}" for number in range(8)))
+_PRIORITY_ALIASES = (("error", "err"), *((word, word) for word in _PRIORITIES))
+_DSCP_NAMES = {
+    **{f"cs{level}": 8 * level for level in range(8)},
+    **{f"af{level}{drop}": 8 * level + 2 * drop for level in range(1, 5) for drop in range(1, 4)},
+    "ef": 46,
+    **{f"0x{number:0{width}x}": number for number in range(64) for width in (1, 2)},
+}
+"""Class selectors (RFC 2474), assured forwarding (RFC 2597), expedited forwarding (RFC 3246), and hexadecimal."""
 _UDP = ("udp",)
 _EFFECTIVE = Reload.EFFECTIVE
 _RESTART = Reload.RESTART
@@ -39,6 +47,7 @@ def _text(
     transports: tuple[str, ...] = ("udp", "udpu", "knet"),
     otherwise: str = "",
     by_commands: bool = False,
+    aliases: tuple[tuple[str, str], ...] = (),
 ) -> Directive:
     return Directive(
         section,
@@ -50,6 +59,7 @@ def _text(
         transports=transports,
         reload=reload,
         by_commands=by_commands,
+        aliases=aliases,
     )
 
 
@@ -142,7 +152,7 @@ _TOTEM = (
         note=_HASH_NOTE,
     ),
     # Corosync takes all but "on" for off; who writes yes, true or 1 wants to be told.
-    _text("totem", "secauth", "off", _TOGETHER, ("on", "off", "no")),
+    _text("totem", "secauth", "off", _TOGETHER, ("on", "off", "no"), aliases=(("false", "off"), ("0", "off"))),
     _text("totem", "keyfile", "/etc/corosync/authkey", _RESTART),
     _knet("totem", "key", "none", note="the key is read from totem.keyfile alone; remove it"),
     _text("totem", "cluster_id", "none: configured by hand", _TOGETHER, by_commands=True),
@@ -150,7 +160,11 @@ _TOTEM = (
     _integer("totem", "join_port", "5406", _EFFECTIVE, CmapType.U16, (1, 65535)),
     _text("totem", "ip_version", "ipv4 (udp), ipv6-4 (else)", _TOGETHER, ("ipv4", "ipv6", "ipv4-6", "ipv6-4")),
     _knet("totem", "link_mode", "passive", choices=("passive", "active", "rr"), harmless=("passive",)),
-    _integer("totem", "ip_dscp", "0", _RESTART, CmapType.U8, (0, 63)),
+    replace(
+        _integer("totem", "ip_dscp", "0", _RESTART, CmapType.U8, (0, 63)),
+        aliases=tuple((name, str(number)) for name, number in _DSCP_NAMES.items()),
+        aliases_text="a name: cs0 to cs7, af11 to af43, ef",
+    ),
     _integer("totem", "netmtu", "1500 bytes; 1497 over IPv6; 65536 with knet", _RESTART),
     _ignored("totem", "threads", "0", "without effect since corosync 3; remove it", CmapType.U32, harmless=("0",)),
     _ignored(
@@ -264,7 +278,7 @@ _ON_OFF = ("on", "off")
 _YES_ON = ("yes", "no", "on", "off")
 _FORMAT_NOTE = "totemd's log lines have no such field"
 _LOG_OUTPUT = tuple(
-    _text(section, key, default, _EFFECTIVE, choices)
+    _text(section, key, default, _EFFECTIVE, choices, aliases=_PRIORITY_ALIASES if choices == _PRIORITIES else ())
     for section in ("logging", "logging.logger_subsys")
     for key, default, choices in (
         ("to_stderr", "yes", _YES_ON),
@@ -273,7 +287,7 @@ _LOG_OUTPUT = tuple(
         ("logfile", "none", ()),
         ("logfile_priority", "info", _PRIORITIES),
         ("syslog_priority", "info", _PRIORITIES),
-        ("syslog_facility", "daemon", _FACILITIES),
+        ("syslog_facility", "daemon", tuple(SYSLOG_FACILITIES)),
         ("debug", "off", ("on", "off", "trace")),
     )
 )

@@ -230,7 +230,7 @@ class Document:
             text = f"{error}{remark(setting.value)}"
             raise ConfigError(text, file=self.file, line=setting.line, key=key) from None
         if directive.choices:
-            if entry.value != setting.value:
+            if entry.value != directive.canonical(setting.value):
                 text = f'found "{setting.value}", which counts as {entry.value!s}, here as in corosync; write that'
                 self.warn(ConfigWarning(self.file, setting.line, key, text))
         elif directive.type is CmapType.STRING and (comment := remark(setting.value)):

@@ -26,8 +26,10 @@ def read_knet(document: Document, local: NodeEntry, times: Mapping[str, int]) ->
         raise document.tables["nozzle"].error("", text)
     cipher, hash_name = _protection(document, totem)
     keyfile, key = _key(document, cipher, hash_name)
+    links = tuple(_link(document, number, times["token"], ipv6=":" in address) for number, address in local.links)
+    _check_distinct_sockets(document, local, links)
     return KnetSettings(
-        links=tuple(_link(document, number, times["token"], ipv6=":" in address) for number, address in local.links),
+        links=links,
         mode=LinkMode(totem.text("link_mode") or "passive"),
         cipher=cipher,
         hash=hash_name,
@@ -37,6 +39,16 @@ def read_knet(document: Document, local: NodeEntry, times: Mapping[str, int]) ->
         compression_threshold=totem.number("knet_compression_threshold") or 0,
         compression_level=totem.number("knet_compression_level") or 0,
     )
+
+
+def _check_distinct_sockets(document: Document, local: NodeEntry, links: tuple[LinkSettings, ...]) -> None:
+    taken: dict[tuple[str, int], int] = {}
+    for link in links:
+        address = local.bind_addresses[link.number]
+        other = taken.setdefault((address, link.port), link.number)
+        if other != link.number:
+            text = f"links {other} and {link.number} both use {address} port {link.port}; give each its own mcastport"
+            raise document.nodes[local.position].error(f"ring{link.number}_addr", text)
 
 
 def _link(document: Document, number: int, token_ms: int, *, ipv6: bool) -> LinkSettings:
@@ -85,6 +97,12 @@ def _protection(document: Document, totem: Table) -> tuple[str, str]:
     if cipher != "none" and hash_name == "none":
         text = f"{cipher} needs a hash with transport knet; write crypto_hash: sha256"
         raise totem.error("crypto_hash" if "crypto_hash" in totem.values else "crypto_cipher", text)
+    if totem.values.keys().isdisjoint(("secauth", "crypto_cipher", "crypto_hash")):
+        text = (
+            "missing, so this ring is NOT encrypted, as with corosync up to 3.1.10; later corosync versions encrypt by "
+            "default and cannot join it. Write secauth: on (the key: corosync-keygen), or secauth: off to keep it so"
+        )
+        document.warn(totem.warning("secauth", text))
     if cipher == "none" and hash_name != "none":
         text = "without a cipher corosync 3.1.7 (libknet 1.25) falls silent now and then; write crypto_cipher: aes256"
         document.warn(totem.warning("crypto_hash", text))

@@ -101,22 +101,25 @@ def read_system(document: Document) -> SystemSettings:
         qb_ipc=system.flag("qb_ipc", True),
         qb_ipc_type=system.text("qb_ipc_type") or "native",
         sched_rr=system.flag("sched_rr", True),
-        nice=_nice(system.text("priority"), system),
+        nice=_nice(document, system),
         busy_poll_us=system.number("busy_poll_us") or 0,
     )
 
 
-def _nice(text: str | None, system: Table) -> int | None:
-    """The nice value that `priority` asks for."""
+def _nice(document: Document, system: Table) -> int | None:
+    """The nice value that `priority` asks for. A number out of range is clamped, as the kernel does for corosync."""
+    text = system.text("priority")
     if text is None:
         return None
     named = {"max": NICE_BEST, "min": NICE_WORST}.get(text)
     if named is not None:
         return named
+    allowed = f'found "{text}"; allowed are max, min, or a nice value from -20 to 19'
     try:
         value = int(text)
     except ValueError:
-        value = NICE_WORST + 1
-    if not NICE_BEST <= value <= NICE_WORST:
-        raise system.error("priority", f'found "{text}"; allowed are max, min, or a nice value from -20 to 19')
-    return value
+        raise system.error("priority", allowed) from None
+    nice = min(max(value, NICE_BEST), NICE_WORST)
+    if nice != value:
+        document.warn(system.warning("priority", f"{allowed}; {nice} is used"))
+    return nice

@@ -5,7 +5,7 @@ Times are seconds (`_s`) although the file has milliseconds. Nothing here refers
 """
 
 from enum import Enum
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from totemd.ids import NodeId
 from totemd.limits import NET_MTU_DEFAULT
@@ -41,6 +41,24 @@ class CmapEntry:
     value: CmapValue
 
 
+SYSLOG_FACILITIES: Final = {
+    "kern": 0,
+    "user": 1,
+    "mail": 2,
+    "daemon": 3,
+    "auth": 4,
+    "syslog": 5,
+    "lpr": 6,
+    "news": 7,
+    "uucp": 8,
+    "cron": 9,
+    "authpriv": 10,
+    "ftp": 11,
+    **{f"local{number}": 16 + number for number in range(8)},
+}
+"""Facility codes by name (RFC 5424). Python's syslog module lacks some of them."""
+
+
 @record
 class NodeEntry:
     """One `nodelist.node` section. `addresses[0]` is ring0_addr as written; `address` is it resolved (numeric)."""
@@ -59,6 +77,15 @@ class NodeEntry:
     """It joins: it has no vote until it has been a member."""
     links: tuple[tuple[int, str], ...] = ()
     """Of transport knet: the numbers of its links, ascending, each with the node's numeric address there."""
+    zones: tuple[tuple[int, str], ...] = ()
+    """Link numbers with the interface that the file names after a link-local address (fe80::1%eth0). A zone has a
+    meaning only on the node's own host, so `address` and `links` never have one."""
+
+    @property
+    def bind_addresses(self) -> dict[int, str]:
+        """The addresses by link number for the node's own sockets: with their zones."""
+        zones = dict(self.zones)
+        return {number: f"{address}%{zones[number]}" if number in zones else address for number, address in self.links}
 
 
 @record
@@ -173,6 +200,7 @@ class TransportSettings:
 
     kind: TransportKind
     local_address: str
+    """With the zone, if the file gives one for a link-local address."""
     ipv6: bool
     port: int
     """mcastport: everything is received here and sent from one below (udp) or from here (udpu's tokens)."""

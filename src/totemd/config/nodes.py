@@ -3,7 +3,17 @@
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import TypeAlias, cast
 
-from totemd.config.addresses import IpVersion, choose, is_local, is_loopback, nodeid_of, numeric, same_address
+from totemd.config.addresses import (
+    IpVersion,
+    choose,
+    is_local,
+    is_loopback,
+    needs_zone,
+    nodeid_of,
+    numeric,
+    same_address,
+    without_zone,
+)
 from totemd.config.document import Document, Table
 from totemd.config.identity import read_ident, read_public_key
 from totemd.config.model import NodeEntry
@@ -109,6 +119,11 @@ def _entry(
         addresses=written,
         address=links[0][1],
         links=links,
+        zones=tuple(
+            (number, text.partition("%")[2])
+            for (number, address), text in zip(links, written, strict=True)
+            if "%" in text and needs_zone(address)
+        ),
         quorum_votes=1 if votes is None else votes,
         uuid=read_ident(table, "uuid"),
         public_key=read_public_key(table),
@@ -140,7 +155,7 @@ def _resolved(table: Table, key: str, written: str, ip_version: IpVersion, resol
     parsed = numeric(address)
     if parsed is None or parsed.is_unspecified or parsed.is_multicast or address == "255.255.255.255":
         raise table.error(key, f"{address} is not the address of one machine; give the node's own address")
-    return address
+    return without_zone(address)
 
 
 def _looked_up(table: Table, key: str, name: str, ip_version: IpVersion, resolve: Resolve) -> str:

@@ -54,6 +54,14 @@ class Directive:
     reload: Reload = Reload.RESTART
     by_commands: bool = False
     """Written by `totemctl cluster` alone: nobody who types has meant it."""
+    aliases: tuple[tuple[str, str], ...] = ()
+    """Other valid spellings in lower case, each with the value that it stands for. They match in any case."""
+    aliases_text: str = ""
+    """The aliases for error messages and the manual, if they are worth naming."""
+
+    def canonical(self, text: str) -> str:
+        """Return the value that `text` is an alias of, or `text` itself."""
+        return dict(self.aliases).get(text.lower(), text)
 
 
 _USUAL_NAMES = {
@@ -62,9 +70,13 @@ _USUAL_NAMES = {
         **dict.fromkeys(("addr", "address", "ip", "ipaddr", "ring_addr"), "ring0_addr"),
         **dict.fromkeys(("host", "hostname", "nodename"), "name"),
         **dict.fromkeys(("votes", "vote"), "quorum_votes"),
-    }
+    },
+    "totem": dict.fromkeys(("authkey", "auth_key", "authfile", "authkeyfile", "keypath", "key_path"), "keyfile"),
 }
 """What people call some keys, by section; no spelling is near enough to find those."""
+
+_NEVER_SUGGESTED = ("key",)
+"""Following such a hint would turn a path, or any other value, into the cluster's secret."""
 
 _NUMBERED_SECTIONS = ("nodelist.node", "removed.node", "totem.interface", "logging.logger_subsys")
 """Those whose cmap path has a number or a name behind it, for there may be several."""
@@ -86,6 +98,7 @@ _INTEGER = re.compile(r"[+-]?[0-9]{1,19}")
 
 def typed(directive: Directive, text: str) -> CmapEntry:
     """`text` as the directive's type. Raises ValueError with what was found and what is allowed."""
+    text = directive.canonical(text)
     if directive.type is CmapType.STRING:
         if directive.choices and text not in directive.choices:
             if directive.otherwise:
@@ -95,6 +108,8 @@ def typed(directive: Directive, text: str) -> CmapEntry:
     number = int(text) if _INTEGER.fullmatch(text) else None
     if number is None or not directive.minimum <= number <= directive.maximum:
         allowed = f"({directive.minimum}..{directive.maximum})"
+        if directive.aliases_text:
+            allowed += f" or {directive.aliases_text}"
         raise ValueError(f'expected an integer in range {allowed}, but "{text}" was given')
     return CmapEntry(directive.type, number)
 
@@ -157,7 +172,9 @@ class Schema:
         if elsewhere:
             return f"this key belongs in section {elsewhere[0]}"
         here = tuple(
-            directive.key for directive in self.directives if directive.section == section and not directive.by_commands
+            directive.key
+            for directive in self.directives
+            if directive.section == section and not directive.by_commands and directive.key not in _NEVER_SUGGESTED
         )
         return _closest(key, here, "did you mean {}?")
 

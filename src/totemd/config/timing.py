@@ -106,6 +106,9 @@ def warnings(values: Mapping[str, int], netmtu: int, node_count: int) -> Iterato
             "which with three or more nodes leads to needless membership changes; leave it out or raise it"
         )
         yield "consensus", text
+    if values["send_join"] > values["consensus"]:
+        text = f"{values['send_join']} ms is more than consensus ({values['consensus']} ms): a ring may never form"
+        yield "send_join", f"{text}; 80 ms are enough for 128 nodes"
     if values["max_messages"] * netmtu > _MESSAGES_BYTES_MAX:
         limit = _MESSAGES_BYTES_MAX // netmtu
         yield "max_messages", f"{values['max_messages']} packets may overflow kernel buffers; {limit} are enough"

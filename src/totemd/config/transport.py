@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from totemd.config.addresses import may_be_network_of, multicast_address, numeric
+from totemd.config.addresses import may_be_network_of, multicast_address, numeric, without_zone
 from totemd.config.document import Document, Table
 from totemd.config.knet import DEFAULT_PORT, read_knet
 from totemd.config.model import LinkSettings, NodeEntry, TransportKind, TransportSettings
@@ -64,7 +64,7 @@ def read_transport(
     _check_bind_address(document, interface, local)
     return TransportSettings(
         kind=kind,
-        local_address=local.address,
+        local_address=_first_bind_address(local),
         ipv6=ipv6,
         port=DEFAULT_PORT if port is None else port,
         mcast_address=_multicast_address(document, interface, broadcast, ipv6) if kind is TransportKind.UDP else None,
@@ -74,6 +74,10 @@ def read_transport(
         dscp=document.table("totem").number("ip_dscp") or 0,
         links=() if len(local.links) < 2 else _links(interface, port or DEFAULT_PORT, local),
     )
+
+
+def _first_bind_address(local: NodeEntry) -> str:
+    return next(iter(local.bind_addresses.values()), local.address)
 
 
 def link_port(port: int, number: int) -> int:
@@ -107,7 +111,7 @@ def _read_knet(document: Document, local: NodeEntry, times: Mapping[str, int]) -
     knet = read_knet(document, local, times)
     return TransportSettings(
         kind=TransportKind.KNET,
-        local_address=local.address,
+        local_address=_first_bind_address(local),
         ipv6=":" in local.address,
         port=knet.links[0].port,
         mcast_address=None,
@@ -166,4 +170,4 @@ def _multicast_address(document: Document, interface: Table, broadcast: bool, ip
     if (address.version == 6) != ipv6:
         family = "IPv6" if ipv6 else "IPv4"
         raise interface.error("mcastaddr", f'found "{given}", but the nodes have {family} addresses; use one family')
-    return str(address)
+    return without_zone(str(address))

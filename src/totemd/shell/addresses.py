@@ -8,8 +8,9 @@ import fcntl
 import socket
 import struct
 from collections.abc import Iterator
-from typing import Final
+from typing import Final, TypeAlias
 
+from totemd.config.addresses import needs_zone, without_zone
 from totemd.config.model import TransportSettings
 from totemd.errors import MachineError
 from totemd.record import record
@@ -47,6 +48,10 @@ IFF_UP: Final = 1
 _IFREQ_FLAGS: Final = struct.Struct("16sH22x")
 _IFREQ_MTU: Final = struct.Struct("16si20x")
 """struct ifreq for the flags and the MTU of an interface (netdevice(7))."""
+
+LOOPBACK_INDEX: Final = 1
+
+SocketAddress: TypeAlias = tuple[str, int] | tuple[str, int, int, int]
 
 
 @record
@@ -110,19 +115,49 @@ def may_bind(address: str) -> bool:
     """Whether sockets may have the numeric `address` now; whatever else may be wrong will show."""
     with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
-            probe.bind((address, 0))
+            probe.bind(socket_address(address, 0))
         except OSError as error:
             return error.errno != errno.EADDRNOTAVAIL
     return True
 
 
+def socket_address(address: str, port: int) -> SocketAddress:
+    """Return the argument of bind() for a numeric address of this host, which may have a zone."""
+    return (without_zone(address), port, 0, scope_of(address)) if ":" in address else (address, port)
+
+
+def scope_of(address: str) -> int:
+    """Return the scope id of one of this host's addresses: 0, or the index of a link-local address's interface.
+
+    A zone that names an existing interface decides; otherwise the first interface with the address does. While there is
+    none the scope is the loopback interface, so that the address counts as away like any other.
+    """
+    if not needs_zone(address):
+        return 0
+    return _zone_index(address) or next(iter(interfaces_with(address)), LOOPBACK_INDEX)
+
+
+def _zone_index(address: str) -> int:
+    """Return the index of the interface that the zone names or numbers; 0 if there is no such interface."""
+    zone = address.partition("%")[2]
+    interfaces = socket.if_nameindex() if zone else ()
+    return next((index for index, name in interfaces if zone in (name, str(index))), 0)
+
+
+def interfaces_with(address: str) -> list[int]:
+    """Return the indexes of the interfaces that have the numeric `address`, ascending; a zone that names an existing
+    interface rules out the others. OSError if the kernel does not tell."""
+    wanted = socket.inet_pton(socket.AF_INET6 if ":" in address else socket.AF_INET, without_zone(address))
+    zone = _zone_index(address)
+    return sorted(index for index, packed, _ in _interface_addresses() if packed == wanted and zone in (0, index))
+
+
 def interface_index(address: str) -> int:
     """Index of the interface that has the numeric `address`; OSError if none has."""
-    wanted = socket.inet_pton(socket.AF_INET6 if ":" in address else socket.AF_INET, address)
-    for index, packed, _ in _interface_addresses():
-        if packed == wanted:
-            return index
-    raise OSError(errno.EADDRNOTAVAIL, f"no interface has the address {address}")
+    indexes = interfaces_with(address)
+    if not indexes:
+        raise OSError(errno.EADDRNOTAVAIL, f"no interface has the address {address}")
+    return indexes[0]
 
 
 def interface_of(address: str) -> Interface | None:
@@ -131,7 +166,7 @@ def interface_of(address: str) -> Interface | None:
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as probe:
         try:
-            probe.bind((address, 0))
+            probe.bind(socket_address(address, 0))
         except OSError as error:
             if error.errno == errno.EADDRNOTAVAIL:
                 return None

@@ -373,8 +373,12 @@ class Daemon:
     def _ask_machines(self, effect: AskMachines) -> None:
         if self._machines is None:
             return
-        transport, nodes = self._node.configuration.transport, self._node.configuration.nodes
-        places = {node.nodeid: places_of(node, transport) for node in nodes if node.nodeid in effect.nodes}
+        configuration = self._node.configuration
+        places = {
+            node.nodeid: places_of(node, configuration.transport, configuration.local)
+            for node in configuration.nodes
+            if node.nodeid in effect.nodes
+        }
         packets = {nodeid: self._transport.wrap(nodeid, effect.data) for nodeid in places if effect.data}
         self._machines.ask(places, packets)
 
@@ -534,12 +538,12 @@ class Daemon:
         self._transport.link_changed()
         if first:
             self._look_at_mtu()
-        up = first or any(map(self._is_up, self._configuration.local.links))
+        up = first or any(map(self._is_up, self._configuration.local.bind_addresses.values()))
         if up != self._address_up:
             self._address_up = up
             self._node.interface_changed(up=up, now=trio.current_time())
         self._pump()
 
-    def _is_up(self, link: tuple[int, str]) -> bool:
-        """Whether the machine has this node's address on that link."""
-        return address_is_up(replace(self._configuration.transport, local_address=link[1]))
+    def _is_up(self, address: str) -> bool:
+        """Whether the machine has this address of the node."""
+        return address_is_up(replace(self._configuration.transport, local_address=address))

@@ -35,7 +35,7 @@ class FurtherLinks:
 
     def configure(self, configuration: Configuration) -> None:
         """Open what the configuration has, as far as it can be, and close all else."""
-        transport, addresses = configuration.transport, dict(configuration.local.links)
+        transport, addresses = configuration.transport, configuration.local.bind_addresses
         wanted = {
             link.number: replace(transport, local_address=addresses[link.number], port=link.port)
             for link in transport.links

@@ -13,6 +13,7 @@ from totemd.cluster.joining import SponsorAction
 from totemd.cluster.sponsor import Sponsor
 from totemd.cluster.ticket import SECRET_SIZE, Ticket, secret_digest
 from totemd.cluster.tickets import ALL, TICKETS_FILE, IssuedTicket, Tickets, TooManyTickets
+from totemd.config.addresses import needs_zone
 from totemd.errors import MachineError, OperatorError
 from totemd.shell.certificates import open_certificate
 from totemd.shell.join_server import Carry, JoinServer
@@ -167,6 +168,11 @@ class Invitations:
 
     async def _listen(self) -> trio.SocketListener:
         address, port = self._where()
+        if needs_zone(address):
+            raise OperatorError(
+                f"new nodes cannot join over the link-local address {address}; give the first network routable or "
+                "unique local (fd00::/8) addresses"
+            )
         try:
             listeners = await trio.open_tcp_listeners(port, host=address, backlog=BACKLOG)
         except OSError as error:

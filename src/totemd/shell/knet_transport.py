@@ -16,12 +16,12 @@ from totemd.errors import MachineError
 from totemd.ids import NodeId
 from totemd.node.envelope import Datagram
 from totemd.node.knet_links import KnetLinks
-from totemd.shell.addresses import interface_of
+from totemd.shell.addresses import interface_of, socket_address
 from totemd.shell.inlet import drain
 from totemd.shell.last_will import Words
 from totemd.shell.outlet import Outlet, Target, send_over
 from totemd.shell.segments import SEGMENTS_MAX, coalesce
-from totemd.shell.sockets import open_socket
+from totemd.shell.sockets import open_problem, open_socket
 from totemd.shell.transport import BATCH_MAX
 
 _IP_FREEBIND: Final = 15
@@ -36,9 +36,6 @@ _PMTUDISC_PROBE: Final = 3
 
 class KnetTransport:
     """Sends and receives for one node on knet."""
-
-    has_moved = False
-    """No socket cares on which interface its address is."""
 
     def __init__(self, configuration: Configuration, epoll: select.epoll) -> None:
         """`epoll` becomes readable when a datagram is waiting. MachineError if the sockets cannot be opened."""
@@ -70,15 +67,26 @@ class KnetTransport:
     def configure(self, configuration: Configuration) -> None:
         """Take the (new) links."""
         self._configuration = configuration
-        addresses = self._addresses()
-        for number, outlet in list(self._outlets.items()):
-            if outlet.socket.getsockname()[:2] != addresses.get(number):
-                self._close_link(number)
         self.link_changed()
+
+    def _outdated(self) -> list[int]:
+        """Links that are bound to another address or port than they should be, or (link-local) another interface."""
+        addresses, outdated = self._addresses(), []
+        for number, outlet in self._outlets.items():
+            # If the kernel cannot be asked, nothing is known to have changed.
+            with suppress(OSError):
+                if number not in addresses or outlet.socket.getsockname() != socket_address(*addresses[number]):
+                    outdated.append(number)
+        return outdated
+
+    @property
+    def has_moved(self) -> bool:
+        """Whether a link-local address is on another interface now, so that it is time to `reopen`."""
+        return bool(self._outdated())
 
     def _addresses(self) -> dict[int, tuple[str, int]]:
         """This node's address and port on each link."""
-        knet, addresses = self._configuration.transport.knet, dict(self._configuration.local.links)
+        knet, addresses = self._configuration.transport.knet, self._configuration.local.bind_addresses
         assert knet is not None
         return {link.number: (addresses[link.number], link.port) for link in knet.links}
 
@@ -91,10 +99,7 @@ class KnetTransport:
         try:
             opened = open_socket(address, port, self._configuration.transport.dscp, prepare=_prepare)
         except OSError as error:
-            raise MachineError(
-                f"cannot open link {number} on {address} port {port}: {error.strerror or error}; is another "
-                "daemon (corosync?) using the port?"
-            ) from error
+            raise MachineError(f"cannot open link {number} on {address} port {port}: {open_problem(error)}") from error
         coalesce(opened)
         self._outlets[number] = Outlet(opened, self._lost(number))
         self._numbers[opened.fileno()] = number
@@ -119,6 +124,8 @@ class KnetTransport:
 
     def link_changed(self) -> None:
         """See anew how much the interfaces carry, and try again to open what could not be opened."""
+        for number in self._outdated():
+            self._close_link(number)
         for number in self._missing():
             try:
                 self._open_link(number)
@@ -128,12 +135,13 @@ class KnetTransport:
         for number, outlet in self._outlets.items():
             outlet.link_changed()
             with suppress(OSError):
-                interface = interface_of(outlet.socket.getsockname()[0])
+                interface = interface_of(self._addresses()[number][0])
                 if interface is not None and self._links is not None:
                     self._links.interface_carries(number, interface.mtu_bytes, self._clock())
 
     def reopen(self) -> None:
-        """The sockets outlive their addresses."""
+        """Bind anew what has moved. Other sockets outlive their addresses."""
+        self.link_changed()
 
     def close(self) -> None:
         """Close everything."""

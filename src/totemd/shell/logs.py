@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final, TextIO
 
-from totemd.config.model import LoggingSettings, LogPlaces
+from totemd.config.model import SYSLOG_FACILITIES, LoggingSettings, LogPlaces
 
 LEVELS: Final = {
     "emerg": syslog.LOG_EMERG,
@@ -126,7 +126,7 @@ class Logger:
                 file.close()
         places: tuple[LoggingSettings | LogPlaces, ...] = (settings, *self._places.values())
         if any(place.to_syslog for place in places):
-            facility = getattr(syslog, f"LOG_{settings.syslog_facility.upper()}", syslog.LOG_DAEMON)
+            facility = SYSLOG_FACILITIES.get(settings.syslog_facility, SYSLOG_FACILITIES["daemon"]) << 3
             syslog.openlog("totemd", syslog.LOG_PID, facility)
         for path in dict.fromkeys(place.logfile for place in places if place.to_logfile and place.logfile):
             try:

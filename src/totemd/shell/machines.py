@@ -10,8 +10,11 @@ from typing import Final
 
 import trio
 
+from totemd.config.addresses import needs_zone
 from totemd.config.model import NodeEntry, TransportSettings
+from totemd.config.transport import PORT_MAX
 from totemd.ids import NodeId
+from totemd.shell.addresses import LOOPBACK_INDEX, interface_index, socket_address
 from totemd.shell.sockets import allow_away
 
 NOBODYS_PORT: Final = 7
@@ -26,14 +29,31 @@ _ERROR: Final = Struct("=IBBBBII")
 _CONTROL_SIZE: Final = 512
 
 
-def places_of(node: NodeEntry, settings: TransportSettings) -> list[tuple[str, int]]:
-    """The addresses and ports that a node's daemon has: on knet one on each link."""
+def places_of(node: NodeEntry, settings: TransportSettings, local: NodeEntry | None = None) -> list[tuple[str, int]]:
+    """The addresses and ports that a node's daemon has: on knet one on each link. A link-local address gets the index
+    of the `local` node's interface as its zone, because another host may have the same address on another network."""
     if settings.knet is None:
-        return [(node.address, settings.port)]
-    ports = {link.number: link.port for link in settings.knet.links}
-    # One socket asks for all of them, and speaks one family.
-    links = node.links or ((settings.knet.links[0].number, node.address),)
-    return [(address, ports[number]) for number, address in links if (":" in address) == settings.ipv6]
+        places = [(node.address, settings.port, settings.local_address)]
+    else:
+        ports = {link.number: link.port for link in settings.knet.links}
+        own = {} if local is None else local.bind_addresses
+        # One socket asks for all of them, and speaks one family.
+        links = node.links or ((settings.knet.links[0].number, node.address),)
+        places = [
+            (address, ports[number], own.get(number, settings.local_address))
+            for number, address in links
+            if (":" in address) == settings.ipv6
+        ]
+    return [(_zoned(address, own_address), port) for address, port, own_address in places]
+
+
+def _zoned(address: str, own_address: str) -> str:
+    if not needs_zone(address):
+        return address
+    index = LOOPBACK_INDEX
+    with suppress(OSError):
+        index = interface_index(own_address)
+    return f"{address}%{index}"
 
 
 class Machines:
@@ -42,7 +62,8 @@ class Machines:
     def __init__(self, settings: TransportSettings, answered: Callable[[NodeId, bool], None]) -> None:
         """`answered` is told of each machine that is there, and whether it has a daemon that takes the ring's packets.
         OSError if there can be no such socket."""
-        self._nobodys_port = settings.port + NOBODYS_PORT
+        above = settings.port + NOBODYS_PORT
+        self._nobodys_port = above if above <= PORT_MAX else settings.port - NOBODYS_PORT
         self._answered = answered
         self._nodes: dict[str, NodeId] = {}
         family = socket.AF_INET6 if settings.ipv6 else socket.AF_INET
@@ -54,7 +75,7 @@ class Machines:
             if settings.knet is None:
                 # Of several networks the first may come later.
                 allow_away(self._socket)
-                self._socket.bind((settings.local_address, 0))
+                self._socket.bind(socket_address(settings.local_address, 0))
             # On knet nodes are asked on all links: each question goes out from the address there.
         except OSError:
             self._socket.close()
@@ -75,9 +96,10 @@ class Machines:
                     self._send(packets[nodeid], (address, port))
 
     def _send(self, data: bytes, target: tuple[str, int]) -> None:
-        for _ in range(2):
+        address, _, zone = target[0].partition("%")
+        for _attempt in range(2):
             try:
-                self._socket.sendto(data, target)
+                self._socket.sendto(data, (address, target[1], 0, int(zone)) if zone else target)
             except ConnectionRefusedError:
                 # The answer to an earlier question; `watch` reads it.
                 continue
@@ -99,7 +121,7 @@ class Machines:
 
     def _read(self) -> None:
         _, control, _, source = self._socket.recvmsg(1, _CONTROL_SIZE, MSG_ERRQUEUE)
-        nodeid = self._nodes.get(source[0].partition("%")[0])
+        nodeid = self._nodes.get(f"{source[0]}%{source[3]}" if needs_zone(source[0]) else source[0])
         for _, kind, data in control:
             if nodeid is None or kind not in (IP_RECVERR, IPV6_RECVERR) or len(data) < _ERROR.size:
                 continue

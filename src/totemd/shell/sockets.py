@@ -4,14 +4,16 @@ udp:  multicasts arrive at (group, P), tokens at (own address, P); everything le
 udpu: everything arrives at and leaves from (own address, P); a multicast is one datagram for each other node.
 """
 
+import errno
 import socket
 import struct
 from collections.abc import Callable
 from contextlib import suppress
 
+from totemd.config.addresses import needs_zone
 from totemd.config.model import TransportKind, TransportSettings
 from totemd.errors import MachineError
-from totemd.shell.addresses import interface_index, may_bind
+from totemd.shell.addresses import interface_index, may_bind, socket_address
 from totemd.shell.segments import coalesce
 
 BUFFER_SIZE = 4 * 1024 * 1024
@@ -45,8 +47,7 @@ class RingSockets:
             self.close()
             raise MachineError(
                 f"cannot open the ring's sockets on {settings.local_address} port {settings.port} "
-                f"({settings.kind.value}): {error.strerror or error}; is the address up, and is another daemon "
-                "(corosync?) using the port?"
+                f"({settings.kind.value}): {open_problem(error)}"
             ) from error
 
     def _open(self, settings: TransportSettings) -> None:
@@ -81,11 +82,12 @@ class RingSockets:
 
     @property
     def have_moved(self) -> bool:
-        """Whether the address is on another interface now: multicasts still go by the one that it was on."""
+        """Whether the address is on another interface now: multicast and link-local sockets stay on the old one."""
         if self.away:
             return may_bind(self.settings.local_address)
         interface = _interface_at(self.settings.local_address)
-        return self.multicast_receiver is not None and interface not in (None, self._interface)
+        tied = self.multicast_receiver is not None or needs_zone(self.settings.local_address)
+        return tied and interface not in (None, self._interface)
 
     def _multicast_ipv4(self, settings: TransportSettings, group: str) -> None:
         own = socket.inet_aton(settings.local_address)
@@ -155,11 +157,21 @@ def open_socket(
         enlarge(sock, socket.SO_SNDBUF, SO_SNDBUFFORCE)
         if prepare is not None:
             prepare(sock)
-        sock.bind((address, port, 0, scope) if family == socket.AF_INET6 else (address, port))
+        sock.bind((address, port, 0, scope) if scope else socket_address(address, port))
     except OSError:
         sock.close()
         raise
     return sock
+
+
+def open_problem(error: OSError) -> str:
+    """Describe why a socket could not be opened, with the likely cause."""
+    hint = {
+        errno.EADDRINUSE: "; is another daemon (corosync?) using the port?",
+        errno.EADDRNOTAVAIL: "; is the address up?",
+        errno.EACCES: "; ports below 1024 need CAP_NET_BIND_SERVICE: choose a higher mcastport",
+    }.get(error.errno or 0, "")
+    return f"{error.strerror or error}{hint}"
 
 
 def allow_away(sock: socket.socket) -> None:

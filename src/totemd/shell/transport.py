@@ -159,7 +159,7 @@ class Transport:
     def way_of_token(self, sender: NodeId, target: NodeId) -> TokenWay | None:
         """How the token comes from one node, and goes to another; None: not by sockets of its own."""
         source, to = self._targets.get(sender), self._targets.get(target)
-        if self.token_descriptor < 0 or source is None or to is None or "%" in source[0] + to[0]:
+        if self.token_descriptor < 0 or source is None or to is None:
             return None
         return self.token_descriptor, self._sockets.sender.fileno(), source[0], *to
 

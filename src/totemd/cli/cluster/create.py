@@ -14,7 +14,7 @@ from totemd.cli.cluster.files import NodeFiles, default_node_name, given_address
 from totemd.cli.command import CommandError, say
 from totemd.cluster.identity import new_identity
 from totemd.cluster.nodelist_text import ListedNode, check_cluster_name, new_cluster
-from totemd.config.addresses import is_loopback, multicast_address, numeric
+from totemd.config.addresses import is_loopback, multicast_address, needs_zone, numeric
 from totemd.config.knet import DEFAULT_PORT
 from totemd.limits import LINKS_MAX
 from totemd.shell.core_files import keep_memory_secret
@@ -111,6 +111,11 @@ def _own_address(given: str | None) -> str:
         parsed = numeric(given)
         if parsed is None:
             raise CommandError(f'"{given}" is no IP address')
+        if needs_zone(given):
+            raise CommandError(
+                f"{given} is a link-local address, over which no node could join; choose a routable or unique local "
+                "(fd00::/8) address"
+            )
         if str(parsed) not in own and not parsed.is_loopback:
             raise CommandError(f"no interface has the address {given}; this machine has {', '.join(own)}")
         return str(parsed)

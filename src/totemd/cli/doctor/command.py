@@ -175,7 +175,7 @@ def check_network(
         yield problem("network", f"this machine does not send {text}", remedy)
     multicast = configuration.transport.kind is TransportKind.UDP
     alone = [peer.address for peer in exchange.peers.values() if not peer.here]
-    echoes = echo(configuration.local.address, alone, exchange.full_bytes) if alone else {}
+    echoes = echo(configuration.transport.local_address, alone, exchange.full_bytes) if alone else {}
     for peer in exchange.peers.values():
         if peer.address in echoes:
             yield _check_size(echoes[peer.address], names[peer.nodeid])

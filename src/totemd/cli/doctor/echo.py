@@ -10,6 +10,7 @@ from struct import Struct
 from typing import Final
 
 from totemd.record import record
+from totemd.shell.addresses import socket_address
 
 TRIES: Final = 5
 PERIOD_S: Final = 0.3
@@ -42,7 +43,7 @@ def echo(local: str, addresses: Iterable[str], full_bytes: int) -> dict[str, Ech
         return {}
     with sock:
         sock.setblocking(False)
-        sock.bind((local, 0))
+        sock.bind(socket_address(local, 0))
         for _ in range(TRIES):
             for key, (address, size) in waiting.items():
                 with suppress(OSError):

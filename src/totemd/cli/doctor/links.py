@@ -25,7 +25,8 @@ def each_link(
         nodes = tuple(_on(node, link.number) for node in configuration.nodes)
         local = _on(configuration.local, link.number)
         seen = None if status is None else _seen(status, link.number)
-        here = replace(transport, local_address=local.address, port=link.port, ipv6=":" in local.address)
+        own_address = configuration.local.bind_addresses.get(link.number, local.address)
+        here = replace(transport, local_address=own_address, port=link.port, ipv6=":" in local.address)
         there = replace(configuration, nodes=nodes, local=local, transport=here)
         if knet is not None:
             yield link.number, _as_udpu(there, link.mtu_bytes), seen

@@ -9,6 +9,8 @@ import subprocess
 from pathlib import Path
 from typing import Final
 
+from totemd.shell.addresses import socket_address
+
 IFF_LOOPBACK: Final = 0x8
 IFF_RUNNING: Final = 0x40
 IFF_MULTICAST: Final = 0x1000
@@ -51,7 +53,7 @@ def port_is_free(address: str, port: int) -> bool | None:
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as probe:
         try:
-            probe.bind((address, port))
+            probe.bind(socket_address(address, port))
         except OSError as error:
             return False if error.errno == errno.EADDRINUSE else None
     return True
