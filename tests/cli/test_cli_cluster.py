@@ -69,6 +69,8 @@ def test_status(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
         "Members:        n1 (1), 1 vote, 192.0.2.1 (this node)\n"
         "                n2 (2), 1 vote, 192.0.2.2\n"
         "                n3 (3), 1 vote, 192.0.2.3\n"
+        "Versions:       totemd 0.1.0: n1 (1)\n"
+        "                unknown (corosync or an older totemd): n2 (2), n3 (3)\n"
         "Absent:         n4 (4) never\n"
     )
 

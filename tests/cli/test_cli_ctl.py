@@ -77,7 +77,7 @@ def test_status_json(ctl_run: Run, capsys: pytest.CaptureFixture[str]) -> None:
         "quorate": True,
         "votes": {"expected": 3, "highest": 3, "total": 3, "quorum": 2},
         "flags": ["Quorate"],
-        "members": [{**member, "links": [], "hearing": None} for member in STATUS["members"]],
+        "members": [{**member, "links": [], "hearing": None, "version": None} for member in STATUS["members"]],
     }
     assert found["ring"] == {"rep": 1, "seq": 9, "id": "1.9"}
 
@@ -99,8 +99,28 @@ def test_nodes(ctl_run: Run, capsys: pytest.CaptureFixture[str]) -> None:
 def test_expected(ctl_run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
     daemon.on("expected", {})
     assert ctl_run("expected", "5") == 0
-    assert daemon.seen == [("expected", {"votes": 5})]
-    assert "5 votes" in capsys.readouterr().out
+    assert daemon.seen == [("status", {}), ("expected", {"votes": 5})]
+    assert capsys.readouterr() == ("All members were told to expect 5 votes.\n", "")
+
+
+def test_expected_warns_when_it_forces_quorum(
+    ctl_run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]
+) -> None:
+    daemon.on("expected", {})
+    assert ctl_run("expected", "1") == 0
+    out, err = capsys.readouterr()
+    assert out == "All members were told to expect 1 vote.\n"
+    assert err.startswith("totemctl: warning: quorum is forced: 1 vote expected instead of 3")
+    forced = {"votes": 1, "configured": 3, "seconds_left": 0.0, "timed": False}
+    daemon.on("status", {**STATUS, "votes": {**STATUS["votes"], "expected": 1}, "forced": forced})
+    assert ctl_run("expected", "2", "--json") == 0
+    out, err = capsys.readouterr()
+    assert "instead of 3" in json.loads(out)["warnings"][0]
+    assert err == ""
+    for words in (["status"], ["cluster", "status"]):
+        daemon.on("nodes", {"nodes": []})
+        assert ctl_run(*words) == 0
+        assert "by force: 1 vote expected instead of 3, without a time limit" in "".join(capsys.readouterr())
 
 
 def test_refusal_is_one_line(ctl_run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:

@@ -7,6 +7,7 @@ import msgpack
 import pytest
 
 from small_configuration import small_configuration
+from totemd import __version__
 from totemd.client.records import Votes, decode_status
 from totemd.config.model import RemovedNode
 from totemd.ipc.frames import encode_frame
@@ -85,7 +86,7 @@ def test_status_alone_in_a_ring(formed: Lone) -> None:
     assert status["quorate"] is False
     assert status["votes"] == {"expected": 3, "highest": 3, "total": 1, "quorum": 2}
     own = {"nodeid": 1, "name": "n1", "address": HERE, "votes": 1, "local": True, "links": [], "hearing": None}
-    assert status["members"] == [own]
+    assert status["members"] == [{**own, "version": __version__}]
     assert status["uptime_s"] == 10
 
 

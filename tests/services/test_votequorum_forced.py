@@ -282,3 +282,27 @@ def test_who_tracks_more_votes_than_are_expected_now_tells_the_others():
     cluster[2].votes.set_expected(3)
     cluster.settle()
     assert {cluster[nodeid].votes.electorate.quorum for nodeid in (1, 2, 3)} == {3}
+
+
+def test_votes_that_are_set_lower_are_reported_as_forced_until_they_are_as_configured() -> None:
+    def reported() -> dict[int, Forced | None]:
+        return {nodeid: cluster[nodeid].votes.forced.reported for nodeid in cluster[1].votes.electorate.members}
+
+    cluster = VotingCluster(3)
+    cluster.form([1, 2, 3])
+    cluster.form([1])
+    assert reported() == {1: None}
+    cluster[1].votes.set_expected(1)
+    cluster.settle()
+    assert reported() == {1: Forced(1, 3, 0.0, timed=False)}
+    assert any(level == "warning" and "without a time limit" in text for level, text in cluster[1].host.logs)
+    cluster.form([1, 2])
+    assert reported() == dict.fromkeys((1, 2), Forced(2, 3, 0.0, timed=False)), "also on the node that came later"
+    cluster[2].votes.set_expected(3)
+    cluster.settle()
+    assert reported() == {1: None, 2: None}
+    cluster.form([1])
+    cluster[1].votes.set_expected(1)
+    cluster.settle()
+    cluster.form([1, 2, 3])
+    assert set(reported().values()) == {None}

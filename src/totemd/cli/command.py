@@ -10,7 +10,7 @@ from totemd.cli import render
 from totemd.client import blocking
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import TotemdClientError
-from totemd.client.records import Member, Node
+from totemd.client.records import ForcedVotes, Member, Node, Status
 
 QUORATE: Final = 0
 NOT_QUORATE: Final = 2
@@ -69,6 +69,17 @@ def asked(question: str, *, default: bool = False) -> bool:
 def counted(number: int, noun: str, many: str = "") -> str:
     """`1 vote`, `2 votes`; `many`: where that is no s more."""
     return f"{number} {noun if number == 1 else many or noun + 's'}"
+
+
+def forced_text(forced: ForcedVotes) -> str:
+    """Describe forced expected votes, and how they end."""
+    left = f"for {forced.seconds_left:.0f} s more at most" if forced.timed else "without a time limit"
+    return f"by force: {counted(forced.votes, 'vote')} expected instead of {forced.configured}, {left}"
+
+
+def configured_votes(status: Status) -> int:
+    """Return the votes that are expected without force."""
+    return status.forced.configured if status.forced is not None else status.votes.expected
 
 
 def names_of(nodes: Iterable[Node | Member]) -> dict[int, str]:

@@ -12,9 +12,11 @@ from totemd.cli.command import (
     NOT_QUORATE,
     QUORATE,
     CommandError,
+    configured_votes,
     connect,
     counted,
     find_node,
+    forced_text,
     names_of,
     print_json,
     say,
@@ -47,6 +49,8 @@ def _notes(found: Status) -> Iterator[str]:
     """Yield what corosync-quorumtool's layout has no place for."""
     if not _output_is_discarded():
         yield from timeout_lines(found.failure_timeout)
+    if found.forced is not None:
+        yield f"warning: {forced_text(found.forced)}"
     if lease := lease_text(found):
         yield f"warning: no quorum although enough votes are present: {lease}"
     yield from (f"warning: {text}" for text in warning_texts(found))
@@ -73,11 +77,22 @@ def nodes(arguments: Namespace) -> int:
 
 def expected(arguments: Namespace) -> int:
     with connect(arguments) as client:
+        configured = configured_votes(client.status())
         client.expected(arguments.votes)
+    warnings = []
+    if arguments.votes < configured:
+        warnings.append(
+            f"quorum is forced: {counted(arguments.votes, 'vote')} expected instead of {configured}, without a time "
+            "limit. Absent nodes that still run may have quorum too (split brain): make sure that they are off. "
+            "totemctl cluster expected does the same for a limited time"
+        )
+        if not arguments.json:
+            print(f"totemctl: warning: {warnings[0]}", file=sys.stderr)
     say(
         arguments,
         f"All members were told to expect {counted(arguments.votes, 'vote')}.",
         expected_votes=arguments.votes,
+        warnings=warnings,
     )
     return 0
 

@@ -150,7 +150,8 @@ as a quarantined node.
 Exit status: 0 quorate, 2 not quorate, 1 error (no daemon, no permission ...), 64 wrong usage, 130 ended
 with Ctrl-C.
 With --json: cluster_name, nodeid, ring {rep, seq, id}, quorate, votes {expected, highest, total, quorum}, flags,
-members [{nodeid, name, address, votes, local}], failure_timeout, lease, quarantined, excluded_by and more.
+members [{nodeid, name, address, votes, local, version}], forced, failure_timeout, lease, quarantined,
+excluded_by, uptime_s, sync_phase, sync_waits_for and more.
 
 example:
   totemctl status >/dev/null && echo quorate""",
@@ -204,6 +205,7 @@ without --once one on each line; {time, error} while the daemon does not answer.
         """\
 Quorum is more than half of the expected votes. Lowering them lets a part of the cluster go on alone: make sure that the
 other part is really down, or there will be two clusters that each believe to be the only one.
+Fewer votes than configured have no time limit: the command warns, and `status` shows them as forced.
 `totemctl cluster expected N` says first what that means here, and ends by itself.
 
 example:

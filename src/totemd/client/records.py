@@ -72,6 +72,8 @@ class Member:
     """None in a ring with udp or udpu that has one network: nobody looks after it."""
     hearing: Hearing | None = None
     """None: of this node itself, of one that is no member, and where corosync or an earlier totemd is in the ring."""
+    version: str | None = None
+    """The member's totemd version. None: unknown, because it runs corosync or a totemd that announces none."""
 
 
 @record
@@ -86,6 +88,8 @@ class Node:
     state: str
     links: tuple[NodeLink, ...] = ()
     hearing: Hearing | None = None
+    version: str | None = None
+    """As `Member.version`; None for a node that is no member."""
 
 
 @record
@@ -100,11 +104,13 @@ class Votes:
 
 @record
 class ForcedVotes:
-    """Expected votes that the operator has forced for a while, and how many are configured."""
+    """Expected votes that the operator has forced, and how many are configured."""
 
     votes: int
     configured: int
     seconds_left: float
+    timed: bool = True
+    """False: set by `totemctl expected` or corosync-quorumtool, without a time limit; `seconds_left` is 0."""
 
 
 @record
@@ -267,6 +273,12 @@ class Status:
     quarantined: tuple[QuarantinedNode, ...] = ()
     excluded_by: tuple[NodeId, ...] = ()
     """Nodes of another ring that keep this node in quarantine."""
+    uptime_s: float | None = None
+    """Since the daemon's start. None: the daemon does not say."""
+    sync_phase: str = ""
+    """How far the synchronization of the services has got."""
+    sync_waits_for: tuple[NodeId, ...] = ()
+    """Members that the synchronization is waiting for."""
 
 
 @record
@@ -515,6 +527,7 @@ def decode_member(value: object) -> Member:
         local=_get(fields, "local", bool),
         links=tuple(_link(_map(item, "link")) for item in _list(fields, "links")),
         hearing=_hearing(fields.get("hearing")),
+        version=_text(fields, "version") or None,
     )
 
 
@@ -580,6 +593,9 @@ def decode_status(value: object) -> Status:
         lease=_lease(fields.get("lease")),
         quarantined=tuple(_quarantined(_map(item, "quarantined")) for item in _list(fields, "quarantined")),
         excluded_by=_ids(fields, "excluded_by"),
+        uptime_s=_figure(fields, "uptime_s"),
+        sync_phase=_text(fields, "sync_phase"),
+        sync_waits_for=_ids(fields, "sync_waits_for"),
     )
 
 
@@ -630,7 +646,9 @@ def _forced(value: object) -> ForcedVotes | None:
         return None
     fields = _map(value, "forced")
     left_s = float(_get(fields, "seconds_left", (int, float)))
-    return ForcedVotes(_get(fields, "votes", int), _get(fields, "configured", int), left_s)
+    return ForcedVotes(
+        _get(fields, "votes", int), _get(fields, "configured", int), left_s, bool(fields.get("timed", True))
+    )
 
 
 def _warning(fields: dict[str, Any]) -> ClusterWarning:
@@ -697,7 +715,15 @@ def _node(value: object) -> Node:
     member = decode_member(value)
     state = _text(_map(value, "node"), "state")
     return Node(
-        member.nodeid, member.name, member.address, member.votes, member.local, state, member.links, member.hearing
+        member.nodeid,
+        member.name,
+        member.address,
+        member.votes,
+        member.local,
+        state,
+        member.links,
+        member.hearing,
+        member.version,
     )
 
 

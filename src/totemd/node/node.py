@@ -59,6 +59,7 @@ from totemd.services.links import Network, OneLink
 from totemd.services.pauses import PAUSE_FUNCTION, Pauses
 from totemd.services.quorum import Quorum, QuorumView
 from totemd.services.readmissions import READMIT_FUNCTION, Readmissions
+from totemd.services.versions import Versions
 from totemd.services.votequorum.service import VoteQuorum
 from totemd.sync.api import Synchronizable
 from totemd.sync.engine import SyncEngine
@@ -70,6 +71,7 @@ from totemd.totem.ring import Ring
 from totemd.wire.cfg import TOLD_RELOAD
 from totemd.wire.cpg import CpgFunction
 from totemd.wire.groups import SERVICE_GROUP, SYNC_GROUP
+from totemd.wire.nodelists import STATEMENT_FUNCTION
 from totemd.wire.packets import FEATURE_AT_ONCE, FEATURE_GAPS, Join
 from totemd.wire.service import decode_service_header
 
@@ -221,6 +223,7 @@ class Node:
         self.cpg.observe(SBD_GROUP, self.ring.set_watchdog_nodes)
         self.pauses = Pauses(ServiceHost(self, "PAUSE"), self.ring, self._pause_announced)
         self.readmissions = Readmissions(ServiceHost(self, "TOTEM"), self.ring)
+        self.versions = Versions(ServiceHost(self, "MAIN"), __version__)
         self.quorum = Quorum(ServiceHost(self, "QUORUM"), has_provider=configuration.quorum.provider is not None)
         self.votequorum: VoteQuorum | None = None
         services: list[Service] = [self.cmap, self.cfg, self.cpg, self.quorum]
@@ -669,10 +672,14 @@ class Node:
                 self.pauses.receive(sender, body)
             elif header.function == READMIT_FUNCTION:
                 self.readmissions.receive(sender, body)
-            else:
+            elif header.function == STATEMENT_FUNCTION:
                 self.nodelists.receive(sender, body)
+            else:
+                raise BadPacket("nodelists function unknown", f"{header.function} from node {sender}")
         elif header.service == ServiceId.HISTORY and self.reporter is not None:
             self.reporter.history.receive(header.function, sender, body)
+        elif header.service == ServiceId.VERSIONS:
+            self.versions.receive(header.function, sender, body)
 
     def messages_delivered(self, sender: NodeId, bodies: list[bytes]) -> bool:
         if not self.cpg.receive_mcasts(sender, bodies):
@@ -692,6 +699,7 @@ class Node:
             self.beats.ring_formed(change)
             self.membership_at = self.now
         self.nodelists.ring_begins(change.members)
+        self.versions.membership_changed(change)
         if self.reporter is not None:
             self.reporter.membership_changed(change)
         for service in self.services.values():
@@ -715,6 +723,7 @@ class Node:
         for service in self.services.values():
             service.retry_pending()
         self.nodelists.retry_pending()
+        self.versions.retry_pending()
         if self.reporter is not None:
             self.reporter.history.retry_pending()
         if self.api.waiting and self.queue_ready:

@@ -51,7 +51,7 @@ def status(node: "Node") -> dict[str, object]:
             "total": 0 if own is None else own.total_votes,
             "quorum": 0 if own is None else own.quorum,
         },
-        "forced": None if votequorum is None else _forced(votequorum.forced.now),
+        "forced": None if votequorum is None else _forced(votequorum.forced.reported),
         "flags": list(votequorum.flags()) if votequorum is not None else [],
         "members": [_member(node, nodeid) for nodeid in members],
         "last_change": None
@@ -155,6 +155,7 @@ def _forced(forced: Forced | None) -> dict[str, object] | None:
         "votes": forced.votes,
         "configured": forced.configured,
         "seconds_left": round(forced.seconds_left, 1),
+        "timed": forced.timed,
     }
 
 
@@ -172,6 +173,7 @@ def _member(node: "Node", nodeid: int) -> dict[str, object]:
         "local": nodeid == node.nodeid,
         "links": [] if node.links is None else node.links.report(nodeid),
         "hearing": node.beats.report(nodeid),
+        "version": node.versions.of(nodeid),
     }
 
 

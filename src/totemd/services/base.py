@@ -27,6 +27,7 @@ class ServiceId(IntEnum):
     NODELISTS = 33
     TRIALS = 34
     HISTORY = 35
+    VERSIONS = 36
 
 
 class Listener(Protocol):

@@ -15,6 +15,7 @@ from totemd.record import record
 from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 
 SERVICE_NODELISTS: Final = 33
+STATEMENT_FUNCTION: Final = 0
 
 FORMAT: Final = 1
 DIGEST_SIZE: Final = 8
@@ -128,7 +129,7 @@ def decode_nodelist(data: bytes) -> Nodelist:
 def encode_statement(nodelist: Nodelist) -> bytes:
     """The service message by which a member tells its ring what its file has now."""
     body = encode_nodelist(nodelist)
-    return encode_service_header(SERVICE_NODELISTS, 0, SERVICE_HEADER_SIZE + len(body)) + body
+    return encode_service_header(SERVICE_NODELISTS, STATEMENT_FUNCTION, SERVICE_HEADER_SIZE + len(body)) + body
 
 
 def decode_statement(message: bytes) -> Nodelist:

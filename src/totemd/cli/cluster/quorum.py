@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from totemd.cli import render
-from totemd.cli.command import CommandError, connect, counted, print_json
+from totemd.cli.command import CommandError, configured_votes, connect, counted, print_json
 from totemd.client.records import Node, Status
 
 FORCED_S: Final = 600
@@ -28,7 +28,7 @@ def expected(arguments: Namespace) -> int:
                 f"{counted(present, 'vote')} present: with {votes} expected {votes // 2 + 1} would be needed, and "
                 "quorum would be lost"
             )
-        configured = _configured(status)
+        configured = configured_votes(status)
         risky = votes < configured
         if arguments.yes:
             client.force_expected(votes, seconds, yes=True)
@@ -45,11 +45,6 @@ def expected(arguments: Namespace) -> int:
         wanted = "" if seconds == FORCED_S else f" --for {seconds}"
         print(f"Nothing was changed. If that is what you want: totemctl cluster expected {votes}{wanted} --yes")
     return 0
-
-
-def _configured(status: Status) -> int:
-    """What is expected without force."""
-    return status.forced.configured if status.forced is not None else status.votes.expected
 
 
 def _explain(status: Status, nodes: tuple[Node, ...], votes: int, configured: int, seconds: int) -> Iterator[str]:

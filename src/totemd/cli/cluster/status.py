@@ -2,10 +2,11 @@
 
 import sys
 from argparse import Namespace
+from collections import defaultdict
 from collections.abc import Iterable
 
 from totemd.cli import render
-from totemd.cli.command import NOT_QUORATE, QUORATE, connect, counted, names_of, print_json
+from totemd.cli.command import NOT_QUORATE, QUORATE, connect, counted, forced_text, names_of, print_json
 from totemd.cli.failure_timeout import timeout_lines
 from totemd.cli.history import reason_text, with_names
 from totemd.cli.top_page import ago
@@ -15,6 +16,7 @@ from totemd.client.config_records import ConfigurationVersion
 from totemd.client.detector_words import lease_text, warning_texts
 from totemd.client.errors import Refused
 from totemd.client.records import ConfigurationInForce, Node, Status
+from totemd.record import replace
 
 _LABEL_WIDTH = 16
 
@@ -76,7 +78,7 @@ def status_text(status: Status, nodes: Iterable[Node], version: ConfigurationVer
     lines += [
         ("" if number else "Kept out", line) for number, line in enumerate(render.kept_out_lines(status.kept_out))
     ]
-    lines += [*_refusal_lines(status), *_ring_lines(status, known), *detector_lines(status)]
+    lines += [*_refusal_lines(status), *_ring_lines(status, known), *detector_lines(status), *_version_lines(status)]
     text = "".join(f"{label + ':' if label else '':<{_LABEL_WIDTH}}{value}\n" for label, value in lines)
     absent = [node for node in known if node.state != "member"]
     if absent:
@@ -135,9 +137,7 @@ def quorum_lines(status: Status) -> Iterable[tuple[str, str]]:
     needed = f"but {lease}" if lease else f"{votes.quorum} needed"
     yield "Quorum", f"{word}: {votes.total} of {counted(votes.expected, 'vote')} present, {needed}"
     if status.forced is not None:
-        forced = status.forced
-        left = f"for {forced.seconds_left:.0f} s more at most"
-        yield "", f"by force: {counted(forced.votes, 'vote')} expected instead of {forced.configured}, {left}"
+        yield "", forced_text(status.forced)
     options = [flag for flag in status.flags if flag != "Quorate"]
     if options:
         yield "", f"options: {' '.join(options)}"
@@ -147,6 +147,17 @@ def detector_lines(status: Status) -> Iterable[tuple[str, str]]:
     """Yield the failure timeout and the failover time."""
     for number, line in enumerate(timeout_lines(status.failure_timeout)):
         yield "" if number else "Detector", with_names(line, names_of(status.members))
+
+
+def _version_lines(status: Status) -> Iterable[tuple[str, str]]:
+    """Yield one line for each software version in the ring, with the members that run it."""
+    names, by_version = names_of(status.members), defaultdict(list)
+    for member in sorted(status.members, key=lambda member: member.nodeid):
+        version = status.version if member.local else member.version
+        words = f"totemd {version}" if version else "unknown (corosync or an older totemd)"
+        by_version[words].append(render.node_label(member.nodeid, names))
+    for number, (words, labels) in enumerate(sorted(by_version.items())):
+        yield "" if number else "Versions", f"{words}: {', '.join(labels) if len(by_version) > 1 else 'all members'}"
 
 
 def _refusal_lines(status: Status) -> Iterable[tuple[str, str]]:
@@ -200,7 +211,7 @@ def nodes(arguments: Namespace) -> int:
 def _with_join(node: Node, configuration: ConfigurationInForce | None) -> Node:
     if configuration is None or node.nodeid not in configuration.joining:
         return node
-    return Node(node.nodeid, node.name, node.address, node.votes, node.local, "joining", node.links, node.hearing)
+    return replace(node, state="joining")
 
 
 def _removed_text(configuration: ConfigurationInForce | None) -> str:

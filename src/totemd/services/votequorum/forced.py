@@ -36,6 +36,8 @@ class Forced:
     votes: int
     configured: int
     seconds_left: float
+    timed: bool = True
+    """False: the votes were set until further notice, and `seconds_left` is 0."""
 
 
 class Owner(Protocol):
@@ -78,6 +80,23 @@ class ForcedExpectation:
         left_s = max(0.0, self._until - self._host.now)
         return Forced(electorate.own.expected_votes, electorate.settings.expected_votes, left_s)
 
+    @property
+    def reported(self) -> Forced | None:
+        """What status shows as forced: `now`, or else fewer votes than configured that an operator has set."""
+        if self._until is not None:
+            return self.now
+        electorate = self._owner.electorate
+        expected, configured = electorate.own.expected_votes, electorate.settings.expected_votes
+        if expected >= configured or expected == electorate.passing:
+            return None
+        # A node that came later has only adopted the lower number, as it may from other files or last_man_standing.
+        adopted = electorate.agreed and not electorate.settings.last_man_standing
+        return (
+            Forced(expected, configured, 0.0, timed=False)
+            if electorate.expected_barrier < configured or adopted
+            else None
+        )
+
     def repeats(self, sender: NodeId, votes: int) -> bool:
         """Whether RECONFIGURE only says again, for members that are corosync, what its sender has forced."""
         return self._echoes.pop(sender, None) == votes
@@ -85,6 +104,9 @@ class ForcedExpectation:
     def expected_votes_set(self, votes: int) -> None:
         """RECONFIGURE has set the expected votes until further notice."""
         self._end(f"{votes} votes were set")
+        if (forced := self.reported) is not None:
+            text = f"{forced.votes} votes are expected instead of {forced.configured}, by force, without a time limit"
+            self._host.log("warning", f"{text}; nodes that are elsewhere may have quorum as well")
 
     def forced(self, sender: NodeId, votes: int, seconds: int) -> None:
         """RECONFIGURE forced, once its votes are in force; 0 votes: the sender's are forced for so much longer."""

@@ -1,0 +1,49 @@
+"""Members announce their software version in every ring (protocol/, chapter "Services", section "versions")."""
+
+import re
+from typing import Final
+
+from totemd.errors import BadPacket
+from totemd.ids import NodeId
+from totemd.services.base import Host, ServiceId
+from totemd.totem.api import MembershipKind, RingMembership
+from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
+
+ANNOUNCE_FUNCTION: Final = 0
+
+_VERSION: Final = re.compile(rb"([!-~]{1,64})\0")
+
+
+class Versions:
+    """The versions of the members. corosync and older totemd nodes ignore the service and stay unknown."""
+
+    def __init__(self, host: Host, version: str) -> None:
+        self._host = host
+        self._own = version
+        self._known: dict[NodeId, str] = {}
+        self._unsent = False
+
+    def of(self, nodeid: NodeId) -> str | None:
+        """Return the node's version; None if it is no member or has announced none."""
+        return self._own if nodeid == self._host.nodeid else self._known.get(nodeid)
+
+    def membership_changed(self, change: RingMembership) -> None:
+        """Forget nodes that left. A restarted node is never in the transitional membership, however fast it was."""
+        self._known = {nodeid: version for nodeid, version in self._known.items() if nodeid in change.members}
+        self._unsent = change.kind is MembershipKind.REGULAR and len(change.members) > 1
+
+    def retry_pending(self) -> None:
+        """Announce this node's version if the ring has not heard it yet. Call after synchronization."""
+        if self._unsent:
+            body = self._own.encode() + b"\0"
+            header = encode_service_header(ServiceId.VERSIONS, ANNOUNCE_FUNCTION, SERVICE_HEADER_SIZE + len(body))
+            self._unsent = not self._host.multicast(header + body)
+
+    def receive(self, function: int, sender: NodeId, message: bytes) -> None:
+        """Note a member's announcement. BadPacket if it is not valid."""
+        if function != ANNOUNCE_FUNCTION:
+            raise BadPacket("versions function unknown", f"{function} from node {sender}")
+        found = _VERSION.match(message, SERVICE_HEADER_SIZE)
+        if found is None:
+            raise BadPacket("version announcement damaged", f"from node {sender}")
+        self._known[sender] = found[1].decode()
