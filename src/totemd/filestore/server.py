@@ -22,6 +22,7 @@ from totemd.filestore.interface import CHANGE, Interface, find_request
 from totemd.filestore.outbox import Outbox
 from totemd.filestore.readiness import Readiness
 from totemd.filestore.requests import Answer, Request
+from totemd.filestore.stamps import StampWriter
 from totemd.filestore.store import FileStore
 from totemd.filestore.verification import Verification
 from totemd.filestore.watching import Recent
@@ -74,6 +75,8 @@ class Server:
         self._listener = Listener(directory / SOCKET_NAME)
         self._version = version
         self._incarnation = os.urandom(8).hex()
+        stamps = StampWriter(directory)
+        store.followers.append(lambda changes: stamps.changed(changes.entries))
         self._recent = Recent(store)
         self._verification = Verification(store)
         self._sessions = count(1)

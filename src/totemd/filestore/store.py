@@ -122,6 +122,15 @@ class FileStore:
             raise FileError("no_quorum", "there is no connection to the cluster")
         return self.replica.notes
 
+    async def note_in_history(self, kind: str, text: str) -> None:
+        """Add an event to this node's history. FileError: the daemon is away, or too old."""
+        if self._daemon is None:
+            raise FileError("no_quorum", "there is no connection to the cluster")
+        try:
+            await self._daemon.ask(requests.history_note(kind, text))
+        except TotemdClientError as error:
+            raise FileError("no_quorum", f"the daemon has not recorded the event: {error}") from None
+
     # The replica
 
     def _emit(self, effect: Effect) -> None:
