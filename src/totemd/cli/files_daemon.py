@@ -42,10 +42,10 @@ Exit status: 0 ended as asked, 1 error, 64 wrong usage"""
 MOUNT: Final = """\
 Have the cluster's files as a directory on which all programs of this machine work, until SIGTERM or Ctrl-C.
 
-A file that is written is there on all nodes when it has been closed, and until then nobody sees any of it. Without
-quorum files can be read, and whoever wants to change something is told at once: read-only file system.
+Writes are visible on this node at once, and on the others when the process that opened the file closes it. Without
+quorum files can be read, and opening for writing fails: read-only file system.
 
-Locks by flock(2) and fcntl(2) are refused, since they would hold on this node alone; totemctl lock has others. Owners
+Exclusive file locks are refused, since they would hold on this node alone; use totemctl lock. Owners
 go by name. What belongs to a name that this machine does not know is root's here."""
 
 MOUNT_EXAMPLES: Final = """\
