@@ -77,6 +77,23 @@ def test_a_partition_is_one_alert_on_each_side(cluster):
     assert sorted(cluster.take()) == [(1, "resolved", back), (3, "resolved", f"there is quorum again; {back}")]
 
 
+@pytest.mark.parametrize("away_s", [0.0, 40.0])
+def test_a_rescued_file_is_told_once_also_after_a_partition(cluster, away_s, monkeypatch):
+    monkeypatch.setattr("totemd.client.mishaps.RECENT_S", 30.0)
+    text = "node 3 could not commit /f (no quorum); its content is saved in /rescued/f"
+    if away_s:
+        NETWORK_ACTIONS["split"](cluster.network, "1,2|3")
+        cluster.watch(20.0)
+    cluster.lives[3].node.reporter.history.note("file_rescued", text, (3,))
+    if away_s:
+        cluster.watch(20.0)
+        cluster.run(away_s)
+        NETWORK_ACTIONS["heal"](cluster.network)
+    cluster.watch(40.0)
+    tellers = [teller for teller, state, sentence in cluster.take() if (state, sentence) == ("passed", text)]
+    assert tellers == ([3, 1] if away_s else [1])
+
+
 def test_who_is_back_at_once_is_told_of_once(cluster):
     cluster.crash(3)
     cluster.watch(1.0)

@@ -43,6 +43,14 @@ def test_wrong_arguments_are_named(world, given):
     assert next(iter(given)) in text
 
 
+def test_a_service_notes_a_rescued_file_and_nothing_else(world):
+    client = world.client()
+    assert client.ok("history_note", kind="file_rescued", text="could not commit /f") == {}
+    assert client.refused("history_note", kind="quorum_lost", text="forged")[0] == "bad_request"
+    (event,) = client.ok("history")["events"]
+    assert (event["kind"], event["nodes"], event["text"]) == ("file_rescued", [1], "node 1 could not commit /f")
+
+
 def test_a_node_without_one_says_so():
     client = World().client()
     assert client.refused("history")[0] == client.refused("history_track")[0] == "not_supported"

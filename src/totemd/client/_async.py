@@ -401,6 +401,7 @@ class Client(BaseClient):
     config_rollback = awaited(requests.config_rollback)
     config_rotate_key = awaited(requests.config_rotate_key)
     history = awaited(requests.history)
+    history_note = awaited(requests.history_note)
 
     def track(self) -> AbstractAsyncContextManager[Tracker]:
         """`async with client.track() as tracker`: follow membership and quorum; the present state comes first."""

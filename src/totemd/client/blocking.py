@@ -165,6 +165,7 @@ class BlockingClient(BlockingConnection):
     config_rollback = answered(requests.config_rollback, timeout_s=CHANGE_TIMEOUT_S)
     config_rotate_key = answered(requests.config_rotate_key, timeout_s=CHANGE_TIMEOUT_S)
     history = answered(requests.history)
+    history_note = answered(requests.history_note)
 
     def settle(self, timeout_s: float | None = None) -> None:
         """Wait until the daemon has queued all that was posted; TryAgain after `timeout_s`. Refused, if it refused any

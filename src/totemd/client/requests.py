@@ -303,5 +303,10 @@ def _joined(words: object) -> str:
     return ",".join(map(str, words)) if isinstance(words, Iterable) and not isinstance(words, str) else str(words)
 
 
+def history_note(kind: str, text: str) -> Request[None]:
+    """Add an event to the history, for totemd's own services. `text` continues a sentence after "node N"."""
+    return Request("history_note", {"kind": str(kind), "text": text}, records.nothing)
+
+
 def history_track() -> Request[None]:
     return Request("history_track", {}, records.nothing)

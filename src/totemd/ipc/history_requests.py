@@ -1,4 +1,4 @@
-"""Requests about the cluster's history: history, history_track."""
+"""Requests about the cluster's history: history, history_track, history_note."""
 
 from typing import TYPE_CHECKING, Final
 
@@ -7,7 +7,7 @@ from totemd.ipc.arguments import NODE_ID, Argument, Arguments, Kind, integer, te
 from totemd.ipc.events import history_map
 from totemd.ipc.table import Request
 from totemd.limits import PROCESSOR_COUNT_MAX
-from totemd.services.history.event import TIME_MAX, HistoryEvent
+from totemd.services.history.event import TEXT_MAX, TIME_MAX, EventKind, HistoryEvent
 from totemd.services.history.service import History
 
 if TYPE_CHECKING:
@@ -58,6 +58,19 @@ def _track(session: "Session", ident: int, given: Arguments) -> object:
     return {}
 
 
+def _note(session: "Session", ident: int, given: Arguments) -> object:
+    history = _history(session)
+    history.note(given["kind"], f"node {history.own.node} {given['text']}", (history.own.node,))
+    return {}
+
+
+def _noted_kind(value: object) -> str:
+    """Clients must not forge the events that the daemon's diagnosis rests on."""
+    if value != EventKind.FILE_RESCUED:
+        raise ValueError
+    return str(value)
+
+
 def _time(value: object) -> float:
     if type(value) not in (int, float):
         raise ValueError
@@ -92,4 +105,10 @@ HISTORY_REQUESTS = (
         for_readers=True,
     ),
     Request("history_track", (), _track, for_readers=True),
+    Request(
+        "history_note",
+        (Argument("kind", Kind(str(EventKind.FILE_RESCUED), _noted_kind)), Argument("text", text(TEXT_MAX))),
+        _note,
+        administrative=True,
+    ),
 )

@@ -11,7 +11,7 @@ from dataclasses import asdict, dataclass
 from typing import Any, Final, TypeAlias
 
 from totemd.client.explanation import Explanation, paused, troubles
-from totemd.client.mishaps import mishaps, returns
+from totemd.client.mishaps import mishaps, rescues, returns
 from totemd.client.records import HistoryEvent, Node, Status
 from totemd.ids import NodeId
 from totemd.record import record
@@ -174,15 +174,15 @@ class Judge:
         return found
 
     def _mishaps(self, events: Sequence[HistoryEvent], now: float) -> list[_Found]:
-        """But for those that belong to an absence that was told."""
+        """But for those that belong to an absence that was told. Unsaved data is always worth an alert of its own."""
         found = []
         absent = {nodeid for trouble in self._open.values() for word, nodeid in trouble.keys if word == ABSENT}
-        for what in mishaps(events, now):
+        for what in (*rescues(events, now), *mishaps(events, now)):
             (nodeid,) = what.nodes
             absence, before = self._past.get((ABSENT, nodeid)), self._past.get((what.cause, nodeid))
             is_part = nodeid in absent or (absence is not None and what.evidence[0].time < absence.over_at + CLOCKS_S)
             is_new = before is None or (now >= before.over_at + before.steady_s and _time(what) > before.event_at)
-            if is_new and not is_part:
+            if is_new and (not is_part or what.cause == "file_rescued"):
                 found.append(_Found(what, frozenset({(what.cause, nodeid)})))
         return found
 

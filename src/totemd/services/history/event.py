@@ -42,6 +42,7 @@ class EventKind(StrEnum):
     PAUSE = "pause"
     DISK_FAILED = "disk_failed"
     DISK_WORKS = "disk_works"
+    FILE_RESCUED = "file_rescued"
     WARNING = "warning"
     WARNING_OVER = "warning_over"
 
