@@ -3,19 +3,24 @@ other; and what is left when processes are killed."""
 
 import errno
 import fcntl
+import mmap
 import os
 import shutil
 import signal
 import socket
+import sqlite3
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
+from hypothesis import HealthCheck, settings
+from hypothesis.stateful import run_state_machine_as_test
+from mount_model import TwoMounts
 
 from totemd.cli.demo_cluster import Cluster
-from totemd.client import open_files
+from totemd.client import blocking, open_files
 from totemd.client.files import set_limits
 from totemd_lab.requirements import refuse, require_mounts
 from totemd_lab.ring import wait_until
@@ -133,7 +138,81 @@ def test_programs_change_files_on_one_node_and_find_them_on_the_other(here, ther
     assert (there / "f").stat().st_ino == (here / "f").stat().st_ino
 
 
+def test_two_mounts_behave_like_a_local_directory(nodes):
+    """For a long run, set TOTEMD_MOUNT_EXAMPLES."""
+    examples = int(os.environ.get("TOTEMD_MOUNT_EXAMPLES", "6"))
+    chosen = settings(max_examples=examples, stateful_step_count=25, suppress_health_check=list(HealthCheck))
+    run_state_machine_as_test(lambda: TwoMounts([node.place for node in nodes[:2]]), settings=chosen)
+
+
+@pytest.mark.parametrize("program", ["sh", "bash"])
+def test_the_exit_of_a_child_publishes_nothing(program, here, there):
+    (here / "f").write_text("old\n")
+    text = f"{{ echo first; /bin/echo second; (cat f {there}/f >&2); echo third; }} > f; cat {there}/f"
+    done = subprocess.run([program, "-c", text], cwd=here, capture_output=True, text=True, check=True)
+    assert (done.stderr, done.stdout) == ("first\nsecond\nold\n", "first\nsecond\nthird\n")
+
+
+def test_what_a_child_writes_after_the_opener_has_closed_is_published_at_its_end(here, there):
+    with (here / "f").open("w") as file:
+        child = subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=file)
+    child.communicate(b"late")
+    assert (here / "f").read_text() == "late"
+    assert wait_until(lambda: (there / "f").read_text() == "late", 20)
+
+
+def test_a_synchronous_write_is_published_at_once(here, there):
+    file = os.open(here / "f", os.O_WRONLY | os.O_CREAT | os.O_SYNC)
+    os.write(file, b"now")
+    assert (there / "f").read_text() == "now"
+    os.close(file)
+
+
+@pytest.mark.parametrize("how", ["rewritten", "replaced", "removed"])
+def test_a_reader_and_a_mapping_keep_their_version(how, here, there):
+    old = os.urandom(300_000)
+    (here / "f").write_bytes(old)
+    with (here / "f").open("rb") as file, (here / "f").open("rb") as other:
+        mapped = mmap.mmap(other.fileno(), 0, flags=mmap.MAP_PRIVATE)
+        (there / ("f" if how == "rewritten" else "g")).write_bytes(b"new")
+        if how == "removed":
+            (there / "f").unlink()
+        if how != "rewritten":
+            (there / "g").rename(there / "f")
+        assert ((here / "f").read_bytes(), (here / "f").stat().st_size) == (b"new", 3)
+        assert (os.fstat(file.fileno()).st_size, file.read() == old) == (len(old), True)
+        # In a child, since a lost page raises SIGBUS.
+        child = os.fork()
+        if not child:
+            os._exit(mapped[:] != old)
+        assert os.waitpid(child, 0)[1] == 0
+        mapped.close()
+
+
+def test_a_running_program_survives_its_replacement(here, there):
+    shutil.copy(shutil.which("cat"), here / "cat")
+    with subprocess.Popen([here / "cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as running:
+        (there / "cat").write_text("short")
+        assert (here / "cat").read_text() == "short"
+        assert refusal(lambda: (here / "cat").write_text("")) == errno.ETXTBSY
+        assert (running.communicate(b"alive")[0], running.returncode) == (b"alive", 0)
+
+
+def test_sqlite_reads_the_present_database_and_cannot_write(here, there, tmp_path):
+    with closing(sqlite3.connect(tmp_path / "db", isolation_level=None)) as local:
+        local.execute("create table t (a)")
+        shutil.copy(tmp_path / "db", there / "db")
+        with closing(sqlite3.connect(here / "db", timeout=0)) as shared:
+            for rows in (1, 2):
+                local.execute("insert into t values (zeroblob(9000))")
+                shutil.copy(tmp_path / "db", there / "db")
+                assert shared.execute("select count(a) from t").fetchall() == [(rows,)]
+            with pytest.raises(sqlite3.OperationalError, match="locked"):
+                shared.execute("insert into t values (1)")
+
+
 TREES = {
+    "cp": "cp -a ../tree copied",
     "tar": "tar cf - -C .. tree | (mkdir copy; tar xf - -C copy); mv copy/tree copied; rmdir copy",
     "rsync": 'rsync -a ../tree/ copied; test -z "$(rsync -ain ../tree/ copied)"',
     "git": """\
@@ -241,13 +320,21 @@ def refusal(call):
 
 def test_what_does_not_hold_everywhere_is_refused(here):
     file = here / "f"
-    file.write_text("")
+    file.write_text("text")
     with file.open("r+") as opened:
         assert refusal(lambda: fcntl.flock(opened, fcntl.LOCK_EX)) == errno.ENOLCK
         assert refusal(lambda: fcntl.lockf(opened, fcntl.LOCK_EX | fcntl.LOCK_NB)) == errno.ENOLCK
+        assert refusal(lambda: mmap.mmap(opened.fileno(), 0)) == errno.ENODEV
+        assert refusal(lambda: os.open(here, os.O_TMPFILE | os.O_WRONLY)) == errno.EOPNOTSUPP
+    for bit in (0o1000, 0o2000, 0o4000):
+        assert refusal(lambda bit=bit: here.chmod(0o777 | bit)) == errno.EPERM
+        assert refusal(lambda bit=bit: (here / "g").touch(0o755 | bit)) == errno.EPERM
+    assert refusal(lambda: (here / "g").mkdir(0o1777)) == refusal(lambda: os.mkfifo(here / "g")) == errno.EPERM
+    assert (here.stat().st_mode & 0o7777, os.listdir(here)) == (0o755, ["f"])
+    assert refusal(lambda: os.utime(file, (-1, -1))) == errno.EINVAL
     assert refusal(lambda: os.setxattr(file, "user.a", b"b")) == errno.ENOTSUP
     assert refusal(lambda: os.link(file, here / "g")) == errno.EPERM
-    assert refusal(lambda: os.symlink("/etc/passwd", here / "g")) == errno.EACCES
+    assert refusal(lambda: os.symlink("/etc/passwd", here / "g")) == errno.EPERM
     assert refusal(lambda: os.mkdir(os.fsencode(here) + b"/\xff")) == errno.EILSEQ
     assert refusal(lambda: os.chown(file, 4_000_000_000, -1)) == errno.EINVAL
 
@@ -280,8 +367,9 @@ def test_who_opens_a_file_goes_by_the_limit_of_that_moment(nodes, here):
         before = files.status()["limits"]["file_bytes"]
         files.call(set_limits(file_bytes=2000))
         try:
-            with (here / "f").open("wb", buffering=0) as file, pytest.raises(OSError, match="too large"):
-                file.write(bytes(2001))
+            file = os.open(here / "f", os.O_WRONLY | os.O_TRUNC)
+            assert refusal(lambda: os.write(file, bytes(2001))) == refusal(lambda: os.close(file)) == errno.EFBIG
+            assert (here / "f").read_bytes() == b"x"
         finally:
             files.call(set_limits(file_bytes=before))
     with (here / "f").open("wb", buffering=0) as file:
@@ -314,11 +402,16 @@ def test_a_killed_mount_leaves_nothing_that_hangs(nodes):
     second = subprocess.run([*PROGRAM, "mount", node.place, "--socket", node.socket], capture_output=True, text=True)
     assert (second.returncode, "mounted" in second.stderr) == (1, True)
     held = os.open(node.place / "held", os.O_WRONLY | os.O_CREAT)
+    os.write(held, b"early")
     node.mounted.terminate()
     assert node.mounted.wait(20) == 0
     assert not node.place.is_mount()
     assert refusal(lambda: os.write(held, b"late")) == errno.ENOTCONN
     assert refusal(lambda: os.close(held)) == errno.ENOTCONN
+    (saved,) = (node.run / "state" / "rescued").glob("*-held")
+    with blocking.connect(node.daemon.socket) as client:
+        (event,) = client.history(kinds="file_rescued")
+    assert (saved.read_bytes(), str(saved) in event.text) == (b"early", True)
     node.mount()
 
 

@@ -1,44 +1,41 @@
-"""The kernel's numbers for names: they follow renames, and none is kept that the kernel has forgotten."""
+"""The kernel's inodes: one current inode per entry, and none is kept that the kernel has forgotten."""
 
 from collections import Counter
-from stat import S_IFDIR, S_IFREG
 
 from hypothesis import given
 from hypothesis import strategies as st
 
-from totemd.filestore.mount_inodes import TOP, Inodes
+from totemd.filestore.mount_entries import Stat
+from totemd.filestore.mount_inodes import Inodes
 
-NAMES = st.sampled_from("abc")
 STEPS = st.one_of(
-    st.tuples(st.just("found"), NAMES, st.sampled_from((S_IFREG, S_IFDIR))),
-    st.tuples(st.just("removed"), NAMES),
-    st.tuples(st.just("renamed"), NAMES, NAMES),
-    st.tuples(st.just("forget"), st.integers(0, 5)),
+    st.tuples(st.just("found"), st.integers(2, 4), st.sampled_from("abc"), st.sampled_from(("file", "directory"))),
+    st.tuples(st.sampled_from(("retire", "forget")), st.integers(0, 5)),
 )
 
 
 @given(st.lists(STEPS))
-def test_each_name_has_one_inode_for_as_long_as_the_kernel_knows_it(steps):
+def test_each_entry_has_one_inode_whatever_its_name(steps):
     inodes = Inodes()
-    top, named, known = inodes.get(TOP), {}, Counter()
+    current, known = {}, Counter()
     for step in steps:
         match step:
-            case "found", name, kind:
-                inode, before = inodes.found(top, name, kind), named.get(name)
-                assert (inode is before) if before and before.kind == kind else (inode not in known)
-                named[name] = inode
+            case "found", ident, name, kind:
+                before = current.get(ident)
+                is_same = before is not None and before.entry.kind == kind
+                inode = inodes.found(Stat(ident, f"/{name}", kind, ident, 0, 0o644, "root", "root", 0, 0))
+                assert (inode is before) if is_same else (inode not in known)
+                current[ident] = inode
                 known[inode] += 1
-            case "removed", name:
-                inodes.removed(top, name)
-                named.pop(name, None)
-            case "renamed", name, to if name in named and name != to:
-                inodes.renamed(top, name, top, to)
-                named[to] = named.pop(name)
+            case "retire", place if place < len(known):
+                inode = list(known)[place]
+                inodes.retire(inode)
+                current = {ident: one for ident, one in current.items() if one is not inode}
             case "forget", place if place < len(known):
                 inode = list(known)[place]
                 inodes.forget(inode.number, 1)
                 known -= Counter([inode])
-                named = {name: one for name, one in named.items() if one in known}
-        paths = {inode: f"/{name}" for name, inode in named.items()}
-        assert {inode: inodes.path(inodes.get(inode.number)) for inode in known} == dict.fromkeys(known) | paths
+                current = {ident: one for ident, one in current.items() if one in known}
+        assert [inodes.current(ident) for ident in (2, 3, 4)] == [current.get(ident) for ident in (2, 3, 4)]
+        assert all(inodes.get(inode.number) is inode for inode in known)
         assert len(inodes) == 1 + len(known)

@@ -4,11 +4,13 @@ import itertools
 import os
 import signal
 import subprocess
+import time
 from contextlib import ExitStack, suppress
 
 import pytest
 
-from totemd.client import TotemdClientError, open_files
+from totemd.client import TotemdClientError, blocking, open_files
+from totemd.filestore.mount_operations import OPEN_CONFIRMED_S
 from totemd_lab.configuration import RingSettings
 from totemd_lab.requirements import require_mounts
 from totemd_lab.ring import wait_until
@@ -76,6 +78,23 @@ def test_written_here_is_read_there(make_lab):
             assert wait_until(one.takes_part, WAIT_S)
             one.start_mount()
         exchange(*everyone)
+
+        # A cable is pulled: for a failure timeout the node still believes that it has quorum.
+        opened_before = os.open(third.directory / "log", os.O_WRONLY | os.O_CREAT)
+        os.write(opened_before, b"written before")
+        lab.plug(third.node, up=False)
+        time.sleep(OPEN_CONFIRMED_S)
+        shell = subprocess.run(["sh", "-c", "echo lost > file"], cwd=third.directory, capture_output=True, text=True)
+        assert (shell.returncode != 0, "Read-only file system" in shell.stderr) == (True, True)
+        with pytest.raises(OSError, match="Read-only"):
+            os.close(opened_before)
+        (saved,) = (third.node.directory / "files" / "rescued").iterdir()
+        assert saved.read_bytes() == b"written before"
+        lab.plug(third.node, up=True)
+        lab.wait_formed()
+        exchange(*everyone)
+        with blocking.connect(first.node.socket) as client:
+            assert wait_until(lambda: any(str(saved) in event.text for event in client.history()), WAIT_S)
 
         os.kill(third.store.pid, signal.SIGSTOP)
         exchange(first, second)

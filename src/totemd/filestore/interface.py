@@ -13,7 +13,7 @@ from typing import Any, Final
 import trio
 
 from totemd.errors import printable
-from totemd.files.entry import DIRECTORY, FILE, LINK, PRIVATE, Entry, split
+from totemd.files.entry import DIRECTORY, FILE, LINK, PRIVATE, Entry, check_name, split
 from totemd.files.errors import FileError
 from totemd.files.messages import LIFE_BYTES
 from totemd.files.operations import Acquire, Change, Dismiss, Release, SetLimits, Withdraw
@@ -39,6 +39,7 @@ from totemd.filestore.requests import AFTER, KINDS, PART_BYTES, PART_ENTRIES, An
 from totemd.filestore.store import FileStore
 from totemd.filestore.watching import Recent, Watcher, event_map
 from totemd.ipc.arguments import BOOLEAN, BYTES, Argument, Arguments, BadRequest, check_arguments, shown, suggestion
+from totemd.services.history.event import EventKind
 
 SUBSCRIPTIONS_MAX: Final = 20
 """Of one program."""
@@ -119,18 +120,25 @@ class Interface(LockRequests, HistoryRequests):
         }
 
     def _found(self, given: Arguments) -> Entry:
-        return reach(self._caller, self._store.state.tree, given["path"])
+        """Return the entry at `path` or, if a `name` is given, the entry of that name in it."""
+        tree, name = self._store.state.tree, given.get("name")
+        entry = reach(self._caller, tree, given["path"])
+        if name is None:
+            return entry
+        check_name(name)
+        return reach(self._caller, tree, f"{self._path(entry)}/{name}")
 
     def _path(self, entry: Entry) -> str:
         return self._store.state.tree.path_of(entry)
 
     def stat(self, given: Arguments, ident: int) -> Answer:
-        """An entry without its content; and how large a file may be, if changes are taken: who looks in order to write
-        need not ask for that."""
+        """An entry without its content; while changes are accepted, also the size limit of a file and the free
+        bytes, which saves a writer a request."""
         entry, replica = self._found(given), self._store.replica
         found = entry_map(entry, self._path(entry))
         if replica is not None and not replica.reason:
-            return {**found, "file_bytes": self._store.state.tree.limits.file_bytes}
+            tree = self._store.state.tree
+            return {**found, "file_bytes": tree.limits.file_bytes, "free_bytes": tree.limits.total_bytes - tree.bytes}
         return found
 
     def get(self, given: Arguments, ident: int) -> Answer:
@@ -153,7 +161,8 @@ class Interface(LockRequests, HistoryRequests):
             return {"entries": [entry_map(entry, path)], "version": self._store.state.version, "more": False}
         check(self._caller, tree, entry, READ | SEARCH)
         names = tree.names_of(entry)
-        after = split(given["after"])
+        # Unlike a path, a name stays valid when the directory is renamed between two parts.
+        after = (*names, given["after_name"]) if given["after_name"] else split(given["after"])
         if after and after[: len(names)] != names:
             raise BadRequest(f"files_list: after is {shown(given['after'])}; it must be a path below {path}")
         entries: list[Answer] = []
@@ -408,6 +417,16 @@ class Interface(LockRequests, HistoryRequests):
         self._store.notes.say(given["severity"], given["text"])
         return {}
 
+    def rescue_directory(self, given: Arguments, ident: int) -> Answer:
+        """Tell the mount where to save content that it cannot commit."""
+        return {"directory": str(self._store.disk.path.absolute().parent / "rescued")}
+
+    async def rescued(self, given: Arguments, ident: int) -> Answer:
+        """Record in the history and the cluster's log that the mount could not commit a file."""
+        await self._store.note_in_history(EventKind.FILE_RESCUED, given["text"])
+        self._store.notes.say("error", given["text"])
+        return {}
+
     def values(self, given: Arguments, ident: int) -> Answer:
         """What the nodes say of themselves."""
         values = self._store.notes.values()
@@ -420,14 +439,19 @@ class Interface(LockRequests, HistoryRequests):
 
 
 _PATH: Final = Argument("path", TARGET)
+_NAME: Final = optional("name", TEXT)
 
 REQUESTS: Final = {
     request.name: request
     for request in (
         Request("files_status", (), Interface.status),
-        Request("files_stat", (_PATH,), Interface.stat),
-        Request("files_get", (_PATH,), Interface.get),
-        Request("files_list", (_PATH, optional("whole", BOOLEAN, False), AFTER), Interface.list),
+        Request("files_stat", (_PATH, _NAME), Interface.stat),
+        Request("files_get", (_PATH, _NAME), Interface.get),
+        Request(
+            "files_list",
+            (_PATH, optional("whole", BOOLEAN, False), AFTER, optional("after_name", TEXT)),
+            Interface.list,
+        ),
         Request(
             "files_copy",
             (optional("begin", BOOLEAN, False), optional("contents", BOOLEAN, False)),
@@ -452,6 +476,8 @@ REQUESTS: Final = {
         Request(
             "files_say", (Argument("text", TEXT), optional("severity", TEXT, "notice")), Interface.say, for_root=True
         ),
+        Request("files_rescue_directory", (), Interface.rescue_directory, for_root=True),
+        Request("files_rescued", (Argument("text", TEXT),), Interface.rescued, waits=True, for_root=True),
         Request("files_values", (), Interface.values, for_root=True),
         Request(
             "files_set_value", (Argument("name", TEXT), optional("value", BYTES)), Interface.set_value, for_root=True

@@ -1,7 +1,6 @@
 """What programs may do that use the mount, judged as the kernel does it, by this machine's numbers.
 
-The kernel has judged already, but what it was told of a path a moment ago. Whoever may rename something can have a file
-of somebody else there since, and the store refuses the mount nothing.
+The kernel has checked already, but against cached attributes, and the store refuses the mount nothing.
 """
 
 import errno
@@ -12,9 +11,9 @@ import re
 from pathlib import Path
 from typing import Final
 
-from totemd.client.files import FileEntry
 from totemd.files.rights import Caller, may
 from totemd.files.tree import Rights
+from totemd.filestore.mount_entries import Stat
 from totemd.filestore.mount_owners import ROOT, attributes
 from totemd.record import record
 
@@ -30,11 +29,11 @@ class Process:
     gid: int
     pid: int
 
-    def check(self, entry: FileEntry, wanted: int) -> None:
+    def check(self, entry: Stat, wanted: int) -> None:
         """OSError unless it has these rights to an entry; see `totemd.files.rights`."""
         if self.uid == ROOT:
             return
-        seen = attributes(entry, 0)
+        seen = attributes(entry)
         rights = Rights(seen.mode, str(seen.uid), str(seen.gid))
         caller = Caller(str(self.uid), tuple(map(str, self._groups())))
         if not may(caller, rights, wanted) and not self._is_strong():
@@ -47,21 +46,13 @@ class Process:
         groups = [self.gid, *sorted(self._groups() - {self.gid})]
         return _user(self.uid), *map(_group, groups)
 
-    def check_owner(self, entry: FileEntry) -> None:
+    def check_owner(self, entry: Stat) -> None:
         """OSError unless the entry is its user's."""
-        if self.uid not in (ROOT, attributes(entry, 0).uid) and not self._is_strong():
+        if self.uid not in (ROOT, attributes(entry).uid) and not self._is_strong():
             raise OSError(errno.EPERM, f"{entry.path} is not user {self.uid}'s")
 
-    def _status(self, name: str) -> str | None:
-        """What the kernel says of it. None: it is hidden from the mount, or gone."""
-        try:
-            found = re.search(f"^{name}:(.*)$", Path(f"/proc/{self.pid}/status").read_text(), re.MULTILINE)
-        except OSError:
-            return None
-        return found[1] if found else None
-
     def _groups(self) -> set[int]:
-        groups = self._status("Groups")
+        groups = _status(self.pid, "Groups")
         if groups is not None:
             return {self.gid, *map(int, groups.split())}
         try:
@@ -76,7 +67,27 @@ class Process:
             is_same = Path(f"/proc/{self.pid}/uid_map").read_text() == Path("/proc/self/uid_map").read_text()
         except OSError:
             return False
-        return is_same and bool(int(self._status("CapEff") or "0", 16) & _STRONG)
+        return is_same and bool(int(_status(self.pid, "CapEff") or "0", 16) & _STRONG)
+
+
+def process_of(thread: int) -> int:
+    """Return the process that a thread belongs to; the thread's own id if /proc does not tell."""
+    try:
+        os.close(os.pidfd_open(thread))
+    except (OSError, AttributeError):
+        # Only a main thread has a pidfd. Reading the status takes ten times as long.
+        return int(_status(thread, "Tgid") or thread)
+    return thread
+
+
+def _status(thread: int, name: str) -> str | None:
+    """Return a field of a thread's status. None: the thread is hidden from the mount, or gone."""
+    try:
+        status = Path(f"/proc/{thread}/status").read_text(errors="replace")
+    except OSError:
+        return None
+    found = re.search(f"^{name}:(.*)$", status, re.MULTILINE)
+    return found[1] if found else None
 
 
 def _user(uid: int) -> str:

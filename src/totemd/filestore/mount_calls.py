@@ -2,13 +2,13 @@
 
 import errno
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from math import inf
 from threading import Lock
 from typing import Final, TypeVar
 
 from totemd.client import Files, files, open_files
 from totemd.client.errors import CannotConnect, Refused, TotemdClientError
-from totemd.client.files import FileEntry
 from totemd.client.requests import Request
 from totemd.files.errors import ERRNOS
 
@@ -40,30 +40,25 @@ class StoreCalls:
     """To be used by any thread. Whatever fails raises OSError, with the number that programs get."""
 
     def __init__(self, socket: str) -> None:
-        self._socket = socket
+        self.socket = socket
         # Each is one thread's at a time.
         self._idle: list[Files] = []
         self._away_since: float | None = None
         self._changes = 0
         """How many wait."""
         self._counting = Lock()
-        self.changed_at = 0.0
-        """When the last change from here has come to its end."""
+        self._confirmed_at = -inf
+        """When the last commit from here was acknowledged."""
 
     def ask(self, request: Request[T]) -> T:
-        """Something that changes nothing."""
-        return self._look(lambda store: store.call(request, timeout_s=READ_S))
+        """Send a request that can safely be repeated, and wait for a store that is restarting."""
+        return self._repeat(request, READ_S)
 
-    def entries(self, directory: int) -> tuple[FileEntry, ...]:
-        """What lies in the directory with that ident."""
-        return self._look(lambda store: store.list(directory))
-
-    def _look(self, question: Callable[[Files], T]) -> T:
-        """It can be asked again."""
+    def _repeat(self, request: Request[T], timeout_s: float) -> T:
         while True:
             began = time.monotonic()
             try:
-                answer = self._call(question)
+                answer = self._call(request, timeout_s)
             except TotemdClientError as error:
                 self._away_since = since = self._away_since or began
                 if time.monotonic() - since > AWAY_S:
@@ -73,31 +68,55 @@ class StoreCalls:
                 self._away_since = None
                 return answer
 
-    def change(self, *steps: Mapping[str, object], caller: Sequence[str] = ()) -> int:
-        """Steps that are made together or not at all, with a user's rights if there is a `caller`; the new version."""
-        request = files.change(steps, timeout_s=CHANGE_S, caller=caller)
-        with self._counting:
-            if self._changes >= CHANGES_MAX:
-                raise OSError(errno.EAGAIN, f"{CHANGES_MAX} changes wait already")
-            self._changes += 1
+    def confirm_writable(self, within_s: float) -> None:
+        """Raise EROFS unless a majority has acknowledged a commit within that time, or acknowledges an empty one now.
+
+        The store's status is no proof: after a cable is pulled it says "writable" until the failure timeout ends."""
+        if time.monotonic() < self._confirmed_at + within_s:
+            return
+        self._count_change()
         try:
-            return self._call(lambda store: store.call(request, timeout_s=CHANGE_S + ANSWER_S))
+            self._repeat(files.barrier(timeout_s=CHANGE_S), CHANGE_S + ANSWER_S)
+        except OSError as error:
+            if error.errno == errno.ECONNREFUSED:
+                raise
+            raise OSError(errno.EROFS, f"the cluster is not writable: {error.strerror}") from None
+        finally:
+            self._uncount_change()
+        self._confirmed_at = time.monotonic()
+
+    def change(self, *steps: Mapping[str, object], caller: Sequence[str] = ()) -> int:
+        """Commit steps atomically, with a user's permissions if there is a `caller`; return the new version."""
+        request = files.change(steps, timeout_s=CHANGE_S, caller=caller)
+        self._count_change()
+        try:
+            version = self._call(request, CHANGE_S + ANSWER_S)
         except CannotConnect as error:
             raise OSError(errno.ECONNREFUSED, str(error)) from None
         except TotemdClientError as error:
             raise OSError(ERRNOS["open"], f"it is not known whether it was done: {error}") from None
         finally:
-            self.changed_at = time.monotonic()
-            with self._counting:
-                self._changes -= 1
+            self._uncount_change()
+        self._confirmed_at = time.monotonic()
+        return version
 
-    def _call(self, question: Callable[[Files], T]) -> T:
+    def _count_change(self) -> None:
+        with self._counting:
+            if self._changes >= CHANGES_MAX:
+                raise OSError(errno.EAGAIN, f"{CHANGES_MAX} changes wait already")
+            self._changes += 1
+
+    def _uncount_change(self) -> None:
+        with self._counting:
+            self._changes -= 1
+
+    def _call(self, request: Request[T], timeout_s: float) -> T:
         try:
             store = self._idle.pop()
         except IndexError:
-            store = open_files(self._socket, name="mount", timeout_s=READ_S)
+            store = open_files(self.socket, name="mount", timeout_s=READ_S)
         try:
-            answer = question(store)
+            answer = store.call(request, timeout_s=timeout_s)
         except Refused as error:
             self._keep(store)
             raise OSError(ERRNOS.get(error.code, errno.EIO), error.message) from None

@@ -1,315 +1,429 @@
-"""Files that programs have open in the mount.
+"""Open files.
 
-What a program writes is kept here and put as one change when it closes the file or wants it on the disk, so nobody
-reads half of it. What it reads is of one version from the beginning to the end, and of the present one whenever it
-begins anew. At the end it goes on if others have appended something.
+Writes go to the file's *draft*, which all processes of this node see at once, as on a local disk. The draft is
+committed as one change when a process that opened and wrote the file closes it, on fsync, and when the last descriptor
+is gone. Without a draft, a descriptor reads the *snapshot* that it opened, so a change on another node never tears a
+read. It moves on to the present version when it rewinds, and at the end of the file it follows appends.
 """
 
 import errno
 import os
 import time
-from hashlib import blake2b
-from threading import Event, Lock
+from threading import Lock
 from typing import Final
 
-from totemd.client import files
-from totemd.client.files import FileEntry
 from totemd.files.errors import ERRNOS
 from totemd.filestore.mount_calls import CHANGE_S, StoreCalls
-from totemd.record import record, replace
+from totemd.filestore.mount_entries import Entries, Stat
+from totemd.filestore.mount_inodes import Inode
+from totemd.filestore.mount_rescue import Rescue
+from totemd.filestore.mount_snapshots import Budget, Mark, Snapshot, mark_of
+from totemd.record import replace
 
-HELD_BYTES_MAX: Final = 256 * 1024 * 1024
-"""Of contents, for all open files together."""
+WRITE_CONFIRMED_S: Final = 0.1
+"""A write confirms again that the cluster is writable if the last confirmation is older."""
 
-DOUBT_S: Final = 0.05
-"""How long one who looks waits to learn whether a file was emptied, or is about to be written."""
+IN_FLIGHT_S: Final = 60.0
+"""How long pages may wait in a socket's queue after sendfile(2)."""
 
-
-@record
-class Mark:
-    """What a content was that is not kept itself."""
-
-    size: int
-    digest: bytes
-
-    def begins(self, data: bytes) -> bool:
-        """Whether this begins with it."""
-        return len(data) >= self.size and mark_of(data[: self.size]) == self
+FMODE_EXEC: Final = 0x20
+"""Among the flags of a file that the kernel opens to execute it."""
 
 
-def mark_of(data: bytes) -> Mark:
-    """By which it is known again."""
-    return Mark(len(data), blake2b(data, digest_size=16).digest())
+class Backend:
+    """What all open files have in common."""
+
+    def __init__(self, calls: StoreCalls, rescue: Rescue) -> None:
+        self.calls = calls
+        self.entries = Entries(calls)
+        self.rescue = rescue
+        self.budget = Budget()
+        self.lock = Lock()
+        """Guards inodes, pins, snapshots and `reserved_bytes`. Never held while waiting for the store."""
+        self.reserved_bytes = 0
+        """The quota that all drafts of this node will use."""
 
 
-class Room:
-    """What the contents that are kept here may take. Half of it is for who writes: nobody who only opens files can keep
-    others from that."""
+class Draft:
+    """Uncommitted content. `base` is the content of `version` that it was made from; None: it replaces any content."""
 
-    def __init__(self, most_bytes: int = HELD_BYTES_MAX) -> None:
-        self._free = most_bytes
-        self._for_writers = most_bytes // 2
-        self._lock = Lock()
+    def __init__(self, base: bytes | None, version: int) -> None:
+        self.data = bytearray(base or b"")
+        self.base = base
+        self.version = version
+        self.only_appends = True
+        self.written_ns = time.time_ns()
+        self.mtime_ns: int | None = None
+        """Set after the last write, as by `cp -p`; committed with the content."""
+        self.refusal: OSError | None = None
+        """Why the last write failed. A new content that lacks its end is not committed."""
+        self.doubtful: list[Mark] = []
+        """Contents whose commit had an unknown outcome."""
+        self.held_bytes = 0
+        self.reserved_bytes = 0
 
-    def take(self, more_bytes: int, *, writes: bool) -> bool:
-        """Or give back, if it is less than nothing. False: there is not so much."""
-        with self._lock:
-            if more_bytes > max(0, self._free - (0 if writes else self._for_writers)):
+
+class Handle:
+    """An open file description. `process` is the id of the process that opened it."""
+
+    def __init__(self, file: "SharedFile", inode: Inode, flags: int, process: int) -> None:
+        self.file = file
+        self.inode = inode
+        self.process = process
+        self.appends = bool(flags & os.O_APPEND)
+        self.executes = bool(flags & FMODE_EXEC)
+        self.is_mapped = self.executes
+        """Whether it backs memory pages, which must stay of one version."""
+        self.snapshot: Snapshot | None = None
+        self.is_pinning = False
+        self.has_read = False
+        self.replaces = False
+        """Whether it has created the file with O_TRUNC, and nothing was committed on this node since."""
+        self.has_written = False
+        self.has_emptied = False
+        """Both since the last commit. A shell closes a descriptor before it writes the first byte, so a truncation by
+        open(2) alone is committed only when the last descriptor is gone."""
+        self.lost: OSError | None = None
+        """Why a draft with its writes was given up."""
+
+    def check(self) -> None:
+        """Raise if earlier writes were given up. Only an appender can go on afterwards without leaving a gap."""
+        lost = self.lost
+        if lost is not None:
+            if self.appends:
+                self.lost = None
+            raise OSError(lost.errno, lost.strerror)
+
+    def move_to(self, snapshot: Snapshot | None) -> None:
+        """Read this version from now on. The caller holds the backend's lock."""
+        if snapshot is not self.snapshot:
+            self.unpin()
+            _exchange(self.snapshot, snapshot)
+            self.snapshot = snapshot
+
+    def pin(self) -> None:
+        """Make fstat(2) agree with the snapshot, unless the inode shows another. The caller holds the lock."""
+        inode = self.inode
+        if not self.is_pinning and (inode.pinned is None or inode.pinned is self.snapshot):
+            inode.pinned, self.is_pinning = self.snapshot, True
+            inode.pins += 1
+
+    def unpin(self) -> None:
+        """Undo `pin`. The caller holds the lock."""
+        if self.is_pinning:
+            self.is_pinning = False
+            self.inode.pins -= 1
+            if not self.inode.pins:
+                self.inode.pinned = None
+
+
+def _exchange(old: Snapshot | None, new: Snapshot | None) -> None:
+    if old is not None:
+        old.release()
+    if new is not None:
+        new.retain()
+
+
+class SharedFile:
+    """A file that is open on this node, with all its handles."""
+
+    def __init__(self, backend: Backend, entry: Stat) -> None:
+        self._backend = backend
+        self._entry = entry
+        self.handles: set[Handle] = set()
+        self.latest: Snapshot | None = None
+        """The last version that was seen, which is the content after a removal."""
+        self.draft: Draft | None = None
+        self.commits = 0
+        self._writing = Lock()
+        """Held while the draft is changed or committed. Readers do not wait for it."""
+
+    # Reading
+
+    def present(self) -> Snapshot:
+        """Return the store's version. FileNotFoundError: the file was removed."""
+        entries, latest = self._backend.entries, self.latest
+        if latest is not None:
+            entry = entries.stat(self._entry.ident)
+            if entry.version == latest.entry.version:
+                latest.entry = entry
+                return latest
+        return self.adopt(*entries.content(self._entry.ident))
+
+    def adopt(self, entry: Stat, data: bytes) -> Snapshot:
+        """Make this the latest version."""
+        with self._backend.lock:
+            latest = self.latest
+            if latest is not None and latest.equals(data):
+                latest.entry = entry
+                return latest
+            snapshot = Snapshot(self._backend.budget, entry, data)
+            _exchange(latest, snapshot)
+            self.latest = snapshot
+            return snapshot
+
+    def _present_or_last(self) -> Snapshot:
+        try:
+            return self.present()
+        except FileNotFoundError:
+            return self.latest or self.adopt(replace(self._entry, size=0), b"")
+
+    def _content(self, snapshot: Snapshot) -> bytes:
+        data = snapshot.data
+        if data is not None:
+            return data
+        try:
+            data = self._backend.entries.content(self._entry.ident)[1]
+        except FileNotFoundError:
+            data = None
+        if data is None or not snapshot.begins(data):
+            raise OSError(errno.ESTALE, "the file was changed while it was read, and there was no memory to keep it")
+        return data[: snapshot.entry.size]
+
+    def refresh(self, handle: Handle, *, only_appended: bool = False) -> Snapshot:
+        """Move a handle to the present version; with `only_appended`, only if that continues the handle's."""
+        commits, before = self.commits, handle.snapshot
+        if before is not None and handle.is_mapped:
+            return before
+        present = self._present_or_last()
+        if only_appended and before is not None and before is not present and not before.begins(self._content(present)):
+            return before
+        with self._backend.lock:
+            if commits == self.commits and present is not before:
+                handle.inode.frozen_until = 0.0
+                handle.move_to(present)
+            return handle.snapshot or present
+
+    def read(self, handle: Handle, size: int, offset: int, *, is_paged: bool = False) -> bytes:
+        """Return at most `size` bytes. `is_paged`: for the page cache."""
+        draft = self.draft
+        if draft is not None:
+            return bytes(draft.data[offset : offset + size])
+        if is_paged:
+            with self._backend.lock:
+                handle.is_mapped, handle.inode.frozen_until = True, time.monotonic() + IN_FLIGHT_S
+                handle.pin()
+        snapshot = handle.snapshot
+        if snapshot is None or (not offset and handle.has_read):
+            snapshot = self.refresh(handle)
+        elif offset and offset >= snapshot.entry.size:
+            snapshot = self.refresh(handle, only_appended=True)
+        handle.has_read = True
+        if handle.is_pinning and not handle.is_mapped and offset + size >= snapshot.entry.size:
+            with self._backend.lock:
+                handle.unpin()
+        return self._content(snapshot)[offset : offset + size]
+
+    # Writing
+
+    def empty(self, handle: Handle) -> None:
+        """Truncate the file for open(2) with O_TRUNC."""
+        with self._writing:
+            self._set_draft(Draft(None, 0))
+            handle.has_emptied = True
+
+    def write(self, handle: Handle, data: bytes, offset: int | None) -> None:
+        """Write at an offset, or append."""
+        with self._writing:
+            handle.check()
+            draft = self.draft
+            try:
+                self._backend.calls.confirm_writable(WRITE_CONFIRMED_S)
+                draft = draft or (Draft(None, 0) if handle.replaces else self._new_draft())
+                begin = len(draft.data) if offset is None else offset
+                self._make_room(draft, max(len(draft.data), begin + len(data)))
+            except OSError as error:
+                if draft is not None and not draft.base and (draft.base is None or offset is not None):
+                    draft.refusal = error
+                raise
+            draft.data[begin : begin + len(data)] = bytes(max(0, begin - len(draft.data))) + data
+            draft.only_appends &= offset is None
+            self._changed(handle, draft)
+
+    def truncate(self, handle: Handle, size: int) -> None:
+        """Cut the file, or extend it with zeros."""
+        with self._writing:
+            self._backend.calls.confirm_writable(WRITE_CONFIRMED_S)
+            if size:
+                handle.check()
+                draft = self.draft or self._new_draft()
+                self._make_room(draft, size)
+                draft.data[size:] = bytes(max(0, size - len(draft.data)))
+                draft.only_appends = False
+            else:
+                draft, handle.lost = Draft(None, 0), None
+            self._changed(handle, draft)
+
+    def set_mtime(self, mtime_ns: int) -> bool:
+        """Set the time that is committed with the draft. False: there is no draft."""
+        with self._writing:
+            if self.draft is None:
                 return False
-            self._free -= more_bytes
+            self._backend.calls.confirm_writable(WRITE_CONFIRMED_S)
+            self.draft.mtime_ns = mtime_ns
             return True
 
+    def _new_draft(self) -> Draft:
+        present = self._present_or_last()
+        return Draft(self._content(present), present.entry.version)
 
-class OpenFile:
-    """A file as one program has it open; `pid` is that program's, and `file_bytes` is how large it may become."""
+    def _changed(self, handle: Handle, draft: Draft) -> None:
+        draft.written_ns, draft.mtime_ns, draft.refusal = time.time_ns(), None, None
+        handle.has_written = True
+        self._set_draft(draft)
 
-    def __init__(
-        self,
-        calls: StoreCalls,
-        room: Room,
-        entry: FileEntry,
-        flags: int,
-        pid: int,
-        file_bytes: int,
-        asked_at: float = 0.0,
-    ) -> None:
-        self.asked_at = asked_at
-        """When the store was asked for the entry."""
-        self.ident = entry.ident
-        self.entry = replace(entry, data=None)
-        """As it was when the file was opened."""
-        self.pid = pid
-        self.mtime_ns: int | None = None
-        """What its program has set after it wrote, as `cp -p` does: it goes with the content."""
-        self._calls = calls
-        self._room = room
-        self._held_bytes = 0
-        self._file_bytes = file_bytes
-        self._appends = bool(flags & os.O_APPEND)
-        self._lock = Lock()
-        self._data: bytes | None = None
-        """The store's content in that version. None: it is asked for each time, as there is no room."""
-        self._seen: Mark | None = None
-        """Then what it was."""
-        self._version = entry.version
-        self._own: bytearray | None = None
-        """The content as this program has made it, until the store has that."""
-        self._doubtful: list[Mark] = []
-        """Own contents of which nobody knows whether the store has got them."""
-        self._replaces = False
-        """Whether the own content is what it is whatever was there before."""
-        self._is_changed = False
-        self._is_emptied = False
-        """Opened to be written from the beginning, and nothing has been written yet."""
-        self._settled: Event | None = None
-        """While it is not known whether it stays empty."""
-        self._is_closed = False
-        if flags & os.O_TRUNC:
-            self._own = bytearray()
-            self._replaces = self._is_emptied = True
-        else:
-            self._keep(entry)
+    def _make_room(self, draft: Draft, size: int) -> None:
+        """Reserve quota and memory for a draft of this size, or raise."""
+        backend = self._backend
+        quota = backend.entries.quota()
+        if size > quota.file_bytes:
+            raise OSError(errno.EFBIG, f"a file has at most {quota.file_bytes} bytes")
+        growth = max(0, size - (self._stored_bytes(size) if draft.base is None else len(draft.base)))
+        held_bytes = size + len(draft.base or b"")
+        with backend.lock:
+            more = growth - draft.reserved_bytes
+            if more > max(0, quota.free_bytes - backend.reserved_bytes):
+                raise OSError(errno.ENOSPC, "the size limit of the shared files is reached")
+            if not backend.budget.take(held_bytes - draft.held_bytes, writes=True):
+                raise OSError(errno.ENOMEM, "open files hold too much memory")
+            backend.reserved_bytes += more
+            draft.reserved_bytes, draft.held_bytes = growth, held_bytes
 
-    def _hold(self, bytes_: int, *, writes: bool = False) -> bool:
-        if not self._room.take(bytes_ - self._held_bytes, writes=writes):
-            return False
-        self._held_bytes = bytes_
-        return True
-
-    def _need(self, bytes_: int) -> None:
-        if not self._hold(bytes_, writes=True):
-            raise OSError(errno.ENOMEM, "open files hold too much already")
-
-    def _keep(self, entry: FileEntry) -> bytes:
-        data = entry.data or b""
-        is_held = self._hold(len(data))
-        self._data, self._seen = (data, None) if is_held else (None, mark_of(data))
-        self._version = entry.version
-        return data
-
-    def _newer(self) -> FileEntry | None:
-        """What the store has now. None: that is what is kept here. What was removed lives on until it is closed."""
+    def _stored_bytes(self, if_removed: int) -> int:
         try:
-            if self._data is None or self._calls.ask(files.stat(self.ident)).version != self._version:
-                return self._calls.ask(files.get(self.ident))
+            return self._backend.entries.stat(self._entry.ident).size
         except FileNotFoundError:
-            if self._data is None:
-                raise OSError(errno.ESTALE, "it was removed") from None
-        return None
+            return if_removed
 
-    def _present(self) -> bytes:
-        """The content that the store has now."""
-        newer = self._newer()
-        return (self._data or b"") if newer is None else self._keep(newer)
+    def _set_draft(self, draft: Draft | None) -> None:
+        old, self.draft = self.draft, draft
+        if old is not None and old is not draft:
+            with self._backend.lock:
+                self._backend.reserved_bytes -= old.reserved_bytes
+                self._backend.budget.take(-old.held_bytes, writes=True)
 
-    def _following(self) -> bytes:
-        """The present content if it begins with what was read so far, else that: nobody reads a mix of two."""
-        newer, before = self._newer(), self._data
-        if newer is None:
-            return before or b""
-        data = newer.data or b""
-        if before is None:
-            if self._seen is not None and not self._seen.begins(data):
-                raise OSError(errno.ESTALE, "it was changed while it was read, and there was no room to keep it")
-        elif not data.startswith(before):
-            return before
-        return self._keep(newer)
+    # Committing
 
-    @property
-    def size(self) -> int:
-        """How large it is for its program."""
-        own = self._own
-        return len(own if own is not None else self._data or b"")
+    def sync(self, handle: Handle | None = None) -> None:
+        """Commit the draft. On failure it is kept, for another attempt."""
+        with self._writing:
+            if handle is not None:
+                handle.check()
+            self._commit()
 
-    @property
-    def own_size(self) -> int | None:
-        """How large its program has made it; None: it is as the store has it."""
-        own = self._own
-        return None if own is None else len(own)
+    def flush(self, handle: Handle) -> None:
+        """Commit for close(2) by the process that opened the handle. On failure the draft is rescued and given up."""
+        if not (handle.has_written or handle.has_emptied or handle.lost):
+            return
+        with self._writing:
+            draft = self.draft
+            if draft is not None and (handle.has_written or (handle.has_emptied and draft.refusal is not None)):
+                self._commit_or_rescue(draft)
+            handle.check()
 
-    def read(self, size: int, offset: int) -> bytes:
-        """At most `size` bytes from there on."""
-        with self._lock:
-            if self._own is not None:
-                return bytes(self._own[offset : offset + size])
-            data = self._data
-            if offset == 0:
-                data = self._present()
-            elif data is None or offset >= len(data):
-                data = self._following()
-            return data[offset : offset + size]
+    def finish(self, handle: Handle) -> None:
+        """Commit what is left when a handle's last descriptor is gone. No program hears of an error."""
+        if not (handle.has_written or handle.has_emptied):
+            return
+        with self._writing:
+            handle.has_emptied = False
+            draft = self.draft
+            if draft is not None and (handle.has_written or not self._writers()):
+                self._commit_or_rescue(draft)
 
-    def write(self, data: bytes, offset: int) -> int:
-        """Have this there, or in a file that is appended to at its end."""
-        with self._lock:
-            own = self._begin_own()
-            if self._appends:
-                offset = len(own)
-            self._resize(own, max(len(own), offset + len(data)))
-            own[offset : offset + len(data)] = data
-            return len(data)
+    def discard(self, handle: Handle) -> None:
+        """Drop a handle's change after its program was told of the failure, unless others share the draft."""
+        with self._writing:
+            handle.has_written = handle.has_emptied = False
+            if not self._writers():
+                self._set_draft(None)
 
-    def truncate(self, size: int) -> None:
-        """Have `size` bytes, the last of them zeros if it had fewer."""
-        with self._lock:
-            self._resize(self._begin_own(), size)
-            self._replaces = self._replaces or not size
+    def abandon(self) -> None:
+        """Rescue the draft, because the mount ends."""
+        draft = self.draft
+        if draft is not None and draft.data:
+            self._backend.rescue.save(self._entry.path, bytes(draft.data), "the mount was stopped while it was open")
 
-    def _begin_own(self) -> bytearray:
-        if self._own is None:
-            data = self._present()
-            self._need(2 * len(data))
-            self._data, self._own = data, bytearray(data)
-        return self._own
+    def _writers(self) -> list[Handle]:
+        with self._backend.lock:
+            return [handle for handle in self.handles if handle.has_written or handle.has_emptied]
 
-    def _resize(self, own: bytearray, size: int) -> None:
-        if size > self._file_bytes:
-            raise OSError(errno.EFBIG, f"a file has at most {self._file_bytes} bytes")
-        self._need(len(self._data or b"") + size)
-        if size < len(own):
-            del own[size:]
-        else:
-            own.extend(bytes(size - len(own)))
-        self._is_changed, self._is_emptied, self.mtime_ns = True, False, None
-        self._settle()
-
-    def _settle(self) -> None:
-        settled = self._settled
-        if settled is not None:
-            settled.set()
-
-    def flush(self) -> None:
-        """A descriptor is closed. A shell closes one before the first byte comes: that nothing was written yet does not
-        mean that the file is to be empty."""
-        with self._lock:
-            if self._is_changed:
-                self._put()
-            elif self._is_emptied:
-                self._settled = self._settled or Event()
-                self._settled.clear()
-
-    def sync(self) -> None:
-        """Its program wants it on the disks."""
-        with self._lock:
-            if self._is_changed or self._is_emptied:
-                self._put()
-
-    def close(self) -> None:
-        """The last descriptor is gone. Only now it is known of a file that was emptied that it stays so."""
-        self._is_closed = True
+    def _commit_or_rescue(self, draft: Draft) -> None:
         try:
-            with self._lock:
-                if self._is_emptied:
-                    self._put()
-        finally:
-            self._hold(0)
-            self._settle()
+            self._commit()
+        except OSError as error:
+            if draft.data or draft.refusal is None:
+                self._backend.rescue.save(self._entry.path, bytes(draft.data), str(error.strerror))
+            for writer in self._writers():
+                writer.lost, writer.has_written, writer.has_emptied = error, False, False
+            self._set_draft(None)
 
-    def wait_settled(self) -> bool:
-        """If it was emptied and closed, wait until the store knows that: whoever did it may look at it next. Whether
-        it was so."""
-        settled = self._settled
-        if settled is None or settled.is_set():
-            return False
-        if not settled.wait(DOUBT_S):
-            if self._is_closed:
-                settled.wait(CHANGE_S)
-            # Else it is still open, and the next one who looks need not wait.
-            settled.set()
-        return True
-
-    def _put(self) -> None:
-        assert self._own is not None
+    def _commit(self) -> None:
+        draft = self.draft
+        if draft is None:
+            return
+        if draft.refusal is not None:
+            raise OSError(draft.refusal.errno, f"the content is incomplete: {draft.refusal.strerror}")
         deadline = time.monotonic() + CHANGE_S
-        while not self._try_put(bytes(self._own)):
+        while not self._try_commit(draft):
             if time.monotonic() > deadline:
-                raise OSError(errno.EAGAIN, "others write it all the time")
-        self._own = self.mtime_ns = None
-        self._replaces = self._is_changed = self._is_emptied = False
-        self._doubtful.clear()
+                raise OSError(errno.EAGAIN, "other nodes change the file all the time")
 
-    def _try_put(self, data: bytes) -> bool:
-        """False: others have changed it since, and what was appended lies behind that now. OSError: it is refused, or
-        others have changed what this program has changed as well."""
-        put: dict[str, object] = {"do": "put", "path": self.ident, "data": data}
-        if not self._replaces:
-            put["if_version"] = self._version
+    def _try_commit(self, draft: Draft) -> bool:
+        """False: another node has changed the file, and the draft was rebased on that."""
+        data, ident = bytes(draft.data), self._entry.ident
+        put: dict[str, object] = {"do": "put", "path": ident, "data": data}
+        if draft.base is not None:
+            put["if_version"] = draft.version
         steps = [put]
-        if self.mtime_ns is not None:
-            steps.append({"do": "rights", "path": self.ident, "mtime_ns": self.mtime_ns})
+        if draft.mtime_ns is not None:
+            steps.append({"do": "rights", "path": ident, "mtime_ns": draft.mtime_ns})
         try:
-            self._version = self._calls.change(*steps)
+            version = self._backend.calls.change(*steps)
         except FileNotFoundError:
-            # It was removed while it was open: what is written to it goes with it.
-            pass
+            # As on a local disk, a removed file lives on for those who have it open.
+            version = max(draft.version, self._entry.version)
         except OSError as error:
             if error.errno == ERRNOS["open"]:
-                self._doubtful.append(mark_of(data))
+                draft.doubtful.append(mark_of(data))
             if error.errno != ERRNOS["conflict"]:
                 raise
-            self._merge()
+            self._rebase(draft)
             return False
-        self._data = data
-        self._hold(len(data))
+        mtime_ns = draft.written_ns if draft.mtime_ns is None else draft.mtime_ns
+        snapshot = self.adopt(replace(self._entry, version=version, size=len(data), mtime_ns=mtime_ns), data)
+        with self._backend.lock:
+            self.commits += 1
+            for handle in self.handles:
+                handle.move_to(snapshot)
+                handle.inode.size = len(data)
+                handle.has_written = handle.has_emptied = handle.replaces = False
+        self._set_draft(None)
         return True
 
-    def _merge(self) -> None:
-        """The store has another version than the one that the own content was made of."""
-        before, own, newer = self._data, self._own, self._newer()
-        assert own is not None
-        assert before is not None
-        if newer is None:
+    def _rebase(self, draft: Draft) -> None:
+        """Put appended bytes after the store's content. OSError: the changes conflict."""
+        base = draft.base
+        assert base is not None
+        try:
+            entry, data = self._backend.entries.content(self._entry.ident)
+        except FileNotFoundError:
             return
-        data = newer.data or b""
-        # A shell does not look what becomes of a file it closes, and goes on writing to it with its next program. What
-        # the store did get must not be put behind itself.
-        if self._doubtful:
-            known = [mark.size for mark in (mark_of(before), *self._doubtful) if mark.begins(data)]
-            before = data[: max(known)] if known else before
-        if self._appends and own.startswith(before):
-            self._need(2 * len(data) + len(own) - len(before))
-            own[: len(before)] = data
-        elif data != before:
-            raise OSError(errno.ESTALE, "it was changed elsewhere meanwhile")
-        self._data, self._version = data, newer.version
-        self._doubtful.clear()
+        # A commit with an unknown outcome may have succeeded: its bytes must not be appended twice.
+        if draft.doubtful:
+            known = [mark.size for mark in (mark_of(base), *draft.doubtful) if mark.begins(data)]
+            base = data[: max(known)] if known else base
+        if draft.only_appends and draft.data.startswith(base):
+            draft.data[: len(base)] = data
+        elif data != base:
+            raise OSError(errno.ESTALE, "another node has changed the file meanwhile")
+        draft.base, draft.version = data, entry.version
+        draft.doubtful.clear()
+
+    def detach(self, handle: Handle) -> None:
+        """Forget a handle. The caller holds the backend's lock."""
+        handle.move_to(None)
+        self.handles.remove(handle)
+        if not self.handles:
+            _exchange(self.latest, None)
+            self.latest = None

@@ -1,99 +1,108 @@
-"""The numbers by which the kernel knows the names that it has looked up."""
+"""The kernel's inodes. Each stands for one entry, by its ident, whatever becomes of the entry's name.
+
+The kernel has one size and one page cache per inode, which sendfile(2) and mappings use, and it zeroes pages that are
+still in a socket's queue when the size shrinks. So when another node changes a file's size, or rewrites a file that is
+being read here, the inode is *retired*: it stays with those who have it open, and later lookups get a new one for the
+same entry. All of them show the same `st_ino`.
+"""
 
 import errno
-from threading import Lock
+import time
 from typing import Final
 
+from totemd.files.entry import ROOT
+from totemd.filestore.mount_entries import Stat
+from totemd.filestore.mount_snapshots import Snapshot
+
 TOP: Final = 1
-"""That of the mount's own directory."""
+"""The number of the mount's own directory."""
 
 
 class Inode:
-    """A name in a directory, whatever lies there by now."""
+    """An entry as the kernel knows it."""
 
-    def __init__(self, number: int, above: "Inode | None", name: str, kind: int) -> None:
+    def __init__(self, number: int, entry: Stat) -> None:
         self.number = number
-        self.above = above
-        """None: it is the top, or has lost its name."""
-        self.name = name
-        self.kind = kind
-        """As in a mode; the kernel never lets that change."""
+        self.ident = entry.ident
+        self.entry = entry
+        """The last known metadata, which an open file keeps after its removal."""
+        self.size = entry.size
+        """The size that the kernel is told, unless the file has a draft."""
+        self.is_resized = False
+        """Whether a change on another node has reached `size`. The kernel may then have either size."""
+        self.frozen_until = 0.0
+        """Until then `size` does not follow other nodes."""
+        self.newest = entry.version
+        """The highest version that was seen."""
+        self.has_changed = False
+        """Whether the kernel may have cached attributes of more than one version."""
         self.lookups = 0
-        """How often the kernel was told of it, and has not forgotten that."""
-        self.files: list[int] = []
-        """The numbers under which it is open."""
+        """The kernel's reference count."""
+        self.looked_at = 0.0
+        self.pinned: Snapshot | None = None
+        """The content whose size and mtime the inode shows, while `pins` descriptors have not finished reading it."""
+        self.pins = 0
+
+    def update(self, entry: Stat) -> None:
+        """Note the store's answer."""
+        if entry.version != self.entry.version:
+            self.has_changed = True
+            self.newest = max(self.newest, entry.version)
+        self.entry = entry
 
 
 class Inodes:
-    """As many as the kernel keeps; for any thread."""
+    """The inodes that the kernel references. The caller serializes all methods but `get`."""
 
     def __init__(self) -> None:
-        self._by_number = {TOP: Inode(TOP, None, "", 0)}
-        self._by_name: dict[tuple[int, str], Inode] = {}
+        top = Inode(TOP, Stat(ROOT, "/", "directory", 0, 0, 0o755, "root", "root", 0, 0))
+        self._by_number = {TOP: top}
+        self._by_ident = {ROOT: top}
         self._last = TOP
-        self._lock = Lock()
 
     def __len__(self) -> int:
         return len(self._by_number)
 
     def get(self, number: int) -> Inode:
-        """OSError: the kernel has forgotten it."""
+        """OSError: the kernel has forgotten the number."""
         found = self._by_number.get(number)
         if found is None:
             raise OSError(errno.ESTALE, "no such inode")
         return found
 
-    def path(self, inode: Inode) -> str | None:
-        """Where it is; None: it, or a directory above it, has lost its name here."""
-        path = ""
-        with self._lock:
-            while inode.number != TOP:
-                above = inode.above
-                if above is None:
-                    return None
-                path, inode = f"/{inode.name}{path}", above
-        return path or "/"
+    def current(self, ident: int) -> Inode | None:
+        """Return the inode that lookups of this entry get."""
+        return self._by_ident.get(ident)
 
-    def found(self, above: Inode, name: str, kind: int) -> Inode:
-        """The kernel is about to be told that something of this kind lies there."""
-        with self._lock:
-            inode = self._by_name.get((above.number, name))
-            if inode is None or inode.kind != kind:
-                self._unname(above, name)
-                self._last += 1
-                inode = Inode(self._last, above, name, kind)
-                self._by_number[inode.number] = self._by_name[above.number, name] = inode
-            inode.lookups += 1
-            return inode
+    def found(self, entry: Stat) -> Inode:
+        """Count a lookup that the kernel is about to be told of."""
+        inode = self._by_ident.get(entry.ident)
+        # Idents come again only in a store that was founded anew.
+        if inode is None or inode.entry.kind != entry.kind:
+            self._last += 1
+            inode = self._by_number[self._last] = self._by_ident[entry.ident] = Inode(self._last, entry)
+        inode.update(entry)
+        inode.lookups += 1
+        inode.looked_at = time.monotonic()
+        return inode
 
-    def removed(self, above: Inode, name: str) -> None:
-        """Nothing lies there any more; it may still be open."""
-        with self._lock:
-            self._unname(above, name)
+    def retire(self, inode: Inode) -> None:
+        """Leave the inode to those who have it open."""
+        if self._by_ident.get(inode.ident) is inode:
+            del self._by_ident[inode.ident]
 
-    def renamed(self, above: Inode, name: str, new_above: Inode, new_name: str) -> None:
-        """It is elsewhere, in the place of what was there."""
-        with self._lock:
-            inode = self._unname(above, name)
-            self._unname(new_above, new_name)
-            if inode is not None:
-                inode.above, inode.name = new_above, new_name
-                self._by_name[new_above.number, new_name] = inode
+    def resize(self, inode: Inode, size: int) -> None:
+        """Follow a change of size on another node."""
+        if size != inode.size:
+            inode.size, inode.is_resized = size, True
+            self.retire(inode)
 
     def forget(self, number: int, lookups: int) -> None:
-        """The kernel has, so many times."""
-        with self._lock:
-            inode = self._by_number.get(number)
-            if inode is None or number == TOP:
-                return
-            inode.lookups -= lookups
-            if inode.lookups <= 0:
-                del self._by_number[number]
-                if inode.above is not None:
-                    self._unname(inode.above, inode.name)
-
-    def _unname(self, above: Inode, name: str) -> Inode | None:
-        inode = self._by_name.pop((above.number, name), None)
-        if inode is not None:
-            inode.above = None
-        return inode
+        """Drop so many of the kernel's references."""
+        inode = self._by_number.get(number)
+        if inode is None or number == TOP:
+            return
+        inode.lookups -= lookups
+        if inode.lookups <= 0:
+            del self._by_number[number]
+            self.retire(inode)

@@ -1,44 +1,45 @@
-"""What the kernel asks of the mount, by paths, as changes and questions of the store.
+"""The file system's operations on inodes, as requests to the store.
 
-Nothing that the store said is remembered, here or in the kernel, but by a program that is reading a file: what was
-answered on any node is seen by whoever looks next. The kernel judges rights, by what `getattr` says, and the mount once
-more what it then finds.
+The kernel looks every name up again for each system call, so a change that was acknowledged on any node is seen by the
+next one. The kernel checks permissions against attributes that may be 10 ms old; the mount and the store check again.
 """
 
 import errno
 import os
 import time
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from itertools import count
-from math import inf
 from typing import Final
 
 from totemd.client import files
-from totemd.client.requests import Request
-from totemd.files.entry import ROOT
+from totemd.files.entry import MODE_MAX, ROOT, is_safe_link, split
 from totemd.files.errors import ERRNOS
+from totemd.files.operations import NUMBER_MAX
 from totemd.files.rights import READ, SEARCH, WRITE
-from totemd.filestore.mount_callers import Process
-from totemd.filestore.mount_calls import AGAIN_S, CHANGE_S, StoreCalls
-from totemd.filestore.mount_files import OpenFile, Room
+from totemd.filestore.mount_callers import Process, process_of
+from totemd.filestore.mount_calls import CHANGE_S, StoreCalls
+from totemd.filestore.mount_entries import Stat
+from totemd.filestore.mount_files import FMODE_EXEC, Backend, Handle, SharedFile
+from totemd.filestore.mount_inodes import Inode, Inodes
 from totemd.filestore.mount_owners import TYPES, Attributes, attributes, group_name, user_name
+from totemd.filestore.mount_rescue import Rescue
+from totemd.filestore.mount_snapshots import Snapshot
 from totemd.record import record, replace
 
-ATTRIBUTES_S: Final = 0.01
-"""One system call has the kernel look a name up, open what is there, and ask what that is: the first answer does for
-all."""
+OPEN_CONFIRMED_S: Final = 0.005
+"""A commit that ended at most this long ago confirms that the cluster is writable, so that a series of writes pays for
+one round trip each and not two."""
 
-LOOKS_MAX: Final = 1000
-"""Of these that are kept."""
+LOOKUP_S: Final = 5.0
+"""The longest time between the lookup and the open of one system call."""
 
-STATUS_S: Final = 0.1
-"""For so long a program goes on writing before it is looked again whether that can come to anything."""
+PREFETCHED_MAX: Final = 32
+RETRYING_MAX: Final = 1000
+TRIES: Final = 5
 
 RENAME_NOREPLACE: Final = 1
 """Of renameat2(2)."""
-
-FMODE_EXEC: Final = 0x20
-"""Among the flags of a file that the kernel opens to execute it."""
 
 
 @record
@@ -51,123 +52,126 @@ class Space:
     free_entries: int
 
 
-@record
-class Look:
-    """What a caller was told of a path."""
-
-    path: str
-    entry: files.FileEntry
-    asked_at: float
-    file_bytes: int | None = None
-    """How large a file could be then; None: not known, or nothing could be changed."""
-
-
 class Operations:
-    """Each method may be called by several threads at once. `who` says whose request it is: user, group and process.
-    A `file` is the number under which one is open."""
+    """Thread-safe. `who` returns the user, group and thread whose request is served. A `file` is a handle's number."""
 
     def __init__(
         self, calls: StoreCalls, who: Callable[[], tuple[int, int, int]], log: Callable[[str, str], None]
     ) -> None:
         self._calls = calls
         self._who = who
-        self._log = log
-        self._room = Room()
-        self._files: dict[int, OpenFile] = {}
+        self.backend = Backend(calls, Rescue(calls, log))
+        self.inodes = Inodes()
+        self._entries = self.backend.entries
+        self._lock = self.backend.lock
+        self._files: dict[int, SharedFile] = {}
+        """By ident."""
+        self._handles: dict[int, Handle] = {}
         self._numbers = count(1)
-        self._looked: dict[int, Look] = {}
-        """What each caller was told last."""
-        self._most_bytes = 0
-        self._refusal = ""
-        """How large a file may be, or why nothing can be changed; until `_status_until`."""
-        self._status_until = 0.0
+        self._retrying: dict[int, float] = {}
+        """Threads whose file was replaced or resized between lookup and open, and when. The kernel repeats both only
+        once, so their next lookup fetches the content too."""
+        self._prefetched: dict[int, tuple[Stat, bytes]] = {}
+        """By inode number."""
 
-    def _file_bytes(self, until: float = inf) -> int:
-        """How large a file may be. OSError: nothing can be changed now. What was true at `until` will do."""
-        if until > self._status_until:
-            deadline = time.monotonic() + CHANGE_S
-            while (status := self._calls.ask(files.status()))["reason"] == "comparing":
-                # What comes of that has to be known now: a shell does not look what becomes of the file it closes.
-                if time.monotonic() > deadline:
-                    raise OSError(errno.EAGAIN, status["text"])
-                time.sleep(AGAIN_S)
-            self._note_status(int(status["limits"]["file_bytes"]), status["text"] if status["reason"] else "")
-        if self._refusal:
-            raise OSError(ERRNOS["no_quorum"], self._refusal)
-        return self._most_bytes
+    def end(self) -> None:
+        """Rescue what is written and not committed, because the mount ends."""
+        for file in list(self._files.values()):
+            file.abandon()
+        self.backend.rescue.report()
 
-    def _note_status(self, file_bytes: int, refusal: str = "") -> None:
-        self._most_bytes, self._refusal = file_bytes, refusal
-        self._status_until = time.monotonic() + STATUS_S
+    # Lookups and attributes
 
-    # What is there
+    def look_up(self, directory: Inode, name: str) -> Inode:
+        """Return the inode of a name, with one more reference of the kernel."""
+        entry = self._entries.stat(directory.ident, _text(name))
+        if not (self._retrying and entry.kind == "file" and self._is_retrying()):
+            return self._found(entry)
+        prefetched = self._entries.content(directory.ident, name)
+        inode = self._found(prefetched[0], frozen_s=LOOKUP_S)
+        with self._lock:
+            self._prefetched.pop(inode.number, None)
+            self._prefetched[inode.number] = prefetched
+            if len(self._prefetched) > PREFETCHED_MAX:
+                del self._prefetched[next(iter(self._prefetched))]
+        return inode
 
-    def look_up(self, path: str) -> Attributes:
-        """What lies there now. What a program has written it finds at once, others when they could read it."""
-        return self._attributes(self._look(_text(path)))
+    def _is_retrying(self) -> bool:
+        return time.monotonic() < self._retrying.get(self._who()[2], -LOOKUP_S) + LOOKUP_S
 
-    def getattr(self, path: str | None, number: int = 0) -> Attributes:
-        """For stat(2), which has just looked the name up, and for fstat(2); by the `number` of an open file if any."""
-        file = self._files.get(number)
-        if file is None:
-            if path is None:
-                raise OSError(errno.ESTALE, "it has lost its name")
-            return self._attributes(self._just_looked(path) or self._look(path))
+    def _found(self, entry: Stat, frozen_s: float = 0.0) -> Inode:
+        """Return an inode that can show this version: the entry's current one, or a new one."""
+        inode = self.inodes.current(entry.ident)
+        pinned = None if inode is None else inode.pinned
+        if pinned is not None and pinned.entry.version != entry.version and pinned.entry.size == entry.size:
+            with suppress(FileNotFoundError):
+                present, data = self._entries.content(entry.ident)
+                if present.version == entry.version and pinned.equals(data):
+                    # Only the metadata has changed.
+                    pinned.entry = present
+        with self._lock:
+            inode = self.inodes.current(entry.ident)
+            if inode is not None and not self._has_draft(inode):
+                pinned = inode.pinned
+                if inode.size != entry.size or (pinned is not None and pinned.entry.version != entry.version):
+                    self.inodes.retire(inode)
+            inode = self.inodes.found(entry)
+            inode.frozen_until = max(inode.frozen_until, inode.looked_at + frozen_s)
+            return inode
+
+    def _has_draft(self, inode: Inode) -> bool:
+        file = self._files.get(inode.ident)
+        return file is not None and file.draft is not None
+
+    def forget(self, number: int, lookups: int) -> None:
+        """Drop references of the kernel."""
+        with self._lock:
+            self.inodes.forget(number, lookups)
+
+    def getattr(self, inode: Inode) -> Attributes:
+        """Return the present attributes, also of an entry that was removed."""
+        exists = self._update(inode)
+        with self._lock:
+            if inode.pinned is None and time.monotonic() >= inode.frozen_until and not self._has_draft(inode):
+                file = self._files.get(inode.ident)
+                last = None if exists or file is None else file.latest
+                self.inodes.resize(inode, inode.entry.size if last is None else last.entry.size)
+        return self.attributes(inode, exists=exists)
+
+    def _update(self, inode: Inode) -> bool:
+        """Refresh the inode's entry. False: it was removed."""
         try:
-            entry = file.entry if self._is_fresh(file.asked_at) else self._calls.ask(files.stat(file.ident))
+            entry = self._entries.stat(inode.ident)
         except FileNotFoundError:
-            # It was removed, and here it is open yet.
-            return attributes(file.entry, file.size, links=0)
-        return _as_written(entry, file)
+            return False
+        with self._lock:
+            inode.update(entry)
+        return True
 
-    def _attributes(self, look: Look) -> Attributes:
-        written, pid = self._written(look.entry.ident), self._who()[2]
-        file = next((one for one in written if one.pid == pid), None)
-        if file is None and any(one.wait_settled() for one in written):
-            look = self._look(look.path)
-        self._remember(look)
-        return _as_written(look.entry, file)
+    def attributes(self, inode: Inode, *, exists: bool = True) -> Attributes:
+        """Return the last known attributes, with the size and mtime of the content that a read would return."""
+        entry, file, pinned = inode.entry, self._files.get(inode.ident), inode.pinned
+        draft = None if file is None else file.draft
+        if draft is not None:
+            mtime_ns = draft.written_ns if draft.mtime_ns is None else draft.mtime_ns
+            entry = replace(entry, size=len(draft.data), mtime_ns=mtime_ns, ctime_ns=draft.written_ns)
+        elif pinned is not None or inode.size != entry.size:
+            entry = replace(entry, size=inode.size, mtime_ns=(entry if pinned is None else pinned.entry).mtime_ns)
+        return attributes(entry, links=int(exists))
 
-    def _look(self, path: str) -> Look:
-        asked_at = time.monotonic()
-        entry, file_bytes = self._calls.ask(files.stat_to_write(path))
-        return Look(path, entry, asked_at, file_bytes)
+    def opendir(self, inode: Inode) -> None:
+        """Check that the caller may read a directory."""
+        self._update(inode)
+        self._process().check(inode.entry, READ)
 
-    def _remember(self, look: Look) -> None:
-        if len(self._looked) > LOOKS_MAX:
-            self._looked.clear()
-        self._looked[self._who()[2]] = look
-
-    def _is_fresh(self, asked_at: float) -> bool:
-        """Whether an answer is of a moment ago, and nothing was changed here since."""
-        return self._calls.changed_at < asked_at and time.monotonic() < asked_at + ATTRIBUTES_S
-
-    def _just_looked(self, path: str) -> Look | None:
-        """What the caller was told of that path a moment ago."""
-        look = self._looked.get(self._who()[2])
-        return look if look is not None and look.path == path and self._is_fresh(look.asked_at) else None
-
-    def _written(self, ident: int) -> list[OpenFile]:
-        """Open files of which programs here have made something else than the store has."""
-        return [file for file in list(self._files.values()) if file.ident == ident and file.own_size is not None]
-
-    def opendir(self, path: str) -> int:
-        """The ident of a directory that the caller may read."""
-        entry = self._calls.ask(files.stat(path))
-        self._process().check(entry, READ)
-        return entry.ident
-
-    def readdir(self, ident: int) -> Iterator[tuple[str, int, int]]:
-        """What lies in a directory: names, kinds as in a mode, and idents."""
-        # Whoever lists a directory leaves out what has no number; nobody uses those of these two.
-        for name in (".", ".."):
-            yield name, TYPES["directory"], ROOT
-        for entry in self._calls.entries(ident):
+    def readdir(self, inode: Inode) -> Iterator[tuple[str, int, int]]:
+        """List a directory: names, types as in a mode, and idents."""
+        found = self._entries.listing(inode.ident)
+        yield ".", TYPES["directory"], inode.ident
+        # Any number but 0, which would hide the name.
+        yield "..", TYPES["directory"], ROOT
+        for entry in found:
             yield entry.path.rpartition("/")[2], TYPES[entry.kind], entry.ident
-
-    def readlink(self, path: str) -> str:
-        """Where a link leads."""
-        return self._calls.ask(files.stat(path)).to or ""
 
     def statfs(self) -> Space:
         """For df(1)."""
@@ -177,162 +181,323 @@ class Operations:
 
     # Open files
 
-    def open(self, path: str, flags: int) -> int:
-        """The number under which the file is open."""
-        changes = flags & os.O_ACCMODE != os.O_RDONLY or flags & os.O_TRUNC
-        look = self._just_looked(path)
-        if look is not None and look.file_bytes is not None:
-            file_bytes = look.file_bytes
-            self._note_status(file_bytes)
-        else:
-            file_bytes = self._file_bytes() if changes else 0
-        request = files.stat if flags & os.O_TRUNC else files.get
-        entry, asked_at = (look.entry, look.asked_at) if look and flags & os.O_TRUNC else self._told(request(path))
-        if any(one.wait_settled() for one in self._written(entry.ident)):
-            entry, asked_at = self._told(request(path))
-        self._process().check(entry, _wanted(flags))
-        # With its content it would take room that nobody counts.
-        self._remember(Look(path, replace(entry, data=None), asked_at))
-        return self._opened(entry, flags, file_bytes, asked_at)
-
-    def _told(self, request: Request[files.FileEntry]) -> tuple[files.FileEntry, float]:
-        """An answer, and when it was asked for."""
-        asked_at = time.monotonic()
-        return self._calls.ask(request), asked_at
-
-    def _opened(self, entry: files.FileEntry, flags: int, file_bytes: int, asked_at: float) -> int:
-        number = next(self._numbers)
-        self._files[number] = OpenFile(self._calls, self._room, entry, flags, self._who()[2], file_bytes, asked_at)
+    def open(self, inode: Inode, flags: int) -> int:
+        """Open a file, and return the handle's number."""
+        changes = flags & os.O_ACCMODE != os.O_RDONLY or bool(flags & os.O_TRUNC)
+        if changes:
+            self.backend.rescue.prepare()
+            self._calls.confirm_writable(OPEN_CONFIRMED_S)
+        exists = self._update(inode)
+        self._process().check(inode.entry, _wanted(flags))
+        number, handle = self._attach(inode, flags, changes=changes)
+        try:
+            if changes and any(other.executes for other in list(handle.file.handles)):
+                raise OSError(errno.ETXTBSY, "the file is being executed")
+            if not (flags & os.O_TRUNC and exists):
+                self._take_snapshot(handle, flags & os.O_ACCMODE)
+            if flags & os.O_TRUNC:
+                handle.file.empty(handle)
+        except BaseException:
+            self.release(number)
+            raise
+        if self._retrying:
+            self._retrying.pop(self._who()[2], None)
         return number
 
-    def create(self, path: str, mode: int, flags: int) -> int:
-        """The same for a file that was not there a moment ago."""
-        file_bytes = self._file_bytes()
-        put = {"do": "put", "path": path, "data": b"", "if_version": 0, "mode": mode & 0o777, **self._owner()}
+    def _attach(self, inode: Inode, flags: int, *, changes: bool) -> tuple[int, Handle]:
+        process = process_of(self._who()[2]) if changes else -1
+        with self._lock:
+            file = self._files.get(inode.ident)
+            if file is None:
+                file = self._files[inode.ident] = SharedFile(self.backend, inode.entry)
+            number, handle = next(self._numbers), Handle(file, inode, flags, process)
+            self._handles[number] = handle
+            file.handles.add(handle)
+        return number, handle
+
+    def _take_snapshot(self, handle: Handle, access: int) -> None:
+        """Give a new handle the version that its lookup has found, or a later one."""
+        inode = handle.inode
+        # Not so for a bind mount of the file, or /proc/self/fd.
+        reads_by_name = access == os.O_RDONLY and time.monotonic() < inode.looked_at + LOOKUP_S
+        snapshot: Snapshot | None = None
+        for left in range(TRIES, -1, -1):
+            with self._lock:
+                if handle.snapshot is not None:
+                    # A commit on this node has moved it meanwhile.
+                    return
+                if reads_by_name and inode.pinned is not None:
+                    self._bind(handle, inode.pinned, access)
+                    return
+                if snapshot is not None and (snapshot.entry.version >= inode.newest or not left):
+                    fits = self._has_draft(inode) or (snapshot.entry.size == inode.size and not inode.is_resized)
+                    if reads_by_name and not fits:
+                        snapshot = self._look_again(inode) or snapshot
+                    self._bind(handle, snapshot, access)
+                    return
+            try:
+                snapshot = handle.file.present()
+            except FileNotFoundError:
+                self._take_removed(handle, access)
+                return
+
+    def _take_removed(self, handle: Handle, access: int) -> None:
+        with self._lock:
+            snapshot = self._look_again(handle.inode) or handle.file.latest
+            if snapshot is None:
+                raise OSError(errno.ESTALE, "the file was removed")
+            self._bind(handle, (handle.inode.pinned if access == os.O_RDONLY else None) or snapshot, access)
+        if handle.file.latest is None and snapshot.data is not None:
+            handle.file.adopt(snapshot.entry, snapshot.data)
+
+    def _look_again(self, inode: Inode) -> Snapshot | None:
+        """Make the kernel repeat lookup and open. The second time, return the content that the lookup has fetched."""
+        if self._is_retrying():
+            prefetched = self._prefetched.get(inode.number)
+            return None if prefetched is None else Snapshot(self.backend.budget, *prefetched)
+        if len(self._retrying) >= RETRYING_MAX:
+            self._retrying.clear()
+        self._retrying[self._who()[2]] = time.monotonic()
+        raise OSError(errno.ESTALE, "the file has changed since its lookup")
+
+    def _bind(self, handle: Handle, snapshot: Snapshot, access: int) -> None:
+        inode = handle.inode
+        handle.move_to(snapshot)
+        inode.has_changed |= snapshot.entry.version != inode.entry.version
+        if inode.pinned is None and not self._has_draft(inode):
+            self.inodes.resize(inode, snapshot.entry.size)
+        if access != os.O_WRONLY:
+            handle.pin()
+
+    def create(self, directory: Inode, name: str, mode: int, flags: int) -> tuple[Inode, int]:
+        """Create and open a file that the kernel's lookup has not found."""
+        self.backend.rescue.prepare()
+        for _ in range(TRIES):
+            try:
+                inode = self._make(directory, name, "file", mode, {"do": "put", "data": b"", "if_version": 0})
+            except FileExistsError:
+                if flags & os.O_EXCL:
+                    raise
+                # Another node was faster.
+                with suppress(FileNotFoundError):
+                    return self._open_existing(directory, name, flags)
+            else:
+                number, handle = self._attach(inode, flags, changes=True)
+                if not inode.entry.size:
+                    snapshot = handle.file.adopt(inode.entry, b"")
+                    with self._lock:
+                        handle.move_to(snapshot)
+                handle.replaces = bool(flags & os.O_TRUNC) and not handle.appends
+                return inode, number
+        raise OSError(errno.EAGAIN, "other nodes create and remove the file all the time")
+
+    def _open_existing(self, directory: Inode, name: str, flags: int) -> tuple[Inode, int]:
+        inode = self.look_up(directory, name)
         try:
-            ident = self._change(put)
-        except FileExistsError:
-            # Another node was faster.
-            if flags & os.O_EXCL:
-                raise
-            return self.open(path, flags)
-        entry, asked_at = self._told(files.get(ident))
-        return self._opened(entry, flags & ~os.O_TRUNC, file_bytes, asked_at)
+            if inode.entry.kind != "file":
+                raise OSError(errno.ESTALE, "another node has put something else there")
+            return inode, self.open(inode, flags)
+        except BaseException:
+            self.forget(inode.number, 1)
+            raise
 
-    def _owner(self) -> dict[str, str]:
-        """Whose is what the caller makes."""
-        uid, gid, _ = self._who()
-        return {"owner": user_name(uid), "group": group_name(gid)}
+    def read(self, file: int, size: int, offset: int, *, is_paged: bool = False) -> bytes:
+        """Return at most `size` bytes. `is_paged`: for the page cache."""
+        handle = self._handles[file]
+        return handle.file.read(handle, size, offset, is_paged=is_paged)
 
-    def read(self, file: int, size: int, offset: int) -> bytes:
-        """At most `size` bytes."""
-        return self._files[file].read(size, offset)
+    def refresh(self, file: int) -> None:
+        """Let a handle read the present version."""
+        handle = self._handles[file]
+        handle.file.refresh(handle)
 
-    def write(self, file: int, data: bytes, offset: int) -> int:
-        """How much was written: all."""
-        # Whoever has just opened it needs not ask again.
-        self._file_bytes(time.monotonic())
-        return self._files[file].write(data, offset)
+    def write(self, file: int, data: bytes, offset: int, flags: int) -> None:
+        """Write all of `data`. `flags` are the descriptor's, as they are now."""
+        handle = self._handles[file]
+        handle.file.write(handle, data, None if flags & os.O_APPEND else offset)
+        if flags & os.O_DSYNC:
+            handle.file.sync(handle)
 
-    def truncate(self, path: str | None, length: int, file: int = 0) -> None:
+    def truncate(self, inode: Inode, length: int, file: int = 0) -> None:
         """For ftruncate(2), and without a file for truncate(2)."""
-        self._file_bytes()
         if file:
-            self._files[file].truncate(length)
+            handle = self._handles[file]
+            handle.file.truncate(handle, length)
             return
-        assert path is not None
-        file = self.open(path, os.O_WRONLY)
+        file = self.open(inode, os.O_WRONLY)
+        handle = self._handles[file]
         try:
-            self._files[file].truncate(length)
-            self._files[file].sync()
+            handle.file.truncate(handle, length)
+            handle.file.sync(handle)
         finally:
-            self.release(path, file)
+            handle.file.discard(handle)
+            self.release(file)
 
     def flush(self, file: int) -> None:
-        """For close(2), which tells its program what comes of it."""
-        self._files[file].flush()
+        """For close(2). Every process that has inherited the descriptor closes it, but only the opener commits."""
+        handle, thread = self._handles[file], self._who()[2]
+        if handle.process >= 0 and (thread == handle.process or process_of(thread) == handle.process):
+            handle.file.flush(handle)
 
     def fsync(self, file: int) -> None:
         """For fsync(2)."""
-        self._files[file].sync()
+        handle = self._handles[file]
+        handle.file.sync(handle)
 
-    def release(self, path: str, file: int) -> None:
-        """Nobody has it open any more, and no program hears of an error."""
+    def release(self, file: int) -> None:
+        """Close a handle whose last descriptor is gone."""
+        handle = self._handles.pop(file)
         try:
-            self._files[file].close()
-        except OSError as error:
-            self._log("warning", f"{path} was emptied, and still has its content: {error.strerror}")
+            handle.file.finish(handle)
         finally:
-            del self._files[file]
+            with self._lock:
+                handle.file.detach(handle)
+                if not handle.file.handles:
+                    del self._files[handle.inode.ident]
 
-    # Changes
+    # Names
 
     def _process(self) -> Process:
         return Process(*self._who())
 
     def _change(self, *steps: Mapping[str, object]) -> int:
-        """Change names, with the rights that the caller has as it is done: whatever the kernel has looked at may be
-        elsewhere by now."""
+        """Change names. The store checks the caller's permissions as it applies the change."""
         return self._calls.change(*steps, caller=self._process().names())
 
-    def _owned(self, path: str) -> int:
-        """The ident of what lies there. OSError: it is not the caller's."""
-        entry = self._calls.ask(files.stat(path))
-        self._process().check_owner(entry)
-        return entry.ident
+    def _path(self, directory: Inode, name: str) -> str:
+        """Return the path that a name in this directory has now: replicated changes name new entries by path."""
+        return f"{self._entries.fetch(directory.ident).path.rstrip('/')}/{_text(name)}"
 
-    def mkdir(self, path: str, mode: int) -> None:
-        """A new directory."""
-        self._change({"do": "directory", "path": path, "mode": mode & 0o777, **self._owner()})
-
-    def symlink(self, path: str, to: str) -> None:
-        """A new link; the store refuses those that lead out of the files."""
-        self._change({"do": "link", "path": path, "to": _text(to)}, {"do": "rights", "path": path, **self._owner()})
-
-    def remove(self, path: str) -> None:
-        """Have a file, a link or an empty directory no more."""
-        self._change({"do": "remove", "path": path})
-
-    def rename(self, path: str, to: str, flags: int) -> None:
-        """Have it elsewhere."""
-        if flags & ~RENAME_NOREPLACE:
-            raise OSError(errno.EINVAL, "two files cannot change places")
-        self._change({"do": "rename", "path": path, "to": to, "replaces": not flags})
-
-    def chmod(self, path: str, mode: int) -> None:
-        """Change what others may do."""
-        self._calls.change({"do": "rights", "path": self._owned(path), "mode": mode & 0o777})
-
-    def chown(self, path: str, uid: int, gid: int) -> None:
-        """Change whose it is; -1: not that."""
-        rights = {"owner": None if uid == -1 else user_name(uid), "group": None if gid == -1 else group_name(gid)}
-        self._calls.change({"do": "rights", "path": self._owned(path), **rights})
-
-    def utimens(self, path: str, mtime_ns: int) -> None:
-        """Change its time."""
-        entry, process = self._calls.ask(files.stat(path)), self._process()
-        own = [file for file in self._written(entry.ident) if file.pid == process.pid]
-        if not own:
+    def _make(self, directory: Inode, name: str, kind: str, mode: int, step: Mapping[str, object]) -> Inode:
+        uid, gid, _ = self._who()
+        owner, group = user_name(uid), group_name(gid)
+        rights = {"mode": _mode(mode), "owner": owner, "group": group}
+        path = self._path(directory, name)
+        while True:
             try:
-                process.check_owner(entry)
-            except PermissionError:
-                # Who may write it may say that it is of now.
-                process.check(entry, WRITE)
-            self._calls.change({"do": "rights", "path": entry.ident, "mtime_ns": max(0, mtime_ns)})
+                if kind == "link":
+                    ident = self._change({**step, "path": path}, {"do": "rights", "path": path, **rights}) - 1
+                else:
+                    ident = self._change({**step, "path": path, **rights})
+                break
+            except FileNotFoundError:
+                # The directory may have been renamed while the change was under way.
+                before, path = path, self._path(directory, name)
+                if path == before:
+                    raise
+        try:
+            return self._found(self._entries.stat(ident))
+        except FileNotFoundError:
+            # Another node has removed it already.
+            now_ns = time.time_ns()
+            return self._found(Stat(ident, path, kind, ident, 0, mode & MODE_MAX, owner, group, now_ns, now_ns))
+
+    def mkdir(self, directory: Inode, name: str, mode: int) -> Inode:
+        """Create a directory."""
+        return self._make(directory, name, "directory", mode, {"do": "directory"})
+
+    def symlink(self, directory: Inode, name: str, to: str) -> Inode:
+        """Create a symbolic link."""
+        if not is_safe_link(split(self._path(directory, name)), _text(to)):
+            raise OSError(errno.EPERM, "only relative links that stay inside the shared files are supported")
+        return self._make(directory, name, "link", MODE_MAX, {"do": "link", "to": to})
+
+    def remove(self, directory: Inode, name: str, *, is_directory: bool) -> None:
+        """Remove a file, a link or an empty directory."""
+        entry, deadline = self._entries.stat(directory.ident, name), time.monotonic() + CHANGE_S
+        while True:
+            if (entry.kind == "directory") != is_directory:
+                raise OSError(errno.ENOTDIR if is_directory else errno.EISDIR, "another node has replaced it")
+            try:
+                # The version makes sure that the path still leads to this entry.
+                self._change({"do": "remove", "path": entry.path, "if_version": entry.version})
+                return
+            except OSError as error:
+                if error.errno not in (errno.ENOENT, errno.ESTALE, errno.EACCES) or time.monotonic() > deadline:
+                    raise
+                before, entry = entry, self._entries.fetch(directory.ident, name)
+                if entry == before:
+                    raise
+
+    def rename(self, directory: Inode, name: str, new_directory: Inode, new_name: str, flags: int) -> None:
+        """Move an entry. Drafts in it are committed first, or other nodes would find an empty file at the new name."""
+        if flags & ~RENAME_NOREPLACE:
+            raise OSError(errno.EINVAL, "RENAME_EXCHANGE and RENAME_WHITEOUT are not supported")
+        self._commit_below(directory, name)
+        paths = self._path(directory, name), self._path(new_directory, new_name)
+        while True:
+            try:
+                self._change({"do": "rename", "path": paths[0], "to": paths[1], "replaces": not flags})
+                return
+            except FileNotFoundError:
+                before, paths = paths, (self._path(directory, name), self._path(new_directory, new_name))
+                if paths == before:
+                    raise
+            except OSError as error:
+                if error.errno == ERRNOS["not_supported"]:
+                    # Into or out of /private: on EXDEV, mv and its like copy instead.
+                    raise OSError(errno.EXDEV, error.strerror) from None
+                raise
+
+    def _commit_below(self, directory: Inode, name: str) -> None:
+        drafted = [(ident, file) for ident, file in list(self._files.items()) if file.draft is not None]
+        if not drafted:
             return
-        self._file_bytes()
-        for file in own:
-            file.mtime_ns = max(0, mtime_ns)
+        moved = self._entries.fetch(directory.ident, name)
+        for ident, file in drafted:
+            with suppress(FileNotFoundError):
+                if ident == moved.ident or (
+                    moved.kind == "directory" and self._entries.fetch(ident).path.startswith(f"{moved.path}/")
+                ):
+                    file.sync()
+
+    # Metadata
+
+    def set_rights(self, inode: Inode, mode: int | None, uid: int | None, gid: int | None) -> None:
+        """Change what is given, as one change."""
+        mode = None if mode is None else _mode(mode)
+        owner, group = None if uid is None else user_name(uid), None if gid is None else group_name(gid)
+        self._update(inode)
+        self._process().check_owner(inode.entry)
+        try:
+            self._calls.change({"do": "rights", "path": inode.ident, "mode": mode, "owner": owner, "group": group})
+        except FileNotFoundError:
+            # A removed entry exists only here.
+            entry = inode.entry
+            mode = entry.mode if mode is None else mode
+            inode.entry = replace(entry, mode=mode, owner=owner or entry.owner, group=group or entry.group)
+
+    def set_mtime(self, inode: Inode, mtime_ns: int) -> None:
+        """Change the modification time."""
+        if not 0 <= mtime_ns <= NUMBER_MAX:
+            raise OSError(errno.EINVAL, "times range from 1970 to 2262")
+        self._update(inode)
+        process, file = self._process(), self._files.get(inode.ident)
+        try:
+            process.check_owner(inode.entry)
+        except PermissionError:
+            # Whoever may write a file may touch it.
+            process.check(inode.entry, WRITE)
+        if file is not None and file.set_mtime(mtime_ns):
+            return
+        try:
+            self._calls.change({"do": "rights", "path": inode.ident, "mtime_ns": mtime_ns})
+        except FileNotFoundError:
+            inode.entry = replace(inode.entry, mtime_ns=mtime_ns)
+        for shown in (inode.pinned, None if file is None else file.latest):
+            if shown is not None:
+                shown.entry = replace(shown.entry, mtime_ns=mtime_ns)
 
 
-def _as_written(entry: files.FileEntry, file: OpenFile | None) -> Attributes:
-    """Its attributes for the program that has it open so."""
-    size = None if file is None else file.own_size
-    return attributes(entry, entry.size if size is None else size)
+def _mode(mode: int) -> int:
+    """Return the permission bits of a mode. OSError: it has bits that the replicated format cannot keep."""
+    if mode & 0o7000:
+        raise OSError(errno.EPERM, "the setuid, setgid and sticky bits are not supported")
+    return mode & MODE_MAX
 
 
 def _wanted(flags: int) -> int:
-    """The rights to a file that somebody needs who opens it so."""
+    """Return the permissions that an open with these flags needs."""
     access = flags & os.O_ACCMODE
     if access == os.O_RDONLY:
         wanted = SEARCH if flags & FMODE_EXEC else READ
@@ -341,10 +506,10 @@ def _wanted(flags: int) -> int:
     return wanted | (WRITE if flags & os.O_TRUNC else 0)
 
 
-def _text(path: str) -> str:
-    """Names are text in UTF-8. The kernel looks for each before it does anything with it, so others come no further."""
+def _text(name: str) -> str:
+    """Refuse a name that is not UTF-8."""
     try:
-        path.encode()
+        name.encode()
     except UnicodeEncodeError:
-        raise OSError(errno.EILSEQ, "names are text in UTF-8") from None
-    return path
+        raise OSError(errno.EILSEQ, "names must be UTF-8") from None
+    return name

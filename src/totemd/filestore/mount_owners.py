@@ -8,7 +8,7 @@ import time
 from functools import lru_cache
 from typing import Final
 
-from totemd.client.files import FileEntry
+from totemd.filestore.mount_entries import Stat
 from totemd.record import record
 
 ROOT: Final = 0
@@ -29,12 +29,13 @@ class Attributes:
     uid: int
     gid: int
     size: int
-    time_ns: int
+    mtime_ns: int
+    ctime_ns: int
 
 
-def attributes(entry: FileEntry, size: int, links: int = 1) -> Attributes:
-    """Of an entry that has `size` bytes, and a name unless `links` is 0. Who is not known here is root, and the rights
-    that were for them, or for all others, nobody has."""
+def attributes(entry: Stat, links: int = 1) -> Attributes:
+    """Translate an entry; `links` is 0 if it was removed. An owner or group that this host does not know becomes root,
+    and the permissions of that group and of others are dropped."""
     period = int(time.monotonic() / KNOWN_S)
     uid, gid = _uid(entry.owner, period), _gid(entry.group, period)
     mode = entry.mode
@@ -42,7 +43,8 @@ def attributes(entry: FileEntry, size: int, links: int = 1) -> Attributes:
         mode &= 0o770
     if gid is None:
         mode &= 0o700
-    return Attributes(entry.ident, TYPES[entry.kind] | mode, links, uid or ROOT, gid or ROOT, size, entry.mtime_ns)
+    mode |= TYPES[entry.kind]
+    return Attributes(entry.ident, mode, links, uid or ROOT, gid or ROOT, entry.size, entry.mtime_ns, entry.ctime_ns)
 
 
 @lru_cache(maxsize=1000)

@@ -1,4 +1,4 @@
-"""The kernel's requests, which are about inodes, as `Operations` on paths."""
+"""Decodes the kernel's requests, calls `Operations`, and encodes the answers."""
 
 import errno
 import fcntl
@@ -10,10 +10,11 @@ from itertools import count
 from typing import Final
 
 from totemd.filestore import mount_wire as wire
-from totemd.filestore.mount_inodes import Inode, Inodes
-from totemd.filestore.mount_operations import ATTRIBUTES_S, Operations
+from totemd.filestore.mount_inodes import Inode
+from totemd.filestore.mount_operations import Operations
 
-VALID_NS: Final = int(ATTRIBUTES_S * 1e9)
+VALID_NS: Final = 10_000_000
+"""How long the kernel caches attributes: enough for the permission checks of one system call."""
 
 NAME_BYTES: Final = 255
 PAGE_BYTES: Final = 4096
@@ -39,14 +40,13 @@ class Requests:
     """For several threads at once. `began` is called when the kernel has greeted."""
 
     def __init__(self, operations: Operations, began: Callable[[], None]) -> None:
-        self.inodes = Inodes()
+        self.notify: Callable[[bytes], None] = lambda message: None
+        """Sends the kernel a message that it has not asked for."""
         self._operations = operations
         self._began = began
         self._numbers = count(1)
-        self._directories: dict[int, int] = {}
-        """The ident of each that is open."""
         self._listings: dict[int, list[bytes]] = {}
-        """What lay in it when it was read from its beginning."""
+        """The entries of each open directory, as of its last read from the start."""
         self._answers: dict[int, Callable[[Inode, bytes], bytes]] = {
             wire.LOOKUP: self._look_up,
             wire.GETATTR: self._getattr,
@@ -66,32 +66,36 @@ class Requests:
             wire.RELEASEDIR: self._releasedir,
             wire.MKDIR: self._mkdir,
             wire.SYMLINK: self._symlink,
-            wire.UNLINK: self._remove,
-            wire.RMDIR: self._remove,
+            wire.UNLINK: self._unlink,
+            wire.RMDIR: self._rmdir,
             wire.RENAME: self._rename,
             wire.RENAME2: self._rename_with_flags,
             wire.LINK: _link,
-            wire.GETLK: _lock,
-            wire.SETLK: _lock,
-            wire.SETLKW: _lock,
+            wire.GETLK: _test_lock,
+            wire.SETLK: self._lock,
+            wire.SETLKW: self._lock,
         }
 
     def answer(self, kind: int, inode: int, request: bytes) -> bytes | None:
         """What the kernel is told; None: it wants nothing. OSError: what its program is."""
         answer = self._answers.get(kind)
         if answer is not None:
-            return answer(self.inodes.get(inode), request)
+            return answer(self._operations.inodes.get(inode), request)
         if kind == wire.INIT:
             return self._greet(request)
         if kind == wire.FORGET:
-            self.inodes.forget(inode, wire.FORGET_IN.unpack_from(request, _BODY)[0])
+            self._operations.forget(inode, wire.FORGET_IN.unpack_from(request, _BODY)[0])
         elif kind == wire.BATCH_FORGET:
             for number, lookups in wire.FORGET_ONE.iter_unpack(request[_BODY + wire.BATCH_FORGET_IN.size :]):
-                self.inodes.forget(number, lookups)
+                self._operations.forget(number, lookups)
         elif kind != wire.INTERRUPT:
             # The kernel does without it then. An interrupt changes nothing: every wait here has an end.
             raise OSError(errno.ENOSYS, f"request {kind}")
         return None
+
+    def end(self) -> None:
+        """Call when the mount ends."""
+        self._operations.end()
 
     def _greet(self, request: bytes) -> bytes:
         major, minor, ahead_bytes, offered = wire.INIT_IN.unpack_from(request, _BODY)
@@ -102,46 +106,35 @@ class Requests:
 
     # Names
 
-    def _path(self, inode: Inode) -> str:
-        path = self.inodes.path(inode)
-        if path is None:
-            # The kernel looks the name up once more, if its program has given one.
-            raise OSError(errno.ESTALE, "it has lost its name")
-        return path
-
-    def _below(self, above: Inode, name: str) -> str:
-        return f"{self._path(above).rstrip('/')}/{name}"
-
-    def _entry(self, above: Inode, name: str) -> bytes:
-        found = self._operations.look_up(self._below(above, name))
-        return wire.encode_entry(self.inodes.found(above, name, stat.S_IFMT(found.mode)).number, found, VALID_NS)
+    def _entry(self, inode: Inode) -> bytes:
+        return wire.encode_entry(inode.number, self._operations.attributes(inode), VALID_NS)
 
     def _look_up(self, above: Inode, request: bytes) -> bytes:
-        return self._entry(above, wire.names_in(request, _BODY)[0])
+        return self._entry(self._operations.look_up(above, wire.names_in(request, _BODY)[0]))
 
     def _mkdir(self, above: Inode, request: bytes) -> bytes:
         name = wire.names_in(request, _BODY + wire.MKDIR_IN.size)[0]
-        self._operations.mkdir(self._below(above, name), wire.MKDIR_IN.unpack_from(request, _BODY)[0])
-        return self._entry(above, name)
+        return self._entry(self._operations.mkdir(above, name, wire.MKDIR_IN.unpack_from(request, _BODY)[0]))
 
     def _symlink(self, above: Inode, request: bytes) -> bytes:
         name, to = wire.names_in(request, _BODY)
-        self._operations.symlink(self._below(above, name), to)
-        return self._entry(above, name)
+        return self._entry(self._operations.symlink(above, name, to))
 
     def _mknod(self, above: Inode, request: bytes) -> bytes:
         (mode,) = wire.MKNOD_IN.unpack_from(request, _BODY)
         if not stat.S_ISREG(mode):
             raise OSError(errno.EPERM, "there are files, directories and links")
         name = wire.names_in(request, _BODY + wire.MKNOD_IN.size)[0]
-        path = self._below(above, name)
-        self._operations.release(path, self._operations.create(path, mode, os.O_WRONLY | os.O_EXCL))
-        return self._entry(above, name)
+        inode, file = self._operations.create(above, name, mode, os.O_WRONLY | os.O_EXCL)
+        self._operations.release(file)
+        return self._entry(inode)
 
-    def _remove(self, above: Inode, request: bytes) -> bytes:
-        name = wire.names_in(request, _BODY)[0]
-        self._operations.remove(self._below(above, name))
-        self.inodes.removed(above, name)
+    def _unlink(self, above: Inode, request: bytes) -> bytes:
+        self._operations.remove(above, wire.names_in(request, _BODY)[0], is_directory=False)
+        return b""
+
+    def _rmdir(self, above: Inode, request: bytes) -> bytes:
+        self._operations.remove(above, wire.names_in(request, _BODY)[0], is_directory=True)
         return b""
 
     def _rename(self, above: Inode, request: bytes) -> bytes:
@@ -153,41 +146,32 @@ class Requests:
         return self._move(above, new_above, wire.names_in(request, _BODY + wire.RENAME2_IN.size), flags)
 
     def _move(self, above: Inode, to: int, names: list[str], flags: int) -> bytes:
-        new_above = self.inodes.get(to)
-        self._operations.rename(self._below(above, names[0]), self._below(new_above, names[1]), flags)
-        self.inodes.renamed(above, names[0], new_above, names[1])
+        self._operations.rename(above, names[0], self._operations.inodes.get(to), names[1], flags)
         return b""
 
-    # What is there
+    # Attributes
 
     def _getattr(self, inode: Inode, request: bytes) -> bytes:
-        flags, file = wire.GETATTR_IN.unpack_from(request, _BODY)
-        return self._attributes(inode, file if flags & wire.GETS_BY_FILE else 0)
-
-    def _attributes(self, inode: Inode, file: int) -> bytes:
-        path = self.inodes.path(inode)
-        if path is None and not file:
-            # For fstat(2) the kernel does not say which is meant.
-            file = max(inode.files, default=0)
-        return wire.encode_attributes(self._operations.getattr(path, file), VALID_NS)
+        return wire.encode_attributes(self._operations.getattr(inode), VALID_NS)
 
     def _setattr(self, inode: Inode, request: bytes) -> bytes:
         sets, file, size, seconds, ns, mode, uid, gid = wire.SETATTR_IN.unpack_from(request, _BODY)
-        file = file if sets & wire.SETS_BY_FILE else 0
-        operations, path = self._operations, self.inodes.path(inode)
-        # Rights and times of what has lost its name go with it.
-        if path is not None and sets & wire.SETS_MODE:
-            operations.chmod(path, mode)
-        if path is not None and sets & (wire.SETS_UID | wire.SETS_GID):
-            operations.chown(path, uid if sets & wire.SETS_UID else -1, gid if sets & wire.SETS_GID else -1)
+        operations = self._operations
+        if sets & (wire.SETS_MODE | wire.SETS_UID | wire.SETS_GID):
+            operations.set_rights(
+                inode,
+                mode if sets & wire.SETS_MODE else None,
+                uid if sets & wire.SETS_UID else None,
+                gid if sets & wire.SETS_GID else None,
+            )
         if sets & wire.SETS_SIZE:
-            operations.truncate(path if file else self._path(inode), size, file)
-        if path is not None and sets & wire.SETS_MTIME:
-            operations.utimens(path, time.time_ns() if sets & wire.SETS_MTIME_NOW else seconds * 10**9 + ns)
-        return self._attributes(inode, file)
+            operations.truncate(inode, size, file if sets & wire.SETS_BY_FILE else 0)
+        elif sets & wire.SETS_MTIME:
+            operations.set_mtime(inode, time.time_ns() if sets & wire.SETS_MTIME_NOW else seconds * 10**9 + ns)
+        return self._getattr(inode, request)
 
     def _readlink(self, inode: Inode, request: bytes) -> bytes:
-        return self._operations.readlink(self._path(inode)).encode()
+        return inode.entry.to.encode()
 
     def _statfs(self, inode: Inode, request: bytes) -> bytes:
         space = self._operations.statfs()
@@ -198,30 +182,27 @@ class Requests:
     # Open files
 
     def _open(self, inode: Inode, request: bytes) -> bytes:
-        return _opened(inode, self._operations.open(self._path(inode), wire.OPEN_IN.unpack_from(request, _BODY)[0]))
+        (flags,) = wire.OPEN_IN.unpack_from(request, _BODY)
+        file = self._operations.open(inode, flags)
+        if inode.has_changed and not flags & os.O_TRUNC:
+            # The fstat(2) that follows must describe the version that was opened, not the one that was looked up.
+            self.notify(wire.encode_invalidation(inode.number))
+        return wire.OPEN_OUT.pack(file, wire.DIRECT_IO)
 
     def _create(self, above: Inode, request: bytes) -> bytes:
         flags, mode = wire.CREATE_IN.unpack_from(request, _BODY)
         name = wire.names_in(request, _BODY + wire.CREATE_IN.size)[0]
-        path = self._below(above, name)
-        file = self._operations.create(path, mode, flags)
-        try:
-            found = self._operations.getattr(path, file)
-            if not stat.S_ISREG(found.mode):
-                raise OSError(errno.EEXIST, "another node has put something else there")
-        except BaseException:
-            self._operations.release(path, file)
-            raise
-        inode = self.inodes.found(above, name, stat.S_IFREG)
-        return wire.encode_entry(inode.number, found, VALID_NS) + _opened(inode, file)
+        inode, file = self._operations.create(above, name, mode, flags)
+        return self._entry(inode) + wire.OPEN_OUT.pack(file, wire.DIRECT_IO)
 
     def _read(self, inode: Inode, request: bytes) -> bytes:
-        file, offset, size = wire.TRANSFER_IN.unpack_from(request, _BODY)
-        return self._operations.read(file, size, offset)
+        file, offset, size, how, _ = wire.TRANSFER_IN.unpack_from(request, _BODY)
+        return self._operations.read(file, size, offset, is_paged=not how & wire.READS_FOR_OWNER)
 
     def _write(self, inode: Inode, request: bytes) -> bytes:
-        file, offset, _ = wire.TRANSFER_IN.unpack_from(request, _BODY)
-        return wire.WRITE_OUT.pack(self._operations.write(file, request[_BODY + wire.TRANSFER_IN.size :], offset))
+        file, offset, size, _, flags = wire.TRANSFER_IN.unpack_from(request, _BODY)
+        self._operations.write(file, request[_BODY + wire.TRANSFER_IN.size :], offset, flags)
+        return wire.WRITE_OUT.pack(size)
 
     def _flush(self, inode: Inode, request: bytes) -> bytes:
         self._operations.flush(_file(request))
@@ -232,23 +213,27 @@ class Requests:
         return b""
 
     def _release(self, inode: Inode, request: bytes) -> bytes:
-        file = _file(request)
-        inode.files.remove(file)
-        self._operations.release(self.inodes.path(inode) or inode.name, file)
+        self._operations.release(_file(request))
+        return b""
+
+    def _lock(self, inode: Inode, request: bytes) -> bytes:
+        if _lock_kind(request) == fcntl.F_RDLCK:
+            # As on NFS, whoever takes a lock reads the present content.
+            self._operations.refresh(_file(request))
+            self.notify(wire.encode_invalidation(inode.number))
         return b""
 
     # Open directories
 
     def _opendir(self, inode: Inode, request: bytes) -> bytes:
-        number = next(self._numbers)
-        self._directories[number] = self._operations.opendir(self._path(inode))
-        return wire.OPEN_OUT.pack(number, 0)
+        self._operations.opendir(inode)
+        return wire.OPEN_OUT.pack(next(self._numbers), 0)
 
     def _readdir(self, inode: Inode, request: bytes) -> bytes:
-        number, place, size = wire.TRANSFER_IN.unpack_from(request, _BODY)
+        number, place, size, _, _ = wire.TRANSFER_IN.unpack_from(request, _BODY)
         listing = self._listings.get(number)
         if listing is None or not place:
-            found = enumerate(self._operations.readdir(self._directories[number]), 1)
+            found = enumerate(self._operations.readdir(inode), 1)
             listing = [wire.encode_listed(name, kind, ident, following) for following, (name, kind, ident) in found]
             self._keep(number, listing)
         end = place
@@ -266,15 +251,8 @@ class Requests:
         self._listings[number] = listing
 
     def _releasedir(self, inode: Inode, request: bytes) -> bytes:
-        number = _file(request)
-        del self._directories[number]
-        self._listings.pop(number, None)
+        self._listings.pop(_file(request), None)
         return b""
-
-
-def _opened(inode: Inode, file: int) -> bytes:
-    inode.files.append(file)
-    return wire.OPEN_OUT.pack(file, wire.DIRECT_IO)
 
 
 def _file(request: bytes) -> int:
@@ -286,8 +264,15 @@ def _link(inode: Inode, request: bytes) -> bytes:
     raise OSError(errno.EPERM, "each file has one name")
 
 
-def _lock(inode: Inode, request: bytes) -> bytes:
-    """One that holds on this node alone would be worse than none, and a lease can end while its program goes on."""
-    if wire.LOCK_IN.unpack_from(request, _BODY)[0] != fcntl.F_UNLCK:
-        raise OSError(errno.ENOLCK, "no lock here would hold on other nodes")
-    return b""
+def _test_lock(inode: Inode, request: bytes) -> bytes:
+    _lock_kind(request)
+    return wire.LOCK_OUT.pack(fcntl.F_UNLCK)
+
+
+def _lock_kind(request: bytes) -> int:
+    """Refuse exclusive locks: one that holds on this node alone is worse than none, and a lease can end while its
+    holder goes on. Since no node grants those, a shared lock holds cluster-wide without any bookkeeping."""
+    kind: int = wire.LOCK_IN.unpack_from(request, _BODY)[0]
+    if kind == fcntl.F_WRLCK:
+        raise OSError(errno.ENOLCK, "an exclusive lock would not hold on other nodes")
+    return kind

@@ -7,6 +7,7 @@ import threading
 import time
 import traceback
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from totemd.filestore.mount_calls import CHANGES_MAX
@@ -39,6 +40,7 @@ class Threads:
         self._lock = threading.Lock()
         self._threads = self._idle = 0
         self._ended = threading.Event()
+        requests.notify = self._notify
 
     def run(self) -> None:
         """Until somebody unmounts it, or SIGTERM or SIGINT comes."""
@@ -47,9 +49,16 @@ class Threads:
         with self._lock:
             self._begin_thread()
         self._ended.wait()
+        # Before the wait, which a commit that hangs can prolong until this process is killed.
+        self._requests.end()
         # What is under way is answered yet; whoever has started this process is not patient for ever.
         while self._idle < self._threads:
             time.sleep(POLL_S)
+
+    def _notify(self, message: bytes) -> None:
+        # ENOENT: the kernel has dropped the inode already.
+        with suppress(FileNotFoundError):
+            os.write(self._device, message)
 
     def _begin_thread(self) -> None:
         try:

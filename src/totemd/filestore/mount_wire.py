@@ -67,7 +67,11 @@ SETS_MTIME: Final = 1 << 5
 SETS_BY_FILE: Final = 1 << 6
 SETS_MTIME_NOW: Final = 1 << 8
 
-GETS_BY_FILE: Final = 1
+READS_FOR_OWNER: Final = 1 << 1
+"""Set for read(2), but not when the kernel fills its page cache for a mapping or sendfile(2)."""
+
+INVALIDATE_INODE: Final = 2
+"""A notification to the kernel."""
 
 DIRECT_IO: Final = 1
 """Of an open file: reads come here, and not from the kernel's memory."""
@@ -84,8 +88,6 @@ INIT_OUT: Final = Struct("=IIII4xII36x")
 FORGET_IN: Final = Struct("=Q")
 BATCH_FORGET_IN: Final = Struct("=I4x")
 FORGET_ONE: Final = Struct("=QQ")
-GETATTR_IN: Final = Struct("=I4xQ")
-"""Flags, the open file."""
 SETATTR_IN: Final = Struct("=I4xQQ16xq12xI4xI4xII4x")
 """What is set; the open file; size; seconds and ns of the last change; mode; user; group."""
 MKNOD_IN: Final = Struct("=I12x")
@@ -99,11 +101,12 @@ CREATE_IN: Final = Struct("=II8x")
 OPEN_OUT: Final = Struct("=QI4x")
 FILE_IN: Final = Struct("=Q")
 """All that concerns an open file begins with its number."""
-TRANSFER_IN: Final = Struct("=QQI20x")
-"""For reading and writing: the open file, where, how much."""
+TRANSFER_IN: Final = Struct("=QQII8xI4x")
+"""For reading and writing: the open file, offset, size, the request's flags, the descriptor's flags."""
 WRITE_OUT: Final = Struct("=I4x")
 LOCK_IN: Final = Struct("=32xI")
 """The kind of the lock."""
+LOCK_OUT: Final = Struct("=16xI4x")
 STATFS_OUT: Final = Struct("=QQQQQIII28x")
 """Blocks: all, free, free for all users; entries: all, free; bytes of a block, of a name, of a block again."""
 
@@ -111,6 +114,7 @@ _ENTRY_OUT: Final = Struct("=Q24x4xI")
 """The inode, and for how many ns its attributes hold. The name is looked up each time."""
 _ATTR_OUT: Final = Struct("=8xI4x")
 _ATTRIBUTES: Final = Struct("=QQQQQQIIIIIII12x")
+_INVALIDATION: Final = Struct("=Qqq")
 _DIRENT: Final = Struct("=QQII")
 
 
@@ -125,11 +129,17 @@ def encode_attributes(found: Attributes, valid_ns: int) -> bytes:
 
 
 def _encode(found: Attributes) -> bytes:
-    s, ns = divmod(found.time_ns, 1_000_000_000)
+    s, ns = divmod(found.mtime_ns, 1_000_000_000)
+    ctime_s, ctime_ns = divmod(found.ctime_ns, 1_000_000_000)
     blocks = (found.size + 511) // 512
     return _ATTRIBUTES.pack(
-        found.ident, found.size, blocks, s, s, s, ns, ns, ns, found.mode, found.links, found.uid, found.gid
+        found.ident, found.size, blocks, s, s, ctime_s, ns, ns, ctime_ns, found.mode, found.links, found.uid, found.gid
     )
+
+
+def encode_invalidation(inode: int) -> bytes:
+    """A whole message that makes the kernel drop an inode's cached attributes, but not its pages."""
+    return ANSWER.pack(ANSWER.size + _INVALIDATION.size, INVALIDATE_INODE, 0) + _INVALIDATION.pack(inode, -1, 0)
 
 
 def encode_listed(name: str, kind: int, ident: int, following: int) -> bytes:
