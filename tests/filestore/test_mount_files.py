@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from lonely_files import LonelyFiles
 from totemd.client import open_files
 from totemd.files.tree import Limits
-from totemd.filestore import mount_calls, mount_entries, mount_operations, mount_requests, mount_rescue, mount_wire
+from totemd.filestore import mount_calls, mount_entries, mount_requests, mount_rescue, mount_wire
 from totemd.filestore.mount_calls import StoreCalls
 from totemd.filestore.mount_inodes import TOP
 from totemd.filestore.mount_operations import RENAME_NOREPLACE, Operations
@@ -362,7 +362,7 @@ def test_names_that_are_not_known_here_are_roots_and_give_nobody_rights(program,
 
 
 def test_without_quorum_changes_are_refused_at_once_and_reading_goes_on(program, lonely, files, monkeypatch):
-    monkeypatch.setattr(mount_operations, "OPEN_CONFIRMED_S", 0.0)
+    monkeypatch.setattr(mount_calls, "CONFIRMED_MAX_S", 0.0)
     files.put("/f", b"there")
     mount = program.mount
     number = program.begin(os.O_RDWR)

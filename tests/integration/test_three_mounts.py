@@ -10,7 +10,7 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from totemd.client import TotemdClientError, blocking, open_files
-from totemd.filestore.mount_operations import OPEN_CONFIRMED_S
+from totemd.filestore.mount_calls import CONFIRMED_MAX_S
 from totemd_lab.configuration import RingSettings
 from totemd_lab.requirements import require_mounts
 from totemd_lab.ring import wait_until
@@ -83,7 +83,7 @@ def test_written_here_is_read_there(make_lab):
         opened_before = os.open(third.directory / "log", os.O_WRONLY | os.O_CREAT)
         os.write(opened_before, b"written before")
         lab.plug(third.node, up=False)
-        time.sleep(OPEN_CONFIRMED_S)
+        time.sleep(CONFIRMED_MAX_S)
         shell = subprocess.run(["sh", "-c", "echo lost > file"], cwd=third.directory, capture_output=True, text=True)
         assert (shell.returncode != 0, "Read-only file system" in shell.stderr) == (True, True)
         with pytest.raises(OSError, match="Read-only"):

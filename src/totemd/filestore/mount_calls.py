@@ -32,6 +32,11 @@ AGAIN_S: Final = 0.02
 CHANGES_MAX: Final = 400
 """That wait at a time; further ones are refused at once. The other threads are left for who reads."""
 
+CONFIRMED_MIN_S: Final = 0.005
+CONFIRMED_MAX_S: Final = 0.05
+"""A commit proves that the cluster is writable for twice as long as it took, within these bounds. A series of writes
+then pays one round trip each, and the time in which a failure goes unnoticed stays of the order of one commit."""
+
 IDLE_MAX: Final = 32
 """Connections that are kept for later."""
 
@@ -48,7 +53,8 @@ class StoreCalls:
         """How many wait."""
         self._counting = Lock()
         self._confirmed_at = -inf
-        """When the last commit from here was acknowledged."""
+        self._confirmed_s = 0.0
+        """When the last commit from here was acknowledged, and for how long that counts."""
 
     def ask(self, request: Request[T]) -> T:
         """Send a request that can safely be repeated, and wait for a store that is restarting."""
@@ -68,13 +74,16 @@ class StoreCalls:
                 self._away_since = None
                 return answer
 
-    def confirm_writable(self, within_s: float) -> None:
-        """Raise EROFS unless a majority has acknowledged a commit within that time, or acknowledges an empty one now.
+    def confirm_writable(self, within_s: float = 0.0) -> None:
+        """Raise EROFS unless a majority has just acknowledged a commit, or within that time, or does so now.
 
         The store's status is no proof: after a cable is pulled it says "writable" until the failure timeout ends."""
-        if time.monotonic() < self._confirmed_at + within_s:
-            return
-        self._count_change()
+        if time.monotonic() >= self._confirmed_at + max(within_s, self._confirmed_s):
+            self.probe()
+
+    def probe(self) -> None:
+        """Commit an empty change, or raise EROFS."""
+        began = self._count_change()
         try:
             self._repeat(files.barrier(timeout_s=CHANGE_S), CHANGE_S + ANSWER_S)
         except OSError as error:
@@ -83,12 +92,12 @@ class StoreCalls:
             raise OSError(errno.EROFS, f"the cluster is not writable: {error.strerror}") from None
         finally:
             self._uncount_change()
-        self._confirmed_at = time.monotonic()
+        self._confirmed(began)
 
     def change(self, *steps: Mapping[str, object], caller: Sequence[str] = ()) -> int:
         """Commit steps atomically, with a user's permissions if there is a `caller`; return the new version."""
         request = files.change(steps, timeout_s=CHANGE_S, caller=caller)
-        self._count_change()
+        began = self._count_change()
         try:
             version = self._call(request, CHANGE_S + ANSWER_S)
         except CannotConnect as error:
@@ -97,14 +106,20 @@ class StoreCalls:
             raise OSError(ERRNOS["open"], f"it is not known whether it was done: {error}") from None
         finally:
             self._uncount_change()
-        self._confirmed_at = time.monotonic()
+        self._confirmed(began)
         return version
 
-    def _count_change(self) -> None:
+    def _confirmed(self, began: float) -> None:
+        self._confirmed_at = now = time.monotonic()
+        self._confirmed_s = min(max(2 * (now - began), CONFIRMED_MIN_S), CONFIRMED_MAX_S)
+
+    def _count_change(self) -> float:
+        """Count a change that waits; return the time."""
         with self._counting:
             if self._changes >= CHANGES_MAX:
                 raise OSError(errno.EAGAIN, f"{CHANGES_MAX} changes wait already")
             self._changes += 1
+        return time.monotonic()
 
     def _uncount_change(self) -> None:
         with self._counting:

@@ -140,7 +140,7 @@ class Entries:
         answer = self._entry("files_stat", ROOT, "")[1]
         if "file_bytes" not in answer:
             # The replicas may only be comparing their states: wait for the outcome.
-            self._calls.confirm_writable(0.0)
+            self._calls.probe()
             answer = self._entry("files_stat", ROOT, "")[1]
         if "file_bytes" not in answer:
             raise OSError(errno.EROFS, "the cluster is not writable")

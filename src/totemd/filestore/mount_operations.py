@@ -27,10 +27,6 @@ from totemd.filestore.mount_rescue import Rescue
 from totemd.filestore.mount_snapshots import Snapshot
 from totemd.record import record, replace
 
-OPEN_CONFIRMED_S: Final = 0.005
-"""A commit that ended at most this long ago confirms that the cluster is writable, so that a series of writes pays for
-one round trip each and not two."""
-
 LOOKUP_S: Final = 5.0
 """The longest time between the lookup and the open of one system call."""
 
@@ -186,7 +182,7 @@ class Operations:
         changes = flags & os.O_ACCMODE != os.O_RDONLY or bool(flags & os.O_TRUNC)
         if changes:
             self.backend.rescue.prepare()
-            self._calls.confirm_writable(OPEN_CONFIRMED_S)
+            self._calls.confirm_writable()
         exists = self._update(inode)
         self._process().check(inode.entry, _wanted(flags))
         number, handle = self._attach(inode, flags, changes=changes)
