@@ -75,9 +75,9 @@ class Server:
         self._listener = Listener(directory / SOCKET_NAME)
         self._version = version
         self._incarnation = os.urandom(8).hex()
+        self._recent = Recent(store)
         stamps = StampWriter(directory)
         store.followers.append(lambda changes: stamps.changed(changes.entries))
-        self._recent = Recent(store)
         self._verification = Verification(store)
         self._sessions = count(1)
         self._connections: Counter[int] = Counter()
