@@ -37,7 +37,7 @@ PARTS = ("nginx", "directory", "latency")
 PORT = 8080
 CLIENTS = 4
 ROUNDS = 20
-WRITES = 20
+WRITES = 10
 """In each round of the latency measurement."""
 
 NGINX = """
@@ -161,7 +161,7 @@ def directory(store: Store, mounts: dict[str, Path], count: int) -> None:
 
 def latency(mounts: dict[str, Path]) -> None:
     """Overwrite 100 bytes through each mount in turns."""
-    for pause_s in (0.0, 0.02):
+    for pause_s in (0.0, 0.1):
         took: dict[str, list[float]] = {name: [] for name in mounts}
         for _ in range(ROUNDS):
             for name, mount in mounts.items():

@@ -36,6 +36,20 @@ class Stat:
     ctime_ns: int
     to: str = ""
 
+    def with_content(self, version: int, size: int, mtime_ns: int, ctime_ns: int) -> "Stat":
+        """Return the same entry with another content."""
+        mode, owner, group = self.mode, self.owner, self.group
+        return Stat(self.ident, self.path, self.kind, version, size, mode, owner, group, mtime_ns, ctime_ns, self.to)
+
+    def with_mtime(self, mtime_ns: int) -> "Stat":
+        """Return the same entry with another modification time."""
+        return self.with_content(self.version, self.size, mtime_ns, self.ctime_ns)
+
+    def with_rights(self, mode: int, owner: str, group: str) -> "Stat":
+        """Return the same entry with other permissions."""
+        version, size, mtime_ns, ctime_ns = self.version, self.size, self.mtime_ns, self.ctime_ns
+        return Stat(self.ident, self.path, self.kind, version, size, mode, owner, group, mtime_ns, ctime_ns, self.to)
+
 
 @record
 class Quota:

@@ -18,7 +18,6 @@ from totemd.filestore.mount_entries import Entries, Stat
 from totemd.filestore.mount_inodes import Inode
 from totemd.filestore.mount_rescue import Rescue
 from totemd.filestore.mount_snapshots import Budget, Mark, Snapshot, mark_of
-from totemd.record import replace
 
 WRITE_CONFIRMED_S: Final = 0.1
 """A write confirms again that the cluster is writable if the last confirmation is older."""
@@ -166,7 +165,7 @@ class SharedFile:
         try:
             return self.present()
         except FileNotFoundError:
-            return self.latest or self.adopt(replace(self._entry, size=0), b"")
+            return self.latest or self.adopt(self._entry.with_content(self._entry.version, 0, 0, 0), b"")
 
     def _content(self, snapshot: Snapshot) -> bytes:
         data = snapshot.data
@@ -391,7 +390,7 @@ class SharedFile:
             self._rebase(draft)
             return False
         mtime_ns = draft.written_ns if draft.mtime_ns is None else draft.mtime_ns
-        snapshot = self.adopt(replace(self._entry, version=version, size=len(data), mtime_ns=mtime_ns), data)
+        snapshot = self.adopt(self._entry.with_content(version, len(data), mtime_ns, draft.written_ns), data)
         with self._backend.lock:
             self.commits += 1
             for handle in self.handles:

@@ -25,7 +25,7 @@ from totemd.filestore.mount_inodes import Inode, Inodes
 from totemd.filestore.mount_owners import TYPES, Attributes, attributes, group_name, user_name
 from totemd.filestore.mount_rescue import Rescue
 from totemd.filestore.mount_snapshots import Snapshot
-from totemd.record import record, replace
+from totemd.record import record
 
 LOOKUP_S: Final = 5.0
 """The longest time between the lookup and the open of one system call."""
@@ -150,9 +150,10 @@ class Operations:
         draft = None if file is None else file.draft
         if draft is not None:
             mtime_ns = draft.written_ns if draft.mtime_ns is None else draft.mtime_ns
-            entry = replace(entry, size=len(draft.data), mtime_ns=mtime_ns, ctime_ns=draft.written_ns)
+            entry = entry.with_content(entry.version, len(draft.data), mtime_ns, draft.written_ns)
         elif pinned is not None or inode.size != entry.size:
-            entry = replace(entry, size=inode.size, mtime_ns=(entry if pinned is None else pinned.entry).mtime_ns)
+            mtime_ns = (entry if pinned is None else pinned.entry).mtime_ns
+            entry = entry.with_content(entry.version, inode.size, mtime_ns, entry.ctime_ns)
         return attributes(entry, links=int(exists))
 
     def opendir(self, inode: Inode) -> None:
@@ -461,7 +462,7 @@ class Operations:
             # A removed entry exists only here.
             entry = inode.entry
             mode = entry.mode if mode is None else mode
-            inode.entry = replace(entry, mode=mode, owner=owner or entry.owner, group=group or entry.group)
+            inode.entry = entry.with_rights(mode, owner or entry.owner, group or entry.group)
 
     def set_mtime(self, inode: Inode, mtime_ns: int) -> None:
         """Change the modification time."""
@@ -479,10 +480,10 @@ class Operations:
         try:
             self._calls.change({"do": "rights", "path": inode.ident, "mtime_ns": mtime_ns})
         except FileNotFoundError:
-            inode.entry = replace(inode.entry, mtime_ns=mtime_ns)
+            inode.entry = inode.entry.with_mtime(mtime_ns)
         for shown in (inode.pinned, None if file is None else file.latest):
             if shown is not None:
-                shown.entry = replace(shown.entry, mtime_ns=mtime_ns)
+                shown.entry = shown.entry.with_mtime(mtime_ns)
 
 
 def _mode(mode: int) -> int:
