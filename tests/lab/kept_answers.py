@@ -9,6 +9,9 @@ from typing import Any
 
 from totemd_lab.released import Ended
 
+BY_CHANCE = re.compile(r"gather_cause\.(?!started)")
+"""Counters that exist only once their cause has occurred, which depends on the order in which the nodes come up."""
+
 
 @dataclass(frozen=True)
 class Kept:
@@ -34,7 +37,7 @@ class Kept:
         if name in self.opaque:
             return []
         if isinstance(before, dict):
-            lost = [f"{at}.{key}: is gone, it was {before[key]!r}" for key in before.keys() - now.keys()]
+            lost = [f"{at}.{key}: is gone, it was {before[key]!r}" for key in before.keys() - now.keys() if not BY_CHANCE.search(key)]
             for key in before.keys() & now.keys():
                 is_free = free or key in self.free or f"{before.get('is')}.{key}" in self.free
                 lost += self.missing(before[key], now[key], f"{at}.{key}", free=is_free)
@@ -70,7 +73,7 @@ def changed_json(words: str, before: Ended, now: Ended, kept: Kept, *, free: boo
 def missing_lines(before: str, now: str) -> list[str]:
     """Lines of `before` that are not in `now`, in their order."""
     changes = difflib.unified_diff(before.splitlines(), now.splitlines(), n=0, lineterm="")
-    return [line[1:] for line in changes if line.startswith("-")][1:]
+    return [line[1:] for line in changes if line.startswith("-") and not BY_CHANCE.search(line)][1:]
 
 
 def blurred(text: str, patterns: Collection[str]) -> str:
