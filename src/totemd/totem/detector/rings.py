@@ -36,12 +36,13 @@ def exclude_failed(core: Core) -> dict[NodeId, Departure]:
     quarantine = detector.quarantine
     ways = {nodeid: detector.hosts.departure(nodeid) for nodeid in membership.memb}
     said_goodbye = membership.leavers | membership.crashed | detector.gone
-    # A node that was dropped without a stall has done no harm, and may come back at once.
+    # A member that was dropped without a stall has done no harm, and may come back at once. An outsider that was
+    # refused needs a case here too, or its next packet would start another gather.
     stalled = bool(detector.lease.members) and now - detector.progress_at > detector.timing.stall_s
     accused = [
         nodeid
         for nodeid in membership.failed
-        if (stalled or detector.recent_marks(nodeid, now))
+        if (stalled or detector.recent_marks(nodeid, now) or nodeid not in membership.memb)
         and nodeid not in said_goodbye
         and nodeid not in membership.without_lease
         and (nodeid not in quarantine.cases or quarantine.cases[nodeid].admitted)
