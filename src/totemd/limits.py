@@ -67,6 +67,9 @@ CMAP_KEYS_MAX = 100_000
 FRAME_SIZE_MAX = MESSAGE_SIZE_MAX + 65536
 """One frame on the native socket, bytes."""
 
+FILES_STEPS_MAX = 1000
+"""Steps in one change of the shared files."""
+
 FILES_BUFFER_BYTES = MESSAGE_SIZE_MAX // 2
 """Asked of the kernel, which doubles it, for the sockets that the cluster's files pass through: a file is written into
 each at once, and not in five turns for each of which both ends have to be woken."""

@@ -16,10 +16,10 @@ from lonely_files import LonelyFiles
 from totemd.cli.ctl import main
 from totemd.cli.files import arriving, progress, staging, uploading
 from totemd.client import Files, open_files
-from totemd.client.errors import Refused
 from totemd.files.entry import DEPTH_MAX, PATH_BYTES_MAX
+from totemd.files.messages import FEATURES
 from totemd.files.rights import Caller
-from totemd.files.tree import PRIVATE_RIGHTS, Limits
+from totemd.files.tree import Limits
 from totemd.filestore import server
 
 TOP = Facts("directory", 0o755, "root", "root", 0)
@@ -46,8 +46,6 @@ def trees(draw):
         target = "../" * draw(st.integers(0, path.count("/") - 1)) + draw(st.sampled_from(["a", "b/", "./é" * 70]))
         data = {"file": b"\xff" * draw(st.integers(0, 900)), "link": target.encode(), "directory": b""}[kind]
         one = facts(kind, data)
-        if is_in(path, "/private"):
-            one = one._replace(mode=PRIVATE_RIGHTS[uploading.KINDS[kind]].mode, owner="root", group="root")
         tree.setdefault(path, one)
     return tree
 
@@ -212,21 +210,21 @@ def test_progress_is_shown(store, monkeypatch, capsys):
         assert line in capsys.readouterr().err
 
 
-def test_a_secret_gets_its_mode_and_owner_or_is_named(store):
+@pytest.mark.parametrize(
+    ("features", "expected"), [(FEATURES, (0o640, "adm", [])), (0, (0o600, "root", ["/private/key"]))]
+)
+def test_a_secret_gets_its_mode_and_owner_or_is_named(tmp_path, features, expected):
     """The store refuses them as long as any node runs an earlier release."""
-    socket, files, archive = store
-    files.put("/private/key", b"")
-    with suppress(Refused):
-        files.set_rights("/private/key", mode=0o640, group="adm")
-    possible = tree_of(files)["/private/key"]._replace(mtime_ns=5 * 10**9)
-    files.remove("/private/key")
-    with tarfile.open(archive, "w") as made:
-        member = tarfile.TarInfo("private/key")
-        member.mode, member.gname, member.mtime = 0o640, "adm", 5
-        made.addfile(member)
-    status, told = totemctl(socket, "import", archive)
-    assert (status, told["metadata_refused"]) == (0, [] if possible.mode == 0o640 else ["/private/key"])
-    assert tree_of(files)["/private/key"] == possible
+    with LonelyFiles(tmp_path / "store", sealed=True) as lonely, open_files(lonely.socket) as files:
+        lonely.store.replica.features = features
+        with tarfile.open(tmp_path / "backup.tar", "w") as made:
+            member = tarfile.TarInfo("private/key")
+            member.mode, member.gname, member.mtime = 0o640, "adm", 5
+            made.addfile(member)
+        status, told = totemctl(lonely.socket, "import", tmp_path / "backup.tar")
+        key = files.stat("/private/key")
+    assert (status, key.mtime_ns) == (0, 5 * 10**9)
+    assert (key.mode, key.group, told["metadata_refused"]) == expected
 
 
 @pytest.fixture

@@ -472,6 +472,14 @@ def test_secrets_are_there_in_sealed_rings_alone(files, tmp_path):
         assert sealed.stat("/private/key").mode == 0o600
 
 
+def test_changes_beyond_the_limits_are_refused_in_plain_words(files):
+    with pytest.raises(Refused, match="at most 1000 steps, not 1001"):
+        files.change([{"do": "directory", "path": f"/d{number}"} for number in range(1001)])
+    with pytest.raises(Refused, match=r"too large: at most 1114112 bytes"):
+        files.change([{"do": "put", "path": path, "data": bytes(600_000)} for path in "ab"])
+    assert files.list() == ()
+
+
 def test_a_hash_alone_seals_nothing(tmp_path):
     lonely = LonelyFiles(tmp_path)
     lonely.daemon.on("status", {**STATUS, "configuration": sealed_by("sha256 alone")})

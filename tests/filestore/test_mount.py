@@ -19,6 +19,8 @@ from hypothesis import HealthCheck, settings
 from hypothesis.stateful import run_state_machine_as_test
 from mount_model import TwoMounts
 
+from lonely_files import LonelyFiles
+from totemd.cli.ctl import main
 from totemd.cli.demo_cluster import Cluster
 from totemd.client import blocking, open_files
 from totemd.client.files import set_limits
@@ -427,3 +429,64 @@ def test_without_quorum_nothing_is_written_and_everything_read(nodes, here):
         for node in nodes[1:]:
             node.daemon.start()
     assert wait_until(nodes[0].is_writable, 60)
+
+
+def test_ordinary_tools_put_secrets_into_private(tmp_path):
+    source, place = tmp_path / "source", tmp_path / "mount"
+    (source / "tls").mkdir(parents=True)
+    for name, mode in (("tls/key", 0o440), ("moved", 0o400), ("installed", 0o644)):
+        (source / name).write_text(name)
+        (source / name).chmod(mode)
+    shutil.chown(source / "tls/key", "nobody", "adm")
+    script = """cd "$1/private"; rsync -a "$0/tls" .; mv "$0/moved" .; install -m 640 -g adm "$0/installed" .
+        echo new >new; chmod 400 new; mv new ..; stat -c '%n %a %U:%G' . tls tls/key moved installed ../new"""
+    with LonelyFiles(tmp_path / "store", sealed=True) as lonely, ExitStack() as running:
+        running.callback(end, subprocess.Popen([*PROGRAM, "mount", place, "--socket", lonely.socket]))
+        assert wait_until((place / "private").is_dir, 60)
+        said = subprocess.run(["sh", "-ec", script, source, place], capture_output=True, text=True, check=False)
+        with pytest.raises(PermissionError):
+            (place / "private").chmod(0o755)
+    assert (said.returncode, said.stderr) == (0, "")
+    assert said.stdout.splitlines() == [
+        ". 700 root:root",
+        "tls 755 root:root",
+        "tls/key 440 nobody:adm",
+        "moved 400 root:root",
+        "installed 640 root:adm",
+        "../new 400 root:root",
+    ]
+
+
+def test_a_damaged_journal_does_not_take_acknowledged_writes_out_of_the_tree(nodes, capsys):
+    damaged, intact, away = nodes
+
+    def status(node):
+        with open_files(node.socket) as files:
+            return files.status()
+
+    end(away.store)
+    with open_files(intact.socket) as files:
+        files.barrier()
+        for number in range(10):
+            files.put(f"/kept{number}", b"acknowledged write %d" % number)
+    for node in (damaged, intact):
+        node.store.kill()
+    for node in (damaged, intact):
+        node.store.wait()
+    for journal in (damaged.run / "state").glob("*-operations?"):
+        journal.write_bytes(journal.read_bytes().replace(b"acknowledged write 2", b"acknowledged write X"))
+    damaged.start_store()
+    away.start_store()
+    try:
+        assert wait_until(lambda: {status(node)["reason"] for node in (damaged, away)} == {"damaged"}, 60)
+        assert main(["files", "status", "--socket", str(damaged.socket)]) == 2
+        assert "This node's replica has lost writes" in capsys.readouterr().out
+        assert main(["files", "forget", "--lost", "--socket", str(away.socket)]) == 0
+        assert "would be given up" in capsys.readouterr().out
+    finally:
+        intact.start_store()
+    assert wait_until(lambda: all(node.is_writable() for node in nodes), 60)
+    with open_files(damaged.socket) as files:
+        assert files.get("/kept9").data == b"acknowledged write 9"
+        assert not any(copy["damaged"] for copy in files.status()["copies"])
+        files.change([{"do": "remove", "path": f"/kept{number}"} for number in range(10)])

@@ -37,7 +37,11 @@ class Kept:
         if name in self.opaque:
             return []
         if isinstance(before, dict):
-            lost = [f"{at}.{key}: is gone, it was {before[key]!r}" for key in before.keys() - now.keys() if not BY_CHANCE.search(key)]
+            lost = [
+                f"{at}.{key}: is gone, it was {before[key]!r}"
+                for key in before.keys() - now.keys()
+                if not BY_CHANCE.search(key)
+            ]
             for key in before.keys() & now.keys():
                 is_free = free or key in self.free or f"{before.get('is')}.{key}" in self.free
                 lost += self.missing(before[key], now[key], f"{at}.{key}", free=is_free)

@@ -27,7 +27,7 @@ from totemd_lab.requirements import require_mounts
 from totemd_lab.ring import wait_until
 
 SOURCE = Path(__file__).parents[2] / "src" / "totemd"
-WITH_OWN_FALLBACK = ("shell/portability.py", "shell/scheduling.py")
+WITH_OWN_FALLBACK = ("shell/portability.py", "filestore/mount_callers.py", "shell/scheduling.py")
 
 
 def optional_names(source: str) -> Iterator[str]:

@@ -19,10 +19,10 @@ from dataclasses import field
 from typing import Any, Final, TypeVar
 
 from totemd.client import records
-from totemd.client.errors import ProtocolError
+from totemd.client.errors import ProtocolError, Refused
 from totemd.client.protocol import OtherEnd
 from totemd.client.requests import Request
-from totemd.limits import FILES_BUFFER_BYTES
+from totemd.limits import FILES_BUFFER_BYTES, FILES_STEPS_MAX
 from totemd.record import record
 
 T = TypeVar("T")
@@ -316,6 +316,8 @@ def change(
     {"do": "directory", "path": ...}, {"do": "link", "path": ..., "to": ...}, {"do": "remove", "path": ...,
     "whole": True}, {"do": "rename", "path": ..., "to": ...}, {"do": "rights", "path": ..., "mode": 0o640}. The last
     one's version. Root may have it judged, and made, as that of a `caller`: a user's name and those of their groups."""
+    if len(steps) > FILES_STEPS_MAX:
+        raise Refused("too_big", f"a change has at most {FILES_STEPS_MAX} steps, not {len(steps)}: split it")
     wanted = {"steps": [dict(step) for step in steps], "timeout_s": timeout_s, "caller": list(caller) or None}
     return Request("files_change", wanted, _version)
 

@@ -16,7 +16,7 @@ from totemd.client.records import Welcome, decode_event, decode_welcome
 from totemd.client.requests import Request
 from totemd.errors import BadFrame
 from totemd.ipc.frames import REPLY_BOUNDS, FrameDecoder, encode_frame
-from totemd.limits import CLIENT_BACKLOG_BYTES_MAX
+from totemd.limits import CLIENT_BACKLOG_BYTES_MAX, FRAME_SIZE_MAX
 from totemd.record import record
 
 PROTOCOL_VERSION: Final = 1
@@ -215,7 +215,8 @@ def _encode(request_id: int, request: Request[Any]) -> bytes:
     try:
         return encode_frame({"id": request_id, "do": request.do, "with": request.arguments})
     except BadFrame as error:
-        raise Refused("too_big", str(error)) from None
+        text = f"the request {request.do} is too large: at most {FRAME_SIZE_MAX} bytes, with all its data, are allowed"
+        raise Refused("too_big", text) from error
     except (OverflowError, ValueError, TypeError) as error:
         raise Refused("bad_request", f"{request.do}: {error}") from None
 

@@ -4,9 +4,10 @@ from typing import Final, TypeAlias
 
 from totemd.files.rights import ROOT_CALLER, Caller
 from totemd.files.steps import Step
+from totemd.limits import FILES_STEPS_MAX
 from totemd.record import record
 
-STEPS_MAX: Final = 1000
+STEPS_MAX: Final = FILES_STEPS_MAX
 """Of one change."""
 
 OPERATION_BYTES_MAX: Final = 32 * 1024 * 1024

@@ -15,12 +15,12 @@ import trio
 from totemd.errors import printable
 from totemd.files.entry import DIRECTORY, FILE, LINK, PRIVATE, Entry, check_name, split
 from totemd.files.errors import FileError
-from totemd.files.messages import LIFE_BYTES
+from totemd.files.messages import FEATURE_PRIVATE_RIGHTS, LIFE_BYTES
 from totemd.files.operations import Acquire, Change, Dismiss, Release, SetLimits, Withdraw
 from totemd.files.rights import READ, SEARCH, Caller, allowed, check, may, places_of, reach
 from totemd.files.round import REASONS
 from totemd.files.state import OUTCOMES_MAX, Outcome
-from totemd.files.steps import Step
+from totemd.files.steps import MakeDirectory, SetRights, Step
 from totemd.filestore import verification
 from totemd.filestore.arguments import (
     CALLER,
@@ -39,6 +39,7 @@ from totemd.filestore.requests import AFTER, KINDS, PART_BYTES, PART_ENTRIES, An
 from totemd.filestore.store import FileStore
 from totemd.filestore.watching import Recent, Watcher, event_map
 from totemd.ipc.arguments import BOOLEAN, BYTES, Argument, Arguments, BadRequest, check_arguments, shown, suggestion
+from totemd.record import replace
 from totemd.services.history.event import EventKind
 
 SUBSCRIPTIONS_MAX: Final = 20
@@ -102,6 +103,7 @@ class Interface(LockRequests, HistoryRequests):
                 "nodeid": copy.nodeid,
                 "name": store.listed_names.get(copy.nodeid, copy.name),
                 "here": copy.nodeid in here and ident in present,
+                "damaged": replica is not None and ident in replica.damaged,
             }
             for ident, copy in state.copies.items()
         ]
@@ -112,6 +114,7 @@ class Interface(LockRequests, HistoryRequests):
             "reason": reason,
             "text": REASONS.get(reason, ""),
             "behind": replica is not None and replica.behind,
+            "damaged": replica is not None and replica.is_damaged,
             "version": state.version,
             "committed": 0 if replica is None else replica.committed,
             "copies": sorted(copies, key=lambda copy: (copy["nodeid"], copy["name"])),
@@ -277,13 +280,24 @@ class Interface(LockRequests, HistoryRequests):
         if caller is not self._caller and not self._caller.is_root:
             raise FileError("access", "only root changes files for others")
         steps = tuple(step_from(step, number) for number, step in enumerate(given["steps"], 1))
-        if not self._store.sealed and any(map(self._is_private, steps)):
-            text = f"/{PRIVATE} is there in sealed rings alone: set totem.secauth, or crypto_cipher on knet"
-            raise FileError("not_supported", text)
+        steps = tuple(self._private_step(step) if self._is_private(step) else step for step in steps)
         if self._store.replica is not None and not self._store.replica.behind:
             # Who may not change anything does not keep the others busy.
             allowed(caller, self._store.state.tree, steps[0])
         return Change(steps, caller)
+
+    def _private_step(self, step: Step) -> Step:
+        """Return a step that touches /private as the replicas are to apply it. FileError: the ring is not encrypted."""
+        if not self._store.sealed:
+            text = f"/{PRIVATE} exists only in encrypted rings: set totem.secauth, or crypto_cipher on knet"
+            raise FileError("not_supported", text)
+        replica = self._store.replica
+        if isinstance(step, SetRights) and replica is not None and replica.features & FEATURE_PRIVATE_RIGHTS:
+            return replace(step, in_private=True)
+        if isinstance(step, MakeDirectory) and split(step.path) == (PRIVATE,):
+            # Clients of earlier versions had to create it.
+            return replace(step, may_exist=True)
+        return step
 
     def _is_private(self, step: Step) -> bool:
         tree = self._store.state.tree

@@ -5,12 +5,14 @@ import sys
 from argparse import Namespace
 from dataclasses import replace
 from pathlib import Path
+from typing import BinaryIO
 
 from totemd.cli.command import CommandError, say
 from totemd.cli.command_line import WrongUsage
 from totemd.cli.files.command import connected, kind_of
 from totemd.cli.files.paths import below, parent
 from totemd.errors import printable
+from totemd.files.tree import Limits
 
 
 def put(arguments: Namespace) -> int:
@@ -20,10 +22,11 @@ def put(arguments: Namespace) -> int:
     mode = arguments.mode
     if arguments.file in (None, "-"):
         with os.fdopen(os.dup(sys.stdin.fileno()), "rb") as given:
-            data = given.read()
+            data = _read_file(given)
     else:
         source = Path(arguments.file)
-        data = source.read_bytes()
+        with source.open("rb") as given:
+            data = _read_file(given)
         mode = source.stat().st_mode & 0o777 if mode is None else mode
     with connected(arguments) as files:
         step = {"do": "put", "path": arguments.path, "data": data, "if_version": arguments.if_version, "mode": mode}
@@ -35,6 +38,15 @@ def put(arguments: Namespace) -> int:
     text = f"{printable(arguments.path)} has {len(data)} bytes, version {version}."
     say(arguments, text, path=arguments.path, size=len(data), version=version)
     return 0
+
+
+def _read_file(source: BinaryIO) -> bytes:
+    """Read the content of one file, and no more than the largest possible one has."""
+    most = Limits().file_bytes
+    data = source.read(most + 1)
+    if len(data) > most:
+        raise CommandError(f"the content is too large: a shared file has at most {most} bytes (too_big)")
+    return data
 
 
 def _put_directory(arguments: Namespace) -> int:
@@ -158,13 +170,21 @@ def _go_on(arguments: Namespace) -> int:
         status = files.status()
         lost = [copy["name"] for copy in status["copies"] if not copy["here"]]
         names = ", ".join(map(printable, lost))
-        if status["reason"] != "no_majority":
+        damaged = [copy["name"] for copy in status["copies"] if copy.get("damaged")]
+        if status["reason"] not in ("no_majority", "damaged"):
             why = printable(status["text"]) or "they can be changed"
             raise CommandError(f"--lost is for files that cannot be changed as half of the copies are away: {why}")
         if arguments.yes:
             files.go_on()
-    text = f"The copies of these nodes count no more: {names}."
+    sentences = []
+    if lost and arguments.yes:
+        sentences.append(f"The copies of these nodes count no more: {names}.")
+    elif lost:
+        sentences.append(f"These copies would count no more, and what only they had would be gone: {names}.")
+    if damaged:
+        verb = "are" if arguments.yes else "would be"
+        sentences.append(f"The writes that these replicas have lost {verb} given up: {printable(', '.join(damaged))}.")
     if not arguments.yes:
-        text = f"These copies would count no more, and what only they had would be gone: {names}. Do it with --yes."
-    say(arguments, text, lost=lost, done=arguments.yes)
+        sentences.append("Do it with --yes.")
+    say(arguments, " ".join(sentences), lost=lost, damaged=damaged, done=arguments.yes)
     return 0

@@ -54,12 +54,17 @@ def status_text(found: dict[str, Any]) -> str:
         f"Copies:   {here} of {len(found['copies'])} here",
         *(
             f"            {copy['name']} ({copy['nodeid']}){'' if copy['here'] else ', away'}"
+            + (", damaged" if copy.get("damaged") else "")
             for copy in found["copies"]
         ),
         f"Entries:  {_share(found['entries'], limits['entries'])}",
         f"Bytes:    {_share(found['bytes'], limits['total_bytes'])}",
         f"Locks:    {found['locks']}",
     ]
+    if found.get("damaged"):
+        lines.append(
+            "This node's replica has lost writes. It does not count towards a majority until it has caught up."
+        )
     if found["behind"]:
         lines.append("This node has not got everything yet that it has missed.")
     if found["disk_error"]:
