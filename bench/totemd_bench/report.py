@@ -97,7 +97,7 @@ TARGETS: Final = (
     Target(("file-100", "file-500k"), ("write_p50", "write_p99"), 1.0),
     Target(("file-32",), ("writes",), 1.0, at_most=False),
     Target(("file-mount",), ("write_p50", "write_p99"), 1.5),
-    Target(("latency-file-100",), ("slowed",), 1.3, relative=False),
+    Target(("latency-file-100",), ("far_p99",), 2_000.0, relative=False),
     Target(("latency-file-1m",), ("far_p99",), 20_000.0, relative=False),
 )
 
