@@ -993,6 +993,7 @@ MUTATIONS = (
         ("one ring", "settles"),
         faults=PRESETS["nodelists"],
         nodes=(3, 5),
+        seeds=400,
     ),
     # changes
     Mutation(
