@@ -15,6 +15,7 @@ from file_trees import Facts, is_in, set_tree, totemctl, tree_of
 from lonely_files import LonelyFiles
 from totemd.cli.ctl import main
 from totemd.cli.files import arriving, progress, staging, uploading
+from totemd.cli.files.sources import read_directory
 from totemd.client import Files, open_files
 from totemd.files.entry import DEPTH_MAX, PATH_BYTES_MAX
 from totemd.files.messages import FEATURES
@@ -257,7 +258,8 @@ def test_put_r_keeps_everything_in_a_new_and_in_an_existing_directory(store, dir
     set_tree(files, EMPTY | other)
     limit_to(files, EMPTY | other | tree)
     assert totemctl(socket, "put", "-r", "/new", top)[0] == 0
-    assert tree_of(files) == EMPTY | other | tree
+    found = tree_of(files)
+    assert found == EMPTY | other | tree | {"/new": TOP._replace(mtime_ns=found["/new"].mtime_ns)}
     set_tree(files, before := {**EMPTY, "/new": TOP, "/new/link": TOP, "/new/link/x": FILE})
     assert "in the way: remove /new/link" in totemctl(socket, "put", "-r", "/new", top)[1]["error"]
     assert tree_of(files) == before
@@ -274,7 +276,31 @@ def test_put_r_of_an_ordinary_user(store, directory, monkeypatch):
         >= {path: one._replace(owner="alice", group="staff") for path, one in tree.items()}.items()
     )
     files.make_directory("/shared", mode=0o777)
-    assert totemctl(socket, "put", "-r", "/shared", top)[1]["metadata_refused"] == ["/shared"]
+    assert totemctl(socket, "put", "-r", "/shared", top)[1]["metadata_refused"] == []
+    assert (files.stat("/shared").mode, files.stat("/shared").owner) == (0o777, "root")
+
+
+def test_local_copies_of_secrets_are_for_their_owner_alone(store, directory, tmp_path):
+    (socket, _, _), (top, _) = store, directory
+    (top / "key").write_text("secret")
+    (top / "key").chmod(0o644)
+    assert totemctl(socket, "put", "-r", "/private/app", top)[1]["metadata_refused"] == []
+    totemctl(socket, "get", "-r", "/private/app", tmp_path / "copy")
+    assert main(["files", "get", "--socket", str(socket), "/private/app/key", str(tmp_path / "key")]) == 0
+    copies = [tmp_path / "key", tmp_path / "copy", tmp_path / "copy" / "key", *(tmp_path / "copy").rglob("*")]
+    assert [one for one in copies if not one.is_symlink() and one.stat().st_mode & 0o077] == []
+
+
+@pytest.mark.parametrize("swapped", ["sub/file", "sub"])
+def test_a_link_that_is_put_in_after_the_scan_is_not_followed(tmp_path, swapped):
+    for top in ("source", "secret"):
+        (tmp_path / top / "sub").mkdir(parents=True)
+        (tmp_path / top / "sub/file").write_text(top)
+    *_, item = read_directory(tmp_path / "source")
+    (tmp_path / "source" / swapped).rename(tmp_path / "moved")
+    (tmp_path / "source" / swapped).symlink_to(tmp_path / "secret" / swapped)
+    with pytest.raises(OSError, match=r"replaced|symbolic links"):
+        item.read()
 
 
 def test_the_top_directory_keeps_its_mode_if_other_trees_are_in_it(store, directory):

@@ -186,6 +186,8 @@ def test_a_step_that_older_stores_lack_is_not_sent_in_a_round_with_one(monkeypat
     group.end(3)
     group.step()
     assert change(group, SetRights("/private/key", 0o400, in_private=True)) == "not_supported"
+    with pytest.raises(FileError, match="too old"):
+        change(group, SetRights("/private/key", 0o400, in_private=True))
     assert change(group, Put("/other", b"")) == ""
 
 

@@ -11,6 +11,7 @@ import socket
 import sqlite3
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from pathlib import Path
 
@@ -388,6 +389,18 @@ def test_a_killed_store_is_waited_for(nodes, here, there):
     assert wait_until(nodes[1].is_writable, 60)
     (there / "f").write_text("after")
     assert (here / "f").read_text() == "after"
+
+
+@pytest.mark.parametrize("how", ["kill", "terminate"])
+def test_a_close_waits_for_a_store_that_restarts(nodes, here, there, how):
+    with ThreadPoolExecutor(1) as pool, (there / "f").open("w") as file:
+        file.write("written before the restart")
+        file.flush()
+        getattr(nodes[1].store, how)()
+        nodes[1].store.wait()
+        restarted = pool.submit(nodes[1].start_store)
+    restarted.result()
+    assert (here / "f").read_text() == "written before the restart"
 
 
 def test_a_killed_mount_leaves_nothing_that_hangs(nodes):

@@ -582,7 +582,7 @@ def test_drafts_share_the_quota_and_an_incomplete_one_is_not_committed(program, 
     assert refused(lambda: program.close(second)) == errno.ENOSPC
     program.close(first)
     assert [entry.size for entry in files.list()] == [60, 0]
-    assert [place.read_bytes() for place in rescued[0].iterdir()] == [b"beginning"]
+    assert not rescued[0].exists(), "the writer was told, and fragments would push out other rescued files"
 
 
 @pytest.mark.parametrize("closer", ["opener", "child", "mount"])

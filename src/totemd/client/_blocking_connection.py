@@ -228,6 +228,14 @@ class BlockingConnection(Closing):
         if self._failure is not None:
             raise self._failure
 
+    def has_ended(self) -> bool:
+        """Whether the other end has closed the connection, or has said that it will. This does not wait."""
+        try:
+            self._wait(lambda: False, 0, at_least_once=True)
+        except TotemdClientError:
+            return True
+        return self._protocol.is_closing
+
     def wait_closed(self, timeout_s: float) -> ConnectionLost | None:
         """Wait for the daemon to end the connection; its reason, or None after `timeout_s`."""
         try:

@@ -84,6 +84,10 @@ class Files(Closing):
             self._connection.close()
             self._connection = None
 
+    def has_ended(self) -> bool:
+        """Whether the store has closed the present connection, so that a request on it could not succeed."""
+        return self._connection is not None and self._connection.has_ended()
+
     def call(self, request: Request[T], *, timeout_s: float | None = None) -> T:
         """Send any request of `totemd.client.files` and wait for its answer."""
         connection = self._connected()

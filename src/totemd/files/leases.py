@@ -91,6 +91,9 @@ class Leases:
     def round_ended(self) -> None:
         """Submit nothing until the next round. The countdowns go on."""
         self._round, self._due, self._heap = b"", {}, []
+        if not self._watched:
+            # Its daemon cannot tell who is present, so it counts every lease, and has to start again like an old store.
+            self._countdowns = {}
 
     def fell_behind(self) -> None:
         """Drop all countdowns: this replica has missed operations, and its own last ones may not count."""

@@ -295,6 +295,8 @@ class Replica:
         self.now = now
         if self.reason not in ("", "comparing"):
             raise FileError("no_quorum" if self.reason != "no_store" else "not_found", REASONS[self.reason])
+        if self._open and self._lacks_feature(operation):
+            raise FileError("not_supported", REASONS["upgrade"])
         if isinstance(operation, Dismiss):
             if self.committed < self.state.copies_since:
                 raise FileError("busy", "another copy comes or goes in this moment: try again")
@@ -589,6 +591,12 @@ class Replica:
                 for part in split(*encode_submitted(message)):
                     self._emit(Send(part, message.round))
 
+    def _lacks_feature(self, operation: Operation) -> bool:
+        """Whether a member of the round could not apply an operation."""
+        if self.features & FEATURE_PRIVATE_RIGHTS or not isinstance(operation, Change):
+            return False
+        return any(isinstance(step, SetRights) and step.in_private for step in operation.steps)
+
     def _send_pending(self) -> None:
         """What was under way when the last round ended: it was done, or never will be by what was sent then."""
         unsent = []
@@ -598,7 +606,7 @@ class Replica:
                 pending.sent_at = self.now
             elif pending.was_sent and self.state.count - pending.count > OUTCOMES_MAX:
                 self._pending.end(number, Outcome(0, "open", "too much was done since to know what became of it"))
-            elif _needs_private_rights(pending.operation) and not self.features & FEATURE_PRIVATE_RIGHTS:
+            elif self._lacks_feature(pending.operation):
                 self._pending.end(number, Outcome(0, "not_supported", REASONS["upgrade"]))
             else:
                 unsent.append(number)
@@ -802,8 +810,3 @@ class Replica:
         round_ = b"" if isinstance(message, Begin | Ask | Said | LogIs | Values) else message.round
         for part in split(encode_message(message)):
             self._emit(Send(part, round_))
-
-
-def _needs_private_rights(operation: Operation) -> bool:
-    steps = operation.steps if isinstance(operation, Change) else ()
-    return any(isinstance(step, SetRights) and step.in_private for step in steps)

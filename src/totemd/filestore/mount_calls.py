@@ -99,7 +99,7 @@ class StoreCalls:
         request = files.change(steps, timeout_s=CHANGE_S, caller=caller)
         began = self._count_change()
         try:
-            version = self._call(request, CHANGE_S + ANSWER_S)
+            version = self._commit(request)
         except CannotConnect as error:
             raise OSError(errno.ECONNREFUSED, str(error)) from None
         except TotemdClientError as error:
@@ -108,6 +108,16 @@ class StoreCalls:
             self._uncount_change()
         self._confirmed(began)
         return version
+
+    def _commit(self, request: Request[int]) -> int:
+        """Send a change once. A store that has restarted, or is about to, gets some time to rejoin first."""
+        try:
+            return self._call(request, CHANGE_S + ANSWER_S)
+        except CannotConnect:
+            deadline = time.monotonic() + AWAY_S
+            while not self.ask(files.status())["writable"] and time.monotonic() < deadline:
+                time.sleep(AGAIN_S)
+            return self._call(request, CHANGE_S + ANSWER_S)
 
     def _confirmed(self, began: float) -> None:
         self._confirmed_at = now = time.monotonic()
@@ -131,14 +141,15 @@ class StoreCalls:
         except IndexError:
             store = open_files(self.socket, name="mount", timeout_s=READ_S)
         try:
+            if store.has_ended():
+                raise CannotConnect(self.socket, "totemd-files has ended")
             answer = store.call(request, timeout_s=timeout_s)
         except Refused as error:
             self._keep(store)
             raise OSError(ERRNOS.get(error.code, errno.EIO), error.message) from None
         except BaseException:
             store.close()
-            # The others have lost their store as well. The kernel looks before it changes anything, so it is a look
-            # that finds out, and not a change of which nobody would know what became of it.
+            # The other connections have lost their store as well.
             idle, self._idle = self._idle, []
             for other in idle:
                 other.close()

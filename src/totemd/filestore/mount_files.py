@@ -351,7 +351,9 @@ class SharedFile:
         try:
             self._commit()
         except OSError as error:
-            if draft.data or draft.refusal is None:
+            # A writer that has run into a limit was told, and its fragments must not push out other rescued files.
+            refusal = draft.refusal
+            if refusal is None or (draft.data and refusal.errno not in (errno.EFBIG, errno.ENOSPC)):
                 self._backend.rescue.save(self._entry.path, bytes(draft.data), str(error.strerror))
             for writer in self._writers():
                 writer.lost, writer.has_written, writer.has_emptied = error, False, False

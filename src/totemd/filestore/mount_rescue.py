@@ -37,6 +37,8 @@ class Rescue:
         self._log = log
         self._directory: Path | None = None
         self._lock = Lock()
+        self._sending = Lock()
+        """Held during a report, so that a mount that stops waits for one that is under way."""
         self._first = ""
         self._unreported = 0
         """The first of the reports that wait, and their number."""
@@ -70,7 +72,8 @@ class Rescue:
         directory = self._directory
         assert directory is not None
         directory.mkdir(mode=0o700, exist_ok=True)
-        _prune(directory, len(data))
+        for removed in _prune(directory, len(data)):
+            self._log("warning", f"removed the rescued file {printable(str(removed))} to make room")
         stamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         place = directory / f"{stamp}-{os.getpid()}-{next(_numbers):06}-{name[-50:]}"
         with open(os.open(place, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
@@ -97,6 +100,10 @@ class Rescue:
 
     def report(self) -> None:
         """Send what waits to the history. It goes on waiting if the store or the daemon is away."""
+        with self._sending:
+            self._send()
+
+    def _send(self) -> None:
         with self._lock:
             first, number = self._first, self._unreported
             self._unreported = 0
@@ -111,11 +118,13 @@ class Rescue:
                 self._unreported += number
 
 
-def _prune(directory: Path, new_bytes: int) -> None:
-    """Make room for one more file. Names sort by age."""
-    total_bytes = new_bytes
+def _prune(directory: Path, new_bytes: int) -> list[Path]:
+    """Make room for one more file, and return the removed ones. Names sort by age."""
+    total_bytes, removed = new_bytes, []
     for number, place in enumerate(sorted(directory.iterdir(), reverse=True), 2):
         if place.is_file():
             total_bytes += place.stat().st_size
             if number > FILES_MAX or total_bytes > BYTES_MAX:
                 place.unlink()
+                removed.append(place)
+    return removed

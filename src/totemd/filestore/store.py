@@ -314,7 +314,7 @@ class FileStore:
         replica.marks.merge(self._marks_file.saved)
         replica.marks.raise_to(copy, self.disk.lost_up_to)
         if self.disk.lost_up_to:
-            replica.report_damage(f"a record of the journal beside {self.disk.path} is unreadable: check the disk")
+            replica.report_damage(f"a record of the journal beside {self.disk.path} is corrupt: check the disk")
         elif replica.is_damaged:
             replica.report_damage("it had later writes before: was its disk rolled back?")
         return replica

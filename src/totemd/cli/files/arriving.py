@@ -39,14 +39,14 @@ def report_refused(arguments: Namespace, uploader: Uploader, directory: str) -> 
 
 
 def merge(uploader: Uploader, items: Sequence[Item], path: str) -> None:
-    """Write items into the existing directory `path`, in place. Its other entries stay."""
+    """Write items into the existing directory `path`, in place. Its mode, owner and other entries stay."""
     files = uploader.files
     status = files.status()
     check_items(items, path, status)
     wanted = {path_of(path, item.names): item for item in items}
     present = _by_path([files.stat(path), *files.list(path, whole=True)])
-    if path == "/" and _has_other_entries(present, wanted):
-        wanted.pop(path, None)
+    # Its mode and owner guard entries that the source knows nothing of.
+    wanted.pop(path, None)
     filled = {parent(one) for one in present if one != "/"}
     in_the_way = sorted(one for one in filled & wanted.keys() if wanted[one].kind != DIRECTORY)
     if in_the_way:

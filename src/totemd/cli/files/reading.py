@@ -13,7 +13,7 @@ from totemd.cli.files.command import connected
 from totemd.cli.files.paths import MOUNTPOINT
 from totemd.cli.files.staging import is_staged
 from totemd.cli.files.times import moment
-from totemd.cli.files.trees import write_file, write_tree
+from totemd.cli.files.trees import local_mode, write_file, write_tree
 from totemd.cli.render import jsonable
 from totemd.client import FileEntry, Files, OldVersion, VerifiedCopy
 from totemd.client.errors import Refused
@@ -113,7 +113,7 @@ def get(arguments: Namespace) -> int:
     if arguments.json:
         print_json(_with_content(entry, data))
     elif target is not None:
-        write_file(target, data, entry.mode)
+        write_file(target, data, local_mode(entry))
     else:
         sys.stdout.flush()
         with os.fdopen(os.dup(sys.stdout.fileno()), "wb") as out:

@@ -1,5 +1,6 @@
 """What can be put into the files as a whole: a directory, an archive, or the database of Proxmox's pmxcfs."""
 
+import errno
 import grp
 import lzma
 import os
@@ -11,7 +12,7 @@ import zlib
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from decimal import Decimal
-from functools import lru_cache
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Final
 
@@ -78,8 +79,16 @@ def _item_of(place: Path, names: tuple[str, ...]) -> Item:
         _group(found.st_gid),
         max(0, min(found.st_mtime_ns, NUMBER_MAX)),
         found.st_size if kind in (FILE, LINK) else 0,
-        (lambda: os.fsencode(os.readlink(place))) if kind == LINK else place.read_bytes,
+        (lambda: os.fsencode(os.readlink(place))) if kind == LINK else partial(_read_same_file, place, found),
     )
+
+
+def _read_same_file(place: Path, scanned: os.stat_result) -> bytes:
+    """Read a file, unless it was replaced since the scan, perhaps by a link to a secret. OSError."""
+    with open(os.open(place, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
+        if not os.path.samestat(os.fstat(file.fileno()), scanned):
+            raise OSError(errno.ESTALE, "it was replaced while the directory was being read", str(place))
+        return file.read()
 
 
 def _raise(error: OSError) -> None:

@@ -6,7 +6,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from totemd.client import Files
+from totemd.client import FileEntry, Files
+from totemd.files.entry import PRIVATE, split
+
+
+def local_mode(entry: FileEntry) -> int:
+    """Return the mode for a local copy. A secret is no longer guarded by /private, so only its owner gets rights."""
+    return entry.mode & stat.S_IRWXU if split(entry.path)[:1] == (PRIVATE,) else entry.mode
 
 
 @contextmanager
@@ -38,16 +44,16 @@ def write_tree(files: Files, path: str, target: Path) -> int:
     """Have what lies in a directory in one on this machine; how many files that were."""
     entries = files.list(path, whole=True)
     above = path.rstrip("/") + "/"
-    target.mkdir(exist_ok=True)
+    target.mkdir(exist_ok=True, mode=local_mode(files.stat(path)) | stat.S_IRWXU)
     count = 0
     for entry in entries:
         place = target / entry.path.removeprefix(above)
         if entry.kind == "directory":
-            place.mkdir(exist_ok=True, mode=entry.mode | stat.S_IRWXU)
+            place.mkdir(exist_ok=True, mode=local_mode(entry) | stat.S_IRWXU)
         elif entry.kind == "link":
             place.unlink(missing_ok=True)
             place.symlink_to(entry.to or "")
         else:
-            write_file(place, files.get(entry.path).data or b"", entry.mode)
+            write_file(place, files.get(entry.path).data or b"", local_mode(entry))
             count += 1
     return count
