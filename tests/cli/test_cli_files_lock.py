@@ -138,13 +138,20 @@ def test_while_one_part_is_left_no_child_survives(lonely, killed):
         assert running.end()[1] in (-9, 137)
 
 
+def has_exited(pid):
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().split()[2] == "Z"
+    except (FileNotFoundError, ProcessLookupError):
+        return True
+
+
 def test_a_frozen_job_is_killed_before_its_lease_ends(lonely):
     with Running(lonely, "web", "--lease", "2", "--", children=True) as running:
         running.said.read(1)
         pids = running.pids()
         os.kill(pids["keeper"], signal.SIGSTOP)
         frozen_at = time.clock_gettime(time.CLOCK_BOOTTIME)
-        assert wait_until(lambda: Path(f"/proc/{pids['supervisor']}/stat").read_text().split()[2] == "Z", 30)
+        assert wait_until(lambda: has_exited(pids["supervisor"]), 30)
         os.kill(pids["keeper"], signal.SIGCONT)
         said, status, _ = running.end()
     assert status == 124

@@ -30,6 +30,8 @@ OTHER_NAMES = {
 NO_METHOD = {
     "cpg_leave": "the end of a group's `with`",
     "cpg_multicast": "Group.multicast and Group.post",
+    "presence_watch": "only the file store sends it",
+    "presence_confirm": "only the file store sends it",
     "untrack": "the end of a subscription's `with`",
 }
 SUBSCRIBING = ("track", "join", "cmap_track", "history_track")

@@ -95,7 +95,8 @@ def test_they_come_with_the_cluster_and_stay_apart_from_its_daemon(room: Machine
     assert machine.property(STORE, "ActiveState") == "inactive", "somebody has switched it off"
     told(machine, "systemctl", "enable", "--now", STORE)
     # The new cluster has files of its own, and those of the earlier one are kept.
-    answers(machine, "entries()", "entries=()")
+    answers(machine, "barrier()")
+    assert told(machine, "totemctl", "files", "ls").split() == ["private/"]
     told(machine, "sh", "-c", "ls /var/lib/totemd-files/separated-*/files.sqlite")
 
     answers(machine, "put('/b', b'kept')")

@@ -5,6 +5,7 @@ import pytest
 from totemd.client.blocking import connect
 from totemd_lab.configuration import RingSettings
 from totemd_lab.nodes import Node, TotemdNode
+from totemd_lab.places import run
 from totemd_lab.ring import Lab, LabMaker, wait_until
 
 pytestmark = pytest.mark.root
@@ -18,6 +19,8 @@ def large_ring(make_lab: LabMaker, kinds: str) -> Lab:
     lab = make_lab(kinds, RingSettings(totem={"netmtu": "9000"}))
     for node in lab.nodes:
         lab.set_mtu(node, 9000)
+        # Datagrams that are sent together would cross virtual links unsegmented, whatever their MTU.
+        run(node.place, ["ip", "link", "set", "eth0", "gso_max_segs", "1"])
     lab.set_mtu(lab.nodes[-1], 1500)
     return lab
 

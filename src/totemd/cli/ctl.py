@@ -238,7 +238,7 @@ The kinds of events:
   stalled                     a daemon stood still
   pause                       it announced that it would
   disk_failed, disk_works     a node can store nothing, or something again
-  file_rescued                the mount could not commit a file, and saved its content locally
+  file_rescued                a file was saved locally, as its commit failed
   warning, warning_over       what `totemctl status` warns of
 
 examples:

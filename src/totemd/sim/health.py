@@ -22,6 +22,9 @@ GRACE_TIMEOUTS: Final = 15
 CLOCK_RATES: Final = (0.99, 1.01)
 """Leases tolerate clock rates in this range."""
 
+LONG_TURN_S: Final = 0.002
+"""The holder of a lease gives it up earlier than its grantor by more than this."""
+
 _NO_ONSET: Final = frozenset({"start", "heal", "mend", "cure", "stay", "watch", "attack"})
 
 
@@ -91,6 +94,11 @@ class HealthLog:
         """A daemon has finished a turn."""
         if nodeid in self._stalled_since:
             self._exemptions.append(Exemption(nodeid, self._stalled_since.pop(nodeid), self._world.now))
+
+    def busy(self, nodeid: NodeId, until: float) -> None:
+        """A daemon on a slowed host is in a turn. Like a stalled one, it cannot tell that its lease has lapsed."""
+        if until - self._world.now > LONG_TURN_S:
+            self._exemptions.append(Exemption(nodeid, self._world.now, until))
 
     def stopping(self, nodeid: NodeId) -> None:
         """A daemon has disconnected its clients, which ends its claim of quorum without a notification."""

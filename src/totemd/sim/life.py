@@ -260,6 +260,8 @@ class Life:
         world.health.ran(self.nodeid)
         took_s = (TURN_MIN_S + TURN_SPREAD_S * host.random.random()) * host.slowness
         host.busy_until = max(host.busy_until, world.now + took_s)
+        if host.slowness > 1:
+            world.health.busy(self.nodeid, host.busy_until)
         self._die_if_due()
         self._wake()
 

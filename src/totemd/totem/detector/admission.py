@@ -42,8 +42,17 @@ def is_on_probation(core: Core, nodeid: NodeId, case: Case) -> bool:
 
 def is_refused_by(core: Core, nodeid: NodeId, now: float, flag: int = REFUSES) -> bool:
     """Whether a node of another ring has recently said that it objects to this one."""
-    link = core.detector.links.get(nodeid)
-    said = None if link is None or now - link.heartbeat_at > 2 * IDLE_S else link.reports.get(core.me)
+    return _has_said(core, nodeid, core.me, now, flag)
+
+
+def is_kept_out_by_others(core: Core, nodeid: NodeId) -> bool:
+    """Whether a member has recently said that it objects to a node."""
+    return any(_has_said(core, member, nodeid, core.now, OBJECTS) for member in core.membership.memb)
+
+
+def _has_said(core: Core, sender: NodeId, about: NodeId, now: float, flag: int) -> bool:
+    link = core.detector.links.get(sender)
+    said = None if link is None or now - link.heartbeat_at > 2 * IDLE_S else link.reports.get(about)
     return said is not None and bool(said.flags & flag)
 
 

@@ -42,7 +42,7 @@ def exclude_failed(core: Core) -> dict[NodeId, Departure]:
     accused = [
         nodeid
         for nodeid in membership.failed
-        if (stalled or detector.recent_marks(nodeid, now) or nodeid not in membership.memb)
+        if (stalled or detector.recent_marks(nodeid, now) or admission.is_kept_out_by_others(core, nodeid))
         and nodeid not in said_goodbye
         and nodeid not in membership.without_lease
         and (nodeid not in quarantine.cases or quarantine.cases[nodeid].admitted)
