@@ -44,7 +44,7 @@ def methods(kind):
 
 def test_both_clients_can_do_the_same():
     ours, theirs = methods(Files), methods(AsyncFiles)
-    only = {"open", "close", "call", "copy", "persist", "lock", "watch"}
+    only = {"open", "close", "has_ended", "call", "copy", "persist", "lock", "watch"}
     assert set(ours) - only == set(theirs) - only
     for name in set(ours) - only:
         assert inspect.signature(ours[name]) == inspect.signature(theirs[name]), name
