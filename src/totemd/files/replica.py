@@ -122,7 +122,7 @@ class Replica:
         """Those of them that had lost writes, and have not caught up since."""
         self.marks = Marks()
         self.features = 0
-        """What all members of the last round could do."""
+        """The feature bits that all members of the last round announced."""
         self.wants_private = False
         """Whether the directory for secrets is created when it is missing at the beginning of a round."""
         self.committed = 0

@@ -30,7 +30,7 @@ FMODE_EXEC: Final = 0x20
 
 
 class Backend:
-    """What all open files have in common."""
+    """State and services shared by all open files."""
 
     def __init__(self, calls: StoreCalls, rescue: Rescue) -> None:
         self.calls = calls

@@ -18,7 +18,7 @@ from totemd.record import record
 KINDS: Final = {FILE: "file", DIRECTORY: "directory", LINK: "link"}
 
 PART_BYTES: Final = 512 * 1024
-"""Of an answer that may be longer than a frame: then the program asks for the next part."""
+"""The size of one part of a long answer. The client requests the parts one by one."""
 
 PART_ENTRIES: Final = 1000
 """In such a part at most; so many are looked at without a pause."""

@@ -37,7 +37,7 @@ class Watch:
         self._all_until = -inf
         self._last_token = b""
         self._retransmits = 0
-        """Of `_last_token`."""
+        """How often `_last_token` has been retransmitted."""
 
     @property
     def misses_something(self) -> bool:

@@ -17,7 +17,7 @@ NAME: Final = "held"
 """The lock that all holders want."""
 
 LOOK_S: Final = 0.1
-"""How often a client without the lock looks whether it is free."""
+"""How often a client without the lock checks whether it is free."""
 
 CLOCK_FAULTS: Final = frozenset({"stall", "jump", "drift"})
 """Verbs that break the assumptions of the quorum lease. Nothing is extended in a run with one of them."""

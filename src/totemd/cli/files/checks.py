@@ -72,7 +72,7 @@ class Usage:
 
     @staticmethod
     def of(entries: Iterable[Item | FileEntry]) -> "Usage":
-        """What these take."""
+        """Return the quota that these entries use."""
         sizes = [entry.size for entry in entries]
         return Usage(len(sizes), sum(sizes))
 

@@ -33,7 +33,7 @@ Image = FileEntry | PastEntry
 
 @record
 class Past:
-    """What was at a path. `read` raises Refused if the content is gone."""
+    """An entry as it was at an earlier time. `read` raises Refused if the content is gone."""
 
     kind: str
     mode: int

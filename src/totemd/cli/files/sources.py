@@ -28,7 +28,7 @@ OTHER: Final = 0
 
 @record
 class Item:
-    """What is to be in the files. `names` are its path from where it is put; none for that directory itself."""
+    """An entry to upload. `names` is its path relative to the target directory; empty for that directory."""
 
     names: tuple[str, ...]
     kind: int
