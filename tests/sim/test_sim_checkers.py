@@ -611,7 +611,7 @@ MINIMAL: dict[str, tuple[History, History]] = {
 
 
 HEALTHY = Limits(
-    votes=(1, 1), health=(Health(0.0, frozenset({1, 2}), 2.5), Health(9.0, frozenset(), 9.0)), failure_timeout_s=2.0
+    votes=(1, 1), health=(Health(0.0, frozenset({1, 2}), 2.5), Health(9.0, frozenset(), 9.0)), delivery_s=2.0
 )
 KNOWN = {
     "verdict by votes": Limits(votes=(1, 1, 1), majority_decides=True),

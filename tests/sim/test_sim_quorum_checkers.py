@@ -102,7 +102,7 @@ def test_an_exemption_covers_only_its_node_and_time(exemptions, times):
 def healthy(*nodes, until=100, **more):
     """All are healthy at first; from second 2 only `nodes` are, and progress is due from second 17."""
     health = Health(0, frozenset(EVERYONE), 0), Health(2, frozenset(nodes), 17), Health(until, frozenset(), inf)
-    return Limits(**{"votes": (1, 1, 1), "health": health, "failure_timeout_s": 1, **more})
+    return Limits(**{"votes": (1, 1, 1), "health": health, "delivery_s": 1, **more})
 
 
 @pytest.mark.parametrize(

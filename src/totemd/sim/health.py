@@ -76,6 +76,11 @@ class HealthLog:
             self._onset(wait_s)
         self.sample()
 
+    def fault_took_effect(self) -> None:
+        """A fault that was dormant has affected a packet for the first time, which is its real onset."""
+        self._onset(0.0)
+        self.sample()
+
     def stalled(self, nodeid: NodeId, *, clock_stops_s: float = 0.0) -> None:
         """A daemon stops running, possibly together with its clock."""
         now = self._world.now

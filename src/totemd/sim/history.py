@@ -291,6 +291,7 @@ class Limits:
     """A synchronized ring with enough votes is quorate within this time."""
     health: tuple[Health, ...] = ()
     """In order of time. Empty: unknown, and nothing is asked of a healthy majority."""
-    failure_timeout_s: float = 0.0
+    delivery_s: float = 0.0
+    """The time within which the messages of a healthy majority must arrive."""
     refusals: tuple[tuple[float, NodeId], ...] = ()
     """When a node refused a multicast."""

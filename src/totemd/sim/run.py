@@ -84,6 +84,7 @@ def limits_of(world: World) -> Limits:
     timeouts = timeouts_of(schedule)
     detects = timeouts.failure_s > 0
     lies = any(action.verb == "accuse" for action in schedule.actions)
+    delays = any(action.verb == "delay" for action in schedule.actions)
     pause_s = max((float(action.arguments[0]) for action in schedule.actions if action.verb == "announce"), default=0.0)
     return Limits(
         quorum_gives_up=quorum_gives_up(schedule),
@@ -96,7 +97,7 @@ def limits_of(world: World) -> Limits:
         # A ring in which the grants cannot be collected ends at the latest when the token and consensus timeouts do.
         quorum_wait_s=timeouts.lease_s + pause_s + timeouts.stalled_s,
         health=tuple(world.health.changes) if detects and not lies else (),
-        failure_timeout_s=timeouts.failure_s,
+        delivery_s=timeouts.slow_delivery_s if delays else timeouts.failure_s,
         refusals=tuple(world.health.refusals),
     )
 

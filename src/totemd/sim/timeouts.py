@@ -13,6 +13,11 @@ LEASE_MARGIN_S: Final = 0.6
 
 CONSENSUS_TOKENS: Final = 1.2
 
+SLOW_ROTATION_MARGIN_S: Final = 0.75
+"""A slow node stays in the ring while a token rotation is this much shorter than the failure timeout."""
+
+SAFE_ROTATIONS: Final = 3
+
 
 @record
 class Timeouts:
@@ -26,6 +31,11 @@ class Timeouts:
     def lease_s(self) -> float:
         """An upper bound of the duration of a quorum lease."""
         return self.failure_s + LEASE_MARGIN_S
+
+    @property
+    def slow_delivery_s(self) -> float:
+        """The delivery time of a SAFE message in a ring with the slowest node that is still tolerated."""
+        return max(self.failure_s, SAFE_ROTATIONS * (self.failure_s - SLOW_ROTATION_MARGIN_S))
 
     @property
     def stalled_s(self) -> float:

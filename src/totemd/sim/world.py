@@ -184,8 +184,8 @@ class World:
         """The nodelist of each file that does not have all nodes."""
         self._renumbered: dict[NodeId, tuple[NodeId, NodeId]] = {}
         self.network = Network(schedule.seed, schedule.nodes, schedule.path)
-        self.impairments = Impairments(schedule.seed)
         self.health = HealthLog(self)
+        self.impairments = Impairments(schedule.seed, self.health.fault_took_effect)
         self.links: Links | None = None
         """None: the transport is udp."""
         if schedule.links:

@@ -37,8 +37,8 @@ def _keeps_quorum(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 def _makes_progress(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
     """Once the grace period after the last fault is over, 95 % of the healthy majority's messages reach all its nodes
-    within one failure timeout. A multicast that the daemon refuses counts as late."""
-    windows = [window for window in _windows(chronicle, limits) if window[1] < window[2] - limits.failure_timeout_s]
+    within `limits.delivery_s`. A multicast that the daemon refuses counts as late."""
+    windows = [window for window in _windows(chronicle, limits) if window[1] < window[2] - limits.delivery_s]
     if not windows:
         return
     arrivals: defaultdict[MessageId, dict[NodeId, float]] = defaultdict(dict)
@@ -47,18 +47,18 @@ def _makes_progress(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
             arrivals[delivered.message][story.node] = delivered.time
     accepted = [message for story in chronicle.stories.values() for message in story.accepted]
     for majority, begin, end in windows:
-        last = end - limits.failure_timeout_s
+        last = end - limits.delivery_s
         receivers = majority & _group_members(chronicle, begin, end)
         sent = [message for message in accepted if message.node in majority and begin <= message.time <= last]
         refused = sum(nodeid in majority and begin <= time <= last for time, nodeid in limits.refusals)
         late = refused + sum(
-            any(arrivals[one.message].get(nodeid, inf) > one.time + limits.failure_timeout_s for nodeid in receivers)
+            any(arrivals[one.message].get(nodeid, inf) > one.time + limits.delivery_s for nodeid in receivers)
             for one in sent
         )
         total = len(sent) + refused
         if late > ceil(LATE_SHARE_MAX * total):
             text = f"{late} of {total} messages of the healthy majority {tuple(sorted(majority))} between {begin:.1f} "
-            yield f"{text}and {last:.1f} s were refused or took longer than {limits.failure_timeout_s:g} s", end
+            yield f"{text}and {last:.1f} s were refused or took longer than {limits.delivery_s:g} s", end
 
 
 def _with_majority(
