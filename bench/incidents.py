@@ -36,7 +36,7 @@ from totemd_lab.places import PYTHON, SLOWNESS, Process, run  # noqa: E402
 from totemd_lab.ring import Lab, wait_until  # noqa: E402
 
 FOLLOW: Final = """\
-from totemd.cli.alerts import judging
+from totemd.alerts import judging
 judging.START_S, judging.JOIN_S, judging.STEADY_S = 6.0, 2.0, 3.0
 from totemd.cli.entry import totemctl
 raise SystemExit(totemctl())

@@ -18,10 +18,10 @@ from typing import Final
 HERE = Path(__file__).parent
 sys.path[:0] = [str(HERE), str(HERE.parent / "tests" / "lab")]
 
-from sealed_nodes import KEY, Air, SealedNode, pair  # noqa: E402
 from totemd.seal import SUITES  # noqa: E402
 from totemd.seal.datagram import HEADER_SIZE, PREFIX_SIZE, Header, Kind, encode_header  # noqa: E402
 from totemd.seal.suite import Suite  # noqa: E402
+from worlds.sealed_nodes import KEY, Air, SealedNode, pair  # noqa: E402
 
 SIZES: Final = (100, 1400)
 COUNT: Final = 500

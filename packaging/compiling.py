@@ -38,21 +38,22 @@ HOT: Final = (
     "knet/*.py",
     "services/base.py",
     "services/cpg/*.py",
-    "ipc/{arguments,backlog,events,frames,group_requests,outbox,ports,services,session,subscriptions}.py",
-    "qb/{api,codec,cpg,cpg_messages,handling,ring,session,sessions}.py",
-    "shell/{batching,clients,driver,emitter,inlet,knet_transport,outlet,output,segments,short_way,stalls,transport}.py",
-    "shell/qb_{connection,datagrams,door,memory}.py",
-    "node/{alike,arrival,envelope,gate,held_effects,host,keys,knet_links,networks,node,sealing,timers,upcalls}.py",
-    "node/whispers.py",
-    "files/{effects,entry,fragments,leases,locks,messages,operation_bytes,pending,replica,round,state,tree}.py",
-    "filestore/{arguments,daemon,disk,helper,journal,kernel_writes,readiness,store,unwritten,watching}.py",
-    "filestore/change_times.py",
-    "filestore/mount_*.py",
+    "ipc/native/{arguments,backlog,events,frames,group_requests,outbox,ports,services,session,subscriptions}.py",
+    "ipc/libqb/{api,codec,cpg,cpg_messages,handling,ring,session,sessions}.py",
+    "daemon/{batching,driver,emitter,fast_path,stalls}.py",
+    "daemon/net/{knet_transport,receiver,segments,sender,transport}.py",
+    "daemon/clients/{native,output,qb_connection,qb_datagrams,qb_dispatcher,qb_memory}.py",
+    "node/{fast_path,held_effects,host,keys,node,timers,unicast,upcalls}.py",
+    "node/links/{arrival,encryption,envelope,gate,knet_links,networks}.py",
+    "files/core/{effects,entry,fragments,leases,locks,messages,operation_bytes,pending,replica,round,state,tree}.py",
+    "files/store/{arguments,change_times,daemon,disk,disk_worker,journal,kernel_writes,readiness,store}.py",
+    "files/store/{unwritten,watching}.py",
+    "files/mount/{callers,calls,entries,files,inodes,operations,owners,requests,rescue,snapshots,threads,wire}.py",
     "client/protocol.py",
 )
 """What a message, the token and a change of the cluster's files pass through; the rest would gain nothing."""
 
-IN_C: Final = ("shell/lone.c",)
+IN_C: Final = ("daemon/lone.c",)
 """Libraries that are written in C."""
 
 EFFORT: Final = "1"

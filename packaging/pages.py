@@ -10,8 +10,6 @@ from pathlib import Path
 from typing import Final
 
 from totemd import limits
-from totemd.cli.doctor.network import PORT_DISTANCE
-from totemd.cli.web.places import PORT as PAGE_PORT
 from totemd.client.metrics import decode_metrics
 from totemd.client.prometheus import FAMILIES, labels_of, name_of
 from totemd.config.directives import IGNORED_SECTIONS, SCHEMA
@@ -21,8 +19,10 @@ from totemd.config.quorum import PEER_EXPECTED_VOTES_MAX
 from totemd.config.reload import KNET_PROTECTION
 from totemd.config.schema import Directive, Reload, Status
 from totemd.config.transport import link_port
-from totemd.node.metrics import METRICS, description
-from totemd.shell.machines import NOBODYS_PORT
+from totemd.daemon.net.host_prober import NOBODYS_PORT
+from totemd.diagnosis.doctor.network import PORT_DISTANCE
+from totemd.node.reporting.metrics import METRICS, description
+from totemd.web.paths import PORT as PAGE_PORT
 
 DOCS: Final = Path(__file__).parents[1] / "docs"
 

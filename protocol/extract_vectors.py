@@ -15,7 +15,7 @@ from itertools import accumulate
 from pathlib import Path
 from typing import Any
 
-from totemd.cli.pcap import read_datagrams
+from totemd.cli.developer.pcap import read_datagrams
 from totemd_protocol import groups, knet, native, sealed, services, sync, totem
 from totemd_protocol.catalogue import DEFINITIONS, to_json
 from totemd_protocol.describe import describe, plain

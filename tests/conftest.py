@@ -25,7 +25,7 @@ sys.dont_write_bytecode = False
 # every simulated world: a quarter of the time went there.
 gc.set_threshold(50_000)
 
-COPYING = ("tests/integration/test_copies.py", "tests/integration/test_managed_configuration.py")
+COPYING = ("tests/integration/test_copies.py", "tests/integration/managed/test_managed_configuration.py")
 """Tests that start totemd's programs as copies (tests/lab/totemd_lab/copies.py). Others also test how they start."""
 
 

@@ -17,7 +17,7 @@ def item(nodeid: str, *, fixtures: tuple[str, ...] = (), root: bool = False) -> 
 
 
 def test_one_worker_computes_and_the_others_have_daemons_until_nothing_else_is_left() -> None:
-    units = ["tests/shell/test_a.py", "tests/cli/test_b.py", "tests/sim/test_c.py", "tests/wire/test_d.py"]
+    units = ["tests/daemon/test_a.py", "tests/cli/test_b.py", "tests/sim/test_c.py", "tests/wire/test_d.py"]
     assert lanes.next_unit(units, computes=False) == units[0]
     assert lanes.next_unit(units, computes=True) == units[2]
     assert lanes.next_unit(units[2:], computes=False) == units[2]
@@ -26,7 +26,7 @@ def test_one_worker_computes_and_the_others_have_daemons_until_nothing_else_is_l
 
 def test_daemons_come_first_and_then_what_takes_long() -> None:
     flood = "tests/integration/test_flood.py::a"
-    names = ["tests/wire/a.py::a", "tests/sim/a.py::a", "tests/shell/a.py::a", "tests/integration/a.py::a", flood]
+    names = ["tests/wire/a.py::a", "tests/sim/a.py::a", "tests/daemon/a.py::a", "tests/integration/a.py::a", flood]
     assert sorted(names, key=lambda name: lanes.turn(item(name))) == names[::-1]
 
 

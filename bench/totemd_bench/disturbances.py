@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from totemd.sim.disturbances import LOSS_PERCENT, REST_S, Disturbance, draw
+from totemd.sim.schedules.disturbances import LOSS_PERCENT, REST_S, Disturbance, draw
 from totemd_bench.changes import bound_s
 from totemd_bench.failures import rings_for_nothing, threw_out
 from totemd_bench.figures import Figures

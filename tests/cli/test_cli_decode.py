@@ -14,8 +14,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from totemd.cli.decode import DecodedPacket, decode_input, has_error, json_line, render, run
-from totemd.cli.pcap import FRAGMENTED_DATAGRAMS_MAX, Datagram, parse_datagrams
+from totemd.cli.developer.decode import DecodedPacket, decode_input, has_error, json_line, render, run
+from totemd.cli.developer.pcap import FRAGMENTED_DATAGRAMS_MAX, Datagram, parse_datagrams
 from totemd.errors import OperatorError
 from totemd_protocol.describe import describe, jsonable
 

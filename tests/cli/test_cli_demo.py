@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from store_process import StoreProcess, stores
-from totemd.cli import demo
-from totemd.cli.demo_cluster import Cluster, Daemon, DemoFailed
+from totemd.cli.developer import demo
+from totemd.cli.developer.demo_cluster import Cluster, Daemon, DemoFailed
 
 DEMO = [sys.executable, "-m", "totemd.cli.ctl", "demo"]
 EXAMPLES = Path(__file__).parents[2] / "examples"

@@ -11,18 +11,18 @@ from dataclasses import replace
 import pytest
 
 from fake_daemon import STATUS, FakeDaemon, FakeRefusal
-from node_world import World, lose
-from noting import Cluster
-from small_configuration import small_configuration
 from totemd.cli import ctl
 from totemd.cli.doctor.checks import check_daemon, check_timeouts
 from totemd.cli.failure_timeout import timeout_lines
-from totemd.cli.top_page import Sample, page
+from totemd.cli.monitoring.top_page import Sample, page
 from totemd.client import ProtocolError
 from totemd.client.records import FailureTimeout, decode_status
-from totemd.node import metrics
-from totemd.node.status import summary
+from totemd.node.reporting import metrics
+from totemd.node.reporting.status import summary
 from totemd.sim.verbs import NETWORK_ACTIONS
+from worlds.node_world import World, lose
+from worlds.noting import Cluster
+from worlds.small_configuration import small_configuration
 
 SILENCE = (("silence", "1000"),)
 CONFIGURATION = small_configuration("192.0.2.1", "192.0.2.2", "192.0.2.3")

@@ -21,16 +21,16 @@ from fake_daemon import STATUS, FakeDaemon
 from totemd.cli import ctl
 from totemd.cli.doctor import checks as doctor_checks
 from totemd.cli.doctor import command as cluster_doctor
-from totemd.cli.doctor import machine as doctor_machine
-from totemd.cli.doctor.exchange import MAGIC, SMALL_BYTES, Exchange, Peer
 from totemd.cli.doctor.links import each_link, named
-from totemd.cli.doctor.machine import IFF_MULTICAST, IFF_RUNNING, bridge_of, snooping
-from totemd.cli.doctor.report import Finding, duration
 from totemd.client.records import LastChange, Member, NodeLink, Status, decode_status
 from totemd.config import load
 from totemd.config.model import Configuration
+from totemd.diagnosis.doctor import host as doctor_machine
+from totemd.diagnosis.doctor.exchange import MAGIC, SMALL_BYTES, Exchange, Peer
+from totemd.diagnosis.doctor.host import IFF_MULTICAST, IFF_RUNNING, bridge_of, snooping
+from totemd.diagnosis.doctor.report import Finding, duration
+from totemd.host.addresses import IFF_UP, Interface
 from totemd.ids import RingId
-from totemd.shell.addresses import IFF_UP, Interface
 from totemd_lab.unprivileged import acting_as
 
 NODES = {1: "192.0.2.1", 2: "192.0.2.2"}
@@ -403,7 +403,7 @@ def test_ports_of_a_daemon_that_runs(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def rules_in_a_namespace(*commands: str) -> list[str] | None:
     """What is seen of these rules, in a network namespace of their own."""
-    script = "import sys; from totemd.cli.doctor.machine import input_filters; print(input_filters())"
+    script = "import sys; from totemd.diagnosis.doctor.host import input_filters; print(input_filters())"
     inner = " && ".join([*(f"nft '{command}'" for command in commands), f'"{sys.executable}" -c "{script}"'])
     done = subprocess.run(["unshare", "--net", "sh", "-c", inner], capture_output=True, text=True, check=True)
     found: list[str] | None = ast.literal_eval(done.stdout)

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from joining_world import World
 from totemd.cli.secret_words import without_secrets
+from worlds.joining_world import World
 
 JOIN = "from totemd.cli.secret_words import secret_word\nimport sys, time\n"
 
@@ -41,7 +41,7 @@ def test_standard_input_is_read_if_it_is_no_terminal() -> None:
 def test_a_pipe_is_read_only_as_far_as_the_secret() -> None:
     """The command at the other end may wait for this one, and keep the pipe open."""
     ticket = World().issue()
-    code = "from totemd.cluster.ticket import parse_ticket as p\nprint(p(secret_word('-', 'Ticket', 4096, p)).ident)"
+    code = "from totemd.managed.ticket import parse_ticket as p\nprint(p(secret_word('-', 'Ticket', 4096, p)).ident)"
     with started(code) as process:
         assert process.stdin is not None
         assert process.stdout is not None

@@ -15,13 +15,13 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from small_configuration import small_text
 from totemd import __version__
 from totemd.cli import daemon as command
 from totemd.cli.machine_configuration import resolve
 from totemd_lab import native
 from totemd_lab.places import Machine, Process
 from totemd_lab.ring import free_udp_port, wait_until
+from worlds.small_configuration import small_text
 
 WAIT_S = 10.0
 NETWORK = f"127.{1 + os.getpid() % 200}.9"

@@ -8,15 +8,15 @@ import pytest
 
 from totemd.cli.daemon import main
 from totemd.cli.machine_configuration import read_configuration
-from totemd.cluster.change import Change
-from totemd.cluster.identity import Identity, new_identity
-from totemd.cluster.nodelist_text import ListedNode, new_cluster
-from totemd.cluster.text import with_version
 from totemd.config.model import Configuration
-from totemd.shell.configuration_files import committed_change
-from totemd.shell.invitations import Invitations
-from totemd.shell.join_server import Carry
-from totemd.shell.managed import Managed
+from totemd.daemon.managed.configuration_files import committed_change
+from totemd.daemon.managed.invitations import Invitations
+from totemd.daemon.managed.join_server import Carry
+from totemd.daemon.managed.tasks import Managed
+from totemd.managed.change import Change
+from totemd.managed.identity import Identity, new_identity
+from totemd.managed.nodelist_text import ListedNode, new_cluster
+from totemd.managed.text import with_version
 
 CLUSTER_ID = bytes(range(16))
 

@@ -7,7 +7,8 @@ import time
 import pytest
 
 from fake_daemon import STATUS, FakeDaemon, FakeRefusal
-from totemd.cli import ctl, why
+from totemd.cli import ctl
+from totemd.cli.monitoring import why
 from totemd.client.errors import CannotConnect
 from totemd.services.history.event import EventKind, HistoryEvent, encode_event
 from totemd.services.history.node_log import NodeLog, make_entry

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from store_process import stores
-from totemd.cli.demo_cluster import Cluster
+from totemd.cli.developer.demo_cluster import Cluster
 from totemd.client import Refused, open_files
 
 SERVICE = Path(__file__).parents[2] / "examples" / "one_node_service.py"

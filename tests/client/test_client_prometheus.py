@@ -8,10 +8,10 @@ from hypothesis import strategies as st
 from prometheus_client.parser import text_string_to_metric_families
 
 from fake_daemon import NODES, STATUS
-from node_world import World
 from totemd.client import prometheus
 from totemd.client.metrics import decode_metrics
 from totemd.client.records import ClusterWarning, NodeLink, decode_nodes, decode_status
+from worlds.node_world import World
 
 
 def read(text):

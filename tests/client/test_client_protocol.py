@@ -27,7 +27,7 @@ from totemd.client.records import (
     decode_status,
 )
 from totemd.ids import RingId
-from totemd.ipc.frames import FrameDecoder, encode_frame
+from totemd.ipc.native.frames import FrameDecoder, encode_frame
 from totemd.limits import FRAME_SIZE_MAX
 
 HELLO = {

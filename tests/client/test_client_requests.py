@@ -15,11 +15,11 @@ from typing import Any
 import pytest
 
 import totemd.client
-from node_world import World
 from totemd.client import Client, Group, blocking, records
 from totemd.client.blocking import BlockingClient, BlockingGroup
 from totemd.client.requests import Request
-from totemd.ipc.requests import REQUESTS
+from totemd.ipc.native.requests import REQUESTS
+from worlds.node_world import World
 
 CHAPTER = (Path(__file__).parents[2] / "protocol" / "8-native-socket.md").read_text()
 

@@ -19,7 +19,7 @@ GENERATED = r"\.dist-info/|/man8/|/__pycache__/"
 
 PLAY = """
 import gc
-from totemd.sim.faults import PRESETS
+from totemd.sim.schedules.faults import PRESETS
 from totemd.sim.run import run_seed
 from totemd.sim.trace import Trace
 import totemd.totem.core

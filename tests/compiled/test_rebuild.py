@@ -10,8 +10,8 @@ import pytest
 ROOT = Path(__file__).parents[2]
 FILES = (
     "src/totemd/node/node.py",
-    "src/totemd/shell/lone.c",
-    "src/totemd/cli/web/page.js",
+    "src/totemd/daemon/lone.c",
+    "src/totemd/web/page.js",
     "protocol/totemd_protocol/ring.py",
     "packaging/systemd/totemd.service",
     "examples/example.py",

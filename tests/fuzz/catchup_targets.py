@@ -7,11 +7,11 @@ from random import Random
 from typing import Final
 
 from chunking import chunk, chunks
-from totemd.cluster.catchup import BURST_PIECES, FETCH, NONCE_SIZE, NOTHING, PIECE, PIECES_PER_S, CatchUp
-from totemd.cluster.handover import PARCEL_SIZE_MAX, Handover, unwrap, wrap
-from totemd.cluster.identity import Identity, new_identity
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
+from totemd.managed.catchup import BURST_PIECES, FETCH, NONCE_SIZE, NOTHING, PIECE, PIECES_PER_S, CatchUp
+from totemd.managed.handover import PARCEL_SIZE_MAX, Handover, unwrap, wrap
+from totemd.managed.identity import Identity, new_identity
 
 CLUSTER_ID: Final = bytes(range(16))
 HANDED: Final = Handover(b"a record", b"keys")

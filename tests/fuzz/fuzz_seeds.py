@@ -23,17 +23,17 @@ from join_targets import joining_seeds, probe_seeds, ticket_seeds
 from knet_targets import compression_seeds, datagram_seeds, encryption_seeds, fragment_seeds, node_seeds
 from library_seeds import library_handshakes, library_requests, library_rings
 from live_node import NODES, meeting, node_in_phase
-from packet_forgery import Forger
 from seal_targets import key_file_seeds, seal_seeds
-from small_configuration import small_text
-from totemd.cli.doctor.exchange import Exchange
-from totemd.cli.pcap import parse_datagrams
-from totemd.cluster.change import Change, entry_of
+from totemd.cli.developer.pcap import parse_datagrams
+from totemd.diagnosis.doctor.exchange import Exchange
 from totemd.ids import NodeId
-from totemd.ipc.frames import encode_frame
-from totemd.ipc.requests import REQUESTS
+from totemd.ipc.native.frames import encode_frame
+from totemd.ipc.native.requests import REQUESTS
+from totemd.managed.change import Change, entry_of
 from totemd.services.changes.ledger import Accepted, History, Ledger, encode_entries, encode_record
 from totemd.wire.packets import PacketType
+from worlds.packet_forgery import Forger
+from worlds.small_configuration import small_text
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 CORPUS: Final = Path(__file__).resolve().parent / "corpus"

@@ -27,22 +27,22 @@ from knet_targets import (
 from library_targets import library_handshake, library_requests, library_ring
 from live_node import Host, address, check_bounds, configuration, lone_node, meeting, node_in_phase, settle
 from seal_targets import key_file, sealed_datagrams
+from totemd.cli.developer.pcap import parse_datagrams
 from totemd.cli.doctor import command as cluster_doctor
-from totemd.cli.doctor.exchange import SMALL_BYTES, Exchange
-from totemd.cli.pcap import parse_datagrams
 from totemd.client import records, requests
 from totemd.client.errors import TotemdClientError
 from totemd.client.protocol import ClientProtocol, Pushed, Reply
 from totemd.client.records import Welcome
-from totemd.cluster.change import Change, HistoryEntry
 from totemd.config import load
 from totemd.config.reload import compare
+from totemd.diagnosis.doctor.exchange import SMALL_BYTES, Exchange
 from totemd.errors import BadFrame, BadPacket, ConfigError, OperatorError
 from totemd.groups.reassembly import Reassembly
-from totemd.ipc.frames import REPLY_BOUNDS, FrameDecoder, encode_frame
-from totemd.ipc.ports import Credentials
-from totemd.ipc.session import Session
+from totemd.ipc.native.frames import REPLY_BOUNDS, FrameDecoder, encode_frame
+from totemd.ipc.native.ports import Credentials
+from totemd.ipc.native.session import Session
 from totemd.limits import CLIENT_BACKLOG_BYTES_MAX, FRAME_SIZE_MAX, PROCESSOR_COUNT_MAX, REASSEMBLY_SIZE_MAX
+from totemd.managed.change import Change, HistoryEntry
 from totemd.services.changes import ledger
 from totemd.wire import cfg, changes, cmap, cpg, groups, heartbeat, packets, service, sync, votequorum
 from totemd_protocol.describe import describe, jsonable

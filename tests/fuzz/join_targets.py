@@ -9,9 +9,9 @@ from typing import Final
 import msgpack
 
 from chunking import chunk, chunks
-from joining_world import FINGERPRINT, World, hello_of, identity, listed, report_of
-from totemd.cluster.identity import BadIdentity, Identity
-from totemd.cluster.join_messages import (
+from totemd.errors import BadPacket
+from totemd.managed.identity import BadIdentity, Identity
+from totemd.managed.join_messages import (
     Message,
     Proof,
     Prove,
@@ -23,12 +23,12 @@ from totemd.cluster.join_messages import (
     decode,
     encode,
 )
-from totemd.cluster.joining import Joiner, Propose, Send
-from totemd.cluster.probe import ASK_ALONE, ASK_GROUP, Probe, ProbeOrder, Prober, Responder, probe_key, targets
-from totemd.cluster.proving import Prover
-from totemd.cluster.ticket import BadTicket, Ticket, parse_ticket
-from totemd.cluster.tickets import Tickets
-from totemd.errors import BadPacket
+from totemd.managed.joining import Joiner, Propose, Send
+from totemd.managed.probe import ASK_ALONE, ASK_GROUP, Probe, ProbeOrder, Prober, Responder, probe_key, targets
+from totemd.managed.proving import Prover
+from totemd.managed.ticket import BadTicket, Ticket, parse_ticket
+from totemd.managed.tickets import Tickets
+from worlds.joining_world import FINGERPRINT, World, hello_of, identity, listed, report_of
 
 TO_MEMBER: Final = 0
 TO_JOINER: Final = 1

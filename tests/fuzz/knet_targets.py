@@ -9,7 +9,6 @@ from random import Random
 from typing import Final
 
 from chunking import chunk, chunks
-from knet_world import address, configure, make_knet
 from totemd.config.model import Configuration, KnetSettings, LinkMode
 from totemd.errors import BadPacket
 from totemd.knet import Knet
@@ -31,6 +30,7 @@ from totemd.wire.heartbeat import STALLED
 from totemd.wire.packets import PacketType
 from totemd_protocol import knet as definitions
 from totemd_protocol.describe import describe, jsonable
+from worlds.knet_world import address, configure, make_knet
 
 KEY: Final = bytes(range(256))
 PROTECTIONS: Final = (

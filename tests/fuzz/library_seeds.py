@@ -18,8 +18,8 @@ from library_targets import (
     TAKE,
     TOKEN,
 )
-from totemd.qb import ring
-from totemd.qb.services import QB_SERVICES
+from totemd.ipc.libqb import ring
+from totemd.ipc.libqb.services import QB_SERVICES
 
 _GROUP = struct.pack("=I4x128s", 1, b"g")
 _MULTICAST = struct.pack("=8xI4xI4x", 2, 5) + b"hello"

@@ -10,14 +10,14 @@ from typing import Final
 from chunking import chunks
 from live_node import Host, configuration, lone_node, settle
 from totemd.errors import BadRing
-from totemd.ipc.ports import Credentials
+from totemd.ipc.libqb import handshake, ring
+from totemd.ipc.libqb.codec import REQUEST_HEADER, RESPONSE_HEADER
+from totemd.ipc.libqb.ring import RingReader, RingWriter
+from totemd.ipc.libqb.services import QB_SERVICES
+from totemd.ipc.libqb.session import QbSession
+from totemd.ipc.native.ports import Credentials
 from totemd.limits import CLIENT_BACKLOG_BYTES_MAX, MESSAGE_SIZE_MAX
 from totemd.node.effects import ReadConfiguration
-from totemd.qb import handshake, ring
-from totemd.qb.codec import REQUEST_HEADER, RESPONSE_HEADER
-from totemd.qb.ring import RingReader, RingWriter
-from totemd.qb.services import QB_SERVICES
-from totemd.qb.session import QbSession
 
 PAGE_SIZE: Final = 65536
 """Of some machines, bytes."""

@@ -14,7 +14,6 @@ from functools import lru_cache
 from itertools import count
 from random import Random
 
-from small_configuration import small_configuration
 from totemd.config.model import Configuration
 from totemd.errors import ServiceError
 from totemd.ids import NodeId
@@ -22,6 +21,7 @@ from totemd.limits import REASSEMBLY_SIZE_MAX, SEQUENCE_WINDOW
 from totemd.node import Node
 from totemd.node.effects import Exit, NodeEffect
 from totemd.totem.effects import Broadcast, Unicast
+from worlds.small_configuration import small_configuration
 
 NODES = 3
 

@@ -7,7 +7,6 @@ from random import Random
 from typing import Final
 
 from chunking import chunk, chunks
-from sealed_nodes import CLUSTER_ID, KEY, Air, SealedNode
 from totemd.errors import OperatorError
 from totemd.seal import OVERHEAD_BYTES, Credentials, Key, KeyRing, Reason, Verdict
 from totemd.seal.datagram import HEADER_SIZE, NONCE_AT, Header, Kind, decode_header, encode_header
@@ -21,6 +20,7 @@ from totemd.seal.messages import (
 )
 from totemd.seal.peers import PEERS_MAX
 from totemd.seal.suite import Suite
+from worlds.sealed_nodes import CLUSTER_ID, KEY, Air, SealedNode
 
 OLD_KEY: Final = Key.of(bytes(range(32)))
 RAW, CHANGED, MEMBER, STRANGER, FORMER, WAIT = range(6)

@@ -5,7 +5,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, rule
 
-from groups_world import (
+from totemd.groups.api import QueueLevel
+from totemd.groups.layer import HELD_BYTES_MAX, Groups
+from totemd.groups.packing import PAYLOAD_SIZE_MIN
+from totemd.ids import NodeId
+from totemd.limits import MESSAGE_SIZE_MAX
+from totemd.totem.api import MembershipKind, RingMembership
+from totemd.wire.groups import decode_group_packet, encode_group_message, encode_group_packet
+from worlds.groups_world import (
     NODES,
     PAYLOAD_SIZE,
     QUEUE_SIZE,
@@ -17,13 +24,6 @@ from groups_world import (
     synchronized_layer,
     transitional,
 )
-from totemd.groups.api import QueueLevel
-from totemd.groups.layer import HELD_BYTES_MAX, Groups
-from totemd.groups.packing import PAYLOAD_SIZE_MIN
-from totemd.ids import NodeId
-from totemd.limits import MESSAGE_SIZE_MAX
-from totemd.totem.api import MembershipKind, RingMembership
-from totemd.wire.groups import decode_group_packet, encode_group_message, encode_group_packet
 
 
 def test_small_messages_wait_for_the_token_and_share_a_packet() -> None:

@@ -4,7 +4,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from groups_world import PAYLOAD_SIZE, loop_back, synchronized_layer
 from totemd.groups.packing import FRAGMENT_NUMBER_MAX, PAYLOAD_SIZE_MIN, Packer
 from totemd.limits import REASSEMBLY_SIZE_MAX
 from totemd.wire.groups import (
@@ -14,6 +13,7 @@ from totemd.wire.groups import (
     encode_part,
     whole_bodies,
 )
+from worlds.groups_world import PAYLOAD_SIZE, loop_back, synchronized_layer
 
 bodies = st.one_of(st.just(b""), st.just(b"bad"), st.binary(max_size=30), st.integers(0, 4000).map(bytes))
 pieces = st.one_of(

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from totemd.node.link_report import DEAF, UNHEARD
+from totemd.node.reporting.link_report import DEAF, UNHEARD
 from totemd_lab.clients import connect
 from totemd_lab.configuration import RingSettings
 from totemd_lab.faults import drop_everything_from, heal

@@ -38,7 +38,7 @@ def test_a_serving_daemon_has_loaded_no_heavy_module_that_it_does_not_need(
     with connect(lab.nodes[0]) as client:
         client.status()
     loaded = set(re.findall(r"^import time:.*\| +(\S+)$", lab.nodes[0].log_text(), re.MULTILINE))
-    assert {"trio", "totemd.shell.daemon", "totemd.shell.qb_clients"} <= loaded
+    assert {"trio", "totemd.daemon.main", "totemd.daemon.clients.qb_clients"} <= loaded
     needless = {
         name: reason
         for name, reason in NOT_NEEDED.items()

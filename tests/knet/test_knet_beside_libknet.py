@@ -5,12 +5,12 @@ import ctypes
 import pytest
 
 from knet_beside import THEIRS, Beside
-from knet_paths import packet
 from libknet import LIBRARY
 from totemd.config.model import LinkMode
 from totemd.knet.cipher import OPEN, Protection
 from totemd.knet.compression import MODELS, load
 from totemd_lab.requirements import refuse
+from worlds.knet_paths import packet
 
 pytestmark = pytest.mark.slow
 

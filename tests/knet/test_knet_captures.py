@@ -2,11 +2,11 @@
 
 import pytest
 
-from knet_paths import Network, cipher_with_salt, packet
-from knet_world import CAPTURES
-from totemd.cli.pcap import read_datagrams
+from totemd.cli.developer.pcap import read_datagrams
 from totemd.knet import packets
 from totemd.knet.cipher import OPEN, Protection, make_cipher
+from worlds.knet_paths import Network, cipher_with_salt, packet
+from worlds.knet_world import CAPTURES
 
 KEY = (CAPTURES / "knet.key").read_bytes()
 AES256 = Protection("aes256", "sha256", KEY)

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from knet_paths import Network, packet
 from totemd.errors import BadPacket
 from totemd.knet.compression import MODELS, Expander, load, usual_level
 from totemd.knet.packets import PACKET_SIZE_MAX
+from worlds.knet_paths import Network, packet
 
 
 @pytest.fixture(scope="module", params=MODELS[1:])

@@ -8,11 +8,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from knet_paths import Network, packet
 from totemd.knet import packets
 from totemd.knet.cipher import OPEN, Protection
 from totemd.knet.packets import DATA, DATA_HEAD, PACKET_SIZE_MAX, VERSION
 from totemd.knet.peer import UNFINISHED_MAX
+from worlds.knet_paths import Network, packet
 
 AES256 = Protection("aes256", "sha256", bytes(range(256)))
 

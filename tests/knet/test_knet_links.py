@@ -4,12 +4,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from knet_paths import PING_INTERVAL_S, PING_TIMEOUT_S, Network, link_settings, packet
 from totemd.config.model import LinkMode
 from totemd.knet.cipher import OPEN, Protection
 from totemd.knet.link import DOUBT_S
 from totemd.wire.heartbeat import STALLED
 from totemd.wire.packets import PacketType
+from worlds.knet_paths import PING_INTERVAL_S, PING_TIMEOUT_S, Network, link_settings, packet
 
 AES256 = Protection("aes256", "sha256", bytes(range(256)))
 

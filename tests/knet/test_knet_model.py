@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from knet_paths import Network, packet
 from totemd.config.model import LinkMode
 from totemd.knet.cipher import OPEN, Protection
+from worlds.knet_paths import Network, packet
 
 KEY = bytes(range(256))
 OTHER_KEY = bytes(range(255, -1, -1))

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from node_world import World
+from worlds.node_world import World
 
 
 @pytest.mark.parametrize(

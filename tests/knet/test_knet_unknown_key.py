@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from small_configuration import small_configuration
 from totemd.knet import Knet
 from totemd.knet.cipher import OPEN, Protection
+from worlds.small_configuration import small_configuration
 
 CONFIGURATION = small_configuration("127.0.0.1", "127.0.0.2", transport="knet")
 

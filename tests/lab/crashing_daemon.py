@@ -11,8 +11,8 @@ from collections.abc import Callable
 from typing import Any
 
 from totemd.cli.daemon import main
-from totemd.shell.configuration_files import ConfigurationFiles
-from totemd.shell.configuration_keeper import ConfigurationKeeper
+from totemd.daemon.managed.configuration_effects import ConfigurationKeeper
+from totemd.daemon.managed.configuration_files import ConfigurationFiles
 
 STEP = os.environ.get("CRASH_AT", "")
 """Only what is done for a change counts, not what is done at the start."""

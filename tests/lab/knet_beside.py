@@ -6,11 +6,11 @@ import socket
 import time
 from contextlib import suppress
 
-from knet_paths import link_settings
 from libknet import RealKnet
 from totemd.config.model import KnetSettings, LinkMode
 from totemd.knet import Knet
 from totemd.knet.cipher import OPEN
+from worlds.knet_paths import link_settings
 
 OURS, THEIRS = 1, 2
 PATIENCE_S = 60

@@ -1,4 +1,4 @@
-"""The library of lone messages (shell/lone.c), compiled for a test of the plain form."""
+"""The library of lone messages (daemon/lone.c), compiled for a test of the plain form."""
 
 import os
 import shlex
@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from compiling import CannotCompile, c_compiler, check_compiler
-from totemd import shell
+from totemd import daemon
 from totemd_lab.requirements import refuse
 
 FLAGS = "TOTEMD_TEST_CFLAGS"
@@ -29,7 +29,7 @@ def lone_library() -> Any:
     with tempfile.TemporaryDirectory() as directory:
         library = f"{directory}/lone{sysconfig.get_config_var('EXT_SUFFIX')}"
         flags = ["-Wall", "-Wextra", "-Werror", "-O1", *shlex.split(os.environ.get(FLAGS, ""))]
-        source = Path(shell.__path__[0]) / "lone.c"
+        source = Path(daemon.__path__[0]) / "lone.c"
         subprocess.run([*c_compiler(), *flags, "-shared", "-fPIC", source, "-o", library], check=True)
         loader = ExtensionFileLoader("lone", library)
         specification = spec_from_file_location("lone", library, loader=loader)

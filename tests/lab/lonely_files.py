@@ -6,10 +6,12 @@ from contextlib import ExitStack
 
 import trio
 
-from fake_daemon import NODES, STATUS, FakeDaemon
+# A released version runs this module too, so it uses the import paths that both versions have.
 from totemd.filestore.disk import Disk
 from totemd.filestore.server import SOCKET_NAME, Server
 from totemd.filestore.store import FileStore
+
+from fake_daemon import NODES, STATUS, FakeDaemon
 
 RING = {"rep": 1, "seq": 9, "id": "1.9"}
 

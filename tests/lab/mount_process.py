@@ -4,7 +4,7 @@ import subprocess
 import sys
 from contextlib import contextmanager
 
-from totemd.filestore.mountpoint import FILES, mounted_source
+from totemd.files.mount.mountpoint import FILES, mounted_source
 from totemd_lab.ring import wait_until
 
 

@@ -19,12 +19,12 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-import totemd.files.catching_up
-import totemd.files.extensions
-import totemd.files.leases
-import totemd.files.notes
-import totemd.files.replica
-import totemd.files.round
+import totemd.files.core.catching_up
+import totemd.files.core.extensions
+import totemd.files.core.leases
+import totemd.files.core.notes
+import totemd.files.core.replica
+import totemd.files.core.round
 import totemd.groups.layer
 import totemd.groups.packing
 import totemd.groups.reassembly
@@ -32,7 +32,7 @@ import totemd.knet.choice
 import totemd.knet.link
 import totemd.knet.peer
 import totemd.node.host
-import totemd.node.nodelists
+import totemd.node.nodelist.in_force
 import totemd.node.presence
 import totemd.node.voting
 import totemd.services.changes.attempts
@@ -68,10 +68,10 @@ import totemd.totem.ordering.plain
 import totemd.totem.ordering.plain_messages
 import totemd.totem.ordering.token
 import totemd.totem.ring
-from totemd.sim.faults import PRESETS, Faults
-from totemd.sim.generate import generate
 from totemd.sim.run import run_seed
-from totemd.sim.schedule import decode_schedule
+from totemd.sim.schedules.faults import PRESETS, Faults
+from totemd.sim.schedules.generate import generate
+from totemd.sim.schedules.schedule import decode_schedule
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -986,7 +986,7 @@ MUTATIONS = (
     # The node: nodelists that differ
     Mutation(
         "every node follows its own file",
-        totemd.node.nodelists.Nodelists,
+        totemd.node.nodelist.in_force.Nodelists,
         "_choose",
         "nodes = nodes_to_follow(me, stated)",
         "nodes = self._own.nodes",
@@ -1030,7 +1030,7 @@ MUTATIONS = (
     # The cluster's files
     Mutation(
         "a change is answered when one copy has stored it",
-        totemd.files.replica.Replica,
+        totemd.files.core.replica.Replica,
         "_commit",
         "enough = len(copies) // 2",
         "enough = 0",
@@ -1040,7 +1040,7 @@ MUTATIONS = (
     ),
     Mutation(
         "an epoch is promised twice",
-        totemd.files.replica.Replica,
+        totemd.files.core.replica.Replica,
         "_decide",
         "self.store, self._promised = decision.store, decision.epoch",
         "self.store = decision.store",
@@ -1050,7 +1050,7 @@ MUTATIONS = (
     ),
     Mutation(
         "the oldest files prevail",
-        totemd.files.round,
+        totemd.files.core.round,
         "decide",
         "newest = max(",
         "newest = min(",
@@ -1060,7 +1060,7 @@ MUTATIONS = (
     ),
     Mutation(
         "who catches up forgets what is done meanwhile",
-        totemd.files.catching_up.Receiver,
+        totemd.files.core.catching_up.Receiver,
         "finish",
         "tuple(self._kept)",
         "()",
@@ -1070,7 +1070,7 @@ MUTATIONS = (
     ),
     Mutation(
         "who has stood still counts as up to date",
-        totemd.files.replica.Replica,
+        totemd.files.core.replica.Replica,
         "_go_on",
         "peer.synced = member in decision.synced",
         "peer.synced = True",
@@ -1080,7 +1080,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a lease ends before its time",
-        totemd.files.leases.Leases,
+        totemd.files.core.leases.Leases,
         "restart",
         "_wait_s(lock.lease_ms)",
         "lock.lease_ms / 10000",
@@ -1090,7 +1090,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a store extends no locks",
-        totemd.files.extensions.Extensions,
+        totemd.files.core.extensions.Extensions,
         "extend",
         "not self._is_confirmed or",
         "True or",
@@ -1100,7 +1100,7 @@ MUTATIONS = (
     ),
     Mutation(
         "other stores count a lease while the holder's store is present",
-        totemd.files.leases.Leases,
+        totemd.files.core.leases.Leases,
         "_may_extend",
         "return True",
         "return False",
@@ -1110,7 +1110,7 @@ MUTATIONS = (
     ),
     Mutation(
         "an extension does not restart the store's own countdown",
-        totemd.files.extensions.Extensions,
+        totemd.files.core.extensions.Extensions,
         "extend",
         "self._leases.restart(name, lock, now)",
         "pass",
@@ -1120,7 +1120,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a lock is extended after its node was cut off",
-        totemd.files.extensions.Extensions,
+        totemd.files.core.extensions.Extensions,
         "may_extend",
         " and hold.term == self.term",
         "",
@@ -1162,7 +1162,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a new round restarts the leases",
-        totemd.files.leases.Leases,
+        totemd.files.core.leases.Leases,
         "round_ended",
         "self._round, self._due,",
         "self._countdowns = {}\n    self._round, self._due,",
@@ -1172,7 +1172,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a restarted store is not told the countdowns",
-        totemd.files.leases.Leases,
+        totemd.files.core.leases.Leases,
         "_share",
         "if rows:",
         "if False:",
@@ -1182,7 +1182,7 @@ MUTATIONS = (
     ),
     Mutation(
         "who is new is not told the status values",
-        totemd.files.notes.Notes,
+        totemd.files.core.notes.Notes,
         "view",
         "if came and self._own:",
         "if False:",

@@ -3,10 +3,10 @@
 import socket
 import ssl
 
-from totemd.cluster.identity import Identity
-from totemd.cluster.join_messages import Hello, Message, Proof, Prove, decode, encode
-from totemd.cluster.proving import Prover
-from totemd.cluster.ticket import Ticket
+from totemd.managed.identity import Identity
+from totemd.managed.join_messages import Hello, Message, Proof, Prove, decode, encode
+from totemd.managed.proving import Prover
+from totemd.managed.ticket import Ticket
 
 
 class RawJoiner:

@@ -16,12 +16,12 @@ from hypothesis import strategies as st
 
 from managed_nodes import ManagedCluster, ManagedNode, wait
 from totemd.client.errors import ConnectionLost
-from totemd.cluster.nodelist_text import ListedNode, add_node, new_cluster, remove_node, set_votes
-from totemd.cluster.text import digest, with_version
 from totemd.config import Configuration, load
 from totemd.config.model import QuorumSettings
 from totemd.errors import ConfigError
-from voting_cluster import VotingCluster
+from totemd.managed.nodelist_text import ListedNode, add_node, new_cluster, remove_node, set_votes
+from totemd.managed.text import digest, with_version
+from worlds.voting_cluster import VotingCluster
 
 CLUSTER_ID = bytes(range(16))
 EXIT_ERROR = 1

@@ -2,7 +2,7 @@
 
 import pytest
 
-from node_world import World
+from worlds.node_world import World
 
 
 @pytest.fixture

@@ -6,12 +6,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from small_configuration import small_configuration
 from totemd.config.model import Configuration, RemovedNode
-from totemd.node.admission import Admission
-from totemd.node.sealing import cluster_id_of
+from totemd.node.links.admission import Admission
+from totemd.node.links.encryption import cluster_id_of
 from totemd.seal.messages import Credentials
 from totemd.seal.verdict import Reason
+from worlds.small_configuration import small_configuration
 
 CLUSTER = bytes(range(16))
 UUIDS = [bytes([n]) * 16 for n in range(5)]

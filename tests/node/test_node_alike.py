@@ -8,9 +8,9 @@ import pytest
 
 from lone_library import lone_library
 from totemd.node import Node
-from totemd.node.alike import Alike
-from totemd.sim.faults import PRESETS
+from totemd.node.fast_path import Alike
 from totemd.sim.run import run_seed
+from totemd.sim.schedules.faults import PRESETS
 from totemd.sim.trace import Trace
 from totemd.totem.ordering.plain import next_token
 from totemd.totem.ordering.plain_messages import room_in_a_row

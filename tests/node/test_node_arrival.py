@@ -5,7 +5,7 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from totemd.node.arrival import Datagram, arrange
+from totemd.node.links.arrival import Datagram, arrange
 from totemd.wire.packets import PacketType
 
 RANKS = {

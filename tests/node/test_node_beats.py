@@ -3,10 +3,10 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node_world import World, lose
-from totemd.node.beats import KNOWN_AFTER, _Peer
-from totemd.node.loss_report import MUCH, SOME, loss_warnings
+from totemd.node.links.reachability import KNOWN_AFTER, _Peer
+from totemd.node.reporting.loss_report import MUCH, SOME, loss_warnings
 from totemd.wire.packets import FEATURE_BEATS
+from worlds.node_world import World, lose
 
 
 def ring_of(count):

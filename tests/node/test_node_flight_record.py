@@ -2,10 +2,10 @@
 
 from itertools import pairwise
 
-from node_world import World
 from totemd.sim.verbs import HOST_ACTIONS
 from totemd.totem import recorder
 from totemd.totem.stats import RingStats
+from worlds.node_world import World
 
 
 def test_what_a_node_remembers_of_the_token():

@@ -4,12 +4,12 @@ from random import Random
 
 import pytest
 
-from node_world import World
-from packet_forgery import Forger
 from totemd.services.cpg import CpgDelivered
 from totemd.sim.process import Process
-from totemd.sim.schedule import NetworkPath
+from totemd.sim.schedules.schedule import NetworkPath
 from totemd.totem.causes import Cause, CauseKind
+from worlds.node_world import World
+from worlds.packet_forgery import Forger
 
 pytestmark = pytest.mark.slow
 

@@ -6,10 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from small_configuration import small_configuration
 from totemd.errors import BadPacket
 from totemd.ids import NO_RING, RingId
-from totemd.node.gate import RING_SEQ_MAX, SEALED, Gate
+from totemd.node.links.gate import RING_SEQ_MAX, SEALED, Gate
 from totemd.seal.datagram import MAGIC
 from totemd.wire.packets import (
     ORDINARY,
@@ -27,6 +26,7 @@ from totemd.wire.packets import (
     encode_merge_detect,
     encode_orf_token,
 )
+from worlds.small_configuration import small_configuration
 
 FIRST, SECOND, THIRD = "10.0.0.1", "10.0.0.2", "10.0.0.3"
 STRANGER = "10.0.0.9"

@@ -2,12 +2,12 @@
 
 import pytest
 
-from node_world import World
 from totemd.sim.history import Configured, Delivered, Ended
 from totemd.totem.api import MembershipKind
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import RING_SEQ_MARGIN, State
 from totemd.wire.packets import PacketType
+from worlds.node_world import World
 
 pytestmark = pytest.mark.slow
 

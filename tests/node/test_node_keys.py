@@ -4,14 +4,14 @@ from collections.abc import Callable
 
 import pytest
 
-from small_configuration import small_configuration
 from totemd.config.model import CmapEntry, CmapType
 from totemd.errors import Code, ServiceError
-from totemd.ipc.ports import Credentials
+from totemd.ipc.native.ports import Credentials
 from totemd.node import Node
 from totemd.node.effects import ConfigureLogs, NodeEffect
 from totemd.services.cmap import CmapChanged, TrackKind
 from totemd.totem.effects import Log
+from worlds.small_configuration import small_configuration
 
 HERE = "10.0.0.1"
 U8, U16, U32, U64, STRING = CmapType.U8, CmapType.U16, CmapType.U32, CmapType.U64, CmapType.STRING

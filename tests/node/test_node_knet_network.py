@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from small_configuration import small_text
 from totemd.config import load
 from totemd.config.model import CmapEntry, CmapType
 from totemd.errors import Code, ServiceError
@@ -13,6 +12,7 @@ from totemd.knet.cipher import OPEN, Protection
 from totemd.node import Node
 from totemd.node.effects import SendNow
 from totemd.services.cmap import CmapChanged
+from worlds.small_configuration import small_text
 
 KEY = bytes(range(256))
 STEP_S = 0.01

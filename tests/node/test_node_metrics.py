@@ -5,13 +5,13 @@ from dataclasses import fields, replace
 
 import pytest
 
-from small_configuration import small_configuration
 from totemd.config.model import CmapType
 from totemd.groups.layer import GroupsStats
 from totemd.node import Node
-from totemd.node.metrics import METRICS, MetricKind
+from totemd.node.reporting.metrics import METRICS, MetricKind
 from totemd.sync.engine import SyncStats
 from totemd.totem.stats import RingStats
+from worlds.small_configuration import small_configuration
 
 NAMED_ANEW = {"ring.gather_causes": "ring.gather_cause"}
 

@@ -6,7 +6,7 @@ import pytest
 
 from totemd.config.model import LinkSettings
 from totemd.knet.link import NO_ANSWER
-from totemd.node.networks import PING, PONG, Networks
+from totemd.node.links.networks import PING, PONG, Networks
 from totemd.seal.messages import Body
 
 ANSWER_S = 0.0001

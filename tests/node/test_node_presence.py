@@ -2,10 +2,10 @@
 
 import pytest
 
-from detector_world import cut_off, formed, power_off, stall
-from totemd.ipc.access import FILES, LOCKS
-from totemd.ipc.frames import REPLY_BOUNDS, FrameDecoder, encode_frame
-from totemd.ipc.ports import Credentials
+from totemd.ipc.native.access import FILES, LOCKS
+from totemd.ipc.native.frames import REPLY_BOUNDS, FrameDecoder, encode_frame
+from totemd.ipc.native.ports import Credentials
+from worlds.detector_world import cut_off, formed, power_off, stall
 
 PID = 7
 

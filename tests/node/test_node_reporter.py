@@ -4,10 +4,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from node_world import World
-from noting import Cluster
 from totemd.sim.verbs import LIFE_ACTIONS, NETWORK_ACTIONS
 from totemd.wire.packets import FEATURE_HISTORY
+from worlds.node_world import World
+from worlds.noting import Cluster
 
 
 @pytest.fixture

@@ -8,19 +8,20 @@ from random import Random
 
 import pytest
 
-from small_configuration import small_configuration
 from totemd.config.model import CmapEntry, CmapType, Configuration
 from totemd.ids import NodeId
-from totemd.node import Node, sealing
+from totemd.node import Node
 from totemd.node.effects import NodeEffect, SendNow
-from totemd.node.nodelists import TAKEN_OUT_S
-from totemd.node.sealing import FIRST_LOOK_S, LOOK_S
+from totemd.node.links import encryption as sealing
+from totemd.node.links.encryption import FIRST_LOOK_S, LOOK_S
+from totemd.node.nodelist.in_force import TAKEN_OUT_S
 from totemd.seal.datagram import OVERHEAD_BYTES
 from totemd.seal.keys import Key, KeyRing
 from totemd.seal.messages import Credentials
 from totemd.seal.seal import Seal
 from totemd.seal.verdict import Verdict
 from totemd.totem.effects import Broadcast, LastWill, Log, PersistRingSeq, Unicast
+from worlds.small_configuration import small_configuration
 
 KEY = Key.of(b"k" * 32)
 OTHER_KEY = Key.of(b"o" * 32)

@@ -6,20 +6,20 @@ from dataclasses import replace
 import msgpack
 import pytest
 
-from small_configuration import small_configuration
 from totemd import __version__
 from totemd.client.records import Votes, decode_status
 from totemd.config.model import RemovedNode
-from totemd.ipc.frames import encode_frame
-from totemd.ipc.ports import Credentials
+from totemd.ipc.native.frames import encode_frame
+from totemd.ipc.native.ports import Credentials
 from totemd.node import Node
 from totemd.node.effects import Exit, NodeEffect, PersistFile, ReadConfiguration
 from totemd.node.host import ServiceHost
-from totemd.node.status import summary
+from totemd.node.reporting.status import summary
 from totemd.services.votequorum.electorate import VoterState
 from totemd.services.votequorum.events import NodeStanding
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.effects import Log
+from worlds.small_configuration import small_configuration
 
 HERE = "10.0.0.1"
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from node_world import World
 from totemd.sim.history import QuorumChanged
+from worlds.node_world import World
 
 TOTEM = (("token", "3000"), ("token_coefficient", "0"), ("silence", "1000"))
 

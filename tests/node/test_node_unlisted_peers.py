@@ -5,10 +5,10 @@ from typing import cast
 
 import pytest
 
-from small_configuration import small_configuration
 from totemd.node import Node
-from totemd.node.gate import UNLISTED_SOURCE
-from totemd.node.unlisted_peers import KNOWN_MAX, OTHER_KEY, OTHER_PROTECTION, UnlistedPeers
+from totemd.node.links.gate import UNLISTED_SOURCE
+from totemd.node.links.unlisted_peers import KNOWN_MAX, OTHER_KEY, OTHER_PROTECTION, UnlistedPeers
+from worlds.small_configuration import small_configuration
 
 
 class Here:

@@ -2,11 +2,11 @@
 
 import pytest
 
-from node_world import World
 from totemd.errors import ServiceError
 from totemd.services.cpg import CpgDelivered, CpgWhispered
 from totemd.wire.cpg import MCAST_OVERHEAD
 from totemd.wire.packets import FEATURE_BEATS
+from worlds.node_world import World
 
 GROUP = b"g"
 

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from totemd.node.nodelist_choice import nodes_to_follow
+from totemd.node.nodelist.choice import nodes_to_follow
 from totemd.wire.nodelists import Nodelist, StatedNode
 
 

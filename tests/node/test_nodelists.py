@@ -2,10 +2,10 @@
 
 from dataclasses import replace
 
-from small_configuration import small_configuration
-from totemd.node.nodelist_report import Difference, differences
-from totemd.node.nodelists import stated_by
+from totemd.node.nodelist.in_force import stated_by
+from totemd.node.nodelist.report import Difference, differences
 from totemd.wire.nodelists import decode_nodelist, encode_nodelist, fnv1a
+from worlds.small_configuration import small_configuration
 
 HERE, THERE = "10.0.0.1", "2001:db8:0::4"
 

@@ -13,8 +13,8 @@ from totemd_lab.requirements import refuse
 
 ROOT = Path(__file__).parents[2]
 THEIR_USERS = (
-    *("tests/client", "tests/seal", "tests/cluster/test_cluster_ticket.py", "tests/shell/test_shell_daemon.py"),
-    "tests/cli/test_cli_web.py",
+    *("tests/client", "tests/seal", "tests/managed/test_managed_ticket.py", "tests/daemon/test_daemon_main.py"),
+    "tests/web/test_web.py",
 )
 
 pytestmark = pytest.mark.slow

@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from node_world import World, lose
 from totemd.client import prometheus
 from totemd.client.metrics import decode_metrics
 from totemd.client.records import decode_nodes, decode_status
 from totemd_lab.requirements import refuse
+from worlds.node_world import World, lose
 
 MONITORING = Path(__file__).parents[2] / "packaging" / "monitoring"
 RULES = MONITORING / "totemd.rules.yml"

@@ -171,7 +171,7 @@ def test_tmpfiles_repairs_owners_and_touches_nothing_else(tmp_path: Path) -> Non
 
 
 def test_sysctl_is_what_the_sockets_ask_for() -> None:
-    from totemd.shell.sockets import BUFFER_SIZE
+    from totemd.daemon.net.sockets import BUFFER_SIZE
 
     text = (PACKAGING / "sysctl.d" / "60-totemd.conf").read_text()
     assert set(re.findall(r"^net\.core\.[rw]mem_max = (\d+)$", text, re.MULTILINE)) == {str(BUFFER_SIZE)}

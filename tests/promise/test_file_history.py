@@ -4,10 +4,10 @@ import json
 import time
 from pathlib import Path
 
-from file_trees import restore_at
 from lonely_files import LonelyFiles
 from totemd.client import open_files
 from totemd_lab.released import Installed
+from worlds.file_trees import restore_at
 
 
 def test_what_the_second_release_kept_is_restored_and_its_gaps_are_named(

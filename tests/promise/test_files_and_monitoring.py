@@ -14,10 +14,10 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
-from managed import Cluster, cluster_with_files
 from replicas import check_equal
 
 from kept_answers import MEASURED, Kept, changed_json
+from managed import Cluster, cluster_with_files
 from totemd_lab.machines import wait_until
 from totemd_lab.places import SLOWNESS, Machine, Process
 from totemd_lab.released import PRESENT, Ended, Installed
@@ -99,7 +99,7 @@ def check_series(before: dict[str, Any], now: dict[str, Any]) -> None:
 def ask(cluster: Cluster, client: Installed) -> Answers:
     node = cluster.nodes[0]
     daemon, store = str(node.socket), str(cluster.replicas[0].socket)
-    tour = json.loads(client.script("files_tour.py", daemon, store))
+    tour = json.loads(client.script("probes/files_tour.py", daemon, store))
     lines = [
         ["--json", "--socket", socket, *command.format(directory=node.directory).split()]
         for socket, commands in ((store, STORE_COMMANDS), (daemon, DAEMON_COMMANDS))

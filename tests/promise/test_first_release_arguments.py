@@ -2,8 +2,8 @@
 
 import pytest
 
-from small_configuration import small_configuration
 from totemd.node import Node
+from worlds.small_configuration import small_configuration
 
 
 @pytest.mark.parametrize(("tracked", "expected"), [(None, 2), (1, 2), (5, 5)])

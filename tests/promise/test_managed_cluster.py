@@ -7,9 +7,9 @@ import re
 from collections.abc import Iterator
 
 import pytest
-from managed import agreed, apply, change, edited, history_of, left, restart
 
 from kept_answers import Kept, changed_json
+from managed import agreed, apply, change, edited, history_of, left, restart
 from totemd_lab.machines import Machine, Machines, cluster_of, ticket
 from totemd_lab.released import PRESENT, Ended, Installed
 

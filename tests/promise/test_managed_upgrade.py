@@ -1,10 +1,10 @@
 """A managed cluster with files is upgraded from the second release and downgraded again, node by node, under load."""
 
 import pytest
-from managed import Cluster, agreed, change, cluster_with_files, left
 from replicas import check_equal, wait_writable
 from traffic import traffic
 
+from managed import Cluster, agreed, change, cluster_with_files, left
 from totemd_lab.machines import settled
 from totemd_lab.released import PRESENT, Installed
 

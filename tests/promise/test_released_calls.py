@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from exported_names import describe
+from probes.exported_names import describe
 from totemd_lab.released import Installed
 
 RENAMED = {
@@ -52,7 +52,7 @@ def lost(name: str, before: dict[str, Any]) -> list[str]:
 
 
 def test_programs_can_call_all_that_they_could(released: Installed, first_release: Installed) -> None:
-    before = json.loads(released.script("exported_names.py"))
+    before = json.loads(released.script("probes/exported_names.py"))
     assert {"totemd.client:Client.status", "totemd.client.blocking:BlockingClient.status"} <= set(before)
     assert {"totemd.node:Node.log", "totemd.config:LoggingSettings.level", "totemd.seal:SUITES"} <= set(before)
     if released == first_release:

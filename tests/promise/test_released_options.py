@@ -10,7 +10,7 @@ from totemd_lab.released import PRESENT, Installed
 
 def understood(installed: Installed, program: str, *words: str) -> Any:
     """By a program that is installed."""
-    return json.loads(installed.script("command_options.py", installed.program(program), *words))
+    return json.loads(installed.script("probes/command_options.py", installed.program(program), *words))
 
 
 def lost(before: dict[str, Any], now: dict[str, Any], at: str) -> list[str]:

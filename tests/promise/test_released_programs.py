@@ -119,7 +119,7 @@ class Ring:
 
     def tour(self, by: Installed) -> Any:
         """What the program with the client of `by` is told."""
-        return json.loads(by.script("client_tour.py", self.socket).replace(str(self.lab.directory), "/ring"))
+        return json.loads(by.script("probes/client_tour.py", self.socket).replace(str(self.lab.directory), "/ring"))
 
     def answers(self, by: Installed, lines: Sequence[Line], *options: str) -> list[Ended]:
         """What totemctl of `by` does with these lines."""

@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from managed import Cluster, agreed, change, cluster_with_files
 from replicas import Replica, check_equal
 
+from managed import Cluster, agreed, change, cluster_with_files
 from totemd.client import FileEntry, blocking, open_files
 from totemd.seal.keys import KeyRing
 from totemd_lab.machines import Machine, wait_until

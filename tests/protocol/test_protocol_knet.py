@@ -7,14 +7,14 @@ from pathlib import Path
 import pytest
 from construct import ConstructError
 
-from knet_paths import cipher_with_salt
-from knet_world import CAPTURES, address, heard, make_knet
 from totemd.knet.cipher import Protection
 from totemd.knet.packets import encode_ping, encode_pong, encode_probe, encode_probe_answer
 from totemd.wire.packets import decode_packet
 from totemd_protocol import knet as definitions
 from totemd_protocol.catalogue import from_json
 from totemd_protocol.describe import describe, plain
+from worlds.knet_paths import cipher_with_salt
+from worlds.knet_world import CAPTURES, address, heard, make_knet
 
 VECTORS = Path(__file__).parents[2] / "protocol" / "vectors"
 KEYS = [path.read_bytes() for path in sorted(CAPTURES.glob("*.key"))]

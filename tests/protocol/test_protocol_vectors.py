@@ -14,10 +14,10 @@ from unittest.mock import Mock
 import pytest
 from construct import ConstructError
 
-from totemd.cli.decode import has_error
+from totemd.cli.developer.decode import has_error
 from totemd.errors import BadPacket
 from totemd.ids import RingId
-from totemd.ipc.frames import FrameDecoder, encode_frame
+from totemd.ipc.native.frames import FrameDecoder, encode_frame
 from totemd.seal import ADMITTED, Credentials, Key, Reason, Verdict
 from totemd.seal import messages as seal_messages
 from totemd.seal.datagram import HEADER_SIZE, NONCE_AT, OVERHEAD_BYTES, Header, Kind, decode_header, encode_header

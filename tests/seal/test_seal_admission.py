@@ -4,9 +4,9 @@ from collections.abc import Callable
 
 import pytest
 
-from sealed_nodes import KEY, Air, SealedNode, accept_all, pair
 from totemd.ids import NodeId
 from totemd.seal import ADMITTED, CONTROL_SIZE_MAX, Credentials, KeyRing, Reason, Verdict, new_key, refused
+from worlds.sealed_nodes import KEY, Air, SealedNode, accept_all, pair
 
 
 def refuse(*nodeids: NodeId, reason: Reason = Reason.REMOVED) -> Callable[[Credentials], Verdict]:

@@ -7,11 +7,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from sealed_nodes import CLUSTER_ID, Air, SealedNode, pair
 from totemd.seal import OVERHEAD_BYTES, SUITES, KeyRing, new_key
 from totemd.seal.datagram import HEADER_SIZE, NONCE_AT, Header, Kind, decode_header, encode_header
 from totemd.seal.suite import Suite
 from totemd.seal.window import WINDOW_SIZE, Window
+from worlds.sealed_nodes import CLUSTER_ID, Air, SealedNode, pair
 
 packets = st.binary(max_size=200)
 

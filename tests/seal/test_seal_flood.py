@@ -5,10 +5,10 @@ from random import Random
 
 import pytest
 
-from sealed_nodes import KEY, Air, SealedNode, pair
 from totemd.seal import Credentials, KeyRing, Reason, Verdict, new_key, refused
 from totemd.seal.datagram import HEADER_SIZE, PREFIX_SIZE, Header, Kind, encode_header
 from totemd.seal.peers import PEERS_MAX
+from worlds.sealed_nodes import KEY, Air, SealedNode, pair
 
 FORGERIES = 10_000
 

@@ -8,10 +8,10 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from sealed_nodes import KEY, SealedNode
 from totemd.ids import NodeId
 from totemd.seal import KeyRing, new_key
 from totemd.seal.datagram import HEADER_SIZE
+from worlds.sealed_nodes import KEY, SealedNode
 
 NODES = (1, 2, 3)
 nodeids = st.sampled_from(NODES)

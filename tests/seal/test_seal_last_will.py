@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from random import Random
 
-from sealed_nodes import KEY, Air
 from totemd.seal import KeyRing, new_key
+from worlds.sealed_nodes import KEY, Air
 
 
 def test_it_counts_once_and_nothing_of_the_session_after_it() -> None:

@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from sealed_nodes import KEY, Air, SealedNode
 from totemd.ids import NodeId
 from totemd.seal import Key, KeyRing, new_key
 from totemd.seal import suite as suite_module
+from worlds.sealed_nodes import KEY, Air, SealedNode
 
 actions = st.lists(
     st.one_of(

@@ -5,7 +5,6 @@ from contextlib import contextmanager
 
 import pytest
 
-from service_cluster import FakeHost, Recorder
 from totemd.config.model import CmapEntry, CmapType
 from totemd.errors import BadPacket, Code, ServiceError
 from totemd.ids import RingId
@@ -16,6 +15,7 @@ from totemd.totem.api import MembershipKind, RingMembership
 from totemd.totem.causes import Cause, CauseKind
 from totemd.wire import cfg as wire
 from totemd.wire.service import decode_service_header
+from worlds.service_cluster import FakeHost, Recorder
 
 REQUEST, REGARDLESS, IMMEDIATE = ShutdownKind.REQUEST, ShutdownKind.REGARDLESS, ShutdownKind.IMMEDIATE
 TIMER = "cfg.shutdown"

@@ -2,14 +2,14 @@
 
 import pytest
 
-from changes_cluster import ChangesCluster, cluster_text
-from service_cluster import FakeHost
-from totemd.cluster.nodelist_text import remove_node, set_votes
 from totemd.errors import BadPacket
 from totemd.ids import RingId
+from totemd.managed.nodelist_text import remove_node, set_votes
 from totemd.services.changes import Outcome, ReplicatedConfiguration, synchronization
 from totemd.services.changes.store import UNDER_WAY_MAX, ChangeStore
 from totemd.wire.changes import VERSION_LIMIT, ChangesFunction, State, decode_changes, encode_changes
+from worlds.changes_cluster import ChangesCluster, cluster_text
+from worlds.service_cluster import FakeHost
 
 
 class Unasked(list[tuple[bytes, str]]):

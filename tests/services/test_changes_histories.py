@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from changes_histories import CUTS, NODES, Histories
+from worlds.changes_histories import CUTS, NODES, Histories
 
 _node = st.sampled_from(NODES)
 _steps = st.integers(0, 40)

@@ -6,7 +6,7 @@ import msgpack
 from hypothesis import given
 from hypothesis import strategies as st
 
-from totemd.cluster.change import Change, HistoryEntry, entry_of
+from totemd.managed.change import Change, HistoryEntry, entry_of
 from totemd.services.changes.ledger import Accepted, History, Ledger, load
 
 CHANGES = st.builds(

@@ -2,10 +2,10 @@
 
 import pytest
 
-from changes_cluster import ChangesCluster, cluster_text
 from totemd.config.load import load
 from totemd.config.model import Configuration
 from totemd.services.changes.majorities import problem
+from worlds.changes_cluster import ChangesCluster, cluster_text
 
 
 def configuration(votes: dict[int, int], quorum: str = "", node: str = "") -> Configuration:

@@ -8,13 +8,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from service_cluster import FakeHost, Recorder, ServiceCluster
 from totemd.config.model import CmapEntry, CmapType, CmapValue
 from totemd.errors import BadPacket, Code, ServiceError
 from totemd.ids import RingId
 from totemd.services.cmap import Cmap, CmapChanged, TrackKind
 from totemd.services.cmap import service as cmap_service
 from totemd.wire import cmap as wire
+from worlds.service_cluster import FakeHost, Recorder, ServiceCluster
 
 U8, U32, U64, I8 = CmapType.U8, CmapType.U32, CmapType.U64, CmapType.I8
 STRING = CmapType.STRING

@@ -5,10 +5,10 @@ from contextlib import contextmanager
 
 import pytest
 
-from service_cluster import FakeHost, Recorder
 from totemd.config.model import CmapEntry, CmapType
 from totemd.errors import Code, ServiceError
 from totemd.services.cmap import CmapChanged, Statistics, TrackKind
+from worlds.service_cluster import FakeHost, Recorder
 
 ADD, DELETE, MODIFY = TrackKind.ADD, TrackKind.DELETE, TrackKind.MODIFY
 TIMER = "statistics"

@@ -7,7 +7,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from service_cluster import FakeHost, Recorder, ServiceCluster
 from totemd.errors import BadPacket, Code, ServiceError
 from totemd.ids import RingId
 from totemd.limits import CPG_DATA_MAX
@@ -28,6 +27,7 @@ from totemd.services.cpg import (
 from totemd.services.cpg import round as cpg_round
 from totemd.services.cpg import run as cpg_run
 from totemd.wire import cpg as wire
+from worlds.service_cluster import FakeHost, Recorder, ServiceCluster
 
 JOIN, LEAVE, NODE_DOWN, NODE_UP, PROC_DOWN = (
     CpgReason.JOIN,

@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from service_cluster import Recorder, ServiceCluster
 from totemd.errors import ServiceError
 from totemd.ids import NodeId, RingId
 from totemd.services.cpg import Cpg, CpgMembershipChanged, EndpointState, TotemMembershipChanged
+from worlds.service_cluster import Recorder, ServiceCluster
 
 SIZE = 4
 GROUPS = (b"a", b"b")

@@ -3,12 +3,12 @@
 import pytest
 from notes_service import FILE, Notes
 
-from node_world import World
 from totemd import services
 from totemd.errors import BadPacket
 from totemd.limits import STATE_FILE_BYTES_MAX
 from totemd.services.transfer import Transfer
 from totemd.wire.transfer import Piece, encode_piece
+from worlds.node_world import World
 
 
 @pytest.fixture(autouse=True)

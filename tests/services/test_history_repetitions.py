@@ -1,7 +1,7 @@
 """What comes and goes all night does not push everything else out of the history."""
 
-from service_cluster import FakeHost
 from totemd.services.history.repetitions import AGAIN_S, FIRST, KNOWN_MAX, Repetitions
+from worlds.service_cluster import FakeHost
 
 
 def test_the_first_times_are_noted_and_then_the_latest_state():

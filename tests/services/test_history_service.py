@@ -5,12 +5,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from histories import Histories
 from totemd.errors import BadPacket
 from totemd.limits import HISTORY_BYTES_PER_NODE_MAX, HISTORY_EVENT_BYTES_MAX
 from totemd.services.history.event import EventKind, decode_event
 from totemd.services.history.exchange import Function
 from totemd.services.history.service import others_file, own_file
+from worlds.histories import Histories
 
 NODES = (1, 2, 3, 4)
 HEADER = bytes(16)

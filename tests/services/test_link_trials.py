@@ -5,8 +5,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from totemd.cluster.link_trial import Heard, Trial
 from totemd.errors import BadPacket
+from totemd.managed.link_trial import Heard, Trial
 from totemd.services.link_trials import Function, LinkTrials
 from totemd.wire.service import SERVICE_HEADER_SIZE
 

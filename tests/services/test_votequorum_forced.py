@@ -9,7 +9,7 @@ from totemd.errors import Code, ServiceError
 from totemd.services.votequorum.forced import FORCED_S_MAX, TIMER, Forced
 from totemd.services.votequorum.service import decode_ev_tracking
 from totemd.wire.votequorum import RECONFIGURE_EXPECTED_VOTES, RECONFIGURE_FORCED, Reconfigure, encode_reconfigure
-from voting_cluster import VotingCluster
+from worlds.voting_cluster import VotingCluster
 
 pytestmark = pytest.mark.slow
 

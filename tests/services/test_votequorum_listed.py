@@ -10,7 +10,7 @@ from totemd.config.model import QuorumSettings
 from totemd.errors import Code, ServiceError
 from totemd.services.quorum import QuorumNotification
 from totemd.wire.votequorum import FUNCTION_NODEINFO, NodeInfo, encode_nodeinfo
-from voting_cluster import VotingCluster
+from worlds.voting_cluster import VotingCluster
 
 
 def put_in_force(cluster: VotingCluster, votes: dict[int, int]) -> None:

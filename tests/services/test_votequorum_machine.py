@@ -11,7 +11,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from totemd.config.model import QuorumSettings
 from totemd.ids import NodeId
-from voting_cluster import VotingCluster
+from worlds.voting_cluster import VotingCluster
 
 pytestmark = pytest.mark.slow
 

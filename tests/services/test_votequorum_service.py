@@ -8,7 +8,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from service_cluster import FakeHost, Recorder
 from totemd.config.model import CmapEntry, CmapType, QuorumSettings, TieBreaker
 from totemd.errors import BadPacket, Code, ServiceError
 from totemd.ids import RingId
@@ -40,7 +39,8 @@ from totemd.wire.votequorum import (
     encode_qdevice_reg,
     encode_reconfigure,
 )
-from voting_cluster import VotingCluster
+from worlds.service_cluster import FakeHost, Recorder
+from worlds.voting_cluster import VotingCluster
 
 MEMBER, DEAD, LEAVING = VoterState.MEMBER, VoterState.DEAD, VoterState.LEAVING
 WINDOW = "votequorum.window"

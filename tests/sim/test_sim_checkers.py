@@ -12,7 +12,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ordered_cluster import OrderedCluster
 from totemd.ids import RingId
 from totemd.sim.checkers import ALL, FINDINGS_MAX, check_all
 from totemd.sim.checkers.chronicle import Span, read
@@ -41,6 +40,7 @@ from totemd.sim.history import (
     Watched,
 )
 from totemd.totem.api import MembershipKind
+from worlds.ordered_cluster import OrderedCluster
 
 LIMITS = Limits()
 REGULAR, TRANSITIONAL = MembershipKind.REGULAR, MembershipKind.TRANSITIONAL

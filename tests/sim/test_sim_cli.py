@@ -12,8 +12,8 @@ from pathlib import Path
 import psutil
 import pytest
 
-from totemd.cli import simulate
 from totemd.cli.ctl import main
+from totemd.cli.developer import simulate
 from totemd.sim.network import Network
 from totemd_lab.places import PYTHON
 
@@ -93,7 +93,7 @@ def test_a_violation_is_reported_shrunk_and_replayed(
 ) -> None:
     monkeypatch.setattr("totemd.sim.run.SETTLE_TOKENS", 2)
     monkeypatch.setattr(Network, "calm", lambda network: None)
-    monkeypatch.setattr("totemd.sim.shrink.RUNS_MAX", 60)
+    monkeypatch.setattr("totemd.sim.schedules.shrink.RUNS_MAX", 60)
     path = tmp_path / "small.txt"
     arguments = ["simulate", "--seeds", "40", "--nodes", "3", "--faults", "partitions", "--jobs", "1"]
     assert main([*arguments, "--save", str(path)]) == 1

@@ -7,10 +7,10 @@ from random import Random
 
 import pytest
 
-from totemd.sim.faults import PRESETS
 from totemd.sim.history import QuorumChanged, Started
 from totemd.sim.run import run_seed, settle_bound_s
-from totemd.sim.schedule import Action, NetworkPath, Schedule
+from totemd.sim.schedules.faults import PRESETS
+from totemd.sim.schedules.schedule import Action, NetworkPath, Schedule
 
 GAPS_S = (0.0, 0.05, 1.0, 60.0, 600.0)
 """The longest gap of a run is one of these."""

@@ -11,14 +11,14 @@ from pathlib import Path
 import msgpack
 import pytest
 
-from totemd.sim.faults import PRESETS
 from totemd.sim.run import run_seed
+from totemd.sim.schedules.faults import PRESETS
 from totemd.sim.trace import Trace
 
 ROOT = Path(__file__).parents[2]
 SEEDS = (3, 11, 12)
 PROGRAM = f"""
-from totemd.sim.faults import PRESETS
+from totemd.sim.schedules.faults import PRESETS
 from totemd.sim.run import run_seed
 from totemd.sim.trace import Trace
 for seed in {SEEDS}:

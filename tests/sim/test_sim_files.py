@@ -3,9 +3,9 @@
 import pytest
 
 from totemd.sim import run
-from totemd.sim.faults import preset
 from totemd.sim.run import run_seed, settle_bound_s
-from totemd.sim.schedule import decode_schedule
+from totemd.sim.schedules.faults import preset
+from totemd.sim.schedules.schedule import decode_schedule
 from totemd.sim.world import World
 
 

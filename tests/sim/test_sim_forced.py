@@ -6,10 +6,10 @@ from random import Random
 import pytest
 
 from totemd.services.votequorum import forced
-from totemd.sim.faults import PRESETS
-from totemd.sim.generate import generate
 from totemd.sim.run import Outcome, run_seed
-from totemd.sim.schedule import Action, Schedule
+from totemd.sim.schedules.faults import PRESETS
+from totemd.sim.schedules.generate import generate
+from totemd.sim.schedules.schedule import Action, Schedule
 
 
 def with_force(seed: int, preset: str, *, yes: bool) -> Schedule:

@@ -2,10 +2,10 @@
 
 import pytest
 
-from totemd.sim.faults import PRESETS
-from totemd.sim.generate import generate
 from totemd.sim.run import run_seed
-from totemd.sim.schedule import decode_schedule, encode_schedule
+from totemd.sim.schedules.faults import PRESETS
+from totemd.sim.schedules.generate import generate
+from totemd.sim.schedules.schedule import decode_schedule, encode_schedule
 
 
 @pytest.mark.parametrize("seed", range(12))

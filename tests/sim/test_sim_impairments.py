@@ -6,12 +6,12 @@ import pytest
 
 from totemd.cli.ctl import main
 from totemd.errors import OperatorError
-from totemd.sim.faults import PRESETS, preset
-from totemd.sim.generate import generate
 from totemd.sim.impairments import IMPAIRMENT_ACTIONS, Impairments
 from totemd.sim.run import limits_of
-from totemd.sim.schedule import decode_schedule
-from totemd.sim.timeouts import timeouts_of
+from totemd.sim.schedules.faults import PRESETS, preset
+from totemd.sim.schedules.generate import generate
+from totemd.sim.schedules.schedule import decode_schedule
+from totemd.sim.schedules.timeouts import timeouts_of
 from totemd.sim.world import World
 
 

@@ -12,13 +12,13 @@ from hypothesis import strategies as st
 from totemd.errors import ConfigError
 from totemd.ids import RingId
 from totemd.sim.checkers import ALL, check
-from totemd.sim.faults import PRESETS
-from totemd.sim.generate import generate
 from totemd.sim.history import Configured, Event, History, Limits, LinksChanged, Started
 from totemd.sim.links import PROTECTIONS
 from totemd.sim.run import Outcome, run_seed
-from totemd.sim.schedule import LINK_VERBS, Schedule, decode_schedule, encode_schedule
-from totemd.sim.shrink import without_link, without_node
+from totemd.sim.schedules.faults import PRESETS
+from totemd.sim.schedules.generate import generate
+from totemd.sim.schedules.schedule import LINK_VERBS, Schedule, decode_schedule, encode_schedule
+from totemd.sim.schedules.shrink import without_link, without_node
 from totemd.sim.trace import Trace
 from totemd.sim.world import World
 from totemd.totem.api import MembershipKind

@@ -2,8 +2,8 @@
 
 import pytest
 
-from totemd.sim.faults import preset
 from totemd.sim.run import run_seed
+from totemd.sim.schedules.faults import preset
 
 SEEDS = {
     "sick": (0, 1, 4, 5),

@@ -4,8 +4,8 @@ import pytest
 
 from totemd.errors import OperatorError
 from totemd.sim import verbs
-from totemd.sim.faults import preset
 from totemd.sim.run import run_seed
+from totemd.sim.schedules.faults import preset
 from totemd.totem.core import State
 
 

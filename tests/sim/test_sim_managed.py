@@ -11,10 +11,10 @@ import pytest
 
 from totemd.errors import ServiceError
 from totemd.sim.checkers import check_all
-from totemd.sim.faults import PRESETS
 from totemd.sim.history import ChangeAnswered, End, Ended, Limits, QuorumChanged, VersionInForce
 from totemd.sim.run import Outcome, quorum_gives_up, run_seed, settle_bound_s
-from totemd.sim.schedule import decode_schedule
+from totemd.sim.schedules.faults import PRESETS
+from totemd.sim.schedules.schedule import decode_schedule
 from totemd.sim.world import World
 
 MANAGED = PRESETS["managed"]

@@ -5,13 +5,13 @@ from itertools import pairwise
 import pytest
 
 from totemd.config.model import TieBreaker
-from totemd.node.nodelists import Nodelists
+from totemd.node.nodelist.in_force import Nodelists
 from totemd.services.votequorum.electorate import Electorate
 from totemd.sim.checkers import check_all
-from totemd.sim.faults import PRESETS
 from totemd.sim.history import Delivered, Limits
 from totemd.sim.run import run_seed, settle_bound_s
-from totemd.sim.schedule import decode_schedule
+from totemd.sim.schedules.faults import PRESETS
+from totemd.sim.schedules.schedule import decode_schedule
 from totemd.sim.world import World
 
 HEAD = "seed 1\ntotem token 300\ntotem token_coefficient 0\n"

@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from totemd.sim.faults import PRESETS
-from totemd.sim.generate import generate
 from totemd.sim.history import Accepted, Delivered, Ended, GroupChanged
 from totemd.sim.run import Outcome, run_seed
-from totemd.sim.schedule import decode_schedule
+from totemd.sim.schedules.faults import PRESETS
+from totemd.sim.schedules.generate import generate
+from totemd.sim.schedules.schedule import decode_schedule
 
 PROGRAMS = PRESETS["programs"]
 

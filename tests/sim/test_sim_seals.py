@@ -9,10 +9,10 @@ import pytest
 from totemd.seal.seal import Seal
 from totemd.seal.window import Window
 from totemd.sim.attacks import ATTACKS
-from totemd.sim.faults import PRESETS
-from totemd.sim.generate import generate
 from totemd.sim.run import run_seed, settle_bound_s
-from totemd.sim.schedule import Schedule, decode_schedule, encode_schedule
+from totemd.sim.schedules.faults import PRESETS
+from totemd.sim.schedules.generate import generate
+from totemd.sim.schedules.schedule import Schedule, decode_schedule, encode_schedule
 from totemd.sim.trace import Trace
 from totemd.sim.world import World
 

@@ -10,14 +10,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from totemd.errors import ConfigError, OperatorError
-from totemd.sim.faults import PRESETS, Faults, preset
-from totemd.sim.generate import generate
 from totemd.sim.history import Accepted, Calm, Configured, Delivered, End, Ended, GroupChanged, QuorumChanged, Started
 from totemd.sim.host import Host
 from totemd.sim.network import Network
 from totemd.sim.run import Outcome, run_seed
-from totemd.sim.schedule import Action, NetworkPath, Schedule, decode_schedule, encode_schedule
-from totemd.sim.shrink import shrink, without_node
+from totemd.sim.schedules.faults import PRESETS, Faults, preset
+from totemd.sim.schedules.generate import generate
+from totemd.sim.schedules.schedule import Action, NetworkPath, Schedule, decode_schedule, encode_schedule
+from totemd.sim.schedules.shrink import shrink, without_node
 from totemd.sim.world import World
 from totemd.totem.ring import Ring
 

@@ -4,7 +4,15 @@ from unittest.mock import Mock
 
 import pytest
 
-from detector_world import (
+from totemd.errors import ServiceError
+from totemd.node.node import SBD_GROUP
+from totemd.node.reporting.status import status
+from totemd.node.reporting.timeout_report import SILENCE
+from totemd.sim.history import Configured, QuorumChanged
+from totemd.sim.verbs import will
+from totemd.totem.causes import CauseKind
+from totemd.wire.packets import PacketType
+from worlds.detector_world import (
     PATIENCE_S,
     TOKEN_MS,
     announce_pause,
@@ -20,15 +28,7 @@ from detector_world import (
     stall,
     went_on_without,
 )
-from node_world import World
-from totemd.errors import ServiceError
-from totemd.node.node import SBD_GROUP
-from totemd.node.silence_report import SILENCE
-from totemd.node.status import status
-from totemd.sim.history import Configured, QuorumChanged
-from totemd.sim.verbs import will
-from totemd.totem.causes import CauseKind
-from totemd.wire.packets import PacketType
+from worlds.node_world import World
 
 pytestmark = pytest.mark.slow
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from node_world import World
 from totemd.sim.history import Accepted, Delivered
-from totemd.sim.schedule import NetworkPath
+from totemd.sim.schedules.schedule import NetworkPath
 from totemd.wire.packets import PacketType, decode_packet
+from worlds.node_world import World
 
 NODES = 5
 SLOW_TIMEOUT = (("token", "20000"), ("token_coefficient", "0"))

@@ -2,10 +2,10 @@
 
 import pytest
 
-from detector_world import cut_off, events, form_anew, formed, lost_quorum, power_off, went_on_without
 from totemd.errors import ServiceError
 from totemd.sim.history import Configured
 from totemd.totem.detector.quarantine import LONG_PROBATION_S, Reason
+from worlds.detector_world import cut_off, events, form_anew, formed, lost_quorum, power_off, went_on_without
 
 pytestmark = pytest.mark.slow
 

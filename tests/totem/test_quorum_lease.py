@@ -7,7 +7,11 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from detector_world import (
+from totemd.node.voting import BOUND_FILE, LOWER_AFTER_S
+from totemd.sim.checkers import check_all
+from totemd.sim.history import Configured, Limits
+from totemd.sim.schedules.schedule import NetworkPath
+from worlds.detector_world import (
     WAYS,
     announce_pause,
     cut_off,
@@ -21,11 +25,7 @@ from detector_world import (
     stall,
     went_on_without,
 )
-from node_world import World
-from totemd.node.voting import BOUND_FILE, LOWER_AFTER_S
-from totemd.sim.checkers import check_all
-from totemd.sim.history import Configured, Limits
-from totemd.sim.schedule import NetworkPath
+from worlds.node_world import World
 
 pytestmark = pytest.mark.slow
 

@@ -5,7 +5,6 @@ from math import inf
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from nobody import Nobody
 from totemd.config.model import TotemParameters
 from totemd.ids import NodeId
 from totemd.totem.causes import Cause, CauseKind
@@ -13,6 +12,7 @@ from totemd.totem.core import Core, State
 from totemd.totem.effects import Broadcast, RingEffect, Unicast
 from totemd.totem.membership import gather, timeouts
 from totemd.wire.packets import LEAVE_SENDER, CommitToken, Join, decode_packet
+from worlds.nobody import Nobody
 
 NODES = range(1, 7)
 PARAMETERS = TotemParameters(

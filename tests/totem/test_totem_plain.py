@@ -10,13 +10,13 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 import totemd.totem.ring
-from ring_twins import SENDS, Recorder, hand_on, state_of, twin_of
 from totemd.ids import NodeId
 from totemd.totem.core import Core
 from totemd.totem.effects import RingEffect
 from totemd.totem.ordering.plain import visit_plainly
 from totemd.totem.ordering.token import handle_token
 from totemd.wire.packets import OrfToken, decode_packet, encode_orf_token
+from worlds.ring_twins import SENDS, Recorder, hand_on, state_of, twin_of
 
 
 class Comparison:

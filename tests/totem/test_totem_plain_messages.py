@@ -10,12 +10,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import totemd.totem.ring
-from ring_twins import Recorder, hand_on, state_of, twin_of
 from totemd.ids import NodeId, RingId
 from totemd.totem.core import Core, State
 from totemd.totem.ordering.plain_messages import take_in_order
 from totemd.totem.ring import Ring
 from totemd.wire.packets import Mcast, decode_packet, encode_mcast
+from worlds.ring_twins import Recorder, hand_on, state_of, twin_of
 
 pytestmark = pytest.mark.slow
 

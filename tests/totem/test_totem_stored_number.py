@@ -3,7 +3,6 @@
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from nobody import Nobody
 from totemd.config.model import TotemParameters
 from totemd.ids import RingId
 from totemd.node.held_effects import HeldEffects
@@ -11,6 +10,7 @@ from totemd.totem.core import RING_SEQ_MARGIN, RING_SEQ_MAX, Core
 from totemd.totem.effects import PersistRingSeq, Unicast
 from totemd.totem.membership import stored_number
 from totemd.totem.membership.commit import RING_SEQ_STEP
+from worlds.nobody import Nobody
 
 
 class Numbers(RuleBasedStateMachine):

@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from nobody import Nobody
 from totemd.config.model import TotemParameters
 from totemd.totem.core import Core
 from totemd.totem.effects import Log, RingEffect
 from totemd.totem.ordering.circulation import resend_token, start_token_timers
+from worlds.nobody import Nobody
 
 
 @pytest.mark.parametrize("configured_s", [0.5, 1.0, 10.0])

@@ -1,0 +1,1 @@
+"""The commands `totemd`, `totemctl` and `totemd-files`: argument parsing, output and exit codes."""

@@ -211,7 +211,7 @@ class Commands:
         common: argparse.ArgumentParser | None = None,
     ) -> argparse.ArgumentParser:
         """`common`: the options of this one, if they are others than those of all."""
-        says_exit = target == "commands_ring:status" or "Exit status:" in epilog
+        says_exit = target == "cli.commands_ring:status" or "Exit status:" in epilog
         parser: argparse.ArgumentParser = self._commands.add_parser(
             name,
             help=brief,

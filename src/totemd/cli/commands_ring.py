@@ -23,11 +23,11 @@ from totemd.cli.command import (
 )
 from totemd.cli.command_line import EXIT_ERROR, EXIT_OK
 from totemd.cli.failure_timeout import timeout_lines
-from totemd.cli.history import with_names
+from totemd.cli.monitoring.history import with_names
 from totemd.client import blocking
-from totemd.client.detector_words import lease_text, warning_texts
 from totemd.client.errors import Refused
 from totemd.client.records import ExpectedVotes, Membership, QuorumStatus, Status, Synchronized
+from totemd.diagnosis.detector_messages import lease_text, warning_texts
 from totemd.errors import printable
 
 
@@ -198,7 +198,7 @@ def reload(arguments: Namespace) -> int:
 
 
 def decode(arguments: Namespace) -> int:
-    from totemd.cli import decode as decoder
+    from totemd.cli.developer import decode as decoder
 
     return decoder.run(
         arguments.source, as_json=arguments.json, limit=arguments.limit, keyfiles=arguments.key, out=sys.stdout
@@ -206,6 +206,6 @@ def decode(arguments: Namespace) -> int:
 
 
 def demo(arguments: Namespace) -> int:
-    from totemd.cli import demo as demonstration
+    from totemd.cli.developer import demo as demonstration
 
     return demonstration.run(as_json=arguments.json)

@@ -139,7 +139,7 @@ def build_parser(words: Collection[str] | None = None) -> Parser:
 def _add_ring_commands(commands: Commands) -> None:
     commands.add(
         "status",
-        "commands_ring:status",
+        "cli.commands_ring:status",
         "show membership, votes and quorum",
         "Show this node's ring, its votes and its members, in the layout of `corosync-quorumtool -siH`.",
         """\
@@ -159,7 +159,7 @@ example:
     )
     nodes = commands.add(
         "nodes",
-        "commands_ring:nodes",
+        "cli.commands_ring:nodes",
         "list the members by name",
         "List the members of the ring by name, in the layout of `corosync-quorumtool -l`.",
         """\
@@ -169,7 +169,7 @@ With --all (and always with --json) also nodes that are not members, with their 
     nodes.add_argument("--all", action="store_true", help="also nodes that are down, with the state of each")
     commands.add(
         "watch",
-        "watch:watch",
+        "cli.monitoring.watch:watch",
         "follow membership and quorum until Ctrl-C",
         epilog="""\
 Prints the present state, then a line for each change, with its reason:
@@ -182,7 +182,7 @@ daemon_back.""",
     )
     top = commands.add(
         "top",
-        "top:top",
+        "cli.monitoring.top:top",
         "show the whole cluster, again and again, until q",
         "Show quorum, nodes, links and traffic of the cluster as this node sees them, anew every two seconds.\n"
         "It ends with q or Ctrl-C.",
@@ -200,7 +200,7 @@ without --once one on each line; {time, error} while the daemon does not answer.
     _add_why(commands)
     expected = commands.add(
         "expected",
-        "commands_ring:expected",
+        "cli.commands_ring:expected",
         "set the expected votes of the whole cluster",
         "Set how many votes the cluster expects, on all members, until the next reconfiguration.",
         """\
@@ -213,7 +213,7 @@ example:
   totemctl expected 1        the last survivor goes on""",
     )
     expected.add_argument("votes", metavar="N", type=number(1, "number of votes"), help="votes, at least 1")
-    votes = commands.add("votes", "commands_ring:votes", "set the votes of one node")
+    votes = commands.add("votes", "cli.commands_ring:votes", "set the votes of one node")
     votes.add_argument("node", metavar="NODE", help="node id or name")
     votes.add_argument("votes", metavar="N", type=number(0, "number of votes"), help="votes, 0 or more")
 
@@ -221,7 +221,7 @@ example:
 def _add_history(commands: Commands) -> None:
     history = commands.add(
         "history",
-        "history:history",
+        "cli.monitoring.history:history",
         "list what has happened in the cluster, on all nodes",
         "List the latest events of the cluster's history. Each node notes what happens to it, and tells the others:\n"
         "any of them can tell it for all, also for one that is away now.",
@@ -271,7 +271,7 @@ examples:
 def _add_why(commands: Commands) -> None:
     why = commands.add(
         "why",
-        "why:why",
+        "cli.monitoring.why:why",
         "say what is wrong, or what has changed last, and what to do",
         "Say in one sentence what is wrong with the cluster or, if all is well, what has changed last; then what\n"
         "shows it, what cannot be known yet, and what to do. It goes by what this node sees, and by the history of\n"
@@ -286,7 +286,7 @@ if all is well, back, nothing, or the kind of the last event.""",
     add_file_options(why)
     report = commands.add(
         "report",
-        "report:report",
+        "cli.monitoring.report:report",
         "pack what a report of a fault needs into one file",
         "Write a file with what is needed to find a fault: state, counters, history, the token's last minutes, this\n"
         "node's configuration and the end of its log. Keys and tickets are left out; names and addresses are in it.",
@@ -303,10 +303,10 @@ Run it as root, or the log may be missing.""",
 def _add_cpg_commands(commands: Commands, common: argparse.ArgumentParser) -> None:
     cpg = commands.add("cpg", None, "process groups: list, join, send", "Process groups: messages in one agreed order.")
     actions = Commands(cpg, common, "actions")
-    actions.add("groups", "commands_data:cpg_groups", "list all groups and their members")
+    actions.add("groups", "cli.commands_data:cpg_groups", "list all groups and their members")
     join = actions.add(
         "join",
-        "commands_data:cpg_join",
+        "cli.commands_data:cpg_join",
         "join a group and print what is delivered, until Ctrl-C",
         epilog=r"""
 Bytes that are no printable UTF-8 are shown as \xNN.
@@ -319,7 +319,7 @@ example (on two nodes):
     join.add_argument("--count", metavar="N", type=number(1, "count"), help="end after N messages")
     send = actions.add(
         "send",
-        "commands_data:cpg_send",
+        "cli.commands_data:cpg_send",
         "send one message to all members of a group",
         "Join the group, send one message, wait until it has come back in its place in the total order, and leave.",
     )
@@ -334,11 +334,11 @@ def _add_cmap_commands(commands: Commands, common: argparse.ArgumentParser) -> N
         "cmap", None, "configuration map: get, set, delete, list, track", "The configuration map of this node's daemon."
     )
     actions = Commands(cmap, common, "actions")
-    get = actions.add("get", "commands_data:cmap_get", "print one key")
+    get = actions.add("get", "cli.commands_data:cmap_get", "print one key")
     get.add_argument("key", metavar="KEY")
     set_ = actions.add(
         "set",
-        "commands_data:cmap_set",
+        "cli.commands_data:cmap_set",
         "set one key, on this node",
         epilog="""\
 Without --type the key keeps its type; a new key becomes a string. Numbers may be written 0x10, binary values are
@@ -351,11 +351,11 @@ example:
     set_.add_argument("value", metavar="VALUE")
     types = ("i8", "u8", "i16", "u16", "i32", "u32", "i64", "u64", "flt", "dbl", "str", "bin")
     set_.add_argument("--type", choices=types, metavar="TYPE", help=f"one of {' '.join(types)}")
-    delete = actions.add("delete", "commands_data:cmap_delete", "delete one key, on this node")
+    delete = actions.add("delete", "cli.commands_data:cmap_delete", "delete one key, on this node")
     delete.add_argument("key", metavar="KEY")
-    list_ = actions.add("list", "commands_data:cmap_list", "print all keys, or those that begin with a prefix")
+    list_ = actions.add("list", "cli.commands_data:cmap_list", "print all keys, or those that begin with a prefix")
     list_.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
-    track = actions.add("track", "commands_data:cmap_track", "follow changes until Ctrl-C")
+    track = actions.add("track", "cli.commands_data:cmap_track", "follow changes until Ctrl-C")
     track.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
     track.add_argument("--exact", action="store_true", help="PREFIX is one whole key")
     for reading in (get, list_, track):
@@ -367,7 +367,7 @@ example:
 def _add_daemon_commands(commands: Commands) -> None:
     stats = commands.add(
         "stats",
-        "stats:stats",
+        "cli.monitoring.stats:stats",
         "print the daemon's counters",
         "Print what the daemon has counted since its start, and what it measures.",
         """\
@@ -383,7 +383,7 @@ example:
     form.add_argument("--textfile", metavar="FILE", help="the same, into a file that is replaced as a whole")
     kill = commands.add(
         "kill",
-        "commands_ring:kill",
+        "cli.commands_ring:kill",
         "have a member's daemon end at once",
         "Tell a member's daemon, through the ring, to end itself, and wait until it has left. Nothing is asked.",
     )
@@ -392,14 +392,14 @@ example:
     kill.add_argument("--wait", metavar="SECONDS", type=seconds, default=10.0, help="for its leaving (default: 10)")
     shutdown = commands.add(
         "shutdown",
-        "commands_ring:shutdown",
+        "cli.commands_ring:shutdown",
         "have this node leave the ring and its daemon end",
         "Leave the ring cleanly and end this node's daemon. Nothing is asked; the others go on without it at once.",
     )
     shutdown.add_argument("--wait", metavar="SECONDS", type=seconds, default=10.0, help="for its end (default: 10)")
     pause = commands.add(
         "pause",
-        "commands_ring:pause",
+        "cli.commands_ring:pause",
         "have the others wait for this machine while it is saved or moved",
         "Tell the other members that this machine is about to stand still: for a snapshot, say, or because its host\n"
         "moves it. It returns when all of them know. As long as the machine stands still, so do all messages.",
@@ -413,7 +413,7 @@ example:
     pause.add_argument("seconds", metavar="SECONDS", type=number(1, "time", 60), help="for how long at most: 1 to 60")
     reload = commands.add(
         "reload",
-        "commands_ring:reload",
+        "cli.commands_ring:reload",
         "have all nodes read their configuration file again",
         "Have all nodes read their configuration file again, each its own. Says what waits for a restart, and which\n"
         "nodes did not take their file.",
@@ -426,7 +426,7 @@ Ctrl-C.""",
     reload.add_argument("--local", action="store_true", help="this node only, as systemctl reload does")
     replace = commands.add(
         "replace-corosync",
-        "replace_corosync:replace_corosync",
+        "cli.replace_corosync:replace_corosync",
         "run totemd as corosync.service, for pacemaker, pcs and crmsh",
         """\
 Put totemd in corosync's place on this machine: from then on corosync.service is totemd, whoever starts, stops, enables
@@ -474,7 +474,7 @@ def _add_files_commands(commands: Commands, *, fill: bool) -> None:
     )
     lock = commands.add(
         "lock",
-        "files.lock:lock",
+        "cli.files.lock:lock",
         "run a command while this node alone has a lock",
         "Have a lock that one program in the cluster has at a time, run a command, and give the lock back.\n"
         "Should it be lost, as the cluster has no quorum here for too long, the command is ended before another node\n"
@@ -501,7 +501,7 @@ def _add_web_commands(commands: Commands, *, fill: bool) -> None:
 The page only looks. totemd-web.service serves it: systemctl enable --now totemd-web""",
     )
     if fill:
-        from totemd.cli.web.parsers import add_commands
+        from totemd.web.parsers import add_commands
 
         add_commands(Commands(web, common_options(default=False), "actions"))
 
@@ -516,7 +516,7 @@ def _add_alerts(commands: Commands, common: argparse.ArgumentParser, *, fill: bo
         ALERTS_EPILOG,
     )
     if fill:
-        from totemd.cli.alerts.parsers import add_alerts
+        from totemd.alerts.parsers import add_alerts
 
         add_alerts(alerts, common)
 
@@ -524,7 +524,7 @@ def _add_alerts(commands: Commands, common: argparse.ArgumentParser, *, fill: bo
 def _add_offline_commands(commands: Commands) -> None:
     decode = commands.add(
         "decode",
-        "commands_ring:decode",
+        "cli.commands_ring:decode",
         "print captured packets, one by one",
         "Print the packets of a capture file (pcap), or one packet given in hexadecimal. Needs no daemon.\n"
         "What transport knet has encrypted needs the ring's key file; cipher and hash are found out.",
@@ -541,7 +541,7 @@ examples:
     )
     commands.add(
         "demo",
-        "commands_ring:demo",
+        "cli.commands_ring:demo",
         "start three daemons here and show what they do",
         "A cluster of three on this machine: one order of messages, a crash, lost quorum, healing. Needs neither root "
         "nor a running daemon, takes less than a minute, and leaves nothing behind.",
@@ -552,7 +552,7 @@ examples:
 def _add_simulate(commands: Commands) -> None:
     simulate = commands.add(
         "simulate",
-        "simulate:simulate",
+        "cli.developer.simulate:simulate",
         "play simulated clusters with faults, and check what is promised",
         "Play clusters of whole nodes in a virtual world, one for each seed: production code, virtual time, a network "
         "that\nloses and delays, crashes, partitions, pauses. Every run is checked against the promises of the "
@@ -634,7 +634,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         arguments = build_parser(words).parse_args(words)
         as_json = arguments.json
         module, function = arguments.target.split(":")
-        status: int = getattr(import_module(f"totemd.cli.{module}"), function)(arguments)
+        status: int = getattr(import_module(f"totemd.{module}"), function)(arguments)
         sys.stdout.flush()
         return status
     except TotemdError as error:

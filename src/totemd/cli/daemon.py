@@ -15,14 +15,14 @@ from totemd.cli.machine_configuration import DEFAULT_FILE, FIRST_STEPS, read_con
 from totemd.config import Configuration
 from totemd.config.document import Document
 from totemd.errors import AddressAway, ConfigError, MachineError, OperatorError
-from totemd.shell.core_files import keep_memory_secret, tell_where_it_ended
+from totemd.host.core_files import keep_memory_secret, tell_where_it_ended
 
 if TYPE_CHECKING:
-    from totemd.cluster.change import Change
     from totemd.config.model import LoggingSettings
-    from totemd.shell.daemon import Daemon
-    from totemd.shell.last_will import Keeper
-    from totemd.shell.managed import Managed
+    from totemd.daemon.last_will import Keeper
+    from totemd.daemon.main import Daemon
+    from totemd.daemon.managed.tasks import Managed
+    from totemd.managed.change import Change
 
 DEFAULT_STATE_DIR: Final = "/var/lib/totemd"
 DEFAULT_RUN_DIR: Final = "/run/totemd"
@@ -102,7 +102,7 @@ def _run(options: argparse.Namespace) -> int:
         # Before anything imports trio.
         defer("ssl", "hmac")
         served = -1
-        from totemd.shell.last_will import Keeper
+        from totemd.daemon.last_will import Keeper
 
         keeper = Keeper()
         while True:
@@ -171,8 +171,8 @@ def protection(configuration: Configuration) -> str:
 def _in_force_at_home(options: argparse.Namespace) -> "tuple[Configuration, Change | None]":
     """The same as `_in_force`, once this machine has its node's address: a daemon that is started with its machine may
     be there first."""
-    from totemd.shell.address_wait import once_at_home
-    from totemd.shell.addresses import may_bind
+    from totemd.host.address_wait import once_at_home
+    from totemd.host.addresses import may_bind
 
     def find() -> "tuple[str, tuple[Configuration, Change | None]]":
         found = _in_force(options)
@@ -227,7 +227,7 @@ def _in_force(options: argparse.Namespace) -> "tuple[Configuration, Change | Non
 
 def _check_belongs(committed: "Change", state_dir: Path) -> None:
     """Removed if the nodelist in force has another machine in each place."""
-    from totemd.shell.node_files import load_identity
+    from totemd.daemon.managed.node_files import load_identity
 
     identity = load_identity(state_dir)
     document = Document(committed.text, "configuration")
@@ -252,7 +252,7 @@ def _committed(state_dir: Path) -> "Change | None":
     # Looked for by hand: most of what reads it is of no use elsewhere, and would be imported for nothing.
     if not (state_dir / "changes" / "committed").exists():
         return None
-    from totemd.shell.configuration_files import committed_change
+    from totemd.daemon.managed.configuration_files import committed_change
 
     return committed_change(state_dir)
 
@@ -262,7 +262,7 @@ def _check_version(configuration: Configuration, options: argparse.Namespace) ->
     committed = _committed(_state_dir(options, configuration))
     if committed is None:
         return []
-    from totemd.cluster.text import digest
+    from totemd.managed.text import digest
 
     if digest(read_text(Path(options.config))) == digest(committed.text):
         return []
@@ -301,12 +301,12 @@ def _parser() -> argparse.ArgumentParser:
 def check_key(configuration: Configuration) -> list[str]:
     """What is doubtful about the key file of the ring. ConfigError or MachineError if it cannot be used."""
     if configuration.transport.knet is not None:
-        from totemd.shell.knet import with_key
+        from totemd.daemon.net.knet import with_key
 
         with_key(configuration)
     if configuration.seal is None:
         return []
-    from totemd.shell.sealing import read_keys
+    from totemd.daemon.net.encryption import read_keys
 
     _, warning = read_keys(Path(configuration.seal.keyfile))
     return [] if warning is None else [warning]
@@ -316,8 +316,8 @@ def _serve(
     configuration: Configuration, committed: "Change | None", options: argparse.Namespace, keeper: "Keeper"
 ) -> int:
     from totemd.cli.running import run
-    from totemd.shell.daemon import Daemon
-    from totemd.shell.logs import Logger
+    from totemd.daemon.main import Daemon
+    from totemd.host.logs import Logger
 
     state_dir = _state_dir(options, configuration)
     signal.signal(signal.SIGPIPE, signal.SIG_IGN)
@@ -376,7 +376,7 @@ def _log_settings(configuration: Configuration, state_dir: Path) -> "LoggingSett
     """Where lines go; in a managed cluster only where this machine lets it write. MachineError."""
     if configuration.cluster_id is None:
         return configuration.logging
-    from totemd.shell.places import Places
+    from totemd.daemon.managed.path_allowlist import Places
 
     return Places(state_dir).permitted(configuration.logging)
 
@@ -388,8 +388,8 @@ def _managed(
     state_dir: Path,
     read: Callable[[str], Configuration],
 ) -> "Managed":
+    from totemd.daemon.managed.tasks import Managed
     from totemd.services.changes.listed import lists_node
-    from totemd.shell.managed import Managed
 
     def parse(text: str) -> Configuration | None:
         return read(text) if lists_node(text, configuration.local.nodeid) else None

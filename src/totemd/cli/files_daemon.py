@@ -16,7 +16,7 @@ from totemd.cli.files.paths import MOUNTPOINT
 from totemd.errors import MachineError, OperatorError
 
 if TYPE_CHECKING:
-    from totemd.filestore.store import FileStore
+    from totemd.files.store.store import FileStore
 
 STATE: Final = "/var/lib/totemd-files"
 RUN: Final = "/run/totemd-files"
@@ -150,12 +150,12 @@ def main() -> int:
 def _serve(arguments: argparse.Namespace) -> int:
     import trio
 
-    from totemd.filestore.disk import REPLACED_BYTES, Disk
-    from totemd.filestore.server import Server
-    from totemd.filestore.store import FileStore
-    from totemd.shell.allocator import keep_memory, reserve_huge_pages
-    from totemd.shell.core_files import keep_memory_secret, tell_where_it_ended
-    from totemd.shell.service_manager import keep_informed, notify_service_manager
+    from totemd.files.store.disk import REPLACED_BYTES, Disk
+    from totemd.files.store.server import Server
+    from totemd.files.store.store import FileStore
+    from totemd.host.allocator import keep_memory, reserve_huge_pages
+    from totemd.host.core_files import keep_memory_secret, tell_where_it_ended
+    from totemd.host.service_manager import keep_informed, notify_service_manager
 
     keep_memory_secret()
     tell_where_it_ended()
@@ -189,7 +189,7 @@ def _serve(arguments: argparse.Namespace) -> int:
 
 def _summary(store: "FileStore") -> str:
     """For `systemctl status`."""
-    from totemd.files.round import REASONS
+    from totemd.files.core.round import REASONS
 
     reason = "apart" if store.replica is None else store.replica.reason
     state = store.state
@@ -198,10 +198,10 @@ def _summary(store: "FileStore") -> str:
 
 def _mount(arguments: argparse.Namespace) -> int:
     from totemd.client.files import DEFAULT_SOCKET, SOCKET_VARIABLE
-    from totemd.filestore import mount
+    from totemd.files.mount import process as mount
 
     def ready() -> None:
-        from totemd.shell.service_manager import notify_service_manager
+        from totemd.host.service_manager import notify_service_manager
 
         notify_service_manager("READY=1")
 
@@ -211,7 +211,7 @@ def _mount(arguments: argparse.Namespace) -> int:
 
 
 def _guard(arguments: argparse.Namespace) -> int:
-    from totemd.filestore import mountpoint
+    from totemd.files.mount import mountpoint
 
     if arguments.undo:
         mountpoint.remove_guard(arguments.directory.absolute())

@@ -9,8 +9,8 @@ from totemd.cli.command import CommandError, connect
 from totemd.cli.command_line import interrupted_status, tell_failure
 from totemd.client.config_records import ConfigurationVersion
 from totemd.client.errors import ConnectionLost
-from totemd.cluster.nodelist_text import leaving_nodes
 from totemd.errors import TotemdError, printable
+from totemd.managed.nodelist_text import leaving_nodes
 
 HISTORY: Final = "totemctl cluster config history tells what became of it"
 

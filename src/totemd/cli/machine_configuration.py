@@ -53,7 +53,7 @@ def read_configuration(
         raise MachineError(
             f"cannot read the configuration {path}: {error.strerror}; choose one with -c FILE{steps}"
         ) from error
-    from totemd.shell.addresses import machine_addresses
+    from totemd.host.addresses import machine_addresses
 
     configuration = load(
         text,
@@ -82,7 +82,7 @@ def read_configuration(
 def _with_zones_checked(configuration: Configuration, *, running: bool) -> Configuration:
     """Add warnings about this node's link-local addresses. AddressAway: a node that is not `running` has none of its
     addresses, because each zone names an interface that lacks the address."""
-    from totemd.shell.addresses import interfaces_with
+    from totemd.host.addresses import interfaces_with
 
     local, lines = configuration.local, dict(configuration.lines)
     warnings, misplaced = [], []

@@ -25,8 +25,8 @@ from totemd.cli.service_units import (
     replaces_corosync,
     systemctl,
 )
+from totemd.daemon.managed.node_files import PUBLIC, write_file
 from totemd.errors import MachineError, OperatorError
-from totemd.shell.node_files import PUBLIC, write_file
 
 _AT_REST: Final = ("inactive", "failed")
 

@@ -15,7 +15,7 @@ from totemd.client.errors import ConnectionLost, CutOff, ProtocolError, Refused,
 from totemd.client.records import Welcome, decode_event, decode_welcome
 from totemd.client.requests import Request
 from totemd.errors import BadFrame
-from totemd.ipc.frames import REPLY_BOUNDS, FrameDecoder, encode_frame
+from totemd.ipc.native.frames import REPLY_BOUNDS, FrameDecoder, encode_frame
 from totemd.limits import CLIENT_BACKLOG_BYTES_MAX, FRAME_SIZE_MAX
 from totemd.record import record
 

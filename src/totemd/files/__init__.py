@@ -1,4 +1,5 @@
-"""The cluster's files: a small tree that is the same on every node, kept by copies that agree on each change.
+"""The replicated file system.
 
-Nothing here does IO or has a clock: `totemd.filestore` puts a disk, the daemon's process groups and programs around it.
+`core` is the replication protocol, without IO. `store` is the process that keeps a replica on disk and serves clients.
+`mount` is the FUSE file system, a client of the store.
 """

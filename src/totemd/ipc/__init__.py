@@ -1,1 +1,1 @@
-"""The server side of the native socket, without sockets: frames, sessions and the requests they serve."""
+"""The server side of the local client protocols, without IO: `native` for totemd's socket, `libqb` for corosync's."""

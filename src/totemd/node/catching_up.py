@@ -6,11 +6,11 @@ seal: this node's configuration is the older one -> CatchUp asks a member -> Rep
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from totemd.cluster.catchup import CatchUp
-from totemd.cluster.handover import Handover
-from totemd.cluster.identity import Identity
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
+from totemd.managed.catchup import CatchUp
+from totemd.managed.handover import Handover
+from totemd.managed.identity import Identity
 from totemd.seal import Credentials, Reason, Verdict
 from totemd.services.changes.api import Outcome
 

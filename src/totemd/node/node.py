@@ -21,36 +21,36 @@ from totemd.errors import BadPacket
 from totemd.groups.api import QueueLevel
 from totemd.groups.layer import Groups
 from totemd.ids import NodeId, RingId
-from totemd.ipc.access import AccessPolicy
-from totemd.ipc.ports import Credentials, Synchronized
-from totemd.ipc.services import Services
-from totemd.ipc.session import Session
+from totemd.ipc.libqb.sessions import QbSessions
+from totemd.ipc.native.access import AccessPolicy
+from totemd.ipc.native.ports import Credentials, Synchronized
+from totemd.ipc.native.services import Services
+from totemd.ipc.native.session import Session
 from totemd.limits import SERVICE_ID_MAX
-from totemd.node import metrics, status
-from totemd.node.alike import Alike
-from totemd.node.arrival import arrange
-from totemd.node.beats import Beats
 from totemd.node.effects import NodeEffect, UseNodelist
-from totemd.node.ending import Ending
-from totemd.node.envelope import Datagram, Envelope, Plain, Sender
+from totemd.node.fast_path import Alike
 from totemd.node.files import Files, Load
-from totemd.node.gate import KEPT_OUT, Gate
 from totemd.node.host import ServiceHost
-from totemd.node.kept_out import KeptOut
 from totemd.node.keys import Traffic, publish_knet_defaults, publish_services
-from totemd.node.nodelists import Nodelists
+from totemd.node.links.arrival import arrange
+from totemd.node.links.envelope import Datagram, Envelope, Plain, Sender
+from totemd.node.links.gate import KEPT_OUT, Gate
+from totemd.node.links.mtu_exclusion import KeptOut
+from totemd.node.links.reachability import Beats
+from totemd.node.links.unlisted_peers import UnlistedPeers
+from totemd.node.nodelist.in_force import Nodelists
 from totemd.node.presence import Presence
-from totemd.node.processor_report import Processor
 from totemd.node.reload import ReloadDone, Reloads
+from totemd.node.reporting import metrics, status
+from totemd.node.reporting.cpu_report import Processor
+from totemd.node.reporting.statistics import add_sources
 from totemd.node.settings import LiveSettings
-from totemd.node.statistics import add_sources
+from totemd.node.shutdown import Ending
 from totemd.node.sync_watchdog import SyncWatchdog
 from totemd.node.timers import Timers
-from totemd.node.unlisted_peers import UnlistedPeers
+from totemd.node.unicast import Whispers
 from totemd.node.upcalls import Upcalls
 from totemd.node.voting import NodeVoting
-from totemd.node.whispers import Whispers
-from totemd.qb.sessions import QbSessions
 from totemd.services import FURTHER_SERVICES
 from totemd.services.base import Listener, Service, ServiceId
 from totemd.services.cfg import Cfg
@@ -77,11 +77,11 @@ from totemd.wire.packets import FEATURE_AT_ONCE, FEATURE_GAPS, Join
 from totemd.wire.service import decode_service_header
 
 if TYPE_CHECKING:
-    from totemd.node.knet_links import KnetLinks, KnetMaker
-    from totemd.node.networks import Networks
+    from totemd.node.links.encryption import Sealing, SealMaker
+    from totemd.node.links.knet_links import KnetLinks, KnetMaker
+    from totemd.node.links.networks import Networks
     from totemd.node.replication import OpenBox
-    from totemd.node.reporter import Reporter
-    from totemd.node.sealing import Sealing, SealMaker
+    from totemd.node.reporting.reporter import Reporter
     from totemd.services.changes.service import ReplicatedConfiguration
     from totemd.services.link_trials import LinkTrials
 
@@ -178,7 +178,7 @@ class Node:
         self._make_services(stored_changes, open_box)
         if boot is not None:
             # Imported here: simulated clusters mostly have none.
-            from totemd.node import reporter
+            from totemd.node.reporting import reporter
 
             self.reporter = reporter.Reporter(self, boot)
         self.sync = SyncEngine(
@@ -209,14 +209,14 @@ class Node:
         """The same, in a sealed ring."""
         if seal is not None:
             # Imported here: an open ring has no use for it.
-            from totemd.node import sealing
+            from totemd.node.links import encryption as sealing
 
             self.envelope = self.sealing = sealing.Sealing(self, seal)
         self.knet: KnetLinks | None = None
         """The same, in a ring on knet."""
         self.network: Network = OneLink(self)
         if knet is not None:
-            from totemd.node import knet_links, knet_network
+            from totemd.node.links import knet_links, knet_network
 
             self.envelope = self.knet = knet_links.KnetLinks(self, knet)
             self.network = knet_network.KnetNetwork(self, self.knet.knet)

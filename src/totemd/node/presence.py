@@ -6,7 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from totemd.ids import NodeId
-from totemd.ipc.access import FILES, LOCKS
+from totemd.ipc.native.access import FILES, LOCKS
 from totemd.services.cpg.events import CpgMember
 from totemd.services.votequorum.electorate import configured_device_votes
 from totemd.totem.core import State

@@ -6,11 +6,11 @@ In the daemon a version that is in force has been applied as a reload is, but at
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
-from totemd.cluster.change import Change
-from totemd.cluster.text import digest
 from totemd.config.model import Configuration
 from totemd.config.reload import compare
 from totemd.errors import BadPacket, OperatorError
+from totemd.managed.change import Change
+from totemd.managed.text import digest
 from totemd.node.effects import CheckConfiguration, StoreChange, WriteConfiguration
 from totemd.node.host import ServiceHost
 from totemd.services.changes.majorities import lacks_own_majority

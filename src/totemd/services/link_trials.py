@@ -14,11 +14,11 @@ from typing import Any, ClassVar, Final
 
 import msgpack
 
-from totemd.cluster.link_trial import Heard, Trial
 from totemd.config.addresses import numeric
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
 from totemd.limits import LINKS_MAX, PROCESSOR_COUNT_MAX
+from totemd.managed.link_trial import Heard, Trial
 from totemd.services.base import Host, ServiceId
 from totemd.totem.api import RingMembership
 from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from totemd.errors import ServiceError
 from totemd.ids import NO_RING, RingId
-from totemd.sim.schedule import Schedule
+from totemd.sim.schedules.schedule import Schedule
 from totemd.wire.votequorum import NODE_QDEVICE_CAST_VOTE
 
 if TYPE_CHECKING:

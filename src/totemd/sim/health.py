@@ -10,8 +10,8 @@ from totemd.ids import NodeId
 from totemd.sim.history import Exemption, Health
 from totemd.sim.links import INTERFACE_MTU
 from totemd.sim.network import LATE_MAX_S
-from totemd.sim.schedule import Action
-from totemd.sim.timeouts import timeouts_of
+from totemd.sim.schedules.schedule import Action
+from totemd.sim.schedules.timeouts import timeouts_of
 
 if TYPE_CHECKING:
     from totemd.sim.world import World

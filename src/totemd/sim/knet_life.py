@@ -1,10 +1,10 @@
-"""A daemon on a simulated host whose ring is on knet: what `shell/knet_transport.py` does for a real one."""
+"""A daemon on a simulated host whose ring is on knet: what `daemon/net/knet_transport.py` does for a real one."""
 
 from typing import TYPE_CHECKING
 
 from totemd.ids import NodeId
 from totemd.node.effects import LookForKey, NodeEffect, SendNow
-from totemd.node.envelope import Datagram
+from totemd.node.links.envelope import Datagram
 from totemd.sim.host import Host
 from totemd.sim.life import RELOAD_S, Life
 from totemd.sim.links import INTERFACE_MTU, Links

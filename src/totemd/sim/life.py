@@ -1,6 +1,6 @@
 """One run of a node's daemon on a simulated host: what `shell` does for a real one, in virtual time.
 
-Datagrams wait in bounded socket buffers; a turn reads what has arrived, as `shell/transport.py` does; a ring number is
+Datagrams wait in bounded socket buffers; a turn reads what has arrived, as the real transport does; a ring number is
 durable only after the disk has answered, and what the node wants done after it waits until then.
 """
 
@@ -10,11 +10,10 @@ from math import inf
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from totemd.cluster.change import Change
 from totemd.errors import ServiceError
 from totemd.ids import NodeId
+from totemd.managed.change import Change
 from totemd.node import Node
-from totemd.node.arrival import Reading
 from totemd.node.catching_up import CatchingUp
 from totemd.node.effects import (
     ConfigureLogs,
@@ -27,9 +26,10 @@ from totemd.node.effects import (
     UseNodelist,
     WriteConfiguration,
 )
-from totemd.node.envelope import Datagram, OneLink, Plain
 from totemd.node.held_effects import HeldEffects
-from totemd.node.knet_links import KnetMaker
+from totemd.node.links.arrival import Reading
+from totemd.node.links.envelope import Datagram, OneLink, Plain
+from totemd.node.links.knet_links import KnetMaker
 from totemd.services.changes.ledger import COMMITTED_FILE
 from totemd.sim.history import End, Ended, Event
 from totemd.sim.host import CLOCK_GRAIN_S, Host

@@ -18,7 +18,7 @@ from totemd.knet import Knet
 from totemd.knet.cipher import KEY_SIZE_MIN, Protection
 from totemd.knet.link import Link
 from totemd.limits import IP_UDP_HEADERS
-from totemd.node.knet_links import KnetMaker
+from totemd.node.links.knet_links import KnetMaker
 from totemd.sim.history import LinksChanged
 from totemd.sim.network import Network
 from totemd.wire.packets import PacketType

@@ -5,8 +5,8 @@ from collections.abc import Callable
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from totemd.files.extensions import AGAIN_S, POLLS, Extensions
-from totemd.files.operations import Acquire, Renew
+from totemd.files.core.extensions import AGAIN_S, POLLS, Extensions
+from totemd.files.core.operations import Acquire, Renew
 
 if TYPE_CHECKING:
     from totemd.ids import NodeId

@@ -7,7 +7,7 @@ from typing import Final
 
 from totemd.ids import NodeId
 from totemd.limits import DATAGRAM_SIZE_MAX
-from totemd.sim.schedule import NetworkPath
+from totemd.sim.schedules.schedule import NetworkPath
 
 LATE_MAX_S: Final = 2.0
 """No packet is older than this when it arrives: far beyond every timeout of a simulated ring."""

@@ -6,7 +6,7 @@ from struct import Struct
 from typing import TYPE_CHECKING, Final
 
 from totemd.errors import Code, ServiceError
-from totemd.ipc.ports import Synchronized as RingSynchronized
+from totemd.ipc.native.ports import Synchronized as RingSynchronized
 from totemd.services.cpg import CpgDelivered, CpgMembershipChanged, EndpointState
 from totemd.services.cpg.run import CpgRun
 from totemd.services.quorum import MODEL_NOTIFICATION, QuorumNotification

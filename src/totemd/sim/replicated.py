@@ -8,12 +8,12 @@ from collections import deque
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
-from totemd.cluster.change import IDENT_SIZE, Change
-from totemd.cluster.nodelist_text import remove_node, set_votes
-from totemd.cluster.text import digest
 from totemd.config.model import Configuration
 from totemd.errors import ConfigError, OperatorError
 from totemd.ids import NodeId
+from totemd.managed.change import IDENT_SIZE, Change
+from totemd.managed.nodelist_text import remove_node, set_votes
+from totemd.managed.text import digest
 from totemd.node.effects import CheckConfiguration, StoreChange, WriteConfiguration
 from totemd.services.changes.api import Outcome
 from totemd.services.changes.ledger import COMMITTED_FILE, WriteOrder

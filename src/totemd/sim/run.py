@@ -5,12 +5,12 @@ from typing import Final
 from totemd.record import record
 from totemd.sim.checkers import check_all
 from totemd.sim.device import configured_votes
-from totemd.sim.faults import Faults
-from totemd.sim.generate import generate
 from totemd.sim.history import History, Limits, Violation
 from totemd.sim.impairments import IMPAIRMENT_ACTIONS
-from totemd.sim.schedule import LONG_RUN_S, Schedule
-from totemd.sim.timeouts import timeouts_of
+from totemd.sim.schedules.faults import Faults
+from totemd.sim.schedules.generate import generate
+from totemd.sim.schedules.schedule import LONG_RUN_S, Schedule
+from totemd.sim.schedules.timeouts import timeouts_of
 from totemd.sim.trace import Trace
 from totemd.sim.world import World
 

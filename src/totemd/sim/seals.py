@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from totemd.config.model import SealSettings
 from totemd.ids import NodeId
-from totemd.node.envelope import Datagram
+from totemd.node.links.envelope import Datagram
 from totemd.seal.keys import Key, KeyRing
 from totemd.seal.messages import Credentials
 from totemd.seal.seal import Seal

@@ -13,18 +13,18 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from totemd.errors import BadPacket, ServiceError
-from totemd.files.effects import Answer, Effect, Promise, PutAside, Send, ShareCountdowns, Store, Whisper
-from totemd.files.entry import Entry, entry_from
-from totemd.files.errors import FileError
-from totemd.files.extensions import TIMEOUT_S as PRESENCE_S
-from totemd.files.locks import Locks
-from totemd.files.operation_bytes import unpack
-from totemd.files.operations import Acquire, Change, Operation, Release, Renew
-from totemd.files.replica import Identity, Replica
-from totemd.files.state import State, Stored
-from totemd.files.steps import MakeDirectory, Put, Remove, Rename, SetRights, Step
-from totemd.files.tree import bucket_of
-from totemd.ipc.access import FILES, LOCKS
+from totemd.files.core.effects import Answer, Effect, Promise, PutAside, Send, ShareCountdowns, Store, Whisper
+from totemd.files.core.entry import Entry, entry_from
+from totemd.files.core.errors import FileError
+from totemd.files.core.extensions import TIMEOUT_S as PRESENCE_S
+from totemd.files.core.locks import Locks
+from totemd.files.core.operation_bytes import unpack
+from totemd.files.core.operations import Acquire, Change, Operation, Release, Renew
+from totemd.files.core.replica import Identity, Replica
+from totemd.files.core.state import State, Stored
+from totemd.files.core.steps import MakeDirectory, Put, Remove, Rename, SetRights, Step
+from totemd.files.core.tree import bucket_of
+from totemd.ipc.native.access import FILES, LOCKS
 from totemd.services.cpg import CpgDelivered, CpgMembershipChanged, CpgWhispered
 from totemd.services.cpg.run import CpgRun
 from totemd.services.quorum import MODEL_NOTIFICATION, QuorumNotification

@@ -16,8 +16,8 @@ from totemd.config.model import Configuration
 from totemd.errors import ConfigError, ServiceError
 from totemd.ids import NodeId
 from totemd.limits import IP_UDP_HEADERS, MESSAGE_SIZE_MAX, REASSEMBLY_SIZE_MAX
-from totemd.node.ending import LEAVE_PATIENCE_S
 from totemd.node.held_effects import HELD_EFFECTS_MAX
+from totemd.node.shutdown import LEAVE_PATIENCE_S
 from totemd.sim.device import POLL_S, Arbiter, configured_votes, device_lines
 from totemd.sim.health import HealthLog
 from totemd.sim.history import (
@@ -42,7 +42,7 @@ from totemd.sim.lock_holders import expect_failover
 from totemd.sim.network import Network
 from totemd.sim.process import GROUP, Process
 from totemd.sim.replicated import has_settled, taken_out, try_change
-from totemd.sim.schedule import LINK_VERBS, Action, Schedule, Stop
+from totemd.sim.schedules.schedule import LINK_VERBS, Action, Schedule, Stop
 from totemd.sim.seals import Seals
 from totemd.sim.stores import Witness
 from totemd.sim.trace import NETWORK, Trace

@@ -1,0 +1,1 @@
+"""Codecs between packets and records, compatible with corosync. They hold no state."""

@@ -27,7 +27,7 @@ from threading import Lock
 from typing import IO, Any, Final, Protocol
 
 PROGRAMS: Final = {
-    "totemd.cli.daemon": ("totemd.cli.running", "totemd.shell.last_will", "totemd.shell.managed"),
+    "totemd.cli.daemon": ("totemd.cli.running", "totemd.daemon.last_will", "totemd.daemon.managed.tasks"),
     "totemd.cli.ctl": ("totemd.cli.commands_ring", "totemd.cli.cluster.status", "totemd.cli.cluster.change"),
 }
 """What can be started, and what each of them imports once it knows what to do."""

@@ -12,7 +12,7 @@ from totemd_lab.places import PYTHON, LabError, Place, Process, run
 
 STANDBY = """\
 import os, signal, sys
-import totemd.cli.daemon, totemd.cli.running, totemd.shell.daemon, totemd.shell.managed
+import totemd.cli.daemon, totemd.cli.running, totemd.daemon.main, totemd.daemon.managed.tasks
 os.kill(os.getpid(), signal.SIGSTOP)
 sys.exit(totemd.cli.daemon.main(sys.argv[1:]))
 """

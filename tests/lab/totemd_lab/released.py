@@ -67,7 +67,7 @@ class Installed:
 
     def run(self, program: str, lines: Iterable[Sequence[str]]) -> list[Ended]:
         """Run command lines of an installed program."""
-        told = self.script("command_lines.py", self.program(program), given=json.dumps(list(lines)))
+        told = self.script("probes/command_lines.py", self.program(program), given=json.dumps(list(lines)))
         return [Ended(*ended) for ended in json.loads(told)]
 
 

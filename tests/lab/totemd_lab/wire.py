@@ -15,7 +15,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from totemd.shell.machines import NOBODYS_PORT
+from totemd.daemon.net.host_prober import NOBODYS_PORT
 from totemd_lab.configuration import RingSettings
 
 ETHERNET = 14

@@ -1,0 +1,1 @@
+"""The commands `totemctl cluster`, which create and change a managed cluster."""

@@ -25,13 +25,13 @@ from totemd.cli.service_units import daemon_unit
 from totemd.client import blocking
 from totemd.client.errors import TotemdClientError
 from totemd.client.records import Status
-from totemd.cluster.adoption import GROUP, parse_code
 from totemd.config.document import Document
 from totemd.config.parser import parse, value_of
+from totemd.daemon.managed.configuration_files import committed_change
 from totemd.errors import ConfigError, printable
+from totemd.host.core_files import keep_memory_secret
+from totemd.managed.adoption import GROUP, parse_code
 from totemd.services.changes.majorities import can_go_back
-from totemd.shell.configuration_files import committed_change
-from totemd.shell.core_files import keep_memory_secret
 
 CODE_SIZE_MAX: Final = 65536
 """Characters of input; the leader prints the names of all nodes before the code."""

@@ -11,14 +11,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from totemd.cluster.identity import IDENTITY_FILE, Identity
+from totemd.daemon.managed.configuration_files import CHANGES_DIRECTORY, FILE_SIZE_MAX, WRITTEN
+from totemd.daemon.managed.key_file import WRITTEN as KEYS_WRITTEN
+from totemd.daemon.managed.node_files import PUBLIC, SECRET, remove, store_identity, write_file
+from totemd.daemon.managed.path_allowlist import NOTED
 from totemd.errors import MachineError
+from totemd.host.state import read_file
 from totemd.ids import NodeId
-from totemd.shell.configuration_files import CHANGES_DIRECTORY, FILE_SIZE_MAX, WRITTEN
-from totemd.shell.key_file import WRITTEN as KEYS_WRITTEN
-from totemd.shell.node_files import PUBLIC, SECRET, remove, store_identity, write_file
-from totemd.shell.places import NOTED
-from totemd.shell.state import read_file
+from totemd.managed.identity import IDENTITY_FILE, Identity
 
 DIRECTORY: Final = "adoption"
 

@@ -16,8 +16,11 @@ from totemd.cli.cluster.adoption_node import AdoptedMachine
 from totemd.cli.command import CommandError, asked, counted, progress, say
 from totemd.client.blocking import BlockingGroup
 from totemd.client.records import Delivered, MembersChanged
-from totemd.cluster.adopted_text import AdoptedNode, adopted_text
-from totemd.cluster.adoption import (
+from totemd.config.model import TransportKind
+from totemd.errors import BadPacket, MachineError, OperatorError
+from totemd.ids import NodeId
+from totemd.managed.adopted_text import AdoptedNode, adopted_text
+from totemd.managed.adoption import (
     SECRET_SIZE,
     Card,
     Go,
@@ -32,9 +35,6 @@ from totemd.cluster.adoption import (
     decode,
     encode,
 )
-from totemd.config.model import TransportKind
-from totemd.errors import BadPacket, MachineError, OperatorError
-from totemd.ids import NodeId
 from totemd.seal.keys import KeyRing, new_key
 
 STANDSTILL: Final = "2 to 5 seconds"

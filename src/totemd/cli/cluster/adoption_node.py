@@ -15,12 +15,12 @@ from totemd.cli.machine_configuration import read_configuration, read_text
 from totemd.cli.service_units import REPLACING_UNIT, daemon_unit, has_unit
 from totemd.client.blocking import BlockingClient
 from totemd.client.records import Status
-from totemd.cluster.adoption import Card, Offer, keys_in
-from totemd.cluster.identity import new_identity
-from totemd.cluster.text import digest
 from totemd.config.model import QuorumSettings, TieBreaker
 from totemd.errors import printable
 from totemd.ids import NodeId
+from totemd.managed.adoption import Card, Offer, keys_in
+from totemd.managed.identity import new_identity
+from totemd.managed.text import digest
 from totemd.seal.keys import KeyRing
 
 DIFFERENCES: Final = ("nodelist", "options", "transport")

@@ -22,9 +22,9 @@ from totemd.cli.interrupted import telling_what_goes_on
 from totemd.client import Client, open_client
 from totemd.client.config_records import ChangeOutcome, ChangeProgress, ConfigurationVersion
 from totemd.client.errors import TotemdClientError
-from totemd.cluster.text import difference, digest
 from totemd.config.parser import parse, value_of
 from totemd.errors import ConfigError, TotemdError, printable
+from totemd.managed.text import difference, digest
 
 POLL_S: Final = 0.1
 CONFIRM_EXTRA_S: Final = 10.0

@@ -13,14 +13,14 @@ from totemd.cli.command import CommandError, connect, print_json
 from totemd.cli.machine_configuration import read_configuration
 from totemd.client.blocking import BlockingClient
 from totemd.client.config_records import ChangeOutcome, ConfigurationVersion, HistoryEntry
-from totemd.cluster.text import difference, digest
 from totemd.config.document import Document
 from totemd.config.encoding import decode, legible
 from totemd.config.model import ConfigWarning
 from totemd.config.parser import FILE_SIZE_MAX, parse
 from totemd.errors import ConfigError, MachineError, printable
-from totemd.shell.core_files import keep_memory_secret
-from totemd.shell.state import sync_directory
+from totemd.host.core_files import keep_memory_secret
+from totemd.host.state import sync_directory
+from totemd.managed.text import difference, digest
 
 SAME: Final = 0
 DIFFERENT: Final = 1

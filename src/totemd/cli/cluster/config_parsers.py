@@ -40,7 +40,7 @@ examples:
 def _add_views(actions: Commands) -> None:
     show = actions.add(
         "show",
-        "cluster.config:show",
+        "cli.cluster.config:show",
         "print the text in force",
         "Print the text of the version in force, or of an earlier one, as it stands in corosync.conf.",
         """\
@@ -54,7 +54,7 @@ example:
     show.add_argument("version", metavar="VERSION", nargs="?", type=number(0, "version"), help="default: in force")
     diff = actions.add(
         "diff",
-        "cluster.config:diff",
+        "cli.cluster.config:diff",
         "show how a file differs from the text in force",
         "Show how this node's corosync.conf, or FILE, differs from the version in force (or from another one).",
         """\
@@ -64,7 +64,7 @@ Exit status: 0 both mean the same, 1 they differ, or error, 64 wrong usage.""",
     diff.add_argument("--version", metavar="N", type=number(0, "version"), help="compare with version N")
     validate = actions.add(
         "validate",
-        "cluster.config:validate",
+        "cli.cluster.config:validate",
         "ask all present nodes whether a file would do",
         "Have every node that is present check a file as it would check a change. Nothing is stored or changed.",
         f"""\
@@ -76,7 +76,7 @@ are told with file and line before any node is asked. (`totemd -t -c FILE` check
     validate.add_argument("file", metavar="FILE", nargs="?", help=_FILE_HELP)
     history = actions.add(
         "history",
-        "cluster.config:history",
+        "cli.cluster.config:history",
         "list who changed what and when, and what became of it",
         "List the latest changes (100 are kept), the newest last, and why those were refused that were.",
         """\
@@ -89,7 +89,7 @@ itself, as there was no quorum), rolled-back (and the cluster decided so).""",
 def _add_changes(actions: Commands) -> None:
     edit = actions.add(
         "edit",
-        "cluster.change:edit",
+        "cli.cluster.change:edit",
         "edit the configuration and apply it to the whole cluster",
         "Open a copy of the text in force in $VISUAL or $EDITOR (else vi). What comes of it is checked by all nodes,\n"
         "shown as a difference, and applied when you say so.",
@@ -103,7 +103,7 @@ command says where.
     edit.add_argument("--yes", action="store_true", help="do not ask before it is applied")
     apply = actions.add(
         "apply",
-        "cluster.change:apply",
+        "cli.cluster.change:apply",
         "make a file the next version, on all nodes",
         "Propose a file as the next version of the configuration, and follow until it is in force on all members.",
         f"""\
@@ -127,7 +127,7 @@ examples:
     apply.add_argument("--force", action="store_true", help="also a file that was made from an older version")
     rollback = actions.add(
         "rollback",
-        "cluster.change:rollback",
+        "cli.cluster.change:rollback",
         "go back to an earlier version, on all nodes",
         "Have the text of an earlier version become the next one. Versions only ever go up: going back from 8 to 7\n"
         "makes a version 9 that says what 7 said.",
@@ -155,7 +155,7 @@ def _add_change_options(parser: argparse.ArgumentParser) -> None:
 def _add_keys(commands: Commands) -> None:
     commands.add(
         "rotate-key",
-        "cluster.change:rotate_key",
+        "cli.cluster.change:rotate_key",
         "give the ring a new key, without a pause",
         "Make a new key, hand it to every node in a box that only that node can open, and seal with it from one\n"
         "moment on. Messages flow on; what is on its way under the old key still counts for a moment.",
@@ -167,7 +167,7 @@ as long as they are in the nodelist. Whoever has only the old key then can neith
     )
     commands.add(
         "renew-session",
-        "cluster.change:renew_session",
+        "cli.cluster.change:renew_session",
         "for hooks: this virtual machine was cloned, or put back with its memory",
         "Have this node seal in a new session. One whose memory lives on twice, or again, would use the same counters\n"
         "twice, and whoever recorded both could learn what was said and forge it.",
@@ -180,7 +180,7 @@ Exit status: 0 done, 1 error, 64 wrong usage.""",
     )
     keygen = commands.add(
         "keygen",
-        "cluster.config:keygen",
+        "cli.cluster.config:keygen",
         "make a key file for a sealed ring",
         "Write a new random key into FILE, readable by its owner alone. An existing file is left as it is.",
         """\

@@ -12,12 +12,12 @@ from typing import Final
 from totemd.cli.cluster import files_copy
 from totemd.cli.cluster.files import NodeFiles, default_node_name, given_addresses
 from totemd.cli.command import CommandError, say
-from totemd.cluster.identity import new_identity
-from totemd.cluster.nodelist_text import ListedNode, check_cluster_name, new_cluster
 from totemd.config.addresses import is_loopback, multicast_address, needs_zone, numeric
 from totemd.config.knet import DEFAULT_PORT
+from totemd.host.core_files import keep_memory_secret
 from totemd.limits import LINKS_MAX
-from totemd.shell.core_files import keep_memory_secret
+from totemd.managed.identity import new_identity
+from totemd.managed.nodelist_text import ListedNode, check_cluster_name, new_cluster
 
 LISTEN_S: Final = 1.0
 """For how long the multicast address is listened at: a ring that is alive is heard there several times a second."""
@@ -104,7 +104,7 @@ def _own_addresses(arguments: Namespace) -> list[str]:
 
 def _own_address(given: str | None) -> str:
     """This machine's address in the ring: `given`, or the only one there is. CommandError."""
-    from totemd.shell.addresses import machine_addresses
+    from totemd.host.addresses import machine_addresses
 
     own = machine_addresses()
     if given is not None:
@@ -141,7 +141,7 @@ def _resolved_hostname() -> list[str]:
 
 def _subnet_warnings(addresses: list[str]) -> list[str]:
     """Addresses that are likely to be on one network, and to fail together."""
-    from totemd.shell.addresses import machine_subnets
+    from totemd.host.addresses import machine_subnets
 
     subnets = {address: ip_interface(f"{address}/{prefix}").network for address, prefix in machine_subnets()}
     found = {}

@@ -12,18 +12,18 @@ from typing import Final
 
 from totemd.cli.command import CommandError
 from totemd.cli.service_units import daemon_unit, has_unit
-from totemd.cluster.identity import IDENTITY_FILE, Identity
 from totemd.config.document import Document
 from totemd.config.encoding import decode
 from totemd.config.model import Configuration
 from totemd.config.sealing import DEFAULT_KEYFILE
 from totemd.config.transport import is_pattern
+from totemd.daemon.managed.configuration_files import CHANGES_DIRECTORY, COMMITTED, FILE_SIZE_MAX, WRITTEN
+from totemd.daemon.managed.node_files import JOINING_FILE, PUBLIC, SECRET, remove, store_identity, write_file
+from totemd.daemon.managed.path_allowlist import LOG_DIRECTORY, is_below_log_directory, log_files
 from totemd.errors import ConfigError, MachineError
+from totemd.host.state import read_file
+from totemd.managed.identity import IDENTITY_FILE, Identity
 from totemd.seal.keys import KeyRing, new_key
-from totemd.shell.configuration_files import CHANGES_DIRECTORY, COMMITTED, FILE_SIZE_MAX, WRITTEN
-from totemd.shell.node_files import JOINING_FILE, PUBLIC, SECRET, remove, store_identity, write_file
-from totemd.shell.places import LOG_DIRECTORY, is_below_log_directory, log_files
-from totemd.shell.state import read_file
 
 KEPT_SUFFIX: Final = ".package"
 """Behind the name of a configuration that came with a package."""
@@ -120,7 +120,7 @@ class NodeFiles:
         """The configuration as the daemon will read it. ConfigError."""
         from totemd.cli.machine_configuration import resolve
         from totemd.config import load
-        from totemd.shell.addresses import machine_addresses
+        from totemd.host.addresses import machine_addresses
 
         return load(
             text,

@@ -20,7 +20,7 @@ from totemd.cli.service_units import (
 from totemd.client import Files, open_files
 from totemd.client.errors import TotemdClientError
 from totemd.errors import printable
-from totemd.files.entry import PRIVATE
+from totemd.files.core.entry import PRIVATE
 
 START: Final = "totemd-files serve"
 """What to type where no service does it."""

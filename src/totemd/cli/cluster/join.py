@@ -26,21 +26,21 @@ from totemd.cli.service_units import daemon_unit, has_unit, systemctl
 from totemd.cli.signals import Signals
 from totemd.client import blocking
 from totemd.client.errors import TotemdClientError
-from totemd.cluster.change import Change
-from totemd.cluster.identity import Identity, new_identity
-from totemd.cluster.join_messages import FROM_MEMBER_MAX, LENGTH_SIZE, TEXTS_MAX, Message, Report, decode, encode
-from totemd.cluster.joining import PATIENCE_S, Fail, Finish, Joiner, JoinerAction, Probe, Send, Store
-from totemd.cluster.nodelist_text import JOINING_VOTES, Links, check_node_name
-from totemd.cluster.own_links import choose_links
-from totemd.cluster.probe import ProbeOrder, Proofs
-from totemd.cluster.ticket import TICKET_SIZE_MAX, Ticket, parse_ticket
+from totemd.daemon.managed.node_files import load_identity
 from totemd.errors import BadPacket, OperatorError
+from totemd.host.addresses import machine_subnets
+from totemd.host.core_files import keep_memory_secret
 from totemd.ids import NodeId
+from totemd.managed.change import Change
+from totemd.managed.identity import Identity, new_identity
+from totemd.managed.join_messages import FROM_MEMBER_MAX, LENGTH_SIZE, TEXTS_MAX, Message, Report, decode, encode
+from totemd.managed.joining import PATIENCE_S, Fail, Finish, Joiner, JoinerAction, Probe, Send, Store
+from totemd.managed.nodelist_text import JOINING_VOTES, Links, check_node_name
+from totemd.managed.own_links import choose_links
+from totemd.managed.probe import ProbeOrder, Proofs
+from totemd.managed.ticket import TICKET_SIZE_MAX, Ticket, parse_ticket
 from totemd.seal.keys import KeyRing
 from totemd.seal.verdict import Reason
-from totemd.shell.addresses import machine_subnets
-from totemd.shell.core_files import keep_memory_secret
-from totemd.shell.node_files import load_identity
 
 CONNECT_TIMEOUT_S: Final = 10.0
 EXPIRED_TIMEOUT_S: Final = 2.0

@@ -22,7 +22,7 @@ def add(commands: Commands, common: argparse.ArgumentParser) -> None:
 def _add_create(commands: Commands) -> None:
     create = commands.add(
         "create",
-        "cluster.create:create",
+        "cli.cluster.create:create",
         "make this machine the first node of a new cluster",
         "Make a new cluster whose only node is this machine: its configuration, its key, and who this node is.\n"
         "Nothing is started. Refused where a configuration, a key or an identity exists.",
@@ -59,7 +59,7 @@ examples:
 def _add_invite(commands: Commands) -> None:
     invite = commands.add(
         "invite",
-        "cluster.members:invite",
+        "cli.cluster.members:invite",
         "print a ticket with which one new node can join",
         "Print a ticket. One machine can join with it, once, until it expires: `totemctl cluster join` there.",
         f"""\
@@ -100,7 +100,7 @@ examples:
 def _add_join(commands: Commands) -> None:
     join = commands.add(
         "join",
-        "cluster.join:join",
+        "cli.cluster.join:join",
         "make this machine a node of the cluster that gave a ticket",
         "Join the cluster that gave the ticket: be checked, prove that this machine and all members reach each other\n"
         "on the ring's own addresses, get configuration and key, start the daemon, and wait until its votes count.",
@@ -140,7 +140,7 @@ examples:
 def _add_adopt(commands: Commands) -> None:
     adopt = commands.add(
         "adopt",
-        "cluster.adopt:adopt",
+        "cli.cluster.adopt:adopt",
         "make a managed cluster of a ring that was configured by hand",
         "Make the ring in which this node is, configured by hand, pcs or crmsh, a managed and sealed cluster\n"
         "of the same nodes, with the settings of this node's corosync.conf. Begin on one node; it prints a code for\n"
@@ -179,7 +179,7 @@ examples:
 def _add_leave(commands: Commands) -> None:
     leave = commands.add(
         "leave",
-        "cluster.members:leave",
+        "cli.cluster.members:leave",
         "take this node out of its cluster, for good",
         "Take this node out of the cluster: its votes go first, then its daemon ends, then the others take it out for\n"
         "good and, if the ring is sealed, get a new key. To come back it needs a new ticket, and is a new node then.",
@@ -193,7 +193,7 @@ To stop for a while only, stop the daemon. If the others cannot be reached: tote
 def _add_remove(commands: Commands) -> None:
     remove = commands.add(
         "remove",
-        "cluster.members:remove",
+        "cli.cluster.members:remove",
         "take another node out of the cluster, for good",
         "Take NODE out of the cluster: its id and identity are never accepted again, and the remaining nodes of a\n"
         "sealed ring get a new key in the same change. Whatever that machine does afterwards with its old disk, it is\n"

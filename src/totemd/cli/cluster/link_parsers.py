@@ -13,7 +13,7 @@ def add(commands: Commands, common: argparse.ArgumentParser) -> None:
     """The commands, the one that only looks first."""
     link = commands.add(
         "link",
-        "cluster.link:show",
+        "cli.cluster.link:show",
         "the networks of the cluster: list, add, remove",
         "Show the networks of the cluster, the nodes' addresses there, and how this node reaches the others; or give\n"
         "the cluster one more, or take one away, while it runs.",
@@ -30,7 +30,7 @@ examples:
     actions = Commands(link, common, "actions", required=False)
     actions.add(
         "list",
-        "cluster.link:show",
+        "cli.cluster.link:show",
         "show the networks, the addresses there, and how each does",
         "Show each network, the nodes' addresses there, and whether this node reaches them, with latency and loss.",
         """\
@@ -44,7 +44,7 @@ Exit status: 0 done, 1 error (no daemon ...), 64 wrong usage.""",
 def _add_changes(actions: Commands) -> None:
     add_one = actions.add(
         "add",
-        "cluster.link:add",
+        "cli.cluster.link:add",
         "give the cluster one more network",
         "Give the cluster one more network, while it runs. Name every node with its address there.",
         f"""\
@@ -63,7 +63,7 @@ example:
     add_one.add_argument("--timeout", metavar="SECONDS", type=seconds, default=60.0, help="default: 60")
     remove = actions.add(
         "remove",
-        "cluster.link:remove",
+        "cli.cluster.link:remove",
         "take a network away from the cluster",
         "Have no node use the network any more, while the cluster runs. The last one stays, and so does link 0, by\n"
         "whose addresses nodes are known.",

@@ -10,7 +10,7 @@ from totemd.cli.interrupted import telling_what_goes_on
 from totemd.cli.secret_words import secret_word
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import Refused
-from totemd.cluster.ticket import PREFIX, TICKET_SIZE_MAX, parse_ticket
+from totemd.managed.ticket import PREFIX, TICKET_SIZE_MAX, parse_ticket
 
 if TYPE_CHECKING:
     from totemd.client.requests import Request

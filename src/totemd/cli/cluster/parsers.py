@@ -27,7 +27,7 @@ def add_commands(commands: Commands, common: argparse.ArgumentParser) -> None:
 def _add_views(commands: Commands) -> None:
     status = commands.add(
         "status",
-        "cluster.status:status",
+        "cli.cluster.status:status",
         "show the cluster, its configuration, this node and its quorum",
         "Show the cluster's name and id, the version of its configuration, how its packets are sealed, this node, and\n"
         "what this node knows of members, quorum, quarantined nodes, the failure timeout and the failover time.",
@@ -41,7 +41,7 @@ example:
     status.add_argument("--compat", action="store_true", help="print the layout of `pvecm status`")
     nodes = commands.add(
         "nodes",
-        "cluster.status:nodes",
+        "cli.cluster.status:nodes",
         "list the members of the cluster",
         "List the members by name; with --all also nodes that are configured and absent, and nodes that were removed.",
         """\
@@ -54,7 +54,7 @@ without votes: its join is not complete), removed (may not come back under its o
 def _add_quorum(commands: Commands) -> None:
     expected = commands.add(
         "expected",
-        "cluster.quorum:expected",
+        "cli.cluster.quorum:expected",
         "let the nodes that are present have quorum, for a while",
         "Have all present members expect N votes: show what that risks, and do it with --yes. Run-time only: it\n"
         "reverts by itself when configured nodes return, when the time is over, and when the daemons are restarted.",
@@ -81,7 +81,7 @@ example:
     )
     wait = commands.add(
         "wait-quorum",
-        "cluster.wait:wait_quorum",
+        "cli.cluster.wait:wait_quorum",
         "wait until there is quorum, then run a command",
         "Wait until this node has quorum, however long it takes and whether its daemon runs already or not; then end,\n"
         "or become CMD.",
@@ -99,7 +99,7 @@ examples:
 def _add_care(commands: Commands) -> None:
     mcast = commands.add(
         "mcast-addr",
-        "cluster.names:mcast_addr",
+        "cli.cluster.names:mcast_addr",
         "tell the multicast address that follows from a cluster's name",
         "Print the multicast addresses that the ring of a cluster with this name has, unless its configuration says\n"
         "another (mcastaddr). Needs no daemon.",
@@ -117,7 +117,7 @@ example:
     add_config_option(mcast)
     doctor = commands.add(
         "doctor",
-        "doctor.command:doctor",
+        "cli.doctor.command:doctor",
         "check this node and its network, and say what to do",
         "Check names, address, interface, multicast both ways, MTU, clocks, time-outs, ports, the key file, the disk\n"
         "and the cluster's files, and show latency and loss of each link if the daemon looks after links. Each line\n"
@@ -137,7 +137,7 @@ Exit status: 0 nothing is wrong, 1 something is, 64 wrong usage, 130 ended with 
     add_file_options(doctor)
     readmit = commands.add(
         "readmit",
-        "cluster.readmit:readmit",
+        "cli.cluster.readmit:readmit",
         "end the quarantine wait of a node",
         "End the wait of a quarantined node on all members, and forget its earlier evictions. The node still has to\n"
         "pass a probation of about a second. Run it on a member of the quorate ring, managed or configured by hand.",
@@ -154,7 +154,7 @@ example:
     readmit.add_argument("node", metavar="NODE", help="its name or id")
     separate = commands.add(
         "separate",
-        "cluster.separate:separate",
+        "cli.cluster.separate:separate",
         "take this node out of its cluster, on its own disk alone",
         "Put this node's configuration, key, identity and state aside, so that it belongs to no cluster any more. The\n"
         "daemon must be stopped. The others are not told: run `totemctl cluster remove` on one of them.",

@@ -3,14 +3,14 @@
 import select
 import time
 
-from totemd.cluster.join_messages import TEXT_MAX, TEXTS_MAX
-from totemd.cluster.probe import PATIENCE_S, PERIOD_S, ProbeOrder, Prober, Proofs
 from totemd.config.model import TransportKind, TransportSettings
 from totemd.config.transport import BROADCAST_ADDRESS
+from totemd.daemon.net.segments import CONTROL_SIZE, split
+from totemd.daemon.net.sockets import RingSockets
 from totemd.errors import MachineError
 from totemd.limits import DATAGRAM_SIZE_MAX
-from totemd.shell.segments import CONTROL_SIZE, split
-from totemd.shell.sockets import RingSockets
+from totemd.managed.join_messages import TEXT_MAX, TEXTS_MAX
+from totemd.managed.probe import PATIENCE_S, PERIOD_S, ProbeOrder, Prober, Proofs
 
 BATCH_MAX = 1000
 """Datagrams read in a row; a ring that is busy sends many."""

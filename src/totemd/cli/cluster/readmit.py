@@ -5,9 +5,9 @@ from argparse import Namespace
 from totemd.cli import render
 from totemd.cli.command import CommandError, connect, find_node, names_of, say
 from totemd.cli.command_line import EXIT_OK
-from totemd.cli.history import with_names
-from totemd.client.detector_words import exclusion_text
+from totemd.cli.monitoring.history import with_names
 from totemd.client.errors import Refused
+from totemd.diagnosis.detector_messages import exclusion_text
 
 
 def readmit(arguments: Namespace) -> int:

@@ -8,14 +8,14 @@ from collections.abc import Iterable
 from totemd.cli import render
 from totemd.cli.command import NOT_QUORATE, QUORATE, connect, counted, forced_text, names_of, print_json
 from totemd.cli.failure_timeout import timeout_lines
-from totemd.cli.history import reason_text, with_names
-from totemd.cli.top_page import ago
+from totemd.cli.monitoring.history import reason_text, with_names
+from totemd.cli.monitoring.top_page import ago
 from totemd.client import requests
 from totemd.client.blocking import BlockingClient
 from totemd.client.config_records import ConfigurationVersion
-from totemd.client.detector_words import lease_text, warning_texts
 from totemd.client.errors import Refused
 from totemd.client.records import ConfigurationInForce, Node, Status
+from totemd.diagnosis.detector_messages import lease_text, warning_texts
 from totemd.record import replace
 
 _LABEL_WIDTH = 16

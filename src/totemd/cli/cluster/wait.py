@@ -12,9 +12,9 @@ from totemd.cli.command import NOT_QUORATE, QUORATE, REMIND_S, CommandError, Rem
 from totemd.cli.command_line import WrongUsage
 from totemd.client import blocking
 from totemd.client.blocking import ANSWER_TIMEOUT_S
-from totemd.client.detector_words import lease_text
 from totemd.client.errors import CannotConnect, ConnectionLost, ProtocolError, Refused
 from totemd.client.records import QuorumStatus
+from totemd.diagnosis.detector_messages import lease_text
 
 RETRY_S: Final = 0.5
 """Between two attempts to reach a daemon that does not run."""

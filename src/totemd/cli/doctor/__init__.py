@@ -1,0 +1,1 @@
+"""The command `totemctl cluster doctor` and its checks. The network probes are in `totemd.diagnosis.doctor`."""

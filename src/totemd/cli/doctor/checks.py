@@ -11,7 +11,14 @@ from typing import Final
 
 from totemd.cli.command import counted
 from totemd.cli.daemon import protection
-from totemd.cli.doctor.machine import (
+from totemd.cli.failure_timeout import configured, timeout_lines
+from totemd.cli.machine_configuration import resolve
+from totemd.cli.service_units import left_without_corosync
+from totemd.client.records import Status
+from totemd.config.addresses import IpVersion, choose, is_loopback, numeric
+from totemd.config.model import Configuration, TransportKind
+from totemd.diagnosis.detector_messages import lease_text
+from totemd.diagnosis.doctor.host import (
     IFF_LOOPBACK,
     IFF_MULTICAST,
     IFF_RUNNING,
@@ -21,17 +28,10 @@ from totemd.cli.doctor.machine import (
     port_is_free,
     snooping,
 )
-from totemd.cli.doctor.report import Finding, advice, duration, ok, problem, unknown
-from totemd.cli.failure_timeout import configured, timeout_lines
-from totemd.cli.machine_configuration import resolve
-from totemd.cli.service_units import left_without_corosync
-from totemd.client.detector_words import lease_text
-from totemd.client.records import Status
-from totemd.config.addresses import IpVersion, choose, is_loopback, numeric
-from totemd.config.model import Configuration, TransportKind
+from totemd.diagnosis.doctor.report import Finding, advice, duration, ok, problem, unknown
 from totemd.errors import TotemdError
+from totemd.host.addresses import IFF_UP, Interface, interface_of
 from totemd.limits import IP_UDP_HEADERS, MCAST_HEADER_SIZE, NET_MTU_DEFAULT
-from totemd.shell.addresses import IFF_UP, Interface, interface_of
 
 IGMP_TIMEOUT_S: Final = 260
 """After so long without a question a switch that snoops forgets who listens (RFC 3376, group membership interval)."""
@@ -281,11 +281,11 @@ def _check_key_content(path: Path, configuration: Configuration, how: str) -> Fi
     knet, which = configuration.transport.knet, ""
     try:
         if knet is not None:
-            from totemd.shell.knet import read_protection
+            from totemd.daemon.net.knet import read_protection
 
             read_protection(knet)
         else:
-            from totemd.shell.sealing import read_keys
+            from totemd.daemon.net.encryption import read_keys
 
             keys, _ = read_keys(path)
             which = f", key {keys.sending.ident.hex()}"

@@ -25,22 +25,22 @@ from totemd.cli.doctor.checks import (
     full_datagram_bytes,
     trap,
 )
-from totemd.cli.doctor.echo import Echo, echo
-from totemd.cli.doctor.exchange import Exchange, Peer
 from totemd.cli.doctor.files import check_files
 from totemd.cli.doctor.links import check_links, each_link, named
-from totemd.cli.doctor.network import PORT_DISTANCE, probe
-from totemd.cli.doctor.report import PROBLEM, Finding, advice, duration, ok, problem, summary, unknown
 from totemd.cli.machine_configuration import read_configuration
-from totemd.client.detector_words import warning_texts
 from totemd.client.errors import TotemdClientError
 from totemd.client.records import Node, Status
 from totemd.config.addresses import is_loopback
 from totemd.config.model import Configuration, TransportKind
 from totemd.config.transport import PORT_MAX, link_port
+from totemd.diagnosis.detector_messages import warning_texts
+from totemd.diagnosis.doctor.echo import Echo, echo
+from totemd.diagnosis.doctor.exchange import Exchange, Peer
+from totemd.diagnosis.doctor.network import PORT_DISTANCE, probe
+from totemd.diagnosis.doctor.report import PROBLEM, Finding, advice, duration, ok, problem, summary, unknown
 from totemd.errors import MachineError, OperatorError
+from totemd.host.core_files import keep_memory_secret
 from totemd.record import record
-from totemd.shell.core_files import keep_memory_secret
 
 CLOCK_ADVICE_S = 0.5
 CLOCK_PROBLEM_S = 10.0

@@ -5,10 +5,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from totemd.cli.cluster.files_copy import connect_store
-from totemd.cli.doctor.report import Finding, advice, ok, problem, unknown
 from totemd.client.errors import TotemdClientError
 from totemd.client.files import TOTEMD_FILES
 from totemd.client.protocol import socket_path
+from totemd.diagnosis.doctor.report import Finding, advice, ok, problem, unknown
 from totemd.errors import printable
 
 FULL: Final = 0.8

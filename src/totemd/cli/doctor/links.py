@@ -5,9 +5,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 
 from totemd.cli import render
-from totemd.cli.doctor.report import Finding, ok
 from totemd.client.records import Status
 from totemd.config.model import Configuration, NodeEntry, TransportKind
+from totemd.diagnosis.doctor.report import Finding, ok
 from totemd.knet.link import MTU_MIN
 
 

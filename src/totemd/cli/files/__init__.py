@@ -1,0 +1,1 @@
+"""The commands `totemctl files` and `totemctl lock`."""

@@ -20,8 +20,8 @@ from totemd.cli.files.uploading import KINDS, PRIVATE_PATH, Group, Step, Uploade
 from totemd.client import FileEntry, Files
 from totemd.client.errors import TotemdClientError
 from totemd.errors import printable
-from totemd.files.entry import DEPTH_MAX, DIRECTORY, FILE, PATH_BYTES_MAX
-from totemd.files.rights import LOOKS_MAX
+from totemd.files.core.entry import DEPTH_MAX, DIRECTORY, FILE, PATH_BYTES_MAX
+from totemd.files.core.rights import LOOKS_MAX
 
 
 def path_of(directory: str, names: Sequence[str]) -> str:

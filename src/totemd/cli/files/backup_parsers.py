@@ -15,7 +15,7 @@ def add_commands(commands: Commands) -> None:
 def _add_older(commands: Commands) -> None:
     old = commands.add(
         "old",
-        "files.reading:old",
+        "cli.files.reading:old",
         "list older versions of a file, or of what lay in a directory",
         "List older versions of a file, or of what lay in a directory, the latest first. For root.",
         f"""\
@@ -26,7 +26,7 @@ Each node keeps its own, for 14 days and up to 512 MiB or a quarter of its disk:
     add_path(old)
     restore = commands.add(
         "restore",
-        "files.restoring:restore",
+        "cli.files.restoring:restore",
         "bring back how a file or a directory was",
         "Have a file, or a directory with all that was in it, as it was at that time. For root.",
         f"""\
@@ -46,7 +46,7 @@ example:
     add_path(restore)
     outcome = commands.add(
         "outcome",
-        "files.reading:outcome",
+        "cli.files.reading:outcome",
         "say what became of a change that was not answered in time",
         "A command whose change was not answered in time says its name, and ends with exit status 4. This tells\n"
         "later, on any node, whether it was done.",
@@ -59,7 +59,7 @@ Exit status: 0 it was done, 1 it was not and will not be, or error, 2 no quorum,
 def _add_whole(commands: Commands) -> None:
     backup = commands.add(
         "backup",
-        "files.whole:backup",
+        "cli.files.whole:backup",
         "write everything into an archive",
         "Write all files, as they are at one moment, into an archive of tar, with owners, modes and times.",
         f"""\
@@ -74,7 +74,7 @@ example:
     backup.add_argument("file", metavar="FILE", help="the archive, - for standard output")
     import_ = commands.add(
         "import",
-        "files.whole:import_",
+        "cli.files.whole:import_",
         "take over a backup, a directory, or Proxmox's config.db",
         "Import a backup, a directory, or the database of Proxmox's pmxcfs, with modes, owners and times. Nothing is\n"
         "changed unless all of it fits. For root.",

@@ -12,7 +12,7 @@ from totemd.cli.command_line import WrongUsage
 from totemd.cli.files.command import connected, kind_of
 from totemd.cli.files.paths import below, parent
 from totemd.errors import printable
-from totemd.files.tree import Limits
+from totemd.files.core.tree import Limits
 
 
 def put(arguments: Namespace) -> int:

@@ -7,9 +7,9 @@ from totemd.cli.command import CommandError
 from totemd.cli.files.sources import OTHER, Item
 from totemd.client import FileEntry
 from totemd.errors import printable
-from totemd.files.entry import DIRECTORY, FILE, LINK, check_length, check_name, is_safe_link, size_of, split
-from totemd.files.errors import FileError
-from totemd.files.operations import NAME_MAX
+from totemd.files.core.entry import DIRECTORY, FILE, LINK, check_length, check_name, is_safe_link, size_of, split
+from totemd.files.core.errors import FileError
+from totemd.files.core.operations import NAME_MAX
 from totemd.record import record
 
 NAMED_MAX: Final = 20

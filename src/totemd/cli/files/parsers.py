@@ -50,7 +50,7 @@ def _add_if_version(parser: argparse.ArgumentParser, help_: str) -> None:
 def _add_views(commands: Commands) -> None:
     commands.add(
         "status",
-        "files.reading:status",
+        "cli.files.reading:status",
         "say whether the files can be changed, and who has copies",
         epilog="""\
 Exit status: 0 they can be changed, 2 they can only be read, 1 error (no totemd-files ...), 64 wrong usage.
@@ -58,13 +58,13 @@ Exit status: 0 they can be changed, 2 they can only be read, 1 error (no totemd-
 example:
   totemctl files status >/dev/null && echo writable""",
     )
-    ls = commands.add("ls", "files.reading:ls", "list a directory", epilog=EXIT)
+    ls = commands.add("ls", "cli.files.reading:ls", "list a directory", epilog=EXIT)
     ls.add_argument("-l", "--long", action="store_true", help="with mode, owner, group, size, time and version")
     ls.add_argument("-r", "--recursive", action="store_true", help="with what lies in directories below")
     _add_top(ls)
     get = commands.add(
         "get",
-        "files.reading:get",
+        "cli.files.reading:get",
         "print a file, or write it to one on this machine",
         epilog=f"""\
 With --json its content is in `data` if it is text, else in `base64`.
@@ -89,7 +89,7 @@ examples:
 def _add_watch(commands: Commands) -> None:
     watch = commands.add(
         "watch",
-        "files.watch:watch",
+        "cli.files.watch:watch",
         "print changes, or run a command after them, until Ctrl-C",
         epilog=f"""\
 Each line has the change's version, its kind (put, directory, link, removed, renamed or rights) and its path. `all`
@@ -128,7 +128,7 @@ examples:
 def _add_wait(commands: Commands) -> None:
     wait = commands.add(
         "wait",
-        "files.wait:wait",
+        "cli.files.wait:wait",
         "wait until the files are mounted and up to date",
         "Wait until the shared files are mounted and this node's replica has every write that was acknowledged on any\n"
         "node before the command began. That needs quorum and a majority of the replicas. Neither totemd nor\n"
@@ -148,7 +148,7 @@ example:
 def _add_changes(commands: Commands) -> None:
     put = commands.add(
         "put",
-        "files.changing:put",
+        "cli.files.changing:put",
         "have a file with this content, on all nodes",
         "Have a file with the content of one on this machine, or of standard input. When the command ends all nodes\n"
         "have it, and nobody ever sees a part of it.",
@@ -168,21 +168,23 @@ examples:
     put.add_argument("--mode", metavar="MODE", type=_mode, help="such as 640 (a new file: default FILE's, or 644)")
     add_path(put)
     put.add_argument("file", metavar="FILE", nargs="?", help="on this machine (default: standard input)")
-    rm = commands.add("rm", "files.changing:rm", "remove files, links or directories, all at one moment", epilog=EXIT)
+    rm = commands.add(
+        "rm", "cli.files.changing:rm", "remove files, links or directories, all at one moment", epilog=EXIT
+    )
     rm.add_argument("-r", "--recursive", action="store_true", help="directories with all that is in them")
     _add_if_version(rm, "only if it still has this version")
     rm.add_argument("paths", metavar="PATH", nargs="+", type=place, help="in the files, from / on")
-    mv = commands.add("mv", "files.changing:mv", "rename or move a file or a directory", epilog=EXIT)
+    mv = commands.add("mv", "cli.files.changing:mv", "rename or move a file or a directory", epilog=EXIT)
     mv.add_argument("-n", "--no-clobber", action="store_true", help="do not replace what is there")
     add_path(mv)
     mv.add_argument("to", metavar="TO", type=place, help="its new path, or a directory that it comes into")
-    mkdir = commands.add("mkdir", "files.changing:mkdir", "make directories", epilog=EXIT)
+    mkdir = commands.add("mkdir", "cli.files.changing:mkdir", "make directories", epilog=EXIT)
     mkdir.add_argument("-p", "--parents", action="store_true", help="with those above; they may be there already")
     mkdir.add_argument("--mode", metavar="MODE", type=_mode, help="such as 700 (default: 755)")
     mkdir.add_argument("paths", metavar="PATH", nargs="+", type=place, help="in the files, from / on")
     ln = commands.add(
         "ln",
-        "files.changing:ln",
+        "cli.files.changing:ln",
         "make a symbolic link",
         epilog=f"""\
 TO is relative to the link's directory, and leads to something in the files. Programs on the mounted files follow links,
@@ -200,7 +202,7 @@ example:
 def _add_administration(commands: Commands) -> None:
     commands.add(
         "verify",
-        "files.reading:verify",
+        "cli.files.reading:verify",
         "say whether all copies are equal, and mend them",
         "Have all copies that are here look at what they have in memory and on their disks. What is wrong in one "
         "of the two is mended from the other. For root.",
@@ -209,7 +211,7 @@ Exit status: 0 they are equal, 1 they are not, or error, 2 no quorum, 64 wrong u
     )
     log = commands.add(
         "log",
-        "files.reading:log",
+        "cli.files.reading:log",
         "show what was said to all nodes, or say something",
         "Show the cluster's log, or put a line into it. It needs no quorum, and is gone when all nodes were. For root.",
         EXIT,
@@ -217,10 +219,10 @@ Exit status: 0 they are equal, 1 they are not, or error, 2 no quorum, 64 wrong u
     severities = ("error", "warning", "notice", "info")
     log.add_argument("--severity", choices=severities, default="notice", help="of the new line (default: notice)")
     log.add_argument("text", metavar="TEXT", nargs="?", help="the new line")
-    commands.add("locks", "files.reading:locks", "list the locks that are held, and where", epilog=EXIT)
+    commands.add("locks", "cli.files.reading:locks", "list the locks that are held, and where", epilog=EXIT)
     limits = commands.add(
         "limits",
-        "files.changing:limits",
+        "cli.files.changing:limits",
         "show or set how much there may be",
         epilog=f"""\
 They are the same on all nodes, and each has all files in its memory. To set them is for root.
@@ -235,7 +237,7 @@ example:
     limits.add_argument("--entries", metavar="N", type=number(1, "number of entries"), help="4000000 at most")
     forget = commands.add(
         "forget",
-        "files.changing:forget",
+        "cli.files.changing:forget",
         "have the copy of a node that is away count no more",
         "Have the copy of a node that is away count no more. More than half of the copies have to be there for\n"
         "changes, and for this, too. While they are, that of a node which was taken out of the cluster is forgotten\n"

@@ -17,8 +17,8 @@ from totemd.client import FileEntry, Files
 from totemd.client import files as requests
 from totemd.client.errors import Refused
 from totemd.client.files import HistoryGap, PastEntry
-from totemd.files.entry import ROOT
-from totemd.files.operations import NUMBER_MAX
+from totemd.files.core.entry import ROOT
+from totemd.files.core.operations import NUMBER_MAX
 from totemd.record import record
 
 AWAY: Final = "away"

@@ -18,7 +18,7 @@ from totemd.cli.render import jsonable
 from totemd.client import FileEntry, Files, OldVersion, VerifiedCopy
 from totemd.client.errors import Refused
 from totemd.errors import printable
-from totemd.filestore.mountpoint import about_local_files
+from totemd.files.mount.mountpoint import about_local_files
 
 WRITABLE: Final = 0
 READ_ONLY: Final = 2

@@ -23,7 +23,7 @@ from totemd.client import FileEntry, Files
 from totemd.client.errors import Refused
 from totemd.client.files import HistoryGap
 from totemd.errors import printable
-from totemd.files.entry import DIRECTORY
+from totemd.files.core.entry import DIRECTORY
 from totemd.record import record
 
 KEPT_S: Final = 14 * 86400

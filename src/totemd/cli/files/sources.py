@@ -18,8 +18,8 @@ from typing import Final
 
 from totemd.cli.command import CommandError
 from totemd.errors import printable
-from totemd.files.entry import DEPTH_MAX, DIRECTORY, FILE, LINK, MODE_MAX, PRIVATE
-from totemd.files.operations import NUMBER_MAX
+from totemd.files.core.entry import DEPTH_MAX, DIRECTORY, FILE, LINK, MODE_MAX, PRIVATE
+from totemd.files.core.operations import NUMBER_MAX
 from totemd.record import record
 
 OTHER: Final = 0

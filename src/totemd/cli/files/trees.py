@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from totemd.client import FileEntry, Files
-from totemd.files.entry import PRIVATE, split
+from totemd.files.core.entry import PRIVATE, split
 
 
 def local_mode(entry: FileEntry) -> int:

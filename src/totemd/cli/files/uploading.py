@@ -7,8 +7,8 @@ from totemd.cli.files.progress import Progress
 from totemd.cli.files.sources import Item
 from totemd.client import FileEntry, Files
 from totemd.client.errors import Refused
-from totemd.files.entry import DIRECTORY, FILE, LINK, PRIVATE
-from totemd.files.operations import STEPS_MAX
+from totemd.files.core.entry import DIRECTORY, FILE, LINK, PRIVATE
+from totemd.files.core.operations import STEPS_MAX
 from totemd.record import record
 
 BATCH_BYTES: Final = 512 * 1024

@@ -12,7 +12,7 @@ from typing import Final
 from totemd.cli.command import NoQuorumError, Reminder, print_json
 from totemd.client import open_files
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused
-from totemd.filestore.mountpoint import FILES, mounted_source
+from totemd.files.mount.mountpoint import FILES, mounted_source
 
 RETRY_S: Final = 0.2
 

@@ -26,7 +26,7 @@ from totemd.cli.files.trees import replacing
 from totemd.cli.files.uploading import Uploader
 from totemd.client import FileEntry, Files
 from totemd.client.errors import Refused
-from totemd.files.entry import DIRECTORY, PRIVATE
+from totemd.files.core.entry import DIRECTORY, PRIVATE
 
 COMPRESSIONS: Final[Mapping[str, Callable[..., Any]]] = {
     ".gz": gzip.open,

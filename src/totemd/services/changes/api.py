@@ -4,9 +4,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Protocol, TypeAlias
 
-from totemd.cluster.change import Change
 from totemd.config.model import Configuration
 from totemd.ids import NodeId
+from totemd.managed.change import Change
 from totemd.totem.causes import Cause
 
 

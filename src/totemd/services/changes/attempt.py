@@ -4,9 +4,9 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Final
 
-from totemd.cluster.change import Change
 from totemd.config.model import Configuration
 from totemd.ids import NodeId
+from totemd.managed.change import Change
 
 PATIENCE_S: Final = 10.0
 """After so long without all answers a change that can still be refused is."""

@@ -5,10 +5,10 @@ from dataclasses import replace
 from math import inf
 from typing import Final
 
-from totemd.cluster.change import Change, clipped
 from totemd.config.model import Configuration
 from totemd.errors import BadPacket, ConfigError
 from totemd.ids import NodeId, RingId
+from totemd.managed.change import Change, clipped
 from totemd.services.base import Host
 from totemd.services.changes.api import Environment
 from totemd.services.changes.attempt import PATIENCE_S, SLOW_S, Attempt

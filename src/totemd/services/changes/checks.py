@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from typing import Final
 
-from totemd.cluster.change import IDENT_SIZE, TEXT_MAX_BYTES, clipped
 from totemd.errors import BadPacket
 from totemd.ids import NodeId, RingId
+from totemd.managed.change import IDENT_SIZE, TEXT_MAX_BYTES, clipped
 from totemd.services.base import Host
 from totemd.services.changes.api import Outcome, OutcomeDone
 from totemd.wire.changes import ChangesMessage, Check, Checked

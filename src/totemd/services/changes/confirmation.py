@@ -8,9 +8,9 @@ import hashlib
 from math import inf
 from typing import Final
 
-from totemd.cluster.change import IDENT_SIZE, Change
-from totemd.cluster.text import with_version
 from totemd.ids import NodeId, RingId
+from totemd.managed.change import IDENT_SIZE, Change
+from totemd.managed.text import with_version
 from totemd.services.base import Host
 from totemd.services.changes.api import Environment
 from totemd.services.changes.store import ChangeStore

@@ -11,10 +11,10 @@ from typing import Any, Final
 
 import msgpack
 
-from totemd.cluster.change import CHANGE_SIZE_MAX, VERSION_MAX, Change, HistoryEntry
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
 from totemd.limits import PROCESSOR_COUNT_MAX
+from totemd.managed.change import CHANGE_SIZE_MAX, VERSION_MAX, Change, HistoryEntry
 from totemd.record import record
 
 COMMITTED_FILE: Final = "committed"

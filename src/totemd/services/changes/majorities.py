@@ -11,9 +11,9 @@ could come or go. With auto_tie_breaker a change of votes keeps two halves apart
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from totemd.cluster.standing import joining_votes
 from totemd.config.model import Configuration, NodeEntry, QuorumSettings, TieBreaker
 from totemd.ids import NodeId
+from totemd.managed.standing import joining_votes
 from totemd.record import record
 from totemd.wire.votequorum import DEVICE_NODEID
 

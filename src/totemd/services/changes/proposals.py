@@ -4,7 +4,7 @@ from collections import deque
 from dataclasses import dataclass, replace
 from typing import Final
 
-from totemd.cluster.change import Change
+from totemd.managed.change import Change
 from totemd.services.changes.api import Outcome, OutcomeDone
 
 PROPOSALS_MAX: Final = 16

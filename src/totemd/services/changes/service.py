@@ -12,11 +12,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import ClassVar, Final
 
-from totemd.cluster.change import Change, HistoryEntry, clipped
-from totemd.cluster.text import with_version
 from totemd.config.model import Configuration
 from totemd.errors import BadPacket, ConfigError
 from totemd.ids import NodeId, RingId
+from totemd.managed.change import Change, HistoryEntry, clipped
+from totemd.managed.text import with_version
 from totemd.services.base import Host, ServiceId
 from totemd.services.changes.api import Environment, Outcome, OutcomeDone
 from totemd.services.changes.attempt import PATIENCE_S, Attempt

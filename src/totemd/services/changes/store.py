@@ -9,10 +9,10 @@ from dataclasses import replace
 from itertools import count
 from typing import Final, TypeAlias
 
-from totemd.cluster.change import Change, HistoryEntry, clipped, entry_of
 from totemd.config.model import Configuration
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
+from totemd.managed.change import Change, HistoryEntry, clipped, entry_of
 from totemd.services.base import Host
 from totemd.services.changes.api import Environment
 from totemd.services.changes.ledger import (

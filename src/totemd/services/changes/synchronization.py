@@ -7,11 +7,11 @@ round until it knows what the text means here. What must be decided again is kno
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from totemd.cluster.change import Change, HistoryEntry
-from totemd.cluster.text import digest
 from totemd.config.model import Configuration
 from totemd.errors import BadPacket, ConfigError
 from totemd.ids import NodeId, RingId
+from totemd.managed.change import Change, HistoryEntry
+from totemd.managed.text import digest
 from totemd.services.base import Host
 from totemd.services.changes.api import Environment
 from totemd.services.changes.conclusion import Conclusion, conclude

@@ -1,0 +1,63 @@
+"""An alert as its programs get it: one object of JSON. All that users have named is in there, and nowhere else."""
+
+import time
+from collections.abc import Mapping
+from typing import Any, Final
+
+from totemd.alerts.judging import Alert
+from totemd.cli.monitoring.history import with_names
+from totemd.cli.monitoring.why import sentence, told
+from totemd.client.records import Status
+from totemd.diagnosis.explanation import Explanation
+
+OTHERS_MAX: Final = 20
+
+
+def document(alert: Alert, status: Status, names: Mapping[int, str]) -> dict[str, Any]:
+    """`status` and `names` are of the node that tells it."""
+    first, *others = alert.found
+    return {
+        "id": alert.ident,
+        "state": alert.state,
+        "since": alert.since,
+        "time": time.time(),
+        "cluster": status.cluster_name,
+        "teller": _node(status.nodeid, names),
+        "quorate": status.quorate,
+        **_finding(first, names),
+        "others": [_finding(other, names) for other in others[:OTHERS_MAX]],
+        "text": "\n".join(told(alert.found[: OTHERS_MAX + 1], names)),
+    }
+
+
+def _finding(what: Explanation, names: Mapping[int, str]) -> dict[str, Any]:
+    return {
+        "cause": what.cause,
+        "sentence": sentence(what.sentence, names),
+        "undecided": with_names(what.undecided, names),
+        "remedy": with_names(what.remedy, names),
+        "nodes": [_node(nodeid, names) for nodeid in what.nodes],
+    }
+
+
+def _node(nodeid: int, names: Mapping[int, str]) -> dict[str, Any]:
+    return {"nodeid": nodeid, "name": names.get(nodeid, "")}
+
+
+def trial(cluster: str, nodeid: int, names: Mapping[int, str]) -> dict[str, Any]:
+    """What `totemctl alerts test` sends."""
+    sentence = "This is a test: nothing is wrong."
+    finding = {"cause": "test", "sentence": sentence, "undecided": "", "remedy": "", "nodes": []}
+    now = time.time()
+    return {
+        "id": "test",
+        "state": "test",
+        "since": now,
+        "time": now,
+        "cluster": cluster,
+        "teller": _node(nodeid, names),
+        "quorate": None,
+        **finding,
+        "others": [],
+        "text": sentence,
+    }

@@ -1,0 +1,199 @@
+"""Follow the cluster by the daemon on this machine, however long, and have programs told of what is wrong."""
+
+import json
+import os
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final, TypeAlias
+
+import trio
+
+from totemd.alerts.document import document
+from totemd.alerts.judging import Alert, Judge
+from totemd.alerts.programs import Outcome, told
+from totemd.cli.command import counted, names_of
+from totemd.client import Client, Subscription, open_client
+from totemd.client.errors import CannotConnect, ConnectionLost
+from totemd.client.records import HistoryEvent, MembersChanged, Status, WatchEvent
+from totemd.errors import MachineError, OperatorError, printable
+from totemd.ipc.native.access import ALERTS
+
+EVENTS: Final = 1000
+"""The latest, as `totemctl why` has them."""
+
+AGAIN_S: Final = 5.0
+"""How long one waits for a daemon, or for who runs programs."""
+
+TRIES: Final = 3
+
+WAITING_MAX: Final = 100
+"""Alerts that wait for their programs."""
+
+KEPT_S: Final = 3600.0
+"""What was noted before is of no use any more after so long."""
+
+SAVED_S: Final = 600.0
+
+HandOver: TypeAlias = Callable[[Mapping[str, Any]], Awaitable[tuple[Outcome, ...]]]
+
+
+class Follower:
+    """One process."""
+
+    def __init__(self, file: Path, hand_over: HandOver, log: Callable[[str], None]) -> None:
+        """`file` is for what has to outlive a restart."""
+        self._file = file
+        self._hand_over = hand_over
+        self._log = log
+        self._judge: Judge | None = None
+        self._follows = False
+        self._seen: tuple[Status, Mapping[int, str]] | None = None
+        """The last status, and the names of the nodes."""
+        self._events: deque[HistoryEvent] = deque(maxlen=EVENTS)
+        self._waiting: deque[Mapping[str, Any]] = deque()
+        self._news, self._work = trio.Event(), trio.Event()
+        self._saved = ""
+        self._saved_at = 0.0
+        self._told = self._failed = 0
+
+    def summary(self) -> str:
+        """For `systemctl status`."""
+        state = "follows the cluster" if self._follows else "no daemon answers"
+        return f"{state}; told {counted(self._told, 'alert')}, {counted(self._failed, 'run')} of programs failed"
+
+    async def run(self, socket: str | None) -> None:
+        """Until cancelled. Refused: the daemon does not let this user in, or is an older one."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._tell)
+            while True:
+                try:
+                    async with open_client(socket, name="totemd-alerts") as client:
+                        await self._follow(client)
+                except (CannotConnect, ConnectionLost):
+                    pass
+                except BaseExceptionGroup as group:
+                    # All tasks have ended for want of a connection, or one for another reason.
+                    _, others = group.split(ConnectionLost)
+                    if others is not None:
+                        raise others from None
+                self._follows = False
+                await trio.sleep(AGAIN_S)
+
+    # The cluster
+
+    async def _follow(self, client: Client) -> None:
+        if self._judge is None:
+            self._judge = Judge(client.welcome.nodeid)
+            self._restore(self._judge)
+        judge = self._judge
+        judge.hear_tellers((), time.time())
+        self._follows = True
+        async with client.history_track() as events, trio.open_nursery() as nursery:
+            self._events = deque(await client.history(limit=EVENTS), EVENTS)
+            nursery.start_soon(self._hear, events)
+            joined = False
+            while True:
+                await self._look(client, judge)
+                if not joined and judge.may_tell(time.time()):
+                    joined = True
+                    nursery.start_soon(self._hear_tellers, client, judge)
+                with trio.move_on_after(judge.next_look_s(time.time())):
+                    await self._news.wait()
+                self._news = trio.Event()
+
+    async def _hear(self, events: Subscription[WatchEvent]) -> None:
+        async for event in events:
+            assert isinstance(event, HistoryEvent)
+            if all((event.node, event.number) != (each.node, each.number) for each in self._events):
+                self._events.append(event)
+            self._news.set()
+
+    async def _hear_tellers(self, client: Client, judge: Judge) -> None:
+        async with client.join(ALERTS) as group:
+            async for event in group:
+                if isinstance(event, MembersChanged):
+                    self._put(judge.hear_tellers([member.nodeid for member in event.members], time.time()))
+
+    async def _look(self, client: Client, judge: Judge) -> None:
+        status, nodes = await client.status(), await client.nodes()
+        if status.syncing:
+            return
+        self._seen = status, names_of(nodes)
+        events = sorted(self._events, key=lambda event: event.time)
+        self._put(judge.look(status, nodes, events, time.time()))
+        self._save()
+
+    def _put(self, alerts: Iterable[Alert]) -> None:
+        for alert in alerts:
+            assert self._seen is not None
+            self._waiting.append(document(alert, *self._seen))
+            if len(self._waiting) > WAITING_MAX:
+                self._log(f"too many alerts wait: not told: {_line(self._waiting.popleft())}")
+            self._work.set()
+
+    # The programs
+
+    async def _tell(self) -> None:
+        """One alert after the other. It is forgotten when its programs have ended."""
+        while True:
+            while not self._waiting:
+                self._work = trio.Event()
+                await self._work.wait()
+            alert = self._waiting[0]
+            self._log(_line(alert))
+            for attempt in range(TRIES):
+                try:
+                    outcomes = await self._hand_over(alert)
+                except (MachineError, OperatorError) as error:
+                    self._log(f"nobody is told: {error}")
+                    self._failed += 1
+                    if isinstance(error, OperatorError) or attempt == TRIES - 1:
+                        break
+                    await trio.sleep(AGAIN_S)
+                else:
+                    for line in told(outcomes):
+                        self._log(line)
+                    self._failed += sum(bool(outcome.problem) for outcome in outcomes)
+                    break
+            self._told += 1
+            with suppress(ValueError):
+                self._waiting.remove(alert)
+            self._save()
+
+    # The disk
+
+    def _restore(self, judge: Judge) -> None:
+        try:
+            state = json.loads(self._file.read_text())
+            if state["saved"] > time.time() - KEPT_S:
+                judge.restore(state)
+                if not self._waiting:
+                    self._waiting.extend(state["waiting"])
+                    self._work.set()
+        except FileNotFoundError:
+            pass
+        except (OSError, ValueError, LookupError, TypeError) as error:
+            self._log(f"{self._file} cannot be used, alerts may come twice: {error}")
+
+    def _save(self) -> None:
+        if self._judge is None:
+            return
+        state = {**self._judge.state(), "waiting": [*self._waiting]}
+        text = json.dumps(state)
+        if text == self._saved and time.time() < self._saved_at + SAVED_S:
+            return
+        beside = self._file.with_suffix(".new")
+        try:
+            beside.write_text(json.dumps({**state, "saved": time.time()}))
+            os.replace(beside, self._file)
+        except OSError as error:
+            # A full disk is what there may be to tell.
+            self._log(f"cannot write {self._file}, alerts may come twice after a restart: {error.strerror}")
+        self._saved, self._saved_at = text, time.time()
+
+
+def _line(alert: Mapping[str, Any]) -> str:
+    return f"{alert['state']}: {printable(str(alert['sentence']))}"

@@ -1,0 +1,74 @@
+"""The way to the programs: a service of their own runs them, behind a socket, or this process does.
+
+Who watches the cluster needs no rights at all, and programs may need some: most mail systems take no mail from a
+service that may not gain any. So there are two (packaging/systemd/totemd-alerts*). A connection brings one object,
+{"alert": ..., "only": the name of a program or null}, and gets {"outcomes": [...]} or {"error": ...}.
+"""
+
+import json
+from collections.abc import Mapping
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+
+from totemd.alerts.programs import TIME_MAX_S, Outcome, programs, run_all
+from totemd.errors import MachineError, OperatorError
+
+SOCKET: Final = "/run/totemd-alerts.sock"
+
+SIZE_MAX: Final = 1024 * 1024
+"""Of what either side says."""
+
+
+async def run(order: bytes, directory: Path) -> bytes:
+    """Carry out what came by a connection; what is to be answered."""
+    try:
+        given = json.loads(order)
+        alert, only = given["alert"], given["only"]
+    except (ValueError, LookupError, TypeError):
+        return json.dumps({"error": 'expected an object with "alert" and "only"'}).encode()
+    try:
+        outcomes = await run_here(alert, only, directory)
+    except OperatorError as error:
+        return json.dumps({"error": str(error)}).encode()
+    return json.dumps({"outcomes": [asdict(outcome) for outcome in outcomes]}).encode()
+
+
+async def run_here(alert: Mapping[str, Any], only: str | None, directory: Path) -> tuple[Outcome, ...]:
+    """Have the programs told by this process; `only` that one. OperatorError: none of them can be."""
+    found = programs(directory)
+    if only is not None:
+        found = tuple(program for program in found if program.name == only)
+        if not found:
+            raise OperatorError(f"there is no {only} in {directory}")
+        if found[0].problem:
+            raise OperatorError(f"{only} is not run: {found[0].problem}")
+    ready = [program for program in found if not program.problem]
+    return await run_all(ready, json.dumps(alert).encode() + b"\n")
+
+
+async def hand_over(alert: Mapping[str, Any], only: str | None, socket: str) -> tuple[Outcome, ...]:
+    """Have them told by their own service. MachineError: it cannot be reached; OperatorError: it runs nothing."""
+    answer = bytearray()
+    try:
+        with trio.fail_after(2 * TIME_MAX_S):
+            async with await trio.open_unix_socket(socket) as stream:
+                await stream.send_all(json.dumps({"alert": alert, "only": only}).encode())
+                await stream.send_eof()
+                while len(answer) < SIZE_MAX and (data := await stream.receive_some()):
+                    answer += data
+        told = json.loads(answer)
+        if "error" in told:
+            raise OperatorError(str(told["error"]))
+        return tuple(Outcome(**outcome) for outcome in told["outcomes"])
+    except PermissionError:
+        raise MachineError(f"permission denied on {socket}: run it as root") from None
+    except (OSError, trio.BrokenResourceError, trio.TooSlowError) as error:
+        why = getattr(error, "strerror", None) or "it does not answer"
+        text = f"nobody runs programs behind {socket} ({why}): systemctl enable --now totemd-alerts"
+        raise MachineError(text) from None
+    except (ValueError, LookupError, TypeError):
+        text = f"the service behind {socket} ended before it had answered: journalctl -u 'totemd-alerts-run@*'"
+        raise MachineError(text) from None

@@ -1,0 +1,1 @@
+"""Commands that observe a cluster: `top`, `watch`, `why`, `history`, `stats` and `report`."""

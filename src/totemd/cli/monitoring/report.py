@@ -1,0 +1,148 @@
+"""`totemctl report`: what is needed to find a fault, in one file, without secrets."""
+
+import io
+import json
+import os
+import platform
+import subprocess
+import tarfile
+import time
+from argparse import Namespace
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Final
+
+from totemd.cli.command import CommandError, connect, progress, say
+from totemd.cli.command_line import version_line
+from totemd.cli.monitoring.why import reason
+from totemd.cli.render import jsonable
+from totemd.cli.secret_words import without_secrets
+from totemd.cli.service_units import FILES_UNIT, daemon_unit
+from totemd.client.blocking import BlockingClient
+from totemd.client.errors import CannotConnect, Refused
+from totemd.client.records import HistoryEvent
+
+LOG_LINES: Final = 5000
+COMMAND_S: Final = 20.0
+OUTPUT_MAX: Final = 4 * 1024 * 1024
+"""Bytes of what a command says, from its end."""
+
+PAGE: Final = 1000
+
+_MACHINE: Final[Mapping[str, tuple[str, ...]]] = {
+    "log.txt": ("journalctl", "--no-pager", "-o", "short-iso-precise", "-n", str(LOG_LINES)),
+    "addresses.txt": ("ip", "-s", "address"),
+    "sockets.txt": ("ss", "-uanm"),
+    "disks.txt": ("df", "-h"),
+    "units.txt": ("systemctl", "status", "--no-pager", "-l"),
+}
+"""What commands of the machine say, where there are such; the first and the last are asked about totemd's units."""
+
+_FILES: Final = ("/proc/loadavg", "/proc/meminfo", "/proc/pressure/cpu", "/proc/pressure/memory", "/proc/pressure/io")
+
+
+def report(arguments: Namespace) -> int:
+    """`report`."""
+    progress(arguments, "asking the daemon, and this machine")
+    parts = {"about.txt": _about()}
+    parts["why.json"] = _json(reason(arguments))
+    try:
+        with connect(arguments) as client:
+            node = client.welcome.nodeid
+            parts |= _told(client)
+    except CannotConnect as error:
+        node, parts["daemon.txt"] = 0, str(error)
+    parts["corosync.conf"] = _read(Path(arguments.config))
+    parts |= {name: _said(name, command) for name, command in _MACHINE.items()}
+    parts["machine.txt"] = "".join(f"== {name}\n{_read(Path(name))}" for name in _FILES)
+    when = time.strftime("%Y%m%d-%H%M%S")
+    name = f"totemd-report-{node or platform.node()}-{when}"
+    path = Path(arguments.output or f"{name}.tar.gz")
+    _write(path, name, {part: without_secrets(text) for part, text in parts.items()})
+    text = (
+        f"{path} has what a report of a fault needs. It names nodes and their addresses; keys and tickets are left out."
+    )
+    say(arguments, text, file=str(path), parts=sorted(parts))
+    return 0
+
+
+def _about() -> str:
+    lines = (version_line("totemctl"), platform.platform(), f"Python {platform.python_version()}", platform.node())
+    return "\n".join([*lines, time.strftime("%Y-%m-%d %H:%M:%S %z"), ""])
+
+
+def _told(client: BlockingClient) -> dict[str, str]:
+    """What the daemon says; an older one lacks some of it."""
+    asked: Mapping[str, Callable[[], object]] = {
+        "status.json": client.status,
+        "nodes.json": client.nodes,
+        "stats.json": client.stats,
+        "token.json": client.flight_record,
+        "history.json": lambda: _all_events(client),
+        "cmap.json": lambda: {entry.key: entry.value for entry in client.cmap_list()},
+    }
+    found = {}
+    for name, ask in asked.items():
+        try:
+            found[name] = _json(ask())
+        except Refused as refusal:
+            found[name] = _json({"refused": str(refusal)})
+    return found
+
+
+def _all_events(client: BlockingClient) -> list[HistoryEvent]:
+    """The whole history, page by page."""
+    found: dict[tuple[int, int], HistoryEvent] = {}
+    until = None
+    while True:
+        page = client.history(limit=PAGE, until=until)
+        new = {(event.node, event.number): event for event in page} | found
+        if len(new) == len(found):
+            return sorted(found.values(), key=lambda event: event.time)
+        found, until = new, page[0].time
+
+
+def _json(value: object) -> str:
+    return json.dumps(jsonable(value), indent=1) + "\n"
+
+
+def _read(path: Path) -> str:
+    try:
+        with path.open("rb") as file:
+            return file.read(OUTPUT_MAX).decode(errors="backslashreplace")
+    except OSError as error:
+        return f"cannot be read: {error.strerror}\n"
+
+
+def _said(name: str, command: tuple[str, ...]) -> str:
+    """What a command says; it may be missing, or hang."""
+    units = (daemon_unit(), FILES_UNIT)
+    more = [f"--unit={unit}" for unit in units] if name == "log.txt" else units if name == "units.txt" else ()
+    try:
+        done = subprocess.run(
+            [*command, *more],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            timeout=COMMAND_S,
+            check=False,
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        return f"{command[0]}: {error}\n"
+    return done.stdout[-OUTPUT_MAX:].decode(errors="backslashreplace")
+
+
+def _write(path: Path, directory: str, parts: Mapping[str, str]) -> None:
+    """A new file that its owner alone can read. CommandError."""
+    packed = io.BytesIO()
+    with tarfile.open(fileobj=packed, mode="w:gz") as archive:
+        for name, text in sorted(parts.items()):
+            data = text.encode(errors="backslashreplace")
+            entry = tarfile.TarInfo(f"{directory}/{name}")
+            entry.size, entry.mtime, entry.mode = len(data), int(time.time()), 0o600
+            archive.addfile(entry, io.BytesIO(data))
+    try:
+        with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb") as file:
+            file.write(packed.getbuffer())
+    except OSError as error:
+        raise CommandError(f"cannot write {path}: {error.strerror}; --output FILE names another place") from None

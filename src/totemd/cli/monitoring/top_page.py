@@ -1,0 +1,166 @@
+"""What `totemctl top` shows, made of what the daemon has answered; nothing here asks or waits."""
+
+import textwrap
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final, TypeAlias
+
+from totemd.cli import render
+from totemd.cli.colours import Colour
+from totemd.cli.command import counted, names_of
+from totemd.cli.monitoring.history import reason_text, with_names
+from totemd.client.records import Node, Status
+from totemd.diagnosis.detector_messages import lease_text, warning_texts
+from totemd.errors import printable
+from totemd.record import record
+
+WIDTH: Final = 80
+"""Columns that every terminal has."""
+
+LOSS_PERCENT: Final = 1.0
+"""From here on a loss is worth a colour."""
+
+Line: TypeAlias = list[tuple[str, Colour]]
+"""Pieces of text, each with its colour."""
+
+
+@record
+class Sample:
+    """The daemon's answers at one moment."""
+
+    time: float
+    """Of day, for people."""
+    clock: float
+    """Of a clock that never goes back."""
+    status: Status
+    nodes: tuple[Node, ...]
+    stats: Mapping[str, Any]
+
+
+_RATES: Final = {
+    "messages_delivered": ("groups", "messages_delivered"),
+    "messages_sent": ("groups", "messages_sent"),
+    "packets_asked_again": ("ring", "retransmits_requested"),
+    "datagrams_dropped": ("dropped", None),
+    "rotations": ("ring", "laps"),
+}
+"""What is counted a second: where `stats` has it."""
+
+
+def rates(now: Sample, before: Sample | None) -> dict[str, float] | None:
+    """How much of each there was a second; None as long as there is nothing to compare with, or after a restart."""
+    if before is None or before.status.incarnation != now.status.incarnation or now.clock <= before.clock:
+        return None
+    passed_s = now.clock - before.clock
+    return {
+        name: round((_count(now.stats, *place) - _count(before.stats, *place)) / passed_s, 1)
+        for name, place in _RATES.items()
+    }
+
+
+def _count(stats: Mapping[str, Any], section: str, name: str | None) -> int:
+    found = stats.get(section) or {}
+    return sum(found.values()) if name is None else found.get(name, 0)
+
+
+_TITLES: Final = (
+    f"{'NODE':<16}{'ID':>6}  {'STATE':<8}{'VOTES':>5}{'LATENCY':>11}{'LOSS':>6}{'HEARD':>8}{'LACKED':>8}  LINKS"
+)
+
+
+def page(now: Sample, before: Sample | None) -> list[Line]:
+    """All of it, from the whole to the single nodes."""
+    status = now.status
+    names = names_of(now.nodes)
+    lines = [_heading(now), *_last_change(status, names), []]
+    lines += [[(_TITLES, Colour.HEADING)]]
+    lines += [_row(node) for node in now.nodes]
+    lines += [[], *_traffic(rates(now, before))]
+    for warning in _warnings(status, names):
+        wrapped = textwrap.wrap(printable(warning), WIDTH - 1, subsequent_indent="  ")
+        lines += [[(text, Colour.CARE)] for text in wrapped]
+    return lines
+
+
+def _heading(now: Sample) -> Line:
+    status, votes = now.status, now.status.votes
+    ring = "no ring yet" if status.ring is None else f"ring {status.ring}"
+    clock = time.strftime("%H:%M:%S", time.localtime(now.time))
+    line: Line = [(_cut(printable(status.cluster_name), 20), Colour.HEADING), ("  ", Colour.PLAIN)]
+    if status.provider is None:
+        line.append(("nobody counts votes", Colour.PLAIN))
+    else:
+        word, colour = ("quorate", Colour.GOOD) if status.quorate else ("NO QUORUM", Colour.BAD)
+        line += [(word, colour), (f": {votes.total} of {counted(votes.expected, 'vote')}", Colour.PLAIN)]
+        line.append((", no lease" if lease_text(status) else f", {votes.quorum} needed", Colour.PLAIN))
+    line.append((f"  {ring}{', synchronizing' if status.syncing and status.ring else ''}", Colour.PLAIN))
+    room = WIDTH - 1 - sum(len(text) for text, _ in line)
+    line.append((f"{clock:>{max(room, len(clock) + 2)}}", Colour.PLAIN))
+    return line
+
+
+def _last_change(status: Status, names: Mapping[int, str]) -> Iterator[Line]:
+    change = status.last_change
+    if change is not None and change.reason:
+        text = f"{ago(change.time_ago_s)} ago: {reason_text(change.reason, names)}"
+        yield from ([(line, Colour.PLAIN)] for line in textwrap.wrap(text, WIDTH - 1, subsequent_indent="  "))
+
+
+def ago(seconds: float) -> str:
+    """`12 s`, `5 min`, `3 h`, `4 days`."""
+    for size, unit in ((86400, "days"), (3600, "h"), (60, "min")):
+        if seconds >= 2 * size:
+            return f"{seconds // size:.0f} {unit}"
+    return f"{seconds:.0f} s"
+
+
+def _row(node: Node) -> Line:
+    """One node; a link that does not work stands out."""
+    is_member = node.state == "member"
+    state = "here" if node.local else "absent" if node.state in ("dead", "never") else node.state
+    latency_ms, loss_percent, heard_ago_s = figures(node)
+    lacked = "-" if node.hearing is None else str(node.hearing.asked_again)
+    line: Line = [
+        (f"{_cut(printable(node.name or node.address), 15):<16}{node.nodeid:>6}  ", Colour.PLAIN),
+        (f"{state:<8}", Colour.PLAIN if is_member else Colour.BAD),
+        (f"{node.votes:>5}{'-' if latency_ms is None else render.latency_text(latency_ms):>11}", Colour.PLAIN),
+        (
+            f"{'-' if loss_percent is None else render.loss_text(loss_percent):>6}",
+            Colour.BAD if (loss_percent or 0.0) >= LOSS_PERCENT else Colour.PLAIN,
+        ),
+        (f"{'-' if heard_ago_s is None else f'{heard_ago_s:.1f} s':>8}{lacked:>8}  ", Colour.PLAIN),
+    ]
+    if node.links and not node.local:
+        up = sum(link.up for link in node.links)
+        line.append((f"{up}/{len(node.links)}", Colour.BAD if is_member and up < len(node.links) else Colour.PLAIN))
+    return line
+
+
+def figures(node: Node) -> tuple[float | None, float | None, float | None]:
+    """Latency, loss in the worse direction, and since when nothing was heard: by what the members say or, where not all
+    of them do, by the best link."""
+    if node.hearing is not None:
+        losses = [lost for lost in (node.hearing.lost_from_percent, node.hearing.lost_to_percent) if lost is not None]
+        return node.hearing.latency_ms, max(losses, default=None), node.hearing.heard_ago_s
+    links = [link for link in node.links if link.up and link.latency_ms is not None]
+    best = min(links, key=lambda link: link.loss_percent or 0.0, default=None)
+    return (None, None, None) if best is None else (best.latency_ms, best.loss_percent, best.heard_ago_s)
+
+
+def _cut(text: str, width: int) -> str:
+    return text if len(text) <= width else f"{text[: width - 1]}\N{HORIZONTAL ELLIPSIS}"
+
+
+def _traffic(found: Mapping[str, float] | None) -> Iterator[Line]:
+    if found is None:
+        return
+    yield [("A SECOND, AT THIS NODE", Colour.HEADING)]
+    for names in (("messages_delivered", "messages_sent", "rotations"), ("packets_asked_again", "datagrams_dropped")):
+        yield [(f"{name.replace('_', ' ')} {found[name]:,.0f}   ".replace(",", " "), Colour.PLAIN) for name in names]
+
+
+def _warnings(status: Status, names: Mapping[int, str]) -> Sequence[str]:
+    found = [with_names(text, names) for text in (lease_text(status), *warning_texts(status)) if text]
+    found += render.kept_out_lines(status.kept_out)
+    found += [f"node {refusal.nodeid} refuses this node: {refusal.text}" for refusal in status.refused_by]
+    return found

@@ -1,0 +1,139 @@
+"""`totemctl watch`: what happens to the ring, line by line, also while the daemon is restarted."""
+
+import sys
+import time
+from argparse import Namespace
+from collections.abc import Iterable, Mapping
+from typing import Final, TypeAlias
+
+from totemd.cli import render
+from totemd.cli.colours import Colour, Painter
+from totemd.cli.command import connect, names_of, print_json
+from totemd.cli.monitoring.history import reason_text
+from totemd.client.blocking import BlockingClient
+from totemd.client.errors import CannotConnect, ConnectionLost, Refused
+from totemd.client.records import ExpectedVotes, Membership, QuorumStatus, Synchronized
+from totemd.errors import printable
+
+AGAIN_S: Final = 0.5
+"""How often a daemon is looked for that has ended."""
+
+Happening: TypeAlias = Membership | QuorumStatus | ExpectedVotes | Synchronized
+
+_WORDS: Final[dict[type, str]] = {
+    Membership: "membership",
+    QuorumStatus: "quorum",
+    ExpectedVotes: "expected_votes",
+    Synchronized: "synchronized",
+}
+"""What programs are told of each."""
+
+
+def watch(arguments: Namespace) -> int:
+    """Until Ctrl-C. A daemon that does not answer at the beginning is an error."""
+    teller = _Teller(as_json=arguments.json)
+    client = connect(arguments)
+    while True:
+        with client:
+            try:
+                _follow(client, teller)
+            except ConnectionLost as error:
+                teller.lost(str(error))
+        before = client.welcome.incarnation
+        client = _connect_again(arguments)
+        teller.back(restarted=client.welcome.incarnation != before)
+
+
+def _connect_again(arguments: Namespace) -> BlockingClient:
+    while True:
+        time.sleep(AGAIN_S)
+        try:
+            return connect(arguments)
+        except CannotConnect:
+            continue
+        except Refused as refusal:
+            # All its places are taken: others have come back sooner.
+            if refusal.code != "no_resources":
+                raise
+
+
+def _follow(client: BlockingClient, teller: "_Teller") -> None:
+    with client.track() as tracker:
+        names = names_of(client.nodes())
+        quorate: bool | None = None
+        for event in tracker:
+            if isinstance(event, Membership) and not names.keys() >= set(event.members):
+                names = names_of(client.nodes())
+            teller.tell(event, names, quorate)
+            if isinstance(event, QuorumStatus):
+                quorate = event.quorate
+
+
+class _Teller:
+    """Prints a line for people, or an object for programs."""
+
+    def __init__(self, *, as_json: bool) -> None:
+        self._as_json = as_json
+        self._paint = Painter(sys.stdout)
+
+    def tell(self, event: Happening, names: Mapping[int, str], was_quorate: bool | None) -> None:
+        if self._as_json:
+            print_json({"time": time.time(), "event": _WORDS[type(event)], **render.jsonable(event)})
+        else:
+            self._line(*describe(event, names, was_quorate))
+
+    def lost(self, reason: str) -> None:
+        """There is no connection."""
+        if self._as_json:
+            print_json({"time": time.time(), "event": "daemon_lost", "reason": reason})
+        else:
+            self._line("daemon", f"lost: {reason}; looking for it", Colour.BAD)
+
+    def back(self, *, restarted: bool) -> None:
+        """There is one again. What is so now follows."""
+        if self._as_json:
+            print_json({"time": time.time(), "event": "daemon_back", "restarted": restarted})
+        else:
+            self._line("daemon", "back: it was restarted" if restarted else "back: it had gone on", Colour.GOOD)
+
+    def _line(self, what: str, text: str, colour: Colour) -> None:
+        print(f"{time.strftime('%H:%M:%S')} {self._paint(f'{what:<9}', colour)} {printable(text)}", flush=True)
+
+
+def describe(event: Happening, names: Mapping[int, str], was_quorate: bool | None) -> tuple[str, str, Colour]:
+    """An event in a word and in a line, for people."""
+    if isinstance(event, Membership):
+        return _describe_membership(event, names)
+    if isinstance(event, QuorumStatus):
+        return _describe_quorum(event, was_quorate)
+    if isinstance(event, ExpectedVotes):
+        return "expected", f"{event.expected_votes} votes are expected now", Colour.PLAIN
+    return "ready", f"ring {event.ring}: all members agree, messages flow", Colour.PLAIN
+
+
+def _describe_membership(event: Membership, names: Mapping[int, str]) -> tuple[str, str, Colour]:
+    def listed(nodeids: Iterable[int]) -> str:
+        return ", ".join(render.node_label(nodeid, names) for nodeid in nodeids)
+
+    if event.kind == "transitional":
+        how = "goes on alone" if len(event.members) == 1 else "go on together"
+        return "changing", f"{listed(event.members)} {how}", Colour.PLAIN
+    parts = [f"ring {event.ring}: {listed(event.members)}"]
+    if event.joined:
+        parts.append(f"joined: {listed(event.joined)}")
+    if event.left:
+        parts.append(f"left: {listed(event.left)}")
+    if event.reason:
+        parts.append(f"reason: {reason_text(event.reason, names)}")
+    return "members", "; ".join(parts), Colour.CARE if event.left else Colour.PLAIN
+
+
+def _describe_quorum(event: QuorumStatus, was_quorate: bool | None) -> tuple[str, str, Colour]:
+    if was_quorate is None:
+        word = "quorate" if event.quorate else "NOT quorate"
+    elif was_quorate == event.quorate:
+        word = "still quorate" if event.quorate else "still NOT quorate"
+    else:
+        word = "gained" if event.quorate else "LOST"
+    votes = f"{event.total_votes} of {event.expected_votes} votes, {event.quorum} needed"
+    return "quorum", f"{word}: {votes}", Colour.GOOD if event.quorate else Colour.BAD

@@ -1,0 +1,128 @@
+"""`totemctl why`: what is wrong, or what has changed last, with the evidence and the next step."""
+
+import time
+from argparse import Namespace
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from totemd.cli.command import connect, names_of, print_json
+from totemd.cli.command_line import EXIT_ERROR, EXIT_OK
+from totemd.cli.daemon import DEFAULT_STATE_DIR, check_key
+from totemd.cli.machine_configuration import read_configuration
+from totemd.cli.monitoring.history import line, with_names
+from totemd.cli.render import jsonable
+from totemd.client.blocking import BlockingClient
+from totemd.client.errors import CannotConnect, Refused
+from totemd.client.records import HistoryEvent, decode_history_event
+from totemd.diagnosis.explanation import Explanation, explain
+from totemd.errors import BadPacket, MachineError, OperatorError
+from totemd.host.core_files import keep_memory_secret
+from totemd.ipc.native.events import history_map
+from totemd.limits import STATE_FILE_BYTES_MAX
+
+EVENTS: Final = 1000
+"""The latest, in which the reason is looked for."""
+
+
+def why(arguments: Namespace) -> int:
+    """`why`."""
+    found, names = _look(arguments)
+    _tell(arguments, found, names)
+    return EXIT_OK if names else EXIT_ERROR
+
+
+def reason(arguments: Namespace) -> list[dict[str, object]]:
+    """The same for programs, the most important first."""
+    return [jsonable(explanation) for explanation in _look(arguments)[0]]
+
+
+def _look(arguments: Namespace) -> tuple[tuple[Explanation, ...], Mapping[int, str]]:
+    """What is found, and the names of the nodes: none where no daemon runs."""
+    try:
+        with connect(arguments) as client:
+            return _explained(client), names_of(client.nodes())
+    except CannotConnect as error:
+        if isinstance(error.__context__, PermissionError):
+            # Somebody else may ask it.
+            raise
+        if isinstance(error.__context__, TimeoutError):
+            text = "the daemon runs here, and does not answer: it was stopped, or hangs"
+            remedy = "journalctl -u totemd has its last words; systemctl restart totemd starts it anew"
+            return (Explanation("hang", text, remedy),), {}
+        return (_without_daemon(arguments, str(error)),), {}
+
+
+def _explained(client: BlockingClient) -> tuple[Explanation, ...]:
+    """What the daemon's word and the history come to."""
+    try:
+        events: tuple[HistoryEvent, ...] = client.history(limit=EVENTS)
+    except Refused:
+        # A daemon of before the update.
+        events = ()
+    return explain(client.status(), client.nodes(), events, time.time())
+
+
+def _tell(arguments: Namespace, found: tuple[Explanation, ...], names: Mapping[int, str]) -> None:
+    if arguments.json:
+        first, *others = found
+        print_json({**jsonable(first), "others": others})
+    else:
+        print("\n".join(told(found, names)))
+
+
+def told(found: Sequence[Explanation], names: Mapping[int, str]) -> Iterator[str]:
+    """Lines for people."""
+    first, *others = found
+    yield sentence(first.sentence, names)
+    if first.evidence:
+        yield "\nEvidence:"
+        yield from (f"  {line(event, names)}" for event in first.evidence)
+    if first.undecided:
+        yield f"\nNot known yet: {with_names(first.undecided, names)}."
+    if first.remedy:
+        yield f"\nTo do: {with_names(first.remedy, names)}."
+    if others:
+        yield "\nBesides:"
+        yield from (f"  {sentence(other.sentence, names)}" for other in others)
+
+
+def sentence(text: str, names: Mapping[int, str]) -> str:
+    """A whole one, with the names of the nodes."""
+    named = with_names(text, names)
+    return f"{named[:1].upper()}{named[1:]}." if text[:5] != "node " else f"{named}."
+
+
+def _without_daemon(arguments: Namespace, problem: str) -> Explanation:
+    """There is nobody to ask: the file may be wrong, or the daemon has said why it stopped."""
+    keep_memory_secret()
+    try:
+        configuration = read_configuration(arguments.config, None)
+        check_key(configuration)
+    except (OperatorError, MachineError) as error:
+        text = f"the daemon does not run here, and could not be started: {error}"
+        return Explanation("file", text, "correct that (totemd -t checks it), then: systemctl start totemd")
+    state_dir = Path(arguments.state_dir or configuration.system.state_dir or DEFAULT_STATE_DIR)
+    last = _last_word(state_dir, configuration.local.nodeid)
+    remedy = "journalctl -u totemd has its last words; systemctl start totemd starts it"
+    if last is None:
+        # What follows is for who has given another socket.
+        return Explanation("no_daemon", f"the daemon does not run here: {problem.partition('. ')[0]}", remedy)
+    if last.kind == "stopped":
+        return Explanation("stopped", f"the daemon does not run here: {last.text}", remedy, "", (last.node,), (last,))
+    text = f"the daemon of node {last.node} does not run, and ended without a goodbye: it crashed, or was killed"
+    return Explanation("crash", text, remedy, "", (last.node,), (last,))
+
+
+def _last_word(state_dir: Path, nodeid: int) -> HistoryEvent | None:
+    """What this node has noted last."""
+    from totemd.host.state import read_file
+    from totemd.services.history.node_log import NodeLog
+    from totemd.services.history.service import own_file
+
+    log = NodeLog(nodeid)
+    with suppress(MachineError, BadPacket):
+        log.read(read_file(state_dir / own_file(nodeid), STATE_FILE_BYTES_MAX))
+    events = [decode_history_event(history_map(event)) for event in log.events()]
+    return events[-1] if events else None

@@ -1,0 +1,1 @@
+"""Sockets and shared memory for local clients: the native socket and corosync's libraries (libqb)."""

@@ -1,0 +1,180 @@
+"""Sleeps in the loop's place, and handles what is alike meanwhile, by the library `lone` (lone.c), where there is one.
+
+Nearly all that wakes a node while programs elsewhere send is one more message like the last, or several. What takes the
+time then is not the work, but to fetch Python's code and data for it from memory once more, after other processes have
+had the processor. So some C does what can be done without looking at the node: compare, write to the clients, keep the
+datagram. A token that only needs to be passed on goes the same way, for who sends waits until it has been everywhere.
+The node is told of all of them together before anything else happens.
+"""
+
+import os
+import select
+import time
+from collections.abc import Callable
+from importlib import import_module
+from typing import Final, TypeAlias
+
+from totemd.daemon.clients.qb_connection import UNDONE_MESSAGE, MemoryChannel, Place
+from totemd.daemon.net.segments import parts
+from totemd.daemon.net.transport import Transport
+from totemd.errors import BadRing
+from totemd.ipc.libqb.cpg import CpgFront
+from totemd.ipc.libqb.ring import CHUNK_COMMITTED, CHUNK_HEADER, CHUNK_SPARE
+from totemd.ipc.libqb.session import QbSession
+from totemd.limits import MCAST_HEADER_SIZE
+from totemd.node import Node
+from totemd.node.fast_path import Known
+from totemd.node.links.envelope import Datagram
+from totemd.totem.ordering.plain import next_token
+from totemd.totem.ordering.plain_messages import room_in_a_row
+from totemd.wire.packets import MCAST_NUMBERS_BEGIN
+
+TAKEN_MAX: Final = 40
+"""Datagrams after which the node is told of them at the latest: what comes next may have to wait for that, and few take
+nearly as long as many."""
+SPREAD: Final = 16
+"""By up to so many sooner, so that not all members do it after the same message."""
+CLIENTS_MAX: Final = 16
+"""Clients of this node that the library writes to."""
+
+READING_S: Final = 0.001
+READINGS_MAX: Final = 8
+
+Ready: TypeAlias = list[tuple[int, int]]
+_Passed: TypeAlias = tuple[int, float, bytes, bytes]
+_Result: TypeAlias = tuple[
+    list[bytes], Ready, tuple[bytes, str, int] | None, int, list[tuple[int, int, int]], _Passed | None
+]
+_Token: TypeAlias = tuple[int, int, bytes, str, int, int, str, int]
+_Take: TypeAlias = Callable[
+    [
+        int, int, float, float, bytes, int, int, int, str, int, int, int, bytes, tuple[Place, ...], _Token | None,
+    ],
+    _Result,
+]  # fmt: skip
+
+
+def library() -> _Take | None:
+    """What is compiled with the hot modules; None: this is the plain form."""
+    try:
+        take: _Take = import_module("totemd.daemon.lone").take
+    except ImportError:
+        return None
+    return take
+
+
+def _by_clock(monotonic_s: float, clock: Callable[[], float]) -> float:
+    """Convert a time of CLOCK_MONOTONIC. Leases count from it, so a stall between the two readings must not move it."""
+    for _ in range(READINGS_MAX):
+        before, system = clock(), time.monotonic()
+        if clock() - before < READING_S:
+            break
+    return before - (system - monotonic_s)
+
+
+class ShortWay:
+    """One per driver."""
+
+    def __init__(self, take: _Take, node: Node, transport: Transport, epoll: select.epoll, together_s: float) -> None:
+        """`epoll` is the driver's. Behind datagrams that come within `together_s` of others more are looked for."""
+        self._take = take
+        self._node = node
+        self._transport = transport
+        self._epoll = epoll.fileno()
+        self._together_s = together_s
+        self._taken_max = TAKEN_MAX - node.nodeid % SPREAD
+        self.taken = 0
+        """Datagrams that the last `wait` has handled, the token among them."""
+        self.left: list[Datagram] = []
+        """What it has read besides, for the node."""
+
+    def wait(self, timeout: float, clock: Callable[[], float]) -> Ready | None:
+        """What the epoll finds within `timeout` seconds, but for messages that are handled; None: that is not possible
+        now, and nothing has happened. Clients may have to be told of events afterwards."""
+        self.taken = 0
+        known = self._node.alike.next_known()
+        if known is None or not self._transport.is_bare or not isinstance(known.source, str):
+            return None
+        head, size = known.head.encoded, len(known.head.encoded) + known.head.size
+        hearers = self._hearers(known, size + CHUNK_HEADER.size + 2 * CHUNK_SPARE)
+        if hearers is None or (hearers and not head):
+            return None
+        core, token = self._node.ring.core, self._token()
+        datagrams, ready, left, error_number, states, passed = self._take(
+            self._epoll,
+            self._transport.data_descriptor,
+            timeout,
+            self._together_s,
+            known.datagram,
+            MCAST_NUMBERS_BEGIN,
+            MCAST_HEADER_SIZE,
+            known.data_at,
+            known.source,
+            core.ordering.aru + 1,
+            self._taken_max,
+            room_in_a_row(core),
+            CHUNK_HEADER.pack(size, CHUNK_COMMITTED) + head,
+            tuple([place for _, _, place in hearers]),
+            token,
+        )
+        self.taken = len(datagrams)
+        told = 0
+        if passed is not None and token is not None:
+            self.taken += 1
+            told, passed_at, received, sent = passed
+            at = max(_by_clock(passed_at, clock), self._node.now)
+            if told:
+                self._node.alike.were_taken(known, datagrams[:told], at)
+            self._transport.gone = sent
+            if not self._node.pass_plain_token(received, token[3], at) or self._transport.gone:
+                raise AssertionError("a token was passed on that is not the node's")
+        if told < len(datagrams):
+            self._node.alike.were_taken(known, datagrams[told:], clock())
+        if datagrams:
+            count = sum([known.messages_in(datagram) for datagram in datagrams])
+            for (session, channel, _), (offset, undone, behind) in zip(hearers, states, strict=True):
+                channel.went_on(offset, undone, behind)
+                unwritten = behind if undone == UNDONE_MESSAGE else 0
+                session.events_written(count - unwritten)
+                if unwritten:
+                    # The usual way says what is the matter.
+                    messages = [message for datagram in datagrams for message in known.data_of(datagram)]
+                    session.send_events([head + message for message in messages[count - unwritten :]])
+        if error_number:
+            self._transport.receive_errors[os.strerror(error_number)] += 1
+        if left is not None:
+            data, source, size = left
+            self.left = [(part, source) for part in parts(data, size)]
+        return ready
+
+    def _token(self) -> _Token | None:
+        """What the next token is like, and where it comes from and goes; None: it is not just to be passed on."""
+        token = next_token(self._node.ring.core)
+        way = None if token is None else self._transport.way_of_token(token.sender, token.target)
+        if token is None or way is None or self._node.gate.node_of(way[2]) != token.sender:
+            return None
+        receiver, sender, source, address, port = way
+        return receiver, sender, token.like, source, token.me, token.fcc_max, address, port
+
+    def _hearers(self, known: Known, least: int) -> list[tuple[QbSession, MemoryChannel, Place]] | None:
+        """The clients that get the messages, each with room for `least` bytes; None: some need more than that."""
+        listeners = self._node.cpg.who_hears(known.sender, known.head.group)
+        if listeners is None or len(listeners) > CLIENTS_MAX:
+            return None
+        hearers = []
+        for listener in listeners:
+            session = listener.port if isinstance(listener, CpgFront) else None
+            if not isinstance(session, QbSession) or session.closing is not None or session.has_queued:
+                return None
+            channel = session.channel
+            if not isinstance(channel, MemoryChannel):
+                return None
+            try:
+                place = channel.place(least)
+            except BadRing as error:
+                session.cut(str(error))
+                return None
+            if place is None:
+                return None
+            hearers.append((session, channel, place))
+        return hearers

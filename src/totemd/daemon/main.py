@@ -1,0 +1,549 @@
+"""The loop that drives a node: datagrams, timers, clients, signals and the disk, on trio."""
+
+import gc
+import os
+import select
+import signal
+import time
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack, closing, suppress
+from dataclasses import replace
+from errno import EADDRINUSE
+from pathlib import Path
+from random import SystemRandom
+from typing import TYPE_CHECKING
+
+import trio
+
+from totemd.config.model import Configuration, LoggingSettings
+from totemd.daemon.clients.native import Clients
+from totemd.daemon.clients.qb_clients import QbClients, open_qb_sockets
+from totemd.daemon.clients.shared_buffers import FileBuffers
+from totemd.daemon.driver import Driver
+from totemd.daemon.emitter import Emitter
+from totemd.daemon.last_will import Keeper
+from totemd.daemon.net.host_prober import Machines, places_of
+from totemd.daemon.net.transport import Transport
+from totemd.daemon.stalls import Stalls
+from totemd.errors import MachineError, TotemdError
+from totemd.host.addresses import AddressMonitor, address_is_up, interface_of
+from totemd.host.allocator import keep_memory
+from totemd.host.listener import Listener
+from totemd.host.logs import Logger
+from totemd.host.loop import Loop
+from totemd.host.own_user import own_uid
+from totemd.host.resources import Pressure, boot_word, disk_problem
+from totemd.host.scheduling import at_this_priority, raise_priority
+from totemd.host.service_manager import keep_informed, notify_service_manager, tell_ready, tell_reloading
+from totemd.host.state import StateDirectory
+from totemd.ids import NodeId
+from totemd.node import Node
+from totemd.node.effects import (
+    CheckConfiguration,
+    ConfigureLogs,
+    Exit,
+    LookForKey,
+    NodeEffect,
+    PersistFile,
+    ReadConfiguration,
+    ReopenLogs,
+    SendNow,
+    StoreChange,
+    UseNodelist,
+    WriteConfiguration,
+)
+from totemd.node.held_effects import HeldEffects
+from totemd.node.reporting.status import summary
+from totemd.totem.effects import AskMachines, Broadcast, LastWill, Log, PersistRingSeq, Unicast
+from totemd.totem.membership.stored_number import stored_at_start
+
+if TYPE_CHECKING:
+    from totemd.daemon.managed.tasks import Managed
+    from totemd.daemon.net.knet_transport import KnetTransport
+    from totemd.node.links.encryption import SealMaker
+    from totemd.node.links.knet_links import KnetMaker
+
+SOCKET_NAME = "totemd.sock"
+STOP_MAX_S = 5.0
+"""How long a stop that was asked for may wait for the disk."""
+
+PORT_S = 0.3
+"""How long the ring's port may still be taken at the start: who says the last will of the daemon before has it for some
+hundredths of a second."""
+
+KEEPER_AGAIN_S = 10.0
+"""How long after the end of the last will's keeper there is another one."""
+
+LOOK_AGAIN_S = 60.0
+"""How often the interfaces are looked at though nothing is heard of them: a port that was taken may be free."""
+
+TELL_AGAIN_S = 600.0
+"""How often it is told, as long as it lasts, that nothing can be sent to an address, and the like."""
+
+LOOK_AT_DISK_S = 30.0
+"""How often it is looked whether the disk has room, which nobody would notice else until something has to be stored."""
+
+FILES_MAX_S = 1.0
+"""How long the end waits for the small files that nothing else waits for."""
+
+
+class Daemon:
+    """One running node. `read_configuration` reads the file again and gives the result, or raises TotemdError."""
+
+    def __init__(
+        self,
+        configuration: Configuration,
+        *,
+        state_dir: Path,
+        run_dir: Path,
+        logger: Logger,
+        read_configuration: Callable[[], Configuration],
+        managed: "Managed | None" = None,
+        keeper: Keeper | None = None,
+    ) -> None:
+        """Opens everything that can fail; MachineError or OperatorError say what. `managed` is there in a managed
+        cluster. Without a `keeper` nobody says the node's last will."""
+        if configuration.transport.knet is not None:
+            # Imported here, as all of knet: others start without it.
+            from totemd.daemon.net.knet import with_key
+
+            configuration, read = with_key(configuration), read_configuration
+
+            def read_configuration() -> Configuration:
+                return with_key(read())
+
+        self._configuration = configuration
+        self._logger = logger
+        self._read_configuration = read_configuration
+        self._managed = managed
+        self._keeper = keeper
+        self._will: LastWill | None = None
+        self._stored_changes: Mapping[str, bytes] = {}
+        self._told: set[str] = set()
+        """What is not to be told again before `_told_until`."""
+        self._told_until = 0.0
+        with ExitStack() as opened:
+            # One daemon has the socket's directory and the ring's port: a second one must not get as far as the state.
+            self._listener = opened.enter_context(closing(Listener(run_dir / SOCKET_NAME)))
+            self._epoll = opened.enter_context(closing(select.epoll()))
+            self._transport = opened.enter_context(closing(self._open_transport()))
+            self._state = StateDirectory(state_dir, configuration.local.nodeid)
+            self._stored_ring_seq = self._state.load_ring_seq()
+            if managed is not None:
+                self._stored_changes = managed.open(configuration)
+            self._knet = self._make_knet()
+            self._seal = self._make_seal()
+            self._opened = opened.pop_all()
+        self._files: dict[str, PersistFile] = {}
+        self._writes_files = False
+        self._held = HeldEffects(self._perform, self._write_ring_seq, stored_at_start(self._stored_ring_seq))
+        self._emitter = Emitter(self._transport, self._held, self._perform, self._give_up)
+        self._first_up = self._address_up = True
+        """Whether the machine has this node's address on the first link, and on any."""
+        self._stalls = Stalls(lambda text: logger.log("warning", "MAIN", text))
+        self._pressure = Pressure()
+        self._opened.callback(self._pressure.close)
+        self._exit: Exit | None = None
+        self._ended = trio.Event()
+
+    @property
+    def ended(self) -> bool:
+        """Whether nothing is left to do but to end the process."""
+        return self._exit is not None
+
+    async def run(self) -> int:
+        """Serve until told to stop; gives the process's exit status."""
+        with self._opened:
+            async with trio.open_nursery() as nursery:
+                self._nursery = nursery
+                self._make_node()
+                await nursery.start(self._handle_signals)
+                nursery.start_soon(self._watch_interface)
+                nursery.start_soon(self._watch_disk)
+                self._watch_machines()
+                if self._keeper is not None:
+                    nursery.start_soon(self._watch_keeper, self._keeper)
+                nursery.start_soon(self._clients.serve)
+                nursery.start_soon(self._qb.serve)
+                if self._managed is not None:
+                    nursery.start_soon(self._managed.run)
+                self._look_at_mtu()
+                self._node.start(trio.current_time())
+                self._pump()
+                await nursery.start(self._loop.run)
+                await tell_ready(lambda: self._node.served, lambda: self.ended)
+                nursery.start_soon(keep_informed, lambda: summary(self._node))
+                await self._ended.wait()
+                if self._managed is not None and self._managed.needs_new_start:
+                    # This process goes on, and is ready again soon.
+                    tell_reloading()
+                else:
+                    notify_service_manager("STOPPING=1")
+                await self._clients.drain()
+                with trio.move_on_after(FILES_MAX_S):
+                    while self._held.writing or self._files or (self._managed is not None and self._managed.busy):
+                        await trio.sleep(0.01)
+                nursery.cancel_scope.cancel()
+        assert self._exit is not None
+        return self._exit.status
+
+    def _open_transport(self) -> "Transport | KnetTransport":
+        end = time.monotonic() + PORT_S
+        while True:
+            try:
+                if self._configuration.transport.knet is not None:
+                    from totemd.daemon.net.knet_transport import KnetTransport
+
+                    return KnetTransport(self._configuration, self._epoll)
+                return Transport(self._configuration, self._cannot_send, self._epoll)
+            except MachineError as error:
+                reason = error.__cause__
+                if not isinstance(reason, OSError) or reason.errno != EADDRINUSE or time.monotonic() > end:
+                    raise
+            time.sleep(0.01)
+
+    def _make_knet(self) -> "KnetMaker | None":
+        settings = self._configuration.transport.knet
+        if settings is None:
+            return None
+        from totemd.daemon.net.knet import knet_maker
+
+        if settings.hash == "none":
+            self._warn_of_open_ring("secauth: on and a key (corosync-keygen)")
+        return knet_maker(settings)
+
+    def _warn_of_open_ring(self, remedy: str) -> None:
+        port = self._configuration.transport.port
+        text = f"this ring is open: who reaches port {port} of a node can read it, forge it and stop it"
+        self._logger.log("warning", "MAIN", f"{text}; seal it by {remedy}")
+
+    def _make_seal(self) -> "SealMaker | None":
+        settings = self._configuration.seal
+        if settings is None:
+            if self._knet is None:
+                self._warn_of_open_ring("secauth: on and a key (totemctl cluster keygen)")
+            return None
+        # Imported here, as everything that seals: open rings start without it.
+        from totemd.daemon.net.encryption import read_keys, seal_maker
+
+        keys, warning = read_keys(Path(settings.keyfile))
+        if warning is not None:
+            self._logger.log("warning", "SEAL", warning)
+        return seal_maker(settings, keys)
+
+    def _renew_session(self) -> None:
+        """An administrator's hook says that this machine was put back or cloned."""
+        from totemd.daemon.net.encryption import new_session
+
+        assert self._node.sealing is not None
+        self._node.log("notice", "SEAL", "a new session begins, as asked for; the others admit it within a second")
+        self._node.sealing.renew(new_session())
+
+    def _make_node(self) -> None:
+        """The node, whose services may have effects from the first moment on, and what goes with it."""
+        self._node = Node(
+            self._configuration,
+            stored_ring_seq=self._stored_ring_seq,
+            load_file=self._state.load,
+            incarnation=os.urandom(8).hex(),
+            own_uid=own_uid(),
+            random=SystemRandom().random,
+            emit=self._emitter.emit,
+            now=trio.current_time(),
+            seal=self._seal,
+            knet=self._knet,
+            stored_changes=self._stored_changes,
+            open_box=None if self._managed is None else self._managed.open_box,
+            boot=boot_word(),
+        )
+        self._emitter.node = self._node
+        if self._node.knet is not None:
+            assert not isinstance(self._transport, Transport)
+            self._transport.use_links(self._node.knet, trio.current_time)
+        if self._node.sealing is not None:
+            assert isinstance(self._transport, Transport)
+            self._transport.use_envelope(self._node.sealing, trio.current_time, self._node.sealing.networks)
+            self._node.api.renew_session = self._renew_session
+        if self._managed is not None:
+            self._managed.attach(self._node, self._logger, self._take_configuration, self._pump)
+        self._stalls.on_stall = self._stood_still
+        self._stalls.on_look = self._look_at_pressure
+        self._node.machine_statistics = self._statistics
+        self._node.clock_ahead_s = lambda: time.time() - trio.current_time()
+        self._node.api.shared_buffers = FileBuffers()
+        self._clients = Clients(self._node, self._listener, self._pump, self._epoll)
+        sockets = open_qb_sockets(self._node, self._configuration.system)
+        if sockets is not None:
+            self._opened.enter_context(closing(sockets))
+        self._qb = QbClients(self._node, sockets, self._pump, self._epoll)
+        self._driver = Driver(
+            self._node,
+            self._transport,
+            self._clients,
+            self._qb.door,
+            self._epoll,
+            self._stalls,
+            trio.lowlevel.current_clock().current_time,
+            busy_poll_s=self._configuration.system.busy_poll_us / 1e6,
+            waited_s=self._pressure.processor_waited_s,
+        )
+        self._loop = Loop(self._driver, self._epoll)
+        self._set_stall_bound()
+        # What lives now lives for good; the collector need not look at it in the token's way. Looking once more, for
+        # the little that does not live, would take a tenth of the start's time.
+        gc.freeze()
+        keep_memory()
+        hindrance = raise_priority(self._configuration.system)
+        if hindrance is not None:
+            self._logger.log("info", "MAIN", hindrance)
+
+    def _pump(self) -> None:
+        """After each input: see to what follows from it."""
+        self._driver.pump()
+
+    def _statistics(self) -> dict[str, object]:
+        """What the shell adds to `stats`."""
+        return {**self._transport.statistics(), "stalls": self._stalls.statistics()}
+
+    def _stood_still(self, length_s: float, what: str) -> None:
+        self._node.stood_still(length_s, what.rstrip(","), self._pressure.during(length_s), trio.current_time())
+        self._driver.deadline_stale = True
+
+    def _look_at_pressure(self) -> None:
+        self._node.processor.looked_at(self._pressure.look())
+
+    def _set_stall_bound(self) -> None:
+        # By then others send the token again, for they believe that it was lost.
+        self._stalls.bound_s = self._configuration.totem.token_retransmit_timeout_s
+
+    def _perform(self, effect: NodeEffect) -> None:
+        if isinstance(effect, Unicast):
+            self._transport.unicast(effect.nodeid, effect.data)
+        elif isinstance(effect, Broadcast):
+            self._transport.broadcast(effect.data)
+        elif isinstance(effect, SendNow):
+            self._transport.send_as_it_is(effect.address, effect.data, effect.link)
+        elif isinstance(effect, Log):
+            self._logger.log(effect.level, effect.subsystem, effect.text)
+        elif isinstance(effect, PersistRingSeq):
+            # Where everything after it waits the ring goes on listening.
+            self._held.persist(effect)
+        elif isinstance(effect, PersistFile):
+            self._files[effect.name] = effect
+            if not self._writes_files:
+                self._writes_files = True
+                self._nursery.start_soon(self._persist_files)
+        elif isinstance(effect, ReadConfiguration):
+            self._nursery.start_soon(self._reload)
+        elif isinstance(effect, LookForKey):
+            self._nursery.start_soon(self._look_for_key)
+        elif isinstance(effect, UseNodelist):
+            self._transport.configure(effect.configuration)
+            self._hand_will_over()
+        elif isinstance(effect, LastWill):
+            self._will = effect
+            self._hand_will_over()
+        elif isinstance(effect, AskMachines):
+            self._ask_machines(effect)
+        elif isinstance(effect, ReopenLogs):
+            self._logger.reopen()
+        elif isinstance(effect, ConfigureLogs):
+            self._configure_logs(effect.settings)
+        elif isinstance(effect, CheckConfiguration | StoreChange | WriteConfiguration):
+            assert self._managed is not None, "only there"
+            self._managed.perform(effect)
+        else:
+            self._end(effect)
+
+    def _watch_machines(self) -> None:
+        self._machines: Machines | None = None
+        try:
+            self._machines = Machines(self._configuration.transport, self._machine_answered)
+        except OSError as error:
+            text = f"cannot ask other machines whether they are there: {error.strerror}; silent ones are waited for"
+            self._logger.log("warning", "TOTEM", text)
+            return
+        self._opened.callback(self._machines.close)
+        self._nursery.start_soon(self._machines.watch)
+
+    def _hand_will_over(self) -> None:
+        if self._keeper is not None and self._will is not None:
+            self._keeper.hand_over(self._transport.last_words(self._will.data), repeat=self._will.repeat)
+
+    def _ask_machines(self, effect: AskMachines) -> None:
+        if self._machines is None:
+            return
+        configuration = self._node.configuration
+        places = {
+            node.nodeid: places_of(node, configuration.transport, configuration.local)
+            for node in configuration.nodes
+            if node.nodeid in effect.nodes
+        }
+        packets = {nodeid: self._transport.wrap(nodeid, effect.data) for nodeid in places if effect.data}
+        self._machines.ask(places, packets)
+
+    def _machine_answered(self, nodeid: NodeId, has_daemon: bool) -> None:
+        self._node.machine_answered(nodeid, trio.current_time(), has_daemon=has_daemon)
+        self._pump()
+
+    async def _watch_keeper(self, keeper: Keeper) -> None:
+        while True:
+            if keeper.hindrance is not None:
+                self._log_seldom("warning", "MAIN", keeper.hindrance)
+            await trio.lowlevel.wait_readable(keeper.channel)
+            await trio.sleep(KEEPER_AGAIN_S)
+            keeper.begin_anew()
+            self._hand_will_over()
+
+    def _end(self, effect: Exit) -> None:
+        if self._exit is None:
+            self._exit = effect
+            self._ended.set()
+
+    def _give_up(self, reason: str) -> None:
+        self._logger.log("err", "MAIN", f"stopping: {reason}")
+        self._end(Exit(1, reason))
+
+    def _write_ring_seq(self, seq: int) -> None:
+        self._nursery.start_soon(self._persist_ring_seq, seq)
+
+    async def _persist_ring_seq(self, seq: int) -> None:
+        try:
+            store = at_this_priority(self._state.store_ring_seq)
+            await trio.to_thread.run_sync(store, seq, abandon_on_cancel=True)
+        except MachineError as error:
+            self._held.refuse()
+            self._node.persist_failed(str(error), trio.current_time())
+        else:
+            self._held.written(seq)
+        if self._held.resume():
+            self._node.effects_performed(trio.current_time())
+        self._pump()
+
+    async def _persist_files(self) -> None:
+        """Write the latest of each file, one at a time, so that no older content overtakes a newer one."""
+        while self._files:
+            file, failure = next(iter(self._files.values())), None
+            try:
+                await trio.to_thread.run_sync(self._state.store, file.name, file.data, abandon_on_cancel=True)
+            except MachineError as error:
+                failure = str(error)
+                self._logger.log("err", "MAIN", failure)
+            if self._files[file.name] is file:
+                del self._files[file.name]
+            # It may want the next one written.
+            self._node.file_stored(file.name, file.ticket, failure, trio.current_time())
+            self._pump()
+        self._writes_files = False
+
+    async def _reload(self) -> None:
+        try:
+            configuration: Configuration | str = await trio.to_thread.run_sync(
+                self._read_configuration, abandon_on_cancel=True
+            )
+        except (TotemdError, OSError) as error:
+            # Also when the file is not there just now: the node goes on with what it has.
+            configuration = str(error)
+        self._node.configuration_read(configuration, trio.current_time())
+        self._take_configuration()
+        self._pump()
+
+    async def _look_for_key(self) -> None:
+        # What cannot be read now is told of when somebody asks for a reload.
+        with suppress(TotemdError, OSError):
+            found = await trio.to_thread.run_sync(self._read_configuration, abandon_on_cancel=True)
+            if found.transport.knet is not None:
+                self._node.key_found(found.transport.knet, trio.current_time())
+                self._pump()
+
+    def _take_configuration(self) -> None:
+        """What is in force may be another one now."""
+        self._configuration = self._node.configuration
+        self._set_stall_bound()
+        self._configure_logs(self._configuration.logging)
+
+    def _configure_logs(self, settings: LoggingSettings) -> None:
+        self._logger.configure(settings if self._managed is None else self._managed.permitted(settings))
+
+    async def _handle_signals(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as signals:
+            task_status.started()
+            async for number in signals:
+                if number == signal.SIGHUP:
+                    tell_reloading()
+                    self._node.request_reload(lambda error: notify_service_manager("READY=1", wait_s=0))
+                else:
+                    self._node.leave(trio.current_time(), f"received {signal.Signals(number).name}")
+                    self._nursery.start_soon(self._end_in_time)
+                self._pump()
+
+    async def _end_in_time(self) -> None:
+        await trio.sleep(STOP_MAX_S)
+        if self._exit is None:
+            self._give_up("the disk does not answer")
+
+    def _cannot_send(self, address: str, reason: str) -> None:
+        self._log_seldom("warning", "TOTEM", f"cannot send to {address}: {reason}")
+
+    def _log_seldom(self, level: str, subsystem: str, text: str) -> None:
+        """Tell of something that is tried again and again, for as long as it fails."""
+        now = time.monotonic()
+        if now >= self._told_until:
+            self._told.clear()
+            self._told_until = now + TELL_AGAIN_S
+        if text not in self._told:
+            self._told.add(text)
+            self._logger.log(level, subsystem, text)
+
+    async def _watch_interface(self) -> None:
+        """Notice that our address goes and comes. While it is away nothing is rebound to another one."""
+        with ExitStack() as opened:
+            changes = None
+            with suppress(OSError):
+                changes = opened.enter_context(closing(AddressMonitor()))
+            while True:
+                # What changes is looked at twice: at once, and when it has settled.
+                await trio.sleep(self._configuration.totem.downcheck_timeout_s)
+                self._look_at_interface()
+                if changes is not None and self._first_up:
+                    with trio.move_on_after(LOOK_AGAIN_S):
+                        await trio.lowlevel.wait_readable(changes.fileno())
+                    changes.forget()
+                    self._look_at_interface()
+
+    async def _watch_disk(self) -> None:
+        while True:
+            await trio.sleep(LOOK_AT_DISK_S)
+            problem = await trio.to_thread.run_sync(disk_problem, self._state.path, abandon_on_cancel=True)
+            self._node.disk_looked_at(problem, trio.current_time())
+            self._pump()
+
+    def _look_at_mtu(self) -> None:
+        with suppress(OSError):
+            interface = interface_of(self._configuration.transport.local_address)
+            if interface is not None:
+                self._node.interface_carries(interface.name, interface.mtu_bytes, trio.current_time())
+
+    def _look_at_interface(self) -> None:
+        first = address_is_up(self._configuration.transport)
+        if first and (not self._first_up or self._transport.has_moved):
+            try:
+                self._transport.reopen()
+            except MachineError as error:
+                self._log_seldom("err", "TOTEM", str(error))
+                self._first_up = False
+                return
+            self._hand_will_over()
+        self._first_up = first
+        self._transport.link_changed()
+        if first:
+            self._look_at_mtu()
+        up = first or any(map(self._is_up, self._configuration.local.bind_addresses.values()))
+        if up != self._address_up:
+            self._address_up = up
+            self._node.interface_changed(up=up, now=trio.current_time())
+        self._pump()
+
+    def _is_up(self, address: str) -> bool:
+        """Whether the machine has this address of the node."""
+        return address_is_up(replace(self._configuration.transport, local_address=address))

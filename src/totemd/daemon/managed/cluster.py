@@ -1,0 +1,495 @@
+"""A managed node's part in its cluster's membership: invites, lets in, counts, removes, leaves, and answers probes.
+
+totemctl -> ipc -> ClusterFront -> Proposer -> service "changes"
+a joining node -> JoinServer -> Sponsor ---^
+membership, configuration -> Completing ---^
+"""
+
+import time
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from totemd.config.model import Configuration, TransportKind
+from totemd.daemon.managed.invitations import Invitations
+from totemd.daemon.managed.link_trials import LinkTrier
+from totemd.daemon.managed.proposals import Proposer, explained
+from totemd.daemon.managed.slow_requests import answer
+from totemd.errors import Code, OperatorError, ServiceError
+from totemd.ids import NodeId
+from totemd.ipc.native.cluster_requests import Done
+from totemd.managed.change import Change, Kind
+from totemd.managed.completing import Completing, Completion, Overtaken
+from totemd.managed.joining import SponsorAction
+from totemd.managed.link_changes import NewLink, check_removable, link_numbers, plan_link, without_link
+from totemd.managed.link_trial import Trial
+from totemd.managed.nodelist_text import check_node_name, mark_leaving, set_votes
+from totemd.managed.probe import MAGIC, PROBE_ID_SIZE, ProbeOrder, Proofs, Responder, answer_proof, probe_key, targets
+from totemd.managed.removal import Removal, advice_without, plan_leaving, plan_removal
+from totemd.managed.sponsor import Sponsor
+from totemd.managed.tickets import IssuedTicket, Tickets
+from totemd.node import Node
+from totemd.node.effects import SendNow
+from totemd.node.links.admission import KNOWS_LINKS, PROVES_ANSWERS
+from totemd.services.changes.api import Outcome
+from totemd.services.changes.service import ReplicatedConfiguration
+from totemd.services.link_trials import IDENT_SIZE
+from totemd.services.quorum import MODEL_MEMBERSHIP
+
+KILL_PATIENCE_S: Final = 15.0
+"""How long a member that is to be removed by force may take to be gone."""
+
+LEAVE_PAUSE_S: Final = 0.2
+"""From the change by which this node leaves to its end: whoever asked for it is told first."""
+
+SYNC_PATIENCE_S: Final = 5.0
+"""How long a request may wait for a ring that is forming."""
+
+NO_QUORUM: Final = Code.NO_RESOURCES
+"""What a client is told for lack of quorum."""
+
+
+class ClusterFront:
+    """One per managed node; `ipc.cluster_requests.ClusterPort` for clients, `cluster.joining.ClusterView` for joins."""
+
+    def __init__(
+        self,
+        node: Node,
+        changes: ReplicatedConfiguration,
+        state_dir: Path,
+        proposer: Proposer,
+        pump: Callable[[], None],
+        random_bytes: Callable[[int], bytes],
+    ) -> None:
+        """MachineError if the tickets cannot be read."""
+        self._node = node
+        self._changes = changes
+        self._random_bytes = random_bytes
+        self._pump = pump
+        self._proposer = proposer
+        self._completing = Completing(node.nodeid)
+        self._may_change = False
+        self._news = trio.Event()
+        self._invitations = Invitations(
+            state_dir,
+            where=lambda: (self.configuration.local.address, self.configuration.join_port),
+            new_sponsor=self._new_sponsor,
+            carry=self._carry,
+            log=self._log,
+        )
+        cluster_id = node.configuration.cluster_id
+        assert cluster_id is not None, "managed"
+        self._cluster_id = cluster_id
+        self._responder = Responder(node.nodeid, cluster_id, self._secrets)
+        if node.sealing is not None:
+            node.sealing.on_stranger = self._stranger
+        assert node.trials is not None, "managed"
+        self._trier = LinkTrier(node, node.trials, cluster_id, self._secrets, pump)
+        node.quorum.track_start(self, MODEL_MEMBERSHIP, current=False, changes=True)
+
+    async def run(self, nursery: trio.Nursery) -> None:
+        """Serve until cancelled; what takes time goes into `nursery`."""
+        self._nursery = nursery
+        if self._node.sealing is not None:
+            self._trier.serve(nursery)
+        nursery.start_soon(self._invitations.run)
+        await self._complete()
+
+    def push(self, event: object) -> None:
+        """Membership or quorum has changed."""
+        self.notice()
+
+    def notice(self) -> None:
+        """Membership, quorum or configuration has changed."""
+        self._news.set()
+        self._news = trio.Event()
+
+    # What clients ask for
+
+    def invite(self, ttl_s: int, node_name: str | None, votes: int, done: Done) -> None:
+        async def invite() -> dict[str, object]:
+            if node_name is not None:
+                check_node_name(node_name)
+            await self._check_quorum()
+            ticket = await self._invitations.invite(self.configuration.cluster_name, ttl_s, node_name, votes)
+            contacts = [list(contact) for contact in ticket.contacts]
+            return {"ticket": ticket.to_text(), "id": ticket.ident, "expires": ticket.expires, "contacts": contacts}
+
+        self._answer(invite, done)
+
+    def tickets(self, done: Done) -> None:
+        now = int(time.time())
+        done({"tickets": [_shown(ticket, now) for ticket in self._invitations.tickets.all()]})
+
+    def revoke(self, ticket: str, done: Done) -> None:
+        async def revoke() -> dict[str, object]:
+            revoked = await self._invitations.revoke(ticket)
+            return {"tickets": [_shown(one, int(time.time())) for one in revoked]}
+
+        self._answer(revoke, done)
+
+    def remove(self, node: str, force: bool, who: str, done: Done) -> None:
+        async def remove() -> dict[str, object]:
+            await self._check_quorum()
+            plan = plan_removal(self.configuration, self._members(), self._node.nodeid, node, force=force)
+            await self._lower_votes("remove", plan, who)
+            if plan.is_member:
+                return await self._end_member(plan, who)
+            return await self._take_out("remove", plan, who, f"node {plan.nodeid} ({plan.name}) is removed")
+
+        self._answer(remove, done)
+
+    def leave(self, who: str, done: Done) -> None:
+        async def leave() -> dict[str, object]:
+            await self._check_quorum()
+            plan = plan_leaving(self.configuration)
+            await self._lower_votes("leave", plan, who)
+            what = f"node {plan.nodeid} ({plan.name}) leaves"
+            outcome = await self._proposer.propose(
+                "leave", lambda base: mark_leaving(base.text, plan.nodeid), who=who, what=what
+            )
+            self._check_accepted(outcome)
+            self._nursery.start_soon(self._end)
+            return self._done(plan, outcome)
+
+        self._answer(leave, done)
+
+    def add_link(self, addresses: Mapping[str, str], force: bool, who: str, done: Done) -> None:
+        async def add() -> dict[str, object]:
+            await self._check_quorum()
+            plan = plan_link(self.configuration, addresses)
+            problems = await self._try(plan)
+            if problems and not force:
+                lines = "\n  ".join(problems)
+                raise OperatorError(
+                    f"nothing was changed, for link {plan.number} does not work everywhere (--force: add it all the "
+                    f"same):\n  {lines}"
+                )
+            what = f"link {plan.number} is added"
+            outcome = await self._proposer.propose("edit", lambda base: plan.edit(base.text), who=who, what=what)
+            self._check_accepted(outcome)
+            return {"number": plan.number, "version": outcome.version, "problems": problems}
+
+        self._answer(add, done)
+
+    async def _try(self, plan: NewLink) -> list[str]:
+        """What does not work on a network that is to be added. OperatorError: a member cannot have it at all."""
+        assert self._node.sealing is not None, "else there is no plan"
+        members = self._listed_members()
+        shown = {nodeid: self._node.sealing.seal.shown_by(nodeid) for nodeid in members if nodeid != self._node.nodeid}
+        early = [self._name_of(nodeid) for nodeid, one in shown.items() if one and not one.features & KNOWS_LINKS]
+        if early:
+            raise OperatorError(
+                f"{', '.join(early)}: an earlier version of totemd runs there, which knows one network only; install "
+                "this one there first"
+            )
+        trial = Trial(
+            self._random_bytes(IDENT_SIZE), plan.number, {nodeid: plan.addresses[nodeid] for nodeid in members}
+        )
+        absent = [
+            f"{self._name_of(nodeid)} is not a member now, so its address {address} could not be tried"
+            for nodeid, address in sorted(plan.addresses.items())
+            if nodeid not in members
+        ]
+        return [*(await self._trier.problems(trial, self._name_of) if len(members) > 1 else ()), *absent]
+
+    def remove_link(self, number: int, force: bool, who: str, done: Done) -> None:
+        async def remove() -> dict[str, object]:
+            await self._check_quorum()
+            check_removable(self.configuration, number)
+
+            def compose(base: Change) -> str:
+                # Each time: somebody else may have removed the one that was to be left.
+                text = without_link(base.text, number)
+                needed = self._not_reached_over(link_numbers(text))
+                if needed and not force:
+                    raise OperatorError(
+                        f"nothing was changed, for no other network reaches {', '.join(needed)} now (totemctl cluster "
+                        "link shows them; --force: remove it all the same)"
+                    )
+                return text
+
+            what = f"link {number} is removed"
+            outcome = await self._proposer.propose("edit", compose, who=who, what=what)
+            self._check_accepted(outcome)
+            return {"number": number, "version": outcome.version}
+
+        self._answer(remove, done)
+
+    def _not_reached_over(self, numbers: Collection[int]) -> list[str]:
+        """Members with which none of these networks connects this one now, as far as it sees."""
+        if self._node.sealing is None:
+            # Without a seal the first network alone is used.
+            return []
+        networks = self._node.sealing.networks
+        return [
+            self._name_of(nodeid)
+            for nodeid in self._listed_members()
+            if not any(link["up"] for link in networks.report(nodeid) if link["number"] in numbers)
+        ]
+
+    async def _end(self) -> None:
+        """This node's part is over; the others take it out when it is gone."""
+        await trio.sleep(LEAVE_PAUSE_S)
+        self._node.leave(trio.current_time(), "this node has left the cluster")
+        self._pump()
+
+    def _answer(self, work: Callable[[], Awaitable[dict[str, object]]], done: Done) -> None:
+        self._nursery.start_soon(answer, self._node, self._pump, work, done)
+
+    def _done(self, plan: Removal, outcome: Outcome) -> dict[str, object]:
+        sealed = self.configuration.seal is not None
+        unable = [
+            f"{self._name_of(nodeid)} cannot store that, and has no vote on changes until it has: {reason}"
+            for nodeid, reason in sorted(outcome.reasons.items())
+        ]
+        advice = ". ".join(filter(None, (*unable, advice_without(self.configuration, plan.nodeid))))
+        found = {"nodeid": plan.nodeid, "name": plan.name, "version": outcome.version, "sealed": sealed}
+        return {**found, "advice": advice}
+
+    async def _take_out(self, kind: Kind, plan: Removal, who: str, what: str) -> dict[str, object]:
+        def compose(base: Change) -> str:
+            return plan.edit(base.text, base.version + 1)
+
+        outcome = await self._proposer.propose(kind, compose, who=who, what=what, new_key_without=plan.nodeid)
+        self._check_accepted(outcome)
+        return self._done(plan, outcome)
+
+    async def _lower_votes(self, kind: Kind, plan: Removal, who: str) -> None:
+        """Take all votes of a node but one, one by one, so that each majority has a node of the one before."""
+        while (node := self.configuration.node(plan.nodeid)) is not None and node.quorum_votes > 1:
+            votes = node.quorum_votes - 1
+            what = f"node {plan.nodeid} ({plan.name}) has {votes} vote{'' if votes == 1 else 's'} left"
+            compose = partial(_with_votes, plan.nodeid, votes)
+            outcome = await self._proposer.propose(kind, compose, who=who, what=what)
+            self._check_accepted(outcome)
+
+    async def _end_member(self, plan: Removal, who: str) -> dict[str, object]:
+        """Take a member out, which ends it. Its votes go first, for with it the quorum might go."""
+        label = f"node {plan.nodeid} ({plan.name})"
+        outcome = await self._proposer.propose(
+            "remove", lambda base: mark_leaving(base.text, plan.nodeid), who=who, what=f"{label} is to be removed"
+        )
+        self._check_accepted(outcome)
+        try:
+            return await self._take_out("remove", plan, who, f"{label} is removed")
+        except (OperatorError, ServiceError) as error:
+            self._log("warning", f"{label} does not let itself be removed, and is told to end: {error}")
+        self._node.set_time(trio.current_time())
+        self._node.cfg.kill_node(plan.nodeid, "is removed from the cluster")
+        self._pump()
+        # The acting member takes it out as soon as it is gone.
+        with trio.move_on_after(KILL_PATIENCE_S):
+            while self.configuration.node(plan.nodeid) is not None:
+                news = self._news
+                with trio.move_on_after(1.0):
+                    await news.wait()
+        if self.configuration.node(plan.nodeid) is not None:
+            raise OperatorError(
+                f"{plan.name} has no votes any more and was told to end, but is still there; switch the machine off: "
+                "it is taken out as soon as it is gone"
+            )
+        return self._done(plan, Outcome(True, self._changes.current().version))
+
+    # What joins need to know
+
+    @property
+    def configuration(self) -> Configuration:
+        """The one in force."""
+        return self._node.configuration
+
+    @property
+    def text(self) -> str:
+        """Its text."""
+        return self._changes.current().text
+
+    @property
+    def quorate(self) -> bool:
+        """Whether this node's component may change the configuration, or might before the ring that is forming: changes
+        wait for that one."""
+        if not self._node.sync_in_progress:
+            self._may_change = not self._changes.obstacle()
+        return self._may_change
+
+    def record(self) -> bytes:
+        """The committed change, for a joiner's state; without boxes, of which none is for it."""
+        return replace(self._changes.current(), boxes={}).encode()
+
+    def key_ring(self) -> bytes:
+        """What goes into the joiner's key file; nothing in an open cluster."""
+        if self._node.sealing is None:
+            return b""
+        return self._node.sealing.seal.keys.for_newcomer().to_bytes()
+
+    def probe_order(self, address: str) -> tuple[ProbeOrder, Proofs]:
+        """A fresh order for the joiner at `address` to probe the members that are present, and what it has to bring
+        back at least from the first network."""
+        further = tuple(self._order_for(link.number, link.port) for link in self.configuration.transport.links[1:])
+        order = self._order_for(0, self.configuration.transport.port, further)
+        return order, self.proofs(order, address)
+
+    def _order_for(self, number: int, port: int, further: tuple[ProbeOrder, ...] = ()) -> ProbeOrder:
+        configuration = self.configuration
+        settings = configuration.transport
+        probe_id = self._random_bytes(PROBE_ID_SIZE)
+        members = set(self._members()) if self._node.sealing is not None else set()
+        listed = [
+            (node.nodeid, node.name, dict(node.links)[number]) for node in configuration.nodes if node.nodeid in members
+        ]
+        size = min(configuration.totem.netmtu_bytes, 65507) - (48 if settings.ipv6 else 28)
+        secret = next(iter(self._secrets()), b"")
+        return ProbeOrder(
+            probe_id=probe_id,
+            key=probe_key(secret, self._cluster_id, probe_id),
+            port=port,
+            mcast_address=settings.mcast_address if settings.kind is TransportKind.UDP else None,
+            ttl=settings.ttl,
+            size_bytes=size,
+            members=targets(listed),
+            link=number,
+            further=further,
+        )
+
+    def proofs(self, order: ProbeOrder, address: str) -> Proofs:
+        """What the joiner has to bring back at least if it has `address` on the network of `order`: the answers of
+        those that put a proof into them."""
+        of_order = (
+            secret for secret in self._secrets() if probe_key(secret, self._cluster_id, order.probe_id) == order.key
+        )
+        secret = next(of_order, b"")
+        proving = [target.nodeid for target in order.members if self._proves(target.nodeid)]
+        ways = [(nodeid, asked) for nodeid in proving for asked in order.kinds]
+        wanted = (answer_proof(secret, self._cluster_id, order.probe_id, way, address) for way in ways)
+        return tuple((*way, proof) for way, proof in zip(ways, wanted, strict=True))
+
+    def _proves(self, nodeid: NodeId) -> bool:
+        """Whether that member puts a proof into its answers to probes: this node does, and who has announced it."""
+        assert self._node.sealing is not None, "else nobody is probed"
+        shown = self._node.sealing.seal.shown_by(nodeid)
+        return nodeid == self._node.nodeid or (shown is not None and bool(shown.features & PROVES_ANSWERS))
+
+    def _new_sponsor(self, tickets: Tickets, fingerprint: bytes) -> Sponsor:
+        return Sponsor(
+            self, tickets, lambda: int(time.time()), fingerprint=fingerprint, random_bytes=self._random_bytes
+        )
+
+    async def _carry(self, sponsor: Sponsor, kind: str) -> list[SponsorAction]:
+        """Propose what a sponsor asks for."""
+        who = f"ticket {sponsor.ticket} of node {self._node.nodeid}"
+        change_kind: Kind = "join" if kind == "join" else "abort-join"
+        try:
+            outcome = await self._proposer.propose(
+                change_kind,
+                lambda base: sponsor.compose(),
+                who=who,
+                what=lambda: sponsor.what,
+                # It may have been told the key, on its way out of the cluster or before.
+                new_key_without=sponsor.nodeid if change_kind == "abort-join" else None,
+            )
+        except OperatorError as error:
+            return sponsor.rejected((str(error),))
+        if outcome.undecided:
+            return sponsor.undecided(explained(outcome, self._name_of))
+        if not outcome.accepted:
+            return sponsor.rejected((explained(outcome, self._name_of),))
+        return sponsor.committed()
+
+    # What becomes of joins
+
+    async def _complete(self) -> None:
+        while True:
+            news = self._news
+            now = trio.current_time()
+            self._completing.update(self.configuration, self._members(), self.quorate, now)
+            due = self._completing.decide(now)
+            if due is not None:
+                await self._complete_one(due)
+                continue
+            with trio.move_on_at(self._completing.next_deadline()):
+                await news.wait()
+
+    async def _complete_one(self, due: Completion) -> None:
+        try:
+            outcome = await self._proposer.propose(
+                due.kind,
+                lambda base: due.edit(base.text, base.version + 1),
+                who=f"node {self._node.nodeid}",
+                what=due.what,
+                new_key_without=None if due.kind == "count" else due.nodeid,
+            )
+        except Overtaken:
+            return
+        except OperatorError as error:
+            # If it is not listed any more, somebody else was faster.
+            if self.configuration.node(due.nodeid) is not None:
+                self._log("warning", f"{due.what}, but that cannot be recorded: {error}")
+            return
+        if not outcome.accepted:
+            self._log("warning", f"{due.what}, but that was not recorded: {explained(outcome, self._name_of)}")
+
+    # The node
+
+    def _log(self, level: str, text: str) -> None:
+        self._node.log(level, "JOIN", text)
+
+    def _members(self) -> tuple[NodeId, ...]:
+        return self._node.quorum.membership.members
+
+    def _listed_members(self) -> tuple[NodeId, ...]:
+        """Without one that was taken out, and has not gone yet."""
+        return tuple(nodeid for nodeid in self._members() if self.configuration.node(nodeid))
+
+    def _name_of(self, nodeid: NodeId) -> str:
+        node = self.configuration.node(nodeid)
+        return f"node {nodeid}" if node is None or not node.name else node.name
+
+    def _secrets(self) -> list[bytes]:
+        if self._node.sealing is None:
+            return []
+        keys = self._node.sealing.seal.keys
+        return [key.secret for key in (keys.sending, *keys.accepted)]
+
+    def _stranger(self, data: bytes, source: str) -> bool:
+        """Whether it is a probe; what is to be answered is."""
+        if not data.startswith(MAGIC):
+            return False
+        answer = self._responder.answer(data, trio.current_time())
+        if answer is not None:
+            self._node.emit(SendNow(*answer))
+        return True
+
+    async def _check_quorum(self) -> None:
+        """ServiceError if there is none, also when a ring that is forming has formed."""
+        with trio.move_on_after(SYNC_PATIENCE_S):
+            while self._node.sync_in_progress:
+                await trio.sleep(0.05)
+        if not self.quorate:
+            why = self._changes.obstacle() or "there is no quorum"
+            raise ServiceError(NO_QUORUM, f"nothing can be changed now: {why}")
+
+    def _check_accepted(self, outcome: Outcome) -> None:
+        if outcome.accepted:
+            return
+        text = explained(outcome, self._name_of)
+        raise ServiceError(Code.FAILED_OPERATION if outcome.quorate else NO_QUORUM, text)
+
+
+def _shown(ticket: IssuedTicket, now: int) -> dict[str, object]:
+    """A ticket as clients are told of it: nothing with which one could join."""
+    uses = [{"when": use.when, "who": use.who, "what": use.what, "nodeid": use.nodeid or None} for use in ticket.uses]
+    return {
+        "id": ticket.ident,
+        "state": ticket.state(now),
+        "expires": ticket.expires,
+        "node_name": ticket.node_name,
+        "votes": ticket.votes,
+        "uses": uses,
+    }
+
+
+def _with_votes(nodeid: NodeId, votes: int, base: Change) -> str:
+    return set_votes(base.text, nodeid, votes)

@@ -1,0 +1,192 @@
+"""The tickets of this member, and the door that is open while somebody may come with one."""
+
+import os
+import ssl
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from totemd.config.addresses import needs_zone
+from totemd.daemon.managed.join_server import Carry, JoinServer
+from totemd.errors import MachineError, OperatorError
+from totemd.host.certificates import open_certificate
+from totemd.host.state import read_file, replace_file
+from totemd.managed.joining import SponsorAction
+from totemd.managed.sponsor import Sponsor
+from totemd.managed.ticket import SECRET_SIZE, Ticket, secret_digest
+from totemd.managed.tickets import ALL, TICKETS_FILE, IssuedTicket, Tickets, TooManyTickets
+
+FILE_SIZE_MAX: Final = 256 * 1024
+BACKLOG: Final = 16
+LISTEN_AGAIN_S: Final = 5.0
+"""After the address or the port was not to be had."""
+
+LOOK_S: Final = 60
+"""How often it is looked whether tickets have expired, for the clock may be set."""
+
+
+class Invitations:
+    """Tickets on the disk and in memory; `run` keeps the door."""
+
+    def __init__(
+        self,
+        state_dir: Path,
+        *,
+        where: Callable[[], tuple[str, int]],
+        new_sponsor: Callable[[Tickets, bytes], Sponsor],
+        carry: Carry,
+        log: Callable[[str, str], None],
+        unix_now: Callable[[], int] = lambda: int(time.time()),
+    ) -> None:
+        """`where` gives address and TCP port to listen at; `new_sponsor` is given the tickets, and the certificate's
+        fingerprint. Tickets that cannot be read are void, which is logged."""
+        self._state_dir = state_dir
+        self._where = where
+        self._new_sponsor = new_sponsor
+        self._carry = carry
+        self._log = log
+        self._unix_now = unix_now
+        self._news = trio.Event()
+        """Tickets were issued or revoked."""
+        self._open_at: tuple[str, int] | None = None
+        """Where this node listens for joining ones, while it does."""
+        self._storing = trio.Lock()
+        self._opening = trio.Lock()
+        """Of the certificate and of the port, which who asks for a ticket tries and `run` keeps."""
+        self._opened: tuple[ssl.SSLContext, bytes] | None = None
+        self.tickets = self._load()
+
+    async def invite(self, cluster: str, ttl_s: int, node_name: str | None, votes: int) -> Ticket:
+        """A new ticket, once it is on the disk and the door is open. OperatorError, MachineError."""
+        _, fingerprint = await self._certificate()
+        async with self._opening:
+            if self._open_at is None:
+                # Now, so that who asks for a ticket is told if nobody can use it.
+                (await self._listen()).socket.close()
+        now = self._unix_now()
+        # Where earlier tickets lead as well, also when the port was changed since.
+        where = self._open_at or self._where()
+        ticket = Ticket((where,), fingerprint, os.urandom(SECRET_SIZE), cluster, now + ttl_s, votes)
+        try:
+            issued = IssuedTicket(secret_digest(ticket.secret), ticket.expires, node_name, votes=votes)
+            self.tickets.add(issued, now)
+        except TooManyTickets:
+            raise OperatorError(
+                "there are too many unused tickets; wait until some expire, or revoke them: totemctl cluster invite "
+                "--revoke all"
+            ) from None
+        await self.store()
+        self._tell()
+        return ticket
+
+    async def revoke(self, ident: str) -> list[IssuedTicket]:
+        """Let nobody come any more with a ticket of this node; gives what was revoked. OperatorError, MachineError."""
+        revoked = self.tickets.revoke(ident, self._unix_now())
+        if not revoked and ident != ALL:
+            raise OperatorError(
+                f'this node gave no ticket "{ident}"; each node knows its own: totemctl cluster invite --list'
+            )
+        self._tell()
+        await self.store()
+        return revoked
+
+    def _tell(self) -> None:
+        self._news.set()
+        self._news = trio.Event()
+
+    async def store(self) -> None:
+        """Write the tickets as they are. MachineError."""
+        async with self._storing:
+            data = self.tickets.to_bytes()
+            await trio.to_thread.run_sync(replace_file, self._state_dir / TICKETS_FILE, data)
+
+    async def run(self) -> None:
+        """Keep the door open while a ticket is valid."""
+        told = ""
+        while True:
+            news = self._news
+            if not self.tickets.open_until(self._unix_now()):
+                await news.wait()
+                continue
+            try:
+                await self._serve()
+                told = ""
+            except (MachineError, OperatorError) as error:
+                if str(error) != told:
+                    # A ticket may be valid for a week.
+                    told = str(error)
+                    self._log("err", told)
+                await trio.sleep(LISTEN_AGAIN_S)
+
+    async def _serve(self) -> None:
+        context, fingerprint = await self._certificate()
+        async with self._opening:
+            listener = await self._listen()
+            self._open_at = self._where()
+        try:
+            await self._keep_open(listener, context, fingerprint)
+        finally:
+            self._open_at = None
+
+    async def _keep_open(self, listener: trio.SocketListener, context: ssl.SSLContext, fingerprint: bytes) -> None:
+        server = JoinServer(
+            context, lambda: self._new_sponsor(self.tickets, fingerprint), self._carry_and_store, self._log
+        )
+        address, port = self._where()
+        self._log("info", f"joining nodes may come to {address} TCP port {port} while a ticket is valid")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(server.serve, listener)
+            while (until := self.tickets.open_until(self._unix_now())) or server.busy:
+                news = self._news
+                with trio.move_on_after(max(1, min(LOOK_S, until - self._unix_now()))):
+                    await news.wait()
+            nursery.cancel_scope.cancel()
+        self._log("info", f"no ticket is valid any more: TCP port {port} is closed")
+
+    async def _carry_and_store(self, sponsor: Sponsor, kind: str) -> list[SponsorAction]:
+        # Whose the ticket is must be durable before it lets anybody in.
+        try:
+            await self.store()
+        except MachineError as error:
+            self._log("err", str(error))
+            return sponsor.rejected((str(error),))
+        actions = await self._carry(sponsor, kind)
+        try:
+            await self.store()
+        except MachineError as error:
+            self._log("err", str(error))
+        return actions
+
+    async def _certificate(self) -> tuple[ssl.SSLContext, bytes]:
+        async with self._opening:
+            if self._opened is None:
+                self._opened = await trio.to_thread.run_sync(open_certificate, self._state_dir)
+            return self._opened
+
+    async def _listen(self) -> trio.SocketListener:
+        address, port = self._where()
+        if needs_zone(address):
+            raise OperatorError(
+                f"new nodes cannot join over the link-local address {address}; give the first network routable or "
+                "unique local (fd00::/8) addresses"
+            )
+        try:
+            listeners = await trio.open_tcp_listeners(port, host=address, backlog=BACKLOG)
+        except OSError as error:
+            raise OperatorError(
+                f"cannot listen at {address} TCP port {port} for joining nodes: {error.strerror or error}; is the port "
+                "in use? totem.join_port chooses another"
+            ) from error
+        return listeners[0]
+
+    def _load(self) -> Tickets:
+        file = self._state_dir / TICKETS_FILE
+        try:
+            data = read_file(file, FILE_SIZE_MAX)
+            return Tickets() if data is None else Tickets.parse(data)
+        except (MachineError, ValueError) as error:
+            self._log("err", f"{file} cannot be used, so all tickets are void: {error}")
+            return Tickets()

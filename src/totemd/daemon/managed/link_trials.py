@@ -1,0 +1,151 @@
+"""Tries a network with the other members before the cluster has it: by sockets of its own there."""
+
+from collections import Counter
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+import trio
+
+from totemd.config.model import Configuration, TransportKind
+from totemd.config.transport import link_port
+from totemd.daemon.net.receiver import drain
+from totemd.daemon.net.sockets import RingSockets
+from totemd.errors import MachineError, OperatorError
+from totemd.ids import NodeId
+from totemd.limits import IP_UDP_HEADERS
+from totemd.managed.link_trial import (
+    PATIENCE_S,
+    PERIOD_S,
+    Heard,
+    Participant,
+    Trial,
+    TriedLink,
+    trial_problems,
+)
+from totemd.node import Node
+from totemd.services.link_trials import LinkTrials
+
+ANSWER_S: Final = PATIENCE_S + 3.0
+"""For all members to say whom they have heard."""
+
+BEGIN_S: Final = 5.0
+LOOK_S: Final = 0.02
+BATCH_MAX: Final = 1000
+
+
+class LinkTrier:
+    """One per managed node that seals."""
+
+    def __init__(
+        self,
+        node: Node,
+        trials: LinkTrials,
+        cluster_id: bytes,
+        secrets: Callable[[], Iterable[bytes]],
+        pump: Callable[[], None],
+    ) -> None:
+        self._node = node
+        self._trials = trials
+        self._cluster_id = cluster_id
+        self._secrets = secrets
+        self._pump = pump
+        self._sockets: RingSockets | None = None
+
+    def serve(self, nursery: trio.Nursery) -> None:
+        """Take part in trials from here on, by tasks of `nursery`."""
+
+        def changed(trial: Trial | None) -> None:
+            # At once: what the configuration has next may need the same ports.
+            self._close()
+            if trial is not None and self._node.nodeid in trial.addresses:
+                nursery.start_soon(self._take_part, trial)
+
+        self._trials.on_change = changed
+
+    async def problems(self, trial: Trial, names: Callable[[NodeId], str]) -> list[str]:
+        """Have the members try a network, and give what does not work there. OperatorError: it came to nothing."""
+        self._say(lambda: self._trials.begin(trial))
+        try:
+            with trio.move_on_after(BEGIN_S):
+                while self._trials.trial is None:
+                    await trio.sleep(LOOK_S)
+            with trio.move_on_after(ANSWER_S):
+                while self._is_current(trial) and not trial.addresses.keys() <= self._trials.heard.keys():
+                    await trio.sleep(LOOK_S)
+            if not self._is_current(trial):
+                raise OperatorError(
+                    "the network could not be tried: another one is being tried, or the membership changed meanwhile; "
+                    "try again"
+                )
+            return trial_problems(trial, self._trials.heard, _tried(self._node.configuration, trial.number), names)
+        finally:
+            self._say(lambda: self._trials.end(trial))
+
+    def _is_current(self, trial: Trial) -> bool:
+        current = self._trials.trial
+        return current is not None and current.ident == trial.ident
+
+    def _say(self, what: Callable[[], None]) -> None:
+        self._node.set_time(trio.current_time())
+        what()
+        self._pump()
+
+    async def _take_part(self, trial: Trial) -> None:
+        configuration = self._node.configuration
+        network = _tried(configuration, trial.number)
+        own = trial.addresses[self._node.nodeid]
+        try:
+            sockets = RingSockets(replace(configuration.transport, local_address=own, port=network.port))
+        except MachineError as error:
+            unable = Heard(problem=str(error))
+            self._say(lambda: self._trials.tell(trial, unable))
+            return
+        if not self._is_current(trial):
+            sockets.close()
+            return
+        self._sockets = sockets
+        part = Participant(self._node.nodeid, trial, network, self._cluster_id, self._secrets)
+        patience = trio.current_time() + PATIENCE_S
+        next_at, told = 0.0, False
+        # Closed when all have told, or the membership changes.
+        while self._sockets is sockets:
+            now = trio.current_time()
+            if now >= next_at:
+                next_at = now + PERIOD_S
+                _send(part, sockets, network.port)
+            _receive(part, sockets)
+            if not told and (part.complete or now >= patience):
+                told = True
+                self._say(lambda: self._trials.tell(trial, part.heard))
+            await trio.sleep(LOOK_S)
+
+    def _close(self) -> None:
+        if self._sockets is not None:
+            self._sockets.close()
+            self._sockets = None
+
+
+def _tried(configuration: Configuration, number: int) -> TriedLink:
+    transport = configuration.transport
+    return TriedLink(
+        port=link_port(transport.port, number),
+        group=transport.mcast_address if transport.kind is TransportKind.UDP else None,
+        size_bytes=min(configuration.totem.netmtu_bytes, 65507) - IP_UDP_HEADERS[transport.ipv6],
+    )
+
+
+def _send(part: Participant, sockets: RingSockets, port: int) -> None:
+    for target, data in part.due():
+        # A way that does not exist: it will be missing.
+        with suppress(OSError):
+            sockets.sender.sendto(data, sockets.multicast_target if target is None else (target, port))
+
+
+def _receive(part: Participant, sockets: RingSockets) -> None:
+    for receiver in sockets.receivers:
+        datagrams: list[tuple[bytes, str]] = []
+        drain(receiver, datagrams, BATCH_MAX, Counter())
+        for data, _ in datagrams:
+            part.receive(data)

@@ -1,0 +1,1 @@
+"""The ring's sockets for each transport, and the host prober."""

@@ -1,0 +1,129 @@
+"""Whether other machines are there, whatever their daemons do: their kernels refuse what is sent to a port that nobody
+has. Nothing that anybody could forge here makes a living node count as gone: it says that it is there."""
+
+import socket
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from errno import ECONNREFUSED
+from struct import Struct
+from typing import Final
+
+import trio
+
+from totemd.config.addresses import needs_zone
+from totemd.config.model import NodeEntry, TransportSettings
+from totemd.config.transport import PORT_MAX
+from totemd.daemon.net.sockets import allow_away
+from totemd.host.addresses import LOOPBACK_INDEX, interface_index, socket_address
+from totemd.ids import NodeId
+
+NOBODYS_PORT: Final = 7
+"""How far above the ring's port the one is that nobody has. firewalld's service "high-availability" lets 5404 to 5412
+through."""
+
+IP_RECVERR: Final = 11
+IPV6_RECVERR: Final = 25
+MSG_ERRQUEUE: Final = 0x2000
+_ERROR: Final = Struct("=IBBBBII")
+"""sock_extended_err: its errno is first."""
+_CONTROL_SIZE: Final = 512
+
+
+def places_of(node: NodeEntry, settings: TransportSettings, local: NodeEntry | None = None) -> list[tuple[str, int]]:
+    """The addresses and ports that a node's daemon has: on knet one on each link. A link-local address gets the index
+    of the `local` node's interface as its zone, because another host may have the same address on another network."""
+    if settings.knet is None:
+        places = [(node.address, settings.port, settings.local_address)]
+    else:
+        ports = {link.number: link.port for link in settings.knet.links}
+        own = {} if local is None else local.bind_addresses
+        # One socket asks for all of them, and speaks one family.
+        links = node.links or ((settings.knet.links[0].number, node.address),)
+        places = [
+            (address, ports[number], own.get(number, settings.local_address))
+            for number, address in links
+            if (":" in address) == settings.ipv6
+        ]
+    return [(_zoned(address, own_address), port) for address, port, own_address in places]
+
+
+def _zoned(address: str, own_address: str) -> str:
+    if not needs_zone(address):
+        return address
+    index = LOOPBACK_INDEX
+    with suppress(OSError):
+        index = interface_index(own_address)
+    return f"{address}%{index}"
+
+
+class Machines:
+    """Asks them by a socket of its own."""
+
+    def __init__(self, settings: TransportSettings, answered: Callable[[NodeId, bool], None]) -> None:
+        """`answered` is told of each machine that is there, and whether it has a daemon that takes the ring's packets.
+        OSError if there can be no such socket."""
+        above = settings.port + NOBODYS_PORT
+        self._nobodys_port = above if above <= PORT_MAX else settings.port - NOBODYS_PORT
+        self._answered = answered
+        self._nodes: dict[str, NodeId] = {}
+        family = socket.AF_INET6 if settings.ipv6 else socket.AF_INET
+        self._socket = socket.socket(family, socket.SOCK_DGRAM)
+        try:
+            self._socket.setblocking(False)
+            level, option = (socket.IPPROTO_IPV6, IPV6_RECVERR) if settings.ipv6 else (socket.IPPROTO_IP, IP_RECVERR)
+            self._socket.setsockopt(level, option, 1)
+            if settings.knet is None:
+                # Of several networks the first may come later.
+                allow_away(self._socket)
+                self._socket.bind(socket_address(settings.local_address, 0))
+            # On knet nodes are asked on all links: each question goes out from the address there.
+        except OSError:
+            self._socket.close()
+            raise
+
+    def close(self) -> None:
+        """Ask no more."""
+        self._socket.close()
+
+    def ask(self, places: Mapping[NodeId, Sequence[tuple[str, int]]], packets: Mapping[NodeId, bytes]) -> None:
+        """Ask the machines of these nodes, and the daemons of some for which there are `packets`, at each address and
+        port that a node's daemon has."""
+        self._nodes = {address: nodeid for nodeid, found in places.items() for address, _ in found}
+        for nodeid, found in places.items():
+            for address, port in found:
+                self._send(b"", (address, self._nobodys_port))
+                if nodeid in packets:
+                    self._send(packets[nodeid], (address, port))
+
+    def _send(self, data: bytes, target: tuple[str, int]) -> None:
+        address, _, zone = target[0].partition("%")
+        for _attempt in range(2):
+            try:
+                self._socket.sendto(data, (address, target[1], 0, int(zone)) if zone else target)
+            except ConnectionRefusedError:
+                # The answer to an earlier question; `watch` reads it.
+                continue
+            except OSError:
+                # No way there: nothing is learnt.
+                pass
+            return
+
+    async def watch(self) -> None:
+        """Hand answers on as they come."""
+        while True:
+            await trio.lowlevel.wait_readable(self._socket)
+            with suppress(BlockingIOError):
+                while True:
+                    self._read()
+            # Whoever sends something here would keep this busy for ever.
+            with suppress(OSError):
+                self._socket.recv(1)
+
+    def _read(self) -> None:
+        _, control, _, source = self._socket.recvmsg(1, _CONTROL_SIZE, MSG_ERRQUEUE)
+        nodeid = self._nodes.get(f"{source[0]}%{source[3]}" if needs_zone(source[0]) else source[0])
+        for _, kind, data in control:
+            if nodeid is None or kind not in (IP_RECVERR, IPV6_RECVERR) or len(data) < _ERROR.size:
+                continue
+            if _ERROR.unpack_from(data)[0] == ECONNREFUSED:
+                self._answered(nodeid, source[1] == self._nobodys_port)

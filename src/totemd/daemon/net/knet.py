@@ -1,0 +1,98 @@
+"""What a ring on knet needs of the machine: the key file, packages for compression, and random bytes. Imported for such
+rings alone."""
+
+import os
+import stat
+import sysconfig
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from totemd.config.model import Configuration, KnetSettings
+from totemd.errors import ConfigError, MachineError
+from totemd.ids import NodeId
+from totemd.knet import Knet
+from totemd.knet.cipher import KEY_SIZE_MAX, KEY_SIZE_MIN, Protection, make_cipher
+from totemd.knet.compression import PACKAGES, load
+from totemd.knet.link import Link
+from totemd.node.links.knet_links import KnetMaker
+
+
+class RandomBytes:
+    """The machine's, drawn many at once: asking it for a few takes as long as encrypting a short packet."""
+
+    DRAWN: Final = 4096
+
+    def __init__(self) -> None:
+        self._drawn, self._used = b"", 0
+
+    def __call__(self, size: int) -> bytes:
+        begin, end = self._used, self._used + size
+        if end > len(self._drawn):
+            self._drawn = os.urandom(max(self.DRAWN, size))
+            begin, end = 0, size
+        self._used = end
+        return self._drawn[begin:end]
+
+
+def read_protection(settings: KnetSettings) -> Protection:
+    """Cipher, hash and key. MachineError or ConfigError name the file and what to do."""
+    key = settings.key
+    if settings.keyfile is not None:
+        key = _read_key(Path(settings.keyfile))
+    if settings.hash != "none" and not KEY_SIZE_MIN <= len(key) <= KEY_SIZE_MAX:
+        text = f"the key has {len(key)} bytes; {KEY_SIZE_MIN} to {KEY_SIZE_MAX} are allowed; corosync-keygen makes one"
+        raise ConfigError(text, file=settings.keyfile or "", key="" if settings.keyfile else "totem.key")
+    return Protection(settings.cipher, settings.hash, key)
+
+
+def _read_key(path: Path) -> bytes:
+    make = "copy it from another node; for a new ring corosync-keygen makes one"
+    try:
+        with path.open("rb") as file:
+            if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
+                raise MachineError(f"the key file {path} is no file; {make}")
+            return file.read(KEY_SIZE_MAX + 1)
+    except FileNotFoundError:
+        raise MachineError(f"the ring is encrypted, but there is no key file {path}; {make}") from None
+    except OSError as error:
+        raise MachineError(f"cannot read the key file {path}: {error.strerror}; {make}") from error
+
+
+def with_key(configuration: Configuration) -> Configuration:
+    """The configuration with the key that its file names. ConfigError or MachineError: that cannot be read, or this
+    machine lacks something else that knet is to use."""
+    transport = configuration.transport
+    if transport.knet is None:
+        return configuration
+    _check_compression(configuration, transport.knet.compression)
+    key = read_protection(transport.knet).key
+    return replace(configuration, transport=replace(transport, knet=replace(transport.knet, key=key)))
+
+
+def _check_compression(configuration: Configuration, model: str) -> None:
+    if model == "none":
+        return
+    try:
+        load(model)
+    except ImportError:
+        package, key = PACKAGES[model], "totem.knet_compression_model"
+        text = (
+            f'found "{model}", which needs the Python package {package}; install it (pip install --target '
+            f"{sysconfig.get_path('platlib')} {package}), or take zlib"
+        )
+        line = dict(configuration.lines).get(key, 0)
+        raise ConfigError(text, file=configuration.file, line=line, key=key) from None
+
+
+def knet_maker(settings: KnetSettings) -> KnetMaker:
+    """What makes the node's knet, by the key in `settings`."""
+    protection = Protection(settings.cipher, settings.hash, settings.key)
+    # The library takes its time to load: now, and not when the daemon can be seen already, and yet hears no signals.
+    make_cipher(protection, os.urandom)
+
+    def make(nodeid: NodeId, changed: Callable[[Link], None]) -> Knet:
+        return Knet(nodeid, protection, RandomBytes(), changed)
+
+    return make

@@ -1,0 +1,246 @@
+"""knet's sockets, one for each link; as many datagrams as there are at once, and without waiting.
+
+To the loop it is what `Transport` is for the transports with one link: everything comes from the "data" descriptor,
+which is an epoll of its own.
+"""
+
+import select
+import socket
+from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from totemd.config.model import Configuration
+from totemd.daemon.last_will import Words
+from totemd.daemon.net.receiver import drain
+from totemd.daemon.net.segments import SEGMENTS_MAX, coalesce
+from totemd.daemon.net.sender import Outlet, Target, send_over
+from totemd.daemon.net.sockets import open_problem, open_socket
+from totemd.daemon.net.transport import BATCH_MAX
+from totemd.errors import MachineError
+from totemd.host.addresses import interface_of, socket_address
+from totemd.ids import NodeId
+from totemd.node.links.envelope import Datagram
+from totemd.node.links.knet_links import KnetLinks
+
+_IP_FREEBIND: Final = 15
+_IPV6_FREEBIND: Final = 78
+_MTU_DISCOVER: Final = {
+    socket.AF_INET: (socket.IPPROTO_IP, 10),
+    socket.AF_INET6: (socket.IPPROTO_IPV6, 23),
+}
+_PMTUDISC_PROBE: Final = 3
+"""Never in fragments: knet finds out by itself how much a link carries (ip(7))."""
+
+
+class KnetTransport:
+    """Sends and receives for one node on knet."""
+
+    def __init__(self, configuration: Configuration, epoll: select.epoll) -> None:
+        """`epoll` becomes readable when a datagram is waiting. MachineError if the sockets cannot be opened."""
+        self._links: KnetLinks | None = None
+        self._configuration = configuration
+        self.receive_errors: Counter[str] = Counter()
+        self.send_errors: Counter[str] = Counter()
+        self.unsent: list[bytes] = []
+        self.token_descriptor = self.further_descriptor = -1
+        self._outlets: dict[int, Outlet] = {}
+        self._numbers: dict[int, int] = {}
+        """Of links, by the descriptors of their sockets."""
+        self._ready = select.epoll()
+        self.data_descriptor = self._ready.fileno()
+        try:
+            for number in self._missing():
+                self._open_link(number)
+        except MachineError:
+            self.close()
+            raise
+        epoll.register(self.data_descriptor, select.EPOLLIN)
+
+    def use_links(self, links: KnetLinks, clock: Callable[[], float]) -> None:
+        """What opens datagrams and knows their ways. `clock` is the one of the node's inputs."""
+        self._links = links
+        self._clock = clock
+        self.link_changed()
+
+    def configure(self, configuration: Configuration) -> None:
+        """Take the (new) links."""
+        self._configuration = configuration
+        self.link_changed()
+
+    def _outdated(self) -> list[int]:
+        """Links that are bound to another address or port than they should be, or (link-local) another interface."""
+        addresses, outdated = self._addresses(), []
+        for number, outlet in self._outlets.items():
+            # If the kernel cannot be asked, nothing is known to have changed.
+            with suppress(OSError):
+                if number not in addresses or outlet.socket.getsockname() != socket_address(*addresses[number]):
+                    outdated.append(number)
+        return outdated
+
+    @property
+    def has_moved(self) -> bool:
+        """Whether a link-local address is on another interface now, so that it is time to `reopen`."""
+        return bool(self._outdated())
+
+    def _addresses(self) -> dict[int, tuple[str, int]]:
+        """This node's address and port on each link."""
+        knet, addresses = self._configuration.transport.knet, self._configuration.local.bind_addresses
+        assert knet is not None
+        return {link.number: (addresses[link.number], link.port) for link in knet.links}
+
+    def _missing(self) -> list[int]:
+        """Links that have no socket."""
+        return [number for number in self._addresses() if number not in self._outlets]
+
+    def _open_link(self, number: int) -> None:
+        address, port = self._addresses()[number]
+        try:
+            opened = open_socket(address, port, self._configuration.transport.dscp, prepare=_prepare)
+        except OSError as error:
+            raise MachineError(f"cannot open link {number} on {address} port {port}: {open_problem(error)}") from error
+        coalesce(opened)
+        self._outlets[number] = Outlet(opened, self._lost(number))
+        self._numbers[opened.fileno()] = number
+        self._ready.register(opened.fileno(), select.EPOLLIN)
+
+    def _close_link(self, number: int) -> None:
+        opened = self._outlets.pop(number).socket
+        del self._numbers[opened.fileno()]
+        opened.close()
+
+    def _lost(self, number: int) -> Callable[[Target, str, int], None]:
+        def lost(target: Target, reason: str, count: int) -> None:
+            self.send_errors[reason] += count
+            if self._links is not None:
+                self._links.cannot_send(number, target[0], reason, count)
+
+        return lost
+
+    def statistics(self) -> dict[str, object]:
+        """Datagrams that the machine would not send or give us, by what it said."""
+        return {"send_errors": dict(self.send_errors), "receive_errors": dict(self.receive_errors)}
+
+    def link_changed(self) -> None:
+        """See anew how much the interfaces carry, and try again to open what could not be opened."""
+        for number in self._outdated():
+            self._close_link(number)
+        for number in self._missing():
+            try:
+                self._open_link(number)
+            except MachineError as error:
+                if self._links is not None:
+                    self._links.cannot_open(number, str(error))
+        for number, outlet in self._outlets.items():
+            outlet.link_changed()
+            with suppress(OSError):
+                interface = interface_of(self._addresses()[number][0])
+                if interface is not None and self._links is not None:
+                    self._links.interface_carries(number, interface.mtu_bytes, self._clock())
+
+    def reopen(self) -> None:
+        """Bind anew what has moved. Other sockets outlive their addresses."""
+        self.link_changed()
+
+    def close(self) -> None:
+        """Close everything."""
+        for number in list(self._outlets):
+            self._close_link(number)
+        self._ready.close()
+
+    def receive_token(self) -> Datagram | None:
+        """Tokens come with everything else."""
+        return None
+
+    def receive(
+        self,
+        has_all_up_to: Callable[[int], bool],
+        token: Datagram | None = None,
+        *,
+        tokens: bool = True,
+        data: bool = True,
+    ) -> tuple[list[Datagram], bool]:
+        """What is waiting, and whether that was all of it."""
+        return self.receive_messages(BATCH_MAX)
+
+    def receive_messages(self, limit: int) -> tuple[list[Datagram], bool]:
+        """The same; of each link up to `limit` datagrams, or some more."""
+        datagrams: list[Datagram] = []
+        exhausted = True
+        for descriptor, _ in self._ready.poll(0):
+            exhausted &= self._drain(descriptor, datagrams, limit)
+        return datagrams, exhausted
+
+    def _drain(self, descriptor: int, into: list[Datagram], limit: int) -> bool:
+        number = self._numbers[descriptor]
+        closed: list[tuple[bytes, str]] = []
+        exhausted = drain(self._outlets[number].socket, closed, limit, self.receive_errors)
+        links, now = self._links, self._clock()
+        assert links is not None
+        opened = (links.open(data, source, number, now) for data, source in closed)
+        into += [datagram for datagram in opened if datagram is not None]
+        return exhausted
+
+    def broadcast(self, data: bytes, *, more: bool = False) -> None:
+        """To every other node. `more`: another one may follow at once, and this one may wait for it until `flush` or a
+        unicast."""
+        assert self._links is not None
+        # Not in one statement: what knet has to say itself goes out meanwhile, and what waits before it.
+        datagrams = self._links.wrap(data, None, self._clock())
+        self.unsent += datagrams
+        if not more or len(self.unsent) >= SEGMENTS_MAX:
+            self.flush()
+
+    def flush(self) -> None:
+        """Send the multicasts that wait."""
+        datagrams = self.unsent
+        if not datagrams:
+            return
+        self.unsent = []
+        assert self._links is not None
+        knet = self._links.knet
+        for peer in knet.others():
+            send_over(knet.ways(peer.nodeid), datagrams, self._outlets.get)
+
+    def unicast(self, nodeid: NodeId, data: bytes) -> None:
+        """To one node."""
+        assert self._links is not None
+        datagrams = self._links.wrap(data, nodeid, self._clock())
+        if self.unsent:
+            self.flush()
+        send_over(self._links.knet.ways(nodeid), datagrams, self._outlets.get)
+
+    def send_as_it_is(self, address: str | None, data: bytes, number: int = 0) -> None:
+        """To the node at that address of a link, whatever else is sent or waits."""
+        assert self._links is not None
+        assert address is not None
+        outlet = self._outlets.get(number)
+        if outlet is not None:
+            outlet.send(data, (address, self._links.port_of(number)))
+
+    def wrap(self, nodeid: NodeId, data: bytes) -> bytes:
+        """The datagram with this packet for a node, to be sent by another socket; it is short."""
+        assert self._links is not None
+        return self._links.wrap(data, nodeid, self._clock())[0]
+
+    def last_words(self, data: bytes) -> list[Words]:
+        """How `data` goes to every other node when this one has ended: over all links."""
+        if not data:
+            return []
+        assert self._links is not None
+        knet = self._links.knet
+        return [
+            Words(outlet.socket, [link.target for link in knet.links(number)], knet.wrap_will(data, number))
+            for number, outlet in self._outlets.items()
+        ]
+
+
+def _prepare(opened: socket.socket) -> None:
+    """The address may come later, and go."""
+    if opened.family == socket.AF_INET6:
+        opened.setsockopt(socket.IPPROTO_IPV6, _IPV6_FREEBIND, 1)
+    else:
+        opened.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)
+    level, option = _MTU_DISCOVER[opened.family]
+    opened.setsockopt(level, option, _PMTUDISC_PROBE)

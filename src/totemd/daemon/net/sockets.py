@@ -1,0 +1,190 @@
+"""The ring's sockets: multicast and unicast UDP as corosync lays them out (protocol/, chapter "Packets").
+
+udp:  multicasts arrive at (group, P), tokens at (own address, P); everything leaves from (own address, P - 1).
+udpu: everything arrives at and leaves from (own address, P); a multicast is one datagram for each other node.
+"""
+
+import errno
+import socket
+import struct
+from collections.abc import Callable
+from contextlib import suppress
+
+from totemd.config.addresses import needs_zone
+from totemd.config.model import TransportKind, TransportSettings
+from totemd.daemon.net.segments import coalesce
+from totemd.errors import MachineError
+from totemd.host.addresses import interface_index, may_bind, socket_address
+
+BUFFER_SIZE = 4 * 1024 * 1024
+"""Asked of the kernel for each direction, bytes; a burst from every member must not overflow it."""
+
+IP_MULTICAST_ALL = getattr(socket, "IP_MULTICAST_ALL", 49)
+IPV6_MULTICAST_ALL = 29
+SO_RCVBUFFORCE = getattr(socket, "SO_RCVBUFFORCE", 33)
+SO_SNDBUFFORCE = getattr(socket, "SO_SNDBUFFORCE", 32)
+IP_FREEBIND = 15
+IPV6_FREEBIND = 78
+TOKEN_PRIORITY = 6
+"""SO_PRIORITY of what we send: tokens wait for nobody (socket(7))."""
+
+
+class RingSockets:
+    """The open sockets of one transport."""
+
+    def __init__(self, settings: TransportSettings, *, may_be_away: bool = False) -> None:
+        """Open and bind; MachineError names the address and what to look at. `may_be_away`: the machine need not have
+        the address yet. Nothing comes or goes until the sockets are opened again when it has."""
+        self.settings = settings
+        self.away = may_be_away and not may_bind(settings.local_address)
+        """Whether the machine did not have the address."""
+        self.multicast_receiver: socket.socket | None = None
+        self._interface = _interface_at(settings.local_address)
+        self._opened: list[socket.socket] = []
+        try:
+            self._open(settings)
+        except OSError as error:
+            self.close()
+            raise MachineError(
+                f"cannot open the ring's sockets on {settings.local_address} port {settings.port} "
+                f"({settings.kind.value}): {open_problem(error)}"
+            ) from error
+
+    def _open(self, settings: TransportSettings) -> None:
+        self.token_receiver = self._socket(settings.local_address, settings.port)
+        if settings.kind is TransportKind.UDPU:
+            self.sender = self.token_receiver
+            coalesce(self.token_receiver)
+            return
+        self.sender = self._socket(settings.local_address, settings.port - 1)
+        # The group's address is for all nodes of this machine; the others are this node's alone.
+        group = settings.mcast_address or "255.255.255.255"
+        if settings.broadcast:
+            group = "255.255.255.255"
+        self.multicast_target = (group, settings.port)
+        if self.away:
+            # No interface can join the group.
+            return
+        if settings.broadcast:
+            self.sender.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+            self.multicast_receiver = self._socket(group, settings.port, shared=True)
+        elif settings.ipv6:
+            self._multicast_ipv6(settings, group)
+        else:
+            self._multicast_ipv4(settings, group)
+        if self.multicast_receiver is not None:
+            coalesce(self.multicast_receiver)
+
+    @property
+    def receivers(self) -> list[socket.socket]:
+        """Those that datagrams come to."""
+        return [receiver for receiver in (self.token_receiver, self.multicast_receiver) if receiver is not None]
+
+    @property
+    def have_moved(self) -> bool:
+        """Whether the address is on another interface now: multicast and link-local sockets stay on the old one."""
+        if self.away:
+            return may_bind(self.settings.local_address)
+        interface = _interface_at(self.settings.local_address)
+        tied = self.multicast_receiver is not None or needs_zone(self.settings.local_address)
+        return tied and interface not in (None, self._interface)
+
+    def _multicast_ipv4(self, settings: TransportSettings, group: str) -> None:
+        own = socket.inet_aton(settings.local_address)
+        receiver = self.multicast_receiver = self._socket(group, settings.port, shared=True)
+        receiver.setsockopt(socket.IPPROTO_IP, IP_MULTICAST_ALL, 0)
+        receiver.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, socket.inet_aton(group) + own)
+        self.sender.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, own)
+        self.sender.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_TTL, settings.ttl)
+        # The ring feeds its own packets back to itself. (On lo the kernel loops regardless, for the other nodes.)
+        self.sender.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_LOOP, 0)
+
+    def _multicast_ipv6(self, settings: TransportSettings, group: str) -> None:
+        index = interface_index(settings.local_address)
+        receiver = self.multicast_receiver = self._socket(group, settings.port, scope=index, shared=True)
+        with suppress(OSError):
+            receiver.setsockopt(socket.IPPROTO_IPV6, IPV6_MULTICAST_ALL, 0)
+        membership = socket.inet_pton(socket.AF_INET6, group) + struct.pack("@I", index)
+        receiver.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, membership)
+        self.sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_IF, index)
+        self.sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, settings.ttl)
+        self.sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 0)
+
+    def _socket(self, address: str, port: int, scope: int = 0, *, shared: bool = False) -> socket.socket:
+        prepare = allow_away if self.away else None
+        opened = open_socket(address, port, self.settings.dscp, scope=scope, shared=shared, prepare=prepare)
+        self._opened.append(opened)
+        return opened
+
+    def close(self) -> None:
+        """Close all of them; again is fine."""
+        for sock in self._opened:
+            sock.close()
+        self._opened = []
+
+
+def _interface_at(address: str) -> int | None:
+    """The index of its interface; None if that is not told, as of most loopback addresses."""
+    try:
+        return interface_index(address)
+    except OSError:
+        return None
+
+
+def open_socket(
+    address: str,
+    port: int,
+    dscp: int,
+    *,
+    scope: int = 0,
+    shared: bool = False,
+    prepare: Callable[[socket.socket], None] | None = None,
+) -> socket.socket:
+    """A socket for the ring's datagrams, bound; `prepare` is called before that. OSError."""
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    sock = socket.socket(family, socket.SOCK_DGRAM)
+    try:
+        sock.setblocking(False)
+        # With it on an address of ours a second daemon would take our tokens away, and neither would be told.
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, int(shared))
+        if family == socket.AF_INET6:
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, dscp << 2)
+        else:
+            # This changes SO_PRIORITY, too.
+            sock.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, dscp << 2)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_PRIORITY, TOKEN_PRIORITY)
+        enlarge(sock, socket.SO_RCVBUF, SO_RCVBUFFORCE)
+        enlarge(sock, socket.SO_SNDBUF, SO_SNDBUFFORCE)
+        if prepare is not None:
+            prepare(sock)
+        sock.bind((address, port, 0, scope) if scope else socket_address(address, port))
+    except OSError:
+        sock.close()
+        raise
+    return sock
+
+
+def open_problem(error: OSError) -> str:
+    """Describe why a socket could not be opened, with the likely cause."""
+    hint = {
+        errno.EADDRINUSE: "; is another daemon (corosync?) using the port?",
+        errno.EADDRNOTAVAIL: "; is the address up?",
+        errno.EACCES: "; ports below 1024 need CAP_NET_BIND_SERVICE: choose a higher mcastport",
+    }.get(error.errno or 0, "")
+    return f"{error.strerror or error}{hint}"
+
+
+def allow_away(sock: socket.socket) -> None:
+    """Have it be bound to an address that the machine may get later."""
+    if sock.family == socket.AF_INET6:
+        sock.setsockopt(socket.IPPROTO_IPV6, IPV6_FREEBIND, 1)
+    else:
+        sock.setsockopt(socket.IPPROTO_IP, IP_FREEBIND, 1)
+
+
+def enlarge(sock: socket.socket, option: int, force: int) -> None:
+    """Ask for large buffers: beyond the system's limit where we may (CAP_NET_ADMIN), else up to it."""
+    try:
+        sock.setsockopt(socket.SOL_SOCKET, force, BUFFER_SIZE)
+    except OSError:
+        sock.setsockopt(socket.SOL_SOCKET, option, BUFFER_SIZE)

@@ -1,0 +1,1 @@
+"""Explanations of a cluster's state, derived from status and history. Shared by commands, alerts and the web UI."""

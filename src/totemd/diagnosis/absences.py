@@ -1,0 +1,210 @@
+"""Why a node is not in the ring, as far as that can be known from here, and what it was once the node is back."""
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from totemd.client.records import ClusterWarning, HistoryEvent, Node, Status
+from totemd.diagnosis.detector_messages import QUARANTINE, next_attempt_text, quarantine_text
+from totemd.ids import NodeId
+from totemd.record import record
+
+CLOCKS_S: Final = 60.0
+"""By so much the clocks of nodes may differ where events of several are compared."""
+
+
+SHORT_PERCENT: Final = 40.0
+"""Of the time something had to wait for the processor, memory or disks: then the machine is overloaded."""
+
+
+@record
+class Words:
+    """How an absence is told of, for one node and for several, what is to be done, and what is not known."""
+
+    of_one: str
+    of_several: str
+    remedy: str
+    undecided: str = ""
+
+
+_START: Final = "systemctl status totemd there, and totemctl why: they say why it does not run"
+_CABLE: Final = "look at cables, switches and packet filters between them"
+
+ABSENT: Final = {
+    "left": Words(
+        "left in order, and was not started again",
+        "left in order, and were not started again",
+        "systemctl start totemd there",
+    ),
+    "crash": Words(
+        "has crashed: its machine runs, and its daemon ended without a goodbye",
+        "have crashed: their machines run, and their daemons ended without a goodbye",
+        _START,
+    ),
+    "hang": Words(
+        "does not answer, though its machine does",
+        "do not answer, though their machines do",
+        "look at that machine: top; journalctl -u totemd",
+        "whether the daemon was stopped, or the machine is overloaded: the node tells when it is back",
+    ),
+    "silence": Words(
+        "is silent, and so is its machine",
+        "are silent, and so are their machines",
+        "look at the console and the power of that machine, then at its cable and its port on the switch",
+        "whether it has no power, stands still, or its network is cut: that is known when it is back",
+    ),
+    "cut": Words("is cut off by a broken link", "are cut off by broken links", _CABLE),
+    "quarantined": Words(
+        "was excluded because the links to it were lossy, slow or flapping",
+        "were excluded because the links to them were lossy, slow or flapping",
+        _CABLE,
+    ),
+    "key": Words(
+        "uses another key: what it sends cannot be opened here",
+        "use another key: what they send cannot be opened here",
+        "copy the key file from a member to that node, and restart its daemon; a managed node may join again instead",
+    ),
+    "file": Words(
+        "has another configuration",
+        "have another configuration",
+        "compare its configuration file with that of a member, and reload",
+    ),
+    "unseen": Words(
+        "has not been seen since the daemon here started",
+        "have not been seen since the daemon here started",
+        "start them: systemctl start totemd; if one runs, see what totemctl why says there",
+        "whether they run, and cannot be reached",
+    ),
+}
+"""By the cause, which is a word for programs."""
+
+_CAUSES: Final = {
+    "left": "left",
+    "crashed": "crash",
+    "no_daemon": "crash",
+    "unresponsive": "hang",
+    "machine_silent": "silence",
+    "silent": "silence",
+    "cut_off": "cut",
+    "quarantined": "quarantined",
+}
+"""By how a member went (protocol/, chapter "History")."""
+
+_ENDS: Final = {"left": "stopped", "crash": "crashed", "silence": "crashed"}
+"""By the cause, what the node itself notes of it."""
+
+_OTHER_KEY: Final = "neighbour"
+_CUTS: Final = ("deaf", "unheard")
+_FILES: Final = ("nodelist", "transport")
+OF_ABSENT: Final = (_OTHER_KEY, QUARANTINE, *_CUTS, *_FILES)
+"""Kinds of warnings that say why a node is not here."""
+
+
+@record
+class Absence:
+    """Of one node. Without a `sentence` and a `remedy` of its own the words of its cause say it."""
+
+    nodeid: NodeId
+    cause: str
+    event: HistoryEvent | None = None
+    sentence: str = ""
+    remedy: str = ""
+
+
+def absence_of(node: Node, status: Status, events: Sequence[HistoryEvent]) -> Absence:
+    """Why a node is not a member."""
+    nodeid = node.nodeid
+    went = next(departures(nodeid, events), None)
+    event = None if went is None else went[0]
+    case = next((each for each in status.quarantined if each.nodeid == nodeid), None)
+    waits = case is not None and case.state == "waiting"
+    repair = f"{_CABLE}; after the repair, totemctl cluster readmit {nodeid} ends the wait" if waits else _CABLE
+    for warning in status.warnings:
+        # Who stays out itself has lost all others by that.
+        if nodeid not in warning.nodes and (warning.kind not in _CUTS or warning.nodes[0] != status.nodeid):
+            continue
+        if warning.kind == _OTHER_KEY:
+            return Absence(nodeid, "key", event)
+        if warning.kind in _CUTS:
+            remedy = "" if case is None else f"{repair} (node {nodeid} is quarantined; {next_attempt_text(case)})"
+            return Absence(nodeid, "cut", event, _cut(warning, status), remedy)
+        if warning.kind in _FILES:
+            sentence, _, remedy = warning.text.rpartition("; ")
+            return Absence(nodeid, "file", event, sentence, remedy)
+    if case is not None:
+        return Absence(nodeid, "quarantined", event, quarantine_text(case), repair)
+    if went is None:
+        return Absence(nodeid, "unseen")
+    cause = _CAUSES.get(went[1], "silence")
+    # The event says who does not hear whom.
+    sentence = next((part for part in went[0].text.split("; ") if "cut off" in part), "") if cause == "cut" else ""
+    return Absence(nodeid, cause, went[0], sentence)
+
+
+def _cut(warning: ClusterWarning, status: Status) -> str:
+    """Who does not hear whom; the first node of such a warning stays out."""
+    outside = warning.nodes[0]
+    kinds = {other.kind for other in status.warnings if other.kind in _CUTS and other.nodes[0] == outside}
+    direction = "in both directions" if len(kinds) == 2 else "in one direction"
+    return f"node {outside} stays out of the ring, as its link is cut {direction}: {warning.text.partition(';')[0]}"
+
+
+def departures(nodeid: NodeId, events: Sequence[HistoryEvent]) -> Iterator[tuple[HistoryEvent, str]]:
+    """The events that tell of the node's going, the latest first, each with how it went."""
+    for event in reversed(events):
+        left = event.details.get("left")
+        if event.kind != "membership" or not isinstance(left, dict) or event.node == nodeid:
+            continue
+        yield from ((event, how) for how, nodes in left.items() if isinstance(nodes, list) and nodeid in nodes)
+
+
+def return_of(
+    nodeid: NodeId, joined: HistoryEvent, events: Sequence[HistoryEvent]
+) -> tuple[str, tuple[HistoryEvent, ...]] | None:
+    """What had become of a node that is back since `joined`, by what it noted meanwhile; None: it was not away."""
+    # Who is back before it was missed has gone and come by one change.
+    until = events[: events.index(joined) + 1]
+    went = next(departures(nodeid, until), None)
+    if went is None:
+        return None
+    event, how = went
+    begin, end = event.time - CLOCKS_S, joined.time + CLOCKS_S
+    own = [each for each in events if each.node == nodeid and begin <= each.time <= end]
+    why, proof = _reason(own, _CAUSES.get(how, "silence"))
+    evidence = sorted({id(each): each for each in (event, *proof, joined)}.values(), key=lambda each: each.time)
+    return f"node {nodeid} is back; {why}", tuple(evidence)
+
+
+def _reason(own: Sequence[HistoryEvent], cause: str) -> tuple[str, tuple[HistoryEvent, ...]]:
+    """The node's own word for it, if it has one."""
+    # It may have been started and stopped several times since.
+    ends = [event for event in reversed(own) if event.kind in ("crashed", "stopped")]
+    for event in sorted(ends, key=lambda event: event.kind != _ENDS.get(cause)):
+        if event.kind == "stopped":
+            return f"it had been stopped: {event.details.get('reason')}", (event,)
+        if event.details.get("machine") == "restarted":
+            return "its machine had lost its power, or was started anew without a goodbye", (event,)
+        return "its daemon had crashed, or was killed", (event,)
+    if cause == "cut":
+        return "one of its links had been broken, in one direction at least", ()
+    if cause == "quarantined":
+        return "it had been excluded because the links to it were lossy, slow or flapping", ()
+    for event in reversed(own):
+        if event.kind == "stalled":
+            short = shortage(event)
+            why = f"its machine had been overloaded, programs waited for {short}" if short else "it had stood still"
+            return f"{why}: {event.text}", (event,)
+        if event.kind == "membership" and event.details.get("left"):
+            return "its network had been cut: its daemon went on alone meanwhile", (event,)
+    return "why it was away is not known", ()
+
+
+def shortage(stall: HistoryEvent) -> str:
+    """What programs had to wait for while a daemon stood still; nothing: it was stopped or frozen."""
+    pressure = stall.details.get("pressure")
+    short = {
+        name: share
+        for name, share in (pressure.items() if isinstance(pressure, dict) else ())
+        if isinstance(share, int | float) and share >= SHORT_PERCENT
+    }
+    what = max(short, key=lambda name: short[name], default="")
+    return {"cpu": "the processor", "io": "its disks"}.get(what, what)

@@ -1,0 +1,92 @@
+"""Whether packets go to another machine and back, by ICMP echo: that needs no doctor there, but root here."""
+
+import os
+import select
+import socket
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+from struct import Struct
+from typing import Final
+
+from totemd.host.addresses import socket_address
+from totemd.record import record
+
+TRIES: Final = 5
+PERIOD_S: Final = 0.3
+"""Between two tries, and after the last."""
+
+_HEADER: Final = Struct(">BBHHH")
+_REQUEST: Final = {False: 8, True: 128}
+_ANSWER: Final = {False: 0, True: 129}
+"""Types of ICMP and, if it is IPv6, of ICMPv6 (RFC 792, RFC 4443)."""
+_KEY_BYTES: Final = 16
+
+
+@record
+class Echo:
+    """Which packets a machine has answered."""
+
+    small: bool
+    full: bool
+
+
+def echo(local: str, addresses: Iterable[str], full_bytes: int) -> dict[str, Echo]:
+    """Ask these addresses, all of `local`'s family, with packets as large as a datagram of `full_bytes`, and with small
+    ones. Those that answer nothing are left out, and so are all if this user may not ask."""
+    ipv6 = ":" in local
+    waiting = {os.urandom(_KEY_BYTES): (address, size) for address in addresses for size in (_KEY_BYTES, full_bytes)}
+    answered: dict[str, set[int]] = {}
+    try:
+        sock = _open(ipv6=ipv6)
+    except OSError:
+        return {}
+    with sock:
+        sock.setblocking(False)
+        sock.bind(socket_address(local, 0))
+        for _ in range(TRIES):
+            for key, (address, size) in waiting.items():
+                with suppress(OSError):
+                    sock.sendto(_request(key, size, ipv6=ipv6), (address, 0))
+            end = time.monotonic() + PERIOD_S
+            # What has come is read, however late this process has its turn; but there may be no end of others' packets.
+            while waiting and time.monotonic() < end + PERIOD_S:
+                if not select.select([sock], (), (), max(0.0, end - time.monotonic()))[0]:
+                    break
+                found = waiting.pop(_answer(sock, ipv6=ipv6), None)
+                if found is not None:
+                    answered.setdefault(found[0], set()).add(found[1])
+    return {address: Echo(_KEY_BYTES in sizes, full_bytes in sizes) for address, sizes in answered.items()}
+
+
+def _open(*, ipv6: bool) -> socket.socket:
+    family, protocol = (socket.AF_INET6, socket.IPPROTO_ICMPV6) if ipv6 else (socket.AF_INET, socket.IPPROTO_ICMP)
+    return socket.socket(family, socket.SOCK_RAW, protocol)
+
+
+def _request(key: bytes, size: int, *, ipv6: bool) -> bytes:
+    data = key.ljust(size, b"\0")
+    if ipv6:
+        # The kernel computes the checksum, which covers addresses, too.
+        return _HEADER.pack(_REQUEST[ipv6], 0, 0, 0, 0) + data
+    return _HEADER.pack(_REQUEST[ipv6], 0, _checksum(_HEADER.pack(_REQUEST[ipv6], 0, 0, 0, 0) + data), 0, 0) + data
+
+
+def _checksum(data: bytes) -> int:
+    """RFC 1071."""
+    total = int.from_bytes(data.ljust(len(data) + len(data) % 2, b"\0"), "big") % 0xFFFF
+    return ~total & 0xFFFF
+
+
+def _answer(sock: socket.socket, *, ipv6: bool) -> bytes:
+    """The key of an answer; nothing if it is something else."""
+    try:
+        data = sock.recv(65536)
+    except OSError:
+        return b""
+    if not ipv6 and data:
+        # The IP header comes with it.
+        data = data[(data[0] & 15) * 4 :]
+    if len(data) < _HEADER.size + _KEY_BYTES or data[0] != _ANSWER[ipv6]:
+        return b""
+    return data[_HEADER.size : _HEADER.size + _KEY_BYTES]

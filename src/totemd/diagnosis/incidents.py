@@ -1,0 +1,64 @@
+"""What was wrong for a moment, and has ended before anybody could look: `totemctl why` has it only while nothing else
+has happened since, and an alert tells it all the same."""
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from totemd.client.records import HistoryEvent
+from totemd.diagnosis.explanation import RECENT_S, Explanation, machine_stalls, returned
+from totemd.ids import NodeId
+
+_NOTICED_S: Final = 60.0
+"""Within this time the others notice that a node is cut off."""
+
+
+def mishaps(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ...]:
+    """Of the last minutes: nodes that went without a goodbye and are back, and machines that stood still."""
+    back = [found for found in returns(events, now - RECENT_S) if not _in_order(found)]
+    told = [event for found in back for event in found.evidence]
+    return (*back, *(stall for stall in machine_stalls(events, now) if stall.evidence[0] not in told))
+
+
+def rescues(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ...]:
+    """Each node's latest file that its mount could not commit: of the last minutes, or of an outage that ended then."""
+    latest = {event.node: event for event in events if event.kind == "file_rescued"}
+    remedy = "compare the saved content with the shared file, and copy it back if it is still wanted"
+    return tuple(
+        Explanation("file_rescued", event.text, remedy, "", (node,), (event,))
+        for node, event in latest.items()
+        if _known_since(event, events) > now - RECENT_S
+    )
+
+
+def _known_since(event: HistoryEvent, events: Sequence[HistoryEvent]) -> float:
+    """When the other nodes could hear of an event: if its node was cut off, only at its return."""
+    for change in events:
+        if change.kind != "membership" or change.node == event.node or change.time <= event.time:
+            continue
+        joined, left = change.details.get("joined"), change.details.get("left")
+        if isinstance(joined, list) and event.node in joined:
+            return change.time
+        leaves = isinstance(left, dict) and any(event.node in nodes for nodes in left.values())
+        if leaves and change.time > event.time + _NOTICED_S:
+            break
+    return event.time
+
+
+def returns(events: Sequence[HistoryEvent], since: float) -> Iterator[Explanation]:
+    """What had become of nodes that are back since then: of each its last return."""
+    known: set[NodeId] = set()
+    for event in reversed(events):
+        joined = event.details.get("joined")
+        if event.kind != "membership" or event.time <= since or not isinstance(joined, list):
+            continue
+        for nodeid in joined:
+            found = None if nodeid in known else returned(nodeid, event, events)
+            known.add(nodeid)
+            if found is not None:
+                yield found
+
+
+def _in_order(back: Explanation) -> bool:
+    """Whether the node had been stopped by somebody."""
+    ways = [event.details.get("left") for event in back.evidence if event.kind == "membership"]
+    return any(isinstance(left, dict) and back.nodes[0] in left.get("left", ()) for left in ways)

@@ -1,0 +1,215 @@
+"""Decides when a lock expires. The rules and the safety argument are in docs/locks.md.
+
+While the holder's store is present, only that store counts the lease. The other stores start a countdown when they find
+it absent, and keep it across rounds until the lock is renewed or changes hands.
+"""
+
+from collections.abc import Callable, Collection, Mapping
+from heapq import heapify, heappop, heappush, nsmallest
+from math import ceil, inf
+from typing import Final
+
+import msgpack
+
+from totemd.errors import BadPacket
+from totemd.files.core.effects import Effect, ShareCountdowns
+from totemd.files.core.locks import LEASE_MS, Lock
+from totemd.files.core.messages import Member
+from totemd.files.core.operation_bytes import unpack
+from totemd.files.core.operations import Expire
+from totemd.record import record
+
+GRACE: Final = 1.02
+"""A store whose clock is a little fast must not be early: it waits this much longer than the lease, plus GRACE_S."""
+
+GRACE_S: Final = 0.2
+
+STALE_MAX: Final = 1000
+"""Outdated heap entries that are tolerated before the heap is rebuilt."""
+
+SHARED_MAX: Final = 1000
+"""Countdowns in one message. Those that end first are sent."""
+
+
+@record
+class Countdown:
+    """When a lock may expire, and the operation that does it."""
+
+    end: float
+    expire: Expire
+    is_own: bool
+
+
+class Leases:
+    """The countdowns of one store, whose incarnation is `life`."""
+
+    def __init__(self, life: bytes, emit: Callable[[Effect], None]) -> None:
+        self._life = life
+        self._emit = emit
+        self._countdowns: dict[str, Countdown] = {}
+        self._watched: frozenset[Member] = frozenset()
+        """Stores that may extend their clients' locks. Their daemons disconnect them if they freeze."""
+        self._members: frozenset[Member] = frozenset()
+        self._lives: dict[Member, bytes] = {}
+        """The incarnation of each member that has said hello."""
+        self._seen_as: dict[bytes, Member] = {}
+        """The reverse, also for holders' stores that have left."""
+        self._round = b""
+        """Empty while operations do not count."""
+        self._later_s = 0.0
+        self._due: dict[str, float] = {}
+        """When this store submits each expiry in the current round."""
+        self._heap: list[tuple[float, str]] = []
+        self._early: list[tuple[bytes, Countdown]] = []
+        """Countdowns of other stores that arrived while this one was catching up, with their round."""
+
+    # Who is present
+
+    def watched_are(self, members: Collection[Member]) -> None:
+        """Note the members of the group `totemd.locks`."""
+        self._watched = frozenset(members)
+
+    def members_are(self, members: Collection[Member]) -> None:
+        """Note the members of the group `totemd.files`."""
+        self._members = frozenset(members)
+        self._lives = {member: life for member, life in self._lives.items() if member in self._members}
+
+    def met(self, member: Member, life: bytes) -> None:
+        """Note a member's hello."""
+        self._lives[member], self._seen_as[life] = life, member
+
+    def _may_extend(self, life: bytes) -> bool:
+        """Whether that store may be present and watched. A member that has not said hello could be any store."""
+        seen_as = self._seen_as.get(life)
+        for member in self._watched if seen_as is None else self._watched & {seen_as}:
+            if member in self._members and self._lives.get(member, life) == life:
+                return True
+        return False
+
+    # Rounds
+
+    def round_ended(self) -> None:
+        """Submit nothing until the next round. The countdowns go on."""
+        self._round, self._due, self._heap = b"", {}, []
+        if not self._watched:
+            # Its daemon cannot tell who is present, so it counts every lease, and has to start again like an old store.
+            self._countdowns = {}
+
+    def fell_behind(self) -> None:
+        """Drop all countdowns: this replica has missed operations, and its own last ones may not count."""
+        self._countdowns = {}
+        self._seen_as = {life: member for member, life in self._lives.items()}
+
+    def begin(self, round_: bytes, locks: Mapping[str, Lock], later_s: float, now: float) -> None:
+        """Start a round in which this replica is up to date. It submits the expiry of other stores' locks `later_s`
+        after the first member does."""
+        self._round, self._later_s = round_, later_s
+        self._countdowns = {name: one for name, one in self._countdowns.items() if name in locks}
+        relevant = {lock.holder.life for lock in locks.values()}.union(self._lives.values())
+        self._seen_as = {life: member for life, member in self._seen_as.items() if life in relevant}
+        self._share(now)
+        for countdown in list(self._countdowns.values()):
+            self._set(countdown)
+        for name, lock in locks.items():
+            self.follow(name, lock, now)
+        early, self._early = self._early, []
+        for sent_in, countdown in early:
+            if sent_in == round_:
+                self._adopt(countdown, locks)
+
+    # Locks
+
+    def follow(self, name: str, lock: Lock | None, now: float) -> None:
+        """Note the state of a lock; None: it is free. A new holder or a renewal ends its countdown."""
+        known = self._countdowns.get(name)
+        if lock is not None and known is not None and known.expire == _expiry(name, lock):
+            return
+        self._countdowns.pop(name, None)
+        self._due.pop(name, None)
+        if lock is not None and (lock.holder.life == self._life or not self._may_extend(lock.holder.life)):
+            self.restart(name, lock, now)
+
+    def restart(self, name: str, lock: Lock, now: float) -> None:
+        """Count a whole lease from now."""
+        self._set(Countdown(now + _wait_s(lock.lease_ms), _expiry(name, lock), lock.holder.life == self._life))
+
+    def _set(self, countdown: Countdown) -> None:
+        name = countdown.expire.name
+        self._countdowns[name] = countdown
+        if self._round:
+            due = self._due[name] = countdown.end + (0.0 if countdown.is_own else self._later_s)
+            heappush(self._heap, (due, name))
+            if len(self._heap) > 2 * len(self._due) + STALE_MAX:
+                self._heap = [(at, other) for other, at in self._due.items()]
+                heapify(self._heap)
+
+    def next_deadline(self) -> float:
+        """Return when the next expiry is due."""
+        while self._heap:
+            due, name = self._heap[0]
+            if self._due.get(name) == due:
+                return due
+            heappop(self._heap)
+        return inf
+
+    def take_expired(self, now: float) -> list[Expire]:
+        """Return the operations that are due; each once in a round."""
+        found = []
+        while self.next_deadline() <= now:
+            _, name = heappop(self._heap)
+            del self._due[name]
+            found.append(self._countdowns[name].expire)
+        return found
+
+    # Stores that have restarted, or have caught up, take over the countdowns of the others.
+
+    def _share(self, now: float) -> None:
+        others = [(one.end, name) for name, one in self._countdowns.items() if not one.is_own]
+        rows: list[list[object]] = []
+        for end, name in nsmallest(SHARED_MAX, others):
+            expire = self._countdowns[name].expire
+            rows.append([name, expire.token, expire.renewals, ceil(max(0.0, end - now) * 1000)])
+        if rows:
+            self._emit(ShareCountdowns(msgpack.packb([self._round, rows])))
+
+    def shared(self, data: bytes, locks: Mapping[str, Lock], now: float) -> None:
+        """Take another store's countdowns. Raise BadPacket if the message is malformed."""
+        round_, countdowns = _decode_countdowns(data, now)
+        if round_ == self._round:
+            for countdown in countdowns:
+                self._adopt(countdown, locks)
+        elif not self._round:
+            self._early = [one for one in self._early[-SHARED_MAX:] if one[0] == round_]
+            self._early += [(round_, countdown) for countdown in countdowns]
+
+    def _adopt(self, countdown: Countdown, locks: Mapping[str, Lock]) -> None:
+        name = countdown.expire.name
+        lock, known = locks.get(name), self._countdowns.get(name)
+        if lock is None or lock.holder.life == self._life or countdown.expire != _expiry(name, lock):
+            return
+        if known is None or countdown.end < known.end:
+            self._set(countdown)
+
+
+def _expiry(name: str, lock: Lock) -> Expire:
+    return Expire(name, lock.token, lock.renewals)
+
+
+def _wait_s(lease_ms: int) -> float:
+    return GRACE * lease_ms / 1000 + GRACE_S
+
+
+def _decode_countdowns(data: bytes, now: float) -> tuple[bytes, list[Countdown]]:
+    match unpack(data):
+        case [bytes(round_), list(rows), *_] if round_ and len(rows) <= SHARED_MAX:
+            return round_, [_decode_countdown(row, now) for row in rows]
+        case _:
+            raise BadPacket("lock countdowns", "expected a round and a list")
+
+
+def _decode_countdown(row: object, now: float) -> Countdown:
+    match row:
+        case [str(name), int(token), int(renewals), int(left_ms)] if 0 <= left_ms <= 2 * LEASE_MS[1]:
+            return Countdown(now + left_ms / 1000, Expire(name, token, renewals), False)
+        case _:
+            raise BadPacket("lock countdowns", "expected name, token, renewals and milliseconds")

@@ -1,0 +1,194 @@
+"""Locks that one session in the cluster has at a time, and who waits for them. What is done here is done in the common
+order on all copies; `leases.py` decides when a lock expires."""
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Final
+
+import msgpack
+
+from totemd.errors import BadPacket
+from totemd.files.core.errors import FileError
+from totemd.files.core.operation_bytes import unpack
+from totemd.files.core.operations import Acquire, Expire, Release, Renew, Withdraw
+from totemd.record import record
+
+NAME_BYTES_MAX: Final = 255
+LOCKS_MAX: Final = 10_000
+WAITERS_MAX: Final = 1000
+"""For one lock."""
+
+WAITING_MAX: Final = 20_000
+"""For all locks together."""
+
+STORED: Final = "lock/"
+"""What the names begin with under which locks are stored."""
+
+LEASE_MS: Final = 500, 3_600_000
+"""The shortest and the longest lease."""
+
+
+@record
+class Session:
+    """A program that has locks, or waits for them: `number` counts in the life of its node's store. 0: it was one of an
+    earlier life."""
+
+    life: bytes
+    number: int
+
+
+@record
+class Lock:
+    """Who has it. `token` is the version that gave it to them: larger than anybody's before, so that what it guards can
+    refuse who comes late."""
+
+    holder: Session
+    token: int
+    lease_ms: int
+    renewals: int = 0
+    waiters: tuple[tuple[Session, int], ...] = ()
+    """Who comes next, and for which lease."""
+
+    def encode(self) -> bytes:
+        """As bytes."""
+        waiters = [[session.life, session.number, lease_ms] for session, lease_ms in self.waiters]
+        fields = [self.holder.life, self.holder.number, self.token, self.lease_ms, self.renewals, waiters]
+        packed: bytes = msgpack.packb(fields)
+        return packed
+
+
+def lock_from(data: bytes) -> Lock:
+    """The lock in `data`. BadPacket: there is none."""
+    match unpack(data):
+        case [bytes(life), int(number), int(token), int(lease_ms), int(renewals), list(waiting)]:
+            waiters = []
+            for one in waiting:
+                match one:
+                    case [bytes(other), int(others), int(others_ms)]:
+                        waiters.append((Session(other, others), others_ms))
+                    case _:
+                        raise BadPacket("files lock", "a waiter")
+            return Lock(Session(life, number), token, lease_ms, renewals, tuple(waiters))
+        case _:
+            raise BadPacket("files lock", "not its fields")
+
+
+class Locks:
+    """All locks that somebody has."""
+
+    def __init__(self) -> None:
+        self._locks: dict[str, Lock] = {}
+        self._waiting = 0
+        self.changed: set[str] = set()
+        """Names, since somebody emptied it."""
+
+    def __len__(self) -> int:
+        return len(self._locks)
+
+    def get(self, name: str) -> Lock | None:
+        """The lock, if somebody has it."""
+        return self._locks.get(name)
+
+    def all(self) -> Mapping[str, Lock]:
+        """By name."""
+        return self._locks
+
+    @staticmethod
+    def named(items: Iterable[str]) -> list[str]:
+        """The names of locks among those under which everything is stored."""
+        return [name.removeprefix(STORED) for name in items if name.startswith(STORED)]
+
+    def load(self, locks: Mapping[str, Lock]) -> None:
+        """Have these, and no others."""
+        self.changed.update(self._locks, locks)
+        self._locks = dict(locks)
+        self._waiting = sum(len(lock.waiters) for lock in locks.values())
+
+    def acquire(self, life: bytes, wanted: Acquire, version: int) -> Lock:
+        """Give it to the session, or have it wait; the lock as it is then. FileError: it cannot have it."""
+        if not wanted.name or len(wanted.name.encode()) > NAME_BYTES_MAX:
+            raise FileError("invalid", f"a lock's name has 1 to {NAME_BYTES_MAX} bytes")
+        if not LEASE_MS[0] <= wanted.lease_ms <= LEASE_MS[1]:
+            text = f"a lease of {wanted.lease_ms} ms: from {LEASE_MS[0]} to {LEASE_MS[1]} are possible"
+            raise FileError("invalid", text)
+        session = Session(life, wanted.session)
+        lock = self._locks.get(wanted.name)
+        if lock is None:
+            if len(self._locks) >= LOCKS_MAX:
+                raise FileError("full", f"there are {LOCKS_MAX} locks already")
+            return self._set(wanted.name, Lock(session, version, wanted.lease_ms))
+        if lock.holder == session or any(session == waiter for waiter, _ in lock.waiters):
+            raise FileError("exists", f"this session has lock {wanted.name!r} already, or waits for it")
+        if not wanted.waits:
+            raise FileError("locked", f"lock {wanted.name!r} is taken")
+        if len(lock.waiters) >= WAITERS_MAX:
+            raise FileError("busy", f"{WAITERS_MAX} wait for lock {wanted.name!r} already")
+        if self._waiting >= WAITING_MAX:
+            raise FileError("busy", f"{WAITING_MAX} wait for locks already")
+        return self._set(wanted.name, _with(lock, waiters=(*lock.waiters, (session, wanted.lease_ms))))
+
+    def renew(self, life: bytes, wanted: Renew) -> Lock:
+        """Its lease begins anew. Who has the token has the lock, also when its store was started anew since. FileError:
+        it is another's."""
+        lock = self._held(wanted.name, wanted.token)
+        holder = lock.holder if lock.holder.life == life else Session(life, 0)
+        return self._set(wanted.name, Lock(holder, lock.token, lock.lease_ms, lock.renewals + 1, lock.waiters))
+
+    def release(self, wanted: Release, version: int) -> None:
+        """The next one has it. FileError as with `renew`."""
+        self._pass_on(wanted.name, self._held(wanted.name, wanted.token), version)
+
+    def withdraw(self, life: bytes, wanted: Withdraw) -> Lock | None:
+        """The session waits no more, for the lock of that name or for any. What it has it keeps: a program that is gone
+        may have left others that still work, and for them there is the lease. The named lock, if the session has it."""
+        session = Session(life, wanted.session)
+        for name in [wanted.name] if wanted.name else sorted(self._locks):
+            self._forget(name, lambda waiter: waiter == session)
+        lock = self._locks.get(wanted.name)
+        return lock if lock is not None and lock.holder == session else None
+
+    def forget(self, lives: Collection[bytes]) -> None:
+        """Only these lives of stores are left: nobody else waits."""
+        for name in sorted(self._locks):
+            self._forget(name, lambda waiter: waiter.life not in lives)
+
+    def _forget(self, name: str, is_gone: Callable[[Session], bool]) -> None:
+        lock = self._locks.get(name)
+        if lock is not None and any(is_gone(waiter) for waiter, _ in lock.waiters):
+            self._set(name, _with(lock, waiters=tuple(one for one in lock.waiters if not is_gone(one[0]))))
+
+    def expire(self, wanted: Expire, version: int) -> None:
+        """The next one has it, unless it was renewed since, or is another's already."""
+        lock = self._locks.get(wanted.name)
+        if lock is not None and (lock.token, lock.renewals) == (wanted.token, wanted.renewals):
+            self._pass_on(wanted.name, lock, version)
+
+    def _held(self, name: str, token: int) -> Lock:
+        lock = self._locks.get(name)
+        if lock is None or lock.token != token:
+            raise FileError("conflict", f"lock {name!r} is not, or not any more, that of token {token}")
+        return lock
+
+    def _pass_on(self, name: str, lock: Lock, version: int) -> None:
+        if lock.waiters:
+            (session, lease_ms), *others = lock.waiters
+            self._set(name, Lock(session, version, lease_ms, 0, tuple(others)))
+        else:
+            del self._locks[name]
+            self.changed.add(name)
+
+    def _set(self, name: str, lock: Lock) -> Lock:
+        before = self._locks.get(name)
+        self._waiting += len(lock.waiters) - (0 if before is None else len(before.waiters))
+        self._locks[name] = lock
+        self.changed.add(name)
+        return lock
+
+
+def _with(lock: Lock, *, renewals: int | None = None, waiters: tuple[tuple[Session, int], ...] | None = None) -> Lock:
+    return Lock(
+        lock.holder,
+        lock.token,
+        lock.lease_ms,
+        lock.renewals if renewals is None else renewals,
+        lock.waiters if waiters is None else waiters,
+    )

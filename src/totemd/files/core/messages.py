@@ -1,0 +1,399 @@
+"""What copies say to each other in their process group, as records and as bytes."""
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+import msgpack
+
+from totemd.errors import BadPacket
+from totemd.files.core.entry import Entry, entry_from
+from totemd.files.core.operation_bytes import unpack
+from totemd.files.core.operations import COPY_BYTES, NUMBER_MAX
+from totemd.files.core.state import EPOCH_MAX
+from totemd.files.core.tree import BUCKETS, bucket_of
+from totemd.packed import packed_up_to_bytes
+from totemd.record import record
+
+PROTOCOL: Final = 2
+"""A node that hears another one stops, and says that the older has to be upgraded."""
+
+FEATURE_MARKS: Final = 1
+"""The store knows high-water marks, and does not count damaged replicas."""
+FEATURE_PRIVATE_RIGHTS: Final = 2
+"""The store applies `SetRights.in_private`."""
+FEATURES: Final = FEATURE_MARKS | FEATURE_PRIVATE_RIGHTS
+
+ROUND_BYTES: Final = 8
+LIFE_BYTES: Final = 8
+MEMBERS_MAX: Final = 384
+NODE_NAME_MAX: Final = 255
+
+Member = tuple[int, int]
+"""A process in the group: node id, and process id."""
+
+
+@record
+class Begin:
+    """Somebody has come or gone: let all compare what they have. `round` is new each time."""
+
+    round: bytes
+    without: tuple[Member, ...] = ()
+    """Members that were silent, and are not waited for."""
+
+
+@record
+class Hello:
+    """What a member has."""
+
+    round: bytes
+    protocol: int
+    life: bytes
+    copy: bytes
+    name: str
+    """The node's."""
+    quorate: bool
+    store: bytes
+    """Which files: empty, if it has none yet."""
+    copies: tuple[bytes, ...]
+    """Those that count, as far as it knows."""
+    version: int
+    digest: bytes
+    promised: int
+    """The highest epoch that it has agreed to."""
+    listed: int
+    """How many nodes its configuration lists."""
+    founds: bool
+    """Its operator wants new files to begin here, if nobody has any."""
+    goes_on: bool
+    """Its operator says that the copies which are away are lost, and wants to go on without them."""
+    features: int = 0
+    marks: tuple[tuple[bytes, int], ...] = ()
+    """The newest version that it knows each replica to have had on its disk."""
+
+
+@record
+class Promised:
+    """The sender will never again agree to this epoch or an earlier one; its disk knows it."""
+
+    round: bytes
+
+
+@record
+class Submitted:
+    """Operations, each behind the number that is its name in the sender's life."""
+
+    round: bytes
+    time_ns: int
+    operations: tuple[tuple[int, bytes], ...]
+
+
+@record
+class Progress:
+    """Up to which versions the sender has done everything, and has it on its disk."""
+
+    round: bytes
+    applied: int
+    stored: int
+
+
+@record
+class Slow:
+    """Nobody waits for that member until it says how far it is."""
+
+    round: bytes
+    member: Member
+
+
+@record
+class Digests:
+    """Of all buckets of entries, for who is behind."""
+
+    round: bytes
+    digests: bytes
+
+
+@record
+class Need:
+    """The sender is behind, and wants these buckets (a bit for each)."""
+
+    round: bytes
+    buckets: bytes
+
+
+@record
+class Piece:
+    """Some buckets, as they were when the round was decided."""
+
+    round: bytes
+    buckets: tuple[tuple[int, tuple[Entry, ...]], ...]
+
+
+@record
+class Whole:
+    """The rest, and what all of it has to be."""
+
+    round: bytes
+    version: int
+    digest: bytes
+    items: dict[str, bytes]
+
+
+@record
+class CaughtUp:
+    """The sender is behind no more."""
+
+    round: bytes
+
+
+@record
+class Ask:
+    """Something is different now: let there be a new round."""
+
+
+SEVERITIES: Final = "error", "warning", "notice", "info"
+
+LOG_MAX: Final = 1000
+"""Entries of the cluster's log."""
+
+LOG_TEXT_MAX: Final = 1000
+"""Characters of an entry's text."""
+
+VALUES_MAX: Final = 256
+"""Status values of a node."""
+
+VALUES_BYTES_MAX: Final = 64 * 1024
+"""Of all of them, with their names."""
+
+
+@record
+class LogEntry:
+    """What somebody has said to all. Entries are ordered by `turn`, larger than that of all that their node knew: so a
+    clock that is wrong neither hides what is new nor keeps what is old."""
+
+    turn: int
+    nodeid: int
+    time_ns: int
+    severity: str
+    text: str
+
+
+@record
+class Said:
+    """Entries of the cluster's log; valid in any round, as all that follow."""
+
+    entries: tuple[LogEntry, ...]
+
+
+@record
+class LogIs:
+    """The digest of the sender's log, as the members changed."""
+
+    digest: bytes
+
+
+@record
+class Values:
+    """Status values of the sender's node that are other ones now, or None for those that are gone. `whole`: there are
+    no others."""
+
+    values: dict[str, bytes | None]
+    whole: bool
+
+
+_KINDS: Final[tuple[type[Any], ...]] = (
+    Begin,
+    Hello,
+    Promised,
+    Submitted,
+    Progress,
+    Slow,
+    Digests,
+    Need,
+    Piece,
+    Whole,
+    CaughtUp,
+    Ask,
+    Said,
+    LogIs,
+    Values,
+)
+
+Note = Said | LogIs | Values
+Message = (
+    Begin | Hello | Promised | Submitted | Progress | Slow | Digests | Need | Piece | Whole | CaughtUp | Ask | Note
+)
+
+
+def encode_message(message: Message) -> bytes:
+    """As bytes: the number of its kind, then its fields."""
+    fields: list[object]
+    if isinstance(message, Piece):
+        fields = [message.round, [[bucket, [one.encode() for one in entries]] for bucket, entries in message.buckets]]
+    elif isinstance(message, Said):
+        fields = [encode_log(message.entries)]
+    elif isinstance(message, Hello):
+        named = {name: getattr(message, name) for name in Hello.__match_args__}
+        # Stores that know no further fields skip whatever is not a replica id in this list.
+        named["copies"] = [*message.copies, {"features": named.pop("features"), "marks": dict(named.pop("marks"))}]
+        fields = list(named.values())
+    else:
+        kind: Any = type(message)
+        fields = [getattr(message, name) for name in kind.__match_args__]
+    packed: bytes = msgpack.packb([_KINDS.index(type(message)), *fields])
+    return packed
+
+
+def encode_submitted(message: Submitted) -> tuple[bytes, bytes]:
+    """The same bytes in two pieces: a large operation is the last, and stays where it is."""
+    *others, (number, last) = message.operations
+    fields = [_KINDS.index(Submitted), message.round, message.time_ns, [*others, (number, b"")]]
+    return packed_up_to_bytes(fields, len(last)), last
+
+
+def encode_log(entries: Iterable[LogEntry]) -> list[list[object]]:
+    """As msgpack takes it."""
+    return [[one.turn, one.nodeid, one.time_ns, one.severity, one.text] for one in entries]
+
+
+def decode_message(data: bytes) -> Message:
+    """The message in `data`. BadPacket: there is none."""
+    match unpack(data):
+        case [0, bytes(round_), list(without)]:
+            return Begin(_round(round_), tuple(map(_member, without[:MEMBERS_MAX])))
+        case [
+            1,
+            bytes(round_),
+            int(protocol),
+            bytes(life),
+            bytes(copy),
+            str(name),
+            bool(quorate),
+            bytes(store),
+            list(copies),
+            int(version),
+            bytes(digest),
+            int(promised),
+            int(listed),
+            bool(founds),
+            bool(goes_on),
+        ] if (
+            len(copy) == COPY_BYTES
+            and len(life) == LIFE_BYTES
+            and len(name) <= NODE_NAME_MAX
+            and _are_numbers(protocol, version, listed)
+            and 0 <= promised < EPOCH_MAX
+        ):
+            known = tuple(one for one in copies if isinstance(one, bytes) and len(one) == COPY_BYTES)
+            return Hello(
+                _round(round_),
+                protocol,
+                life,
+                copy,
+                name,
+                quorate,
+                store,
+                known,
+                version,
+                digest,
+                promised,
+                listed,
+                founds,
+                goes_on,
+                *_hello_extension(copies),
+            )
+        case [1, bytes(round_), int(protocol), *_] if protocol > PROTOCOL:
+            return Hello(_round(round_), protocol, b"", b"", "", False, b"", (), 0, b"", 0, 0, False, False)
+        case [2, bytes(round_)]:
+            return Promised(_round(round_))
+        case [3, bytes(round_), int(time_ns), list(operations)] if _are_numbers(time_ns):
+            return Submitted(_round(round_), time_ns, tuple(map(_numbered, operations)))
+        case [4, bytes(round_), int(applied), int(stored)] if _are_numbers(applied, stored):
+            return Progress(_round(round_), applied, stored)
+        case [5, bytes(round_), list(member)]:
+            return Slow(_round(round_), _member(member))
+        case [6, bytes(round_), bytes(digests)] if len(digests) == 8 * BUCKETS:
+            return Digests(_round(round_), digests)
+        case [7, bytes(round_), bytes(buckets)] if len(buckets) == BUCKETS // 8:
+            return Need(_round(round_), buckets)
+        case [8, bytes(round_), list(buckets)]:
+            return Piece(_round(round_), tuple(map(_bucket, buckets)))
+        case [9, bytes(round_), int(version), bytes(digest), dict(items)] if _are_numbers(version) and all(
+            isinstance(name, str) and isinstance(value, bytes) for name, value in items.items()
+        ):
+            return Whole(_round(round_), version, digest, items)
+        case [10, bytes(round_)]:
+            return CaughtUp(_round(round_))
+        case [11]:
+            return Ask()
+        case [12, list(entries)] if len(entries) <= LOG_MAX:
+            return Said(tuple(map(_log_entry, entries)))
+        case [13, bytes(digest)]:
+            return LogIs(digest)
+        case [14, dict(values), bool(whole)] if all(
+            isinstance(name, str) and isinstance(value, bytes | None) for name, value in values.items()
+        ):
+            return Values(values, whole)
+        case _:
+            raise BadPacket("files message", "none that is known")
+
+
+def _hello_extension(copies: list[object]) -> tuple[int, tuple[tuple[bytes, int], ...]]:
+    """Return the features and marks at the end of a hello's list of replicas, if it has any."""
+    match copies:
+        case [*_, {"features": int(features), "marks": dict(marks)}]:
+            if not _are_numbers(features) or not all(
+                isinstance(copy, bytes) and len(copy) == COPY_BYTES and type(version) is int and _are_numbers(version)
+                for copy, version in marks.items()
+            ):
+                raise BadPacket("files message", "marks")
+            return features, tuple(marks.items())
+        case _:
+            return 0, ()
+
+
+def _round(value: bytes) -> bytes:
+    if len(value) != ROUND_BYTES:
+        raise BadPacket("files message", "round")
+    return value
+
+
+def _are_numbers(*values: int) -> bool:
+    return all(0 <= value <= NUMBER_MAX for value in values)
+
+
+def _member(value: object) -> Member:
+    match value:
+        case [int(nodeid), int(pid)] if _are_numbers(nodeid, pid):
+            return nodeid, pid
+        case _:
+            raise BadPacket("files message", "member")
+
+
+def _numbered(value: object) -> tuple[int, bytes]:
+    match value:
+        case [int(number), bytes(operation)] if _are_numbers(number):
+            return number, operation
+        case _:
+            raise BadPacket("files message", "operation")
+
+
+def _log_entry(value: object) -> LogEntry:
+    match value:
+        case [int(turn), int(nodeid), int(time_ns), str(severity), str(text)] if (
+            _are_numbers(turn, nodeid, time_ns)
+            and severity in SEVERITIES
+            and len(text) <= LOG_TEXT_MAX
+            and not any(letter < " " or "\x7f" <= letter <= "\x9f" for letter in text)
+        ):
+            return LogEntry(turn, nodeid, time_ns, severity, text)
+        case _:
+            raise BadPacket("files message", "log entry")
+
+
+def _bucket(value: object) -> tuple[int, tuple[Entry, ...]]:
+    match value:
+        case [int(bucket), list(entries)] if 0 <= bucket < BUCKETS:
+            found = tuple(entry_from(unpack(one)) for one in entries if isinstance(one, bytes))
+            if len(found) == len(entries) and all(bucket_of(entry.ident) == bucket for entry in found):
+                return bucket, found
+    raise BadPacket("files message", "bucket")

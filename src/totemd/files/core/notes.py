@@ -1,0 +1,139 @@
+"""What needs no quorum, so that its loss can be told: status values of each node, and a log that all have in common.
+
+Nothing of it is on a disk. A value lives as long as the store of its node, and the log as long as one store that has
+it.
+"""
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from hashlib import blake2b
+from typing import Final
+
+import msgpack
+
+from totemd.errors import printable
+from totemd.files.core.errors import FileError
+from totemd.files.core.messages import (
+    LOG_MAX,
+    LOG_TEXT_MAX,
+    SEVERITIES,
+    VALUES_BYTES_MAX,
+    VALUES_MAX,
+    LogEntry,
+    LogIs,
+    Member,
+    Note,
+    Said,
+    Values,
+    encode_log,
+)
+from totemd.files.core.operations import NUMBER_MAX
+
+NAME_BYTES_MAX: Final = 255
+
+
+class Notes:
+    """One member's, and what it knows of the others'."""
+
+    def __init__(self, nodeid: int, send: Callable[[Note], None], wall_ns: Callable[[], int]) -> None:
+        self._nodeid = nodeid
+        self._send = send
+        self._wall_ns = wall_ns
+        self._own: dict[str, bytes] = {}
+        self._others: dict[Member, dict[str, bytes]] = {}
+        self._log: tuple[LogEntry, ...] = ()
+        self._me: Member | None = None
+        """None: there is no group, and nobody hears what is sent."""
+        self._members: frozenset[Member] = frozenset()
+        self._digests: dict[Member, bytes] = {}
+        """What the members have said of their logs since they last changed."""
+
+    # What is known
+
+    @property
+    def log(self) -> tuple[LogEntry, ...]:
+        """The last entries, the oldest first."""
+        return self._log
+
+    def values(self) -> dict[int, Mapping[str, bytes]]:
+        """By node, of all that are in the group."""
+        found: dict[int, Mapping[str, bytes]] = {nodeid: values for (nodeid, _), values in self._others.items()}
+        found[self._nodeid] = self._own
+        return {nodeid: values for nodeid, values in sorted(found.items()) if values}
+
+    # What programs on this node say
+
+    def set(self, name: str, value: bytes | None) -> None:
+        """Have all nodes know this value; None: have it no more. FileError: it is too much."""
+        if not 0 < len(name.encode(errors="replace")) <= NAME_BYTES_MAX or not name.isprintable():
+            raise FileError("invalid", f"a value's name has 1 to {NAME_BYTES_MAX} bytes, all printable")
+        changed = _with(self._own, {name: value})
+        if changed is None:
+            text = f"a node has at most {VALUES_MAX} values, and {VALUES_BYTES_MAX} bytes of them"
+            raise FileError("full", text)
+        if changed != self._own:
+            self._own = changed
+            self._tell(Values({name: value}, whole=False))
+
+    def say(self, severity: str, text: str) -> None:
+        """Put something into the log of all nodes. FileError: there is no such severity."""
+        if severity not in SEVERITIES:
+            raise FileError("invalid", f"{printable(severity)[:40]!r} is none of {', '.join(SEVERITIES)}")
+        turn = min(self._log[-1].turn + 1 if self._log else 1, NUMBER_MAX)
+        entry = LogEntry(turn, self._nodeid, self._wall_ns(), severity, printable(text)[:LOG_TEXT_MAX])
+        self._merge([entry])
+        self._tell(Said((entry,)))
+
+    def _tell(self, note: Note) -> None:
+        if self._me is not None:
+            self._send(note)
+
+    # What the group says
+
+    def view(self, me: Member, members: Collection[Member]) -> None:
+        """The group has these members from here on. Who is new gets to know everything."""
+        came = frozenset(members) - self._members
+        self._members = frozenset(members)
+        self._me = me if me in self._members else None
+        self._others = {member: values for member, values in self._others.items() if member in self._members}
+        self._digests = {}
+        if self._me is not None:
+            self._send(LogIs(self._digest()))
+            if came and self._own:
+                self._send(Values(dict(self._own), whole=True))
+
+    def received(self, sender: Member, note: Note) -> None:
+        """A member's message, at its place in the order."""
+        if isinstance(note, Said):
+            self._merge(note.entries)
+        elif isinstance(note, LogIs):
+            self._compare(sender, note.digest)
+        elif sender != self._me:
+            known = _with({} if note.whole else self._others.get(sender, {}), note.values)
+            if known is not None:
+                self._others[sender] = known
+
+    def _merge(self, entries: Iterable[LogEntry]) -> None:
+        found = sorted(
+            {*self._log, *entries}, key=lambda one: (one.turn, one.nodeid, one.time_ns, one.severity, one.text)
+        )
+        self._log = tuple(found[-LOG_MAX:])
+
+    def _digest(self) -> bytes:
+        packed: bytes = msgpack.packb(encode_log(self._log))
+        return blake2b(packed, digest_size=16).digest()
+
+    def _compare(self, sender: Member, digest: bytes) -> None:
+        """Of those who have the same log the first one gives it to the others, once all have said which they have."""
+        self._digests[sender] = digest
+        if len(self._digests) < len(self._members) or len(set(self._digests.values())) == 1 or self._me is None:
+            return
+        alike = [member for member, other in self._digests.items() if other == self._digests[self._me]]
+        if self._me == min(alike) and self._log:
+            self._send(Said(self._log))
+
+
+def _with(values: Mapping[str, bytes], changes: Mapping[str, bytes | None]) -> dict[str, bytes] | None:
+    """The values after these changes; None: they would be too many."""
+    changed = {name: value for name, value in {**values, **changes}.items() if value is not None}
+    size = sum(len(name.encode(errors="replace")) + len(value) for name, value in changed.items())
+    return changed if len(changed) <= VALUES_MAX and size <= VALUES_BYTES_MAX else None

@@ -1,0 +1,149 @@
+"""Operations as bytes. What others have sent is checked field by field."""
+
+from typing import Any, Final, get_args, get_type_hints
+
+import msgpack
+
+from totemd.errors import BadPacket
+from totemd.files.core.errors import FileError
+from totemd.files.core.operations import (
+    COPY_BYTES,
+    GROUPS_MAX,
+    NAME_MAX,
+    NUMBER_MAX,
+    OPERATION_BYTES_MAX,
+    STEPS_MAX,
+    TEXT_MAX,
+    Acquire,
+    Admit,
+    Change,
+    Dismiss,
+    Expire,
+    Operation,
+    Release,
+    Renew,
+    SetLimits,
+    Withdraw,
+)
+from totemd.files.core.rights import Caller
+from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights, Step
+from totemd.files.core.tree import Rights
+
+_STEPS: Final[tuple[type[Any], ...]] = (Put, MakeDirectory, MakeLink, Remove, Rename, SetRights)
+_OPERATIONS: Final[tuple[type[Any], ...]] = (
+    Change,
+    Acquire,
+    Renew,
+    Release,
+    Withdraw,
+    Expire,
+    Admit,
+    Dismiss,
+    SetLimits,
+)
+
+
+def checked_operation(operation: Operation, *, is_good: bool = False) -> tuple[bytes, Operation]:
+    """As bytes, which are the number of its kind and then its fields, and what all make of these. FileError: nobody
+    would take it. `is_good`: all its fields were looked at already."""
+    fields: list[object]
+    if isinstance(operation, Change):
+        if len(operation.steps) > STEPS_MAX:
+            raise FileError("too_big", f"a change has at most {STEPS_MAX} steps, not {len(operation.steps)}")
+        steps = [[_STEPS.index(type(step)), *_fields(step)] for step in operation.steps]
+        fields = [operation.caller.user, operation.caller.groups, *steps]
+    else:
+        fields = _fields(operation)
+    try:
+        packed: bytes = msgpack.packb([_OPERATIONS.index(type(operation)), *fields])
+        decoded = operation if is_good else decode_operation(packed)
+    except (BadPacket, ValueError, OverflowError) as error:
+        raise FileError("invalid", f"this is no valid operation: {error}") from None
+    if len(packed) > OPERATION_BYTES_MAX:
+        text = f"{len(packed)} bytes at once are too many: at most {OPERATION_BYTES_MAX} are possible"
+        raise FileError("too_big", text)
+    return packed, decoded
+
+
+def _fields(value: object) -> list[object]:
+    names = value.__slots__  # type: ignore[attr-defined]
+    if isinstance(value, SetRights) and not value.in_private:
+        names = names[:-1]
+    found = (getattr(value, name) for name in names)
+    return [[one.mode, one.owner, one.group] if isinstance(one, Rights) else one for one in found]
+
+
+def decode_operation(data: bytes) -> Operation:
+    """The operation in `data`. BadPacket: there is none."""
+    match unpack(data):
+        case [0, str(user), list(groups), *steps] if (
+            0 < len(steps) <= STEPS_MAX
+            and 0 < len(groups) <= GROUPS_MAX
+            and all(isinstance(name, str) and len(name) <= NAME_MAX for name in (user, *groups))
+        ):
+            return Change(tuple(map(_step, steps)), Caller(user, tuple(groups)))
+        case [int(kind), *fields] if 0 < kind < len(_OPERATIONS):
+            return _checked(_OPERATIONS[kind], fields)  # type: ignore[no-any-return]
+        case _:
+            raise BadPacket("files operation", "none that is known")
+
+
+def unpack(data: bytes) -> object:
+    """What msgpack finds. BadPacket: nothing."""
+    try:
+        return msgpack.unpackb(data, max_ext_len=0, use_list=True, strict_map_key=True)
+    except (ValueError, TypeError, OverflowError, RecursionError) as error:
+        raise BadPacket("files message", type(error).__name__) from None
+
+
+def _step(fields: object) -> Step:
+    match fields:
+        case [int(kind), *rest] if 0 <= kind < len(_STEPS):
+            if _STEPS[kind] is SetRights and len(rest) == len(_FIELDS[SetRights]) - 1:
+                rest.append(False)
+            return _checked(_STEPS[kind], rest)  # type: ignore[no-any-return]
+        case _:
+            raise BadPacket("files operation", "a step that is not known")
+
+
+def _types(made: type[Any]) -> tuple[tuple[str, frozenset[type], int], ...]:
+    """Each field, what it may be as msgpack has it, and how long if it is a text."""
+    found = []
+    for name, hint in get_type_hints(made).items():
+        kinds = frozenset(list if one is Rights else one for one in get_args(hint) or (hint,))
+        found.append((name, kinds, NAME_MAX if name in ("owner", "group") else TEXT_MAX))
+    return tuple(found)
+
+
+_FIELDS: Final = {made: _types(made) for made in (*_STEPS, *_OPERATIONS[1:])}
+
+
+def _checked(made: Any, values: list[Any]) -> Any:
+    """A record of that class from its fields, each of the type that it is annotated with and within its bounds."""
+    fields = _FIELDS[made]
+    if len(values) != len(fields):
+        raise BadPacket("files operation", f"{made.__name__} has {len(fields)} fields, not {len(values)}")
+    for place, (name, kinds, longest) in enumerate(fields):
+        value = values[place]
+        kind = type(value)
+        if kind is str:
+            good = len(value) <= longest and "\0" not in value
+        elif kind is int:
+            good = 0 <= value <= NUMBER_MAX
+        else:
+            good = name != "copy" or (kind is bytes and len(value) == COPY_BYTES)
+        if kind not in kinds or not good:
+            raise BadPacket("files operation", f"{made.__name__}.{name}")
+        if kind is list:
+            values[place] = _rights(value)
+    return made(*values)
+
+
+def _rights(value: list[object]) -> Rights:
+    match value:
+        case [int(mode), str(owner), str(group)] if (
+            0 <= mode <= NUMBER_MAX and len(owner) <= NAME_MAX and len(group) <= NAME_MAX
+        ):
+            return Rights(mode, owner, group)
+        case _:
+            raise BadPacket("files operation", "rights")

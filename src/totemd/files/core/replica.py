@@ -1,0 +1,812 @@
+"""One copy of the files among others: who has the newest state, who is behind, and when a change is there to stay.
+
+Members of a process group hear the same in the same order, also when somebody comes or goes. Each such time, and when
+quorum comes or goes, there is a *round*: all say what they have (`Hello`), promise never to go back behind it
+(`Promised`), and go on from the newest state that there is. Operations count from then on until the next round begins.
+
+A majority of the copies takes part in each round, and has every change on its disk before that is answered. So some
+member of any later round has it: nothing that was answered is lost, and nothing is decided in two places.
+"""
+
+from collections.abc import Callable, Collection, Sequence
+from math import inf
+from typing import Final
+
+from totemd.errors import BadPacket
+from totemd.files.core.catching_up import Buckets, Kept, Receiver, Source
+from totemd.files.core.effects import Announce, Answer, Cause, Effect, Promise, PutAside, Send, Store, Tell, Whisper
+from totemd.files.core.entry import PRIVATE
+from totemd.files.core.errors import FileError
+from totemd.files.core.fragments import Joiner, only_part, split
+from totemd.files.core.leases import Leases
+from totemd.files.core.marks import Marks, damaged_among
+from totemd.files.core.messages import (
+    FEATURE_PRIVATE_RIGHTS,
+    FEATURES,
+    PROTOCOL,
+    ROUND_BYTES,
+    Ask,
+    Begin,
+    CaughtUp,
+    Digests,
+    Hello,
+    LogIs,
+    Member,
+    Message,
+    Need,
+    Piece,
+    Progress,
+    Promised,
+    Said,
+    Slow,
+    Submitted,
+    Values,
+    Whole,
+    decode_message,
+    encode_message,
+    encode_submitted,
+)
+from totemd.files.core.notes import Notes
+from totemd.files.core.operation_bytes import checked_operation, decode_operation
+from totemd.files.core.operations import Admit, Change, Dismiss, Operation
+from totemd.files.core.pending import PendingOperations
+from totemd.files.core.round import REASONS, Decision, Peer, decide
+from totemd.files.core.state import COPIES_MAX, OUTCOMES_MAX, Outcome, State, first_version
+from totemd.files.core.steps import MakeDirectory, SetRights
+from totemd.record import record
+
+SOON_S: Final = 0.02
+"""After so long a member says what it has done, though its disk has not answered yet. Usually it has: then one message
+says both."""
+
+LATER_S: Final = 0.25
+"""After so long it says to all what nobody waits for, and what it has whispered."""
+
+WHISPERS_MAX: Final = 3
+"""If more members wait for it, it is said to all."""
+
+SILENT_S: Final = 1.0
+"""A round in which somebody is silent for so long begins anew without them; each further member waits as long again."""
+
+BEHIND_S: Final = 5.0
+"""Who is behind and gets nothing for so long asks for a new round."""
+
+STOOD_S: Final = 0.25
+"""A timer that is so late shows that this process stood still: before it judges others it hears what it has missed."""
+
+HEARS_S: Final = 0.1
+"""For so long."""
+
+
+@record
+class Identity:
+    """Who a replica is: `life` is new at each start, `copy` that of its disk."""
+
+    life: bytes
+    copy: bytes
+    nodeid: int
+    name: str
+
+
+class Replica:
+    """What it wants done goes to `emit`. `now` is the caller's clock, which never goes back; `wall_ns` gives the time
+    of day, for people. `store` and `promised` are what the disk knows of the last promise."""
+
+    def __init__(
+        self,
+        identity: Identity,
+        state: State,
+        *,
+        store: bytes = b"",
+        promised: int = 0,
+        emit: Callable[[Effect], None],
+        randbytes: Callable[[int], bytes],
+        wall_ns: Callable[[], int],
+        now: float,
+    ) -> None:
+        self.identity = identity
+        self.state = state
+        self.notes = Notes(identity.nodeid, self._send, wall_ns)
+        self.store = store
+        """Which files these are; empty: none yet."""
+        self.reason = "apart"
+        """Why nothing can be changed now, one of REASONS; empty: it can."""
+        self.founds = False
+        """Whether new files are to begin here, if nobody has any."""
+        self._goes_on = False
+        """Whether the next round is to do without the copies that are away."""
+        self.quorate = False
+        self.present: frozenset[bytes] = frozenset()
+        """The copies that were there when the last round was decided."""
+        self.damaged: frozenset[bytes] = frozenset()
+        """Those of them that had lost writes, and have not caught up since."""
+        self.marks = Marks()
+        self.features = 0
+        """The feature bits that all members of the last round announced."""
+        self.wants_private = False
+        """Whether the directory for secrets is created when it is missing at the beginning of a round."""
+        self.committed = 0
+        """Up to this version all is there to stay."""
+        self.now = now
+        self._emit = emit
+        self._randbytes = randbytes
+        self._wall_ns = wall_ns
+        self._promised = promised
+        self._listed: frozenset[int] = frozenset()
+        self._stored = state.version
+        self._joiner = Joiner()
+        self._members: tuple[Member, ...] = ()
+        self._me: Member = (identity.nodeid, 0)
+        self._left_out: frozenset[Member] = frozenset()
+        """Members that the last round began without."""
+        self._round = b""
+        self._awaited: frozenset[Member] = frozenset()
+        self._peers: dict[Member, Peer] = {}
+        """Who takes part in the round, and what they have said."""
+        self._decision: Decision | None = None
+        self._open = False
+        self._source: Source | None = None
+        self._receiver: Receiver | None = None
+        self._had: Buckets = {}
+        """What had come when catching up was interrupted."""
+        self._pending = PendingOperations(lambda number, outcome: emit(Answer(number, outcome)))
+        self.leases = Leases(identity.life, emit)
+        self._round_deadline = inf
+        self._soon_deadline = self._later_deadline = inf
+        """When all are told of the progress: as the disk takes long, or at any rate."""
+        self._behind_deadline = inf
+        self._hears_until = -inf
+        self._told = (0, 0)
+        """What the others know of this member's progress."""
+        self._all_wait = False
+        """Whether all want to know more of it."""
+        self._waiting: set[Member] = set()
+        """Whose operations are done here, and who want to know when the disk has them."""
+        self._patient: set[Member] = set()
+        """Who usually can do without that, and is told a little later."""
+        self._copies_fit = -1
+        """Those that count since that version are the right ones, until others are here or listed."""
+        self._has_begun = False
+        """Whether this member has begun a round, and has not heard of it yet."""
+        self._has_sent = False
+        """Whether operations of this member are on their way, and have not come back yet."""
+
+    # What is known
+
+    @property
+    def members(self) -> tuple[Member, ...]:
+        """The group."""
+        return self._members
+
+    @property
+    def behind(self) -> bool:
+        """Whether others have more, which is on its way."""
+        return self._open and not self._peers[self._me].synced
+
+    @property
+    def is_damaged(self) -> bool:
+        """Whether this replica has lost writes, and has not caught up since."""
+        return self.state.version < self.marks.of(self.identity.copy)
+
+    @property
+    def _takes_part(self) -> bool:
+        return self._open and self._peers[self._me].synced
+
+    @property
+    def _leads(self) -> bool:
+        """Whether this member does what one of them has to do."""
+        able = (member for member, peer in self._peers.items() if peer.synced and not peer.slow)
+        return self._takes_part and self._me == min(able, default=None)
+
+    def awaits(self, member: Member) -> bool:
+        """Whether nothing is answered here before that member has done it."""
+        peer = self._peers.get(member)
+        return peer is not None and peer.synced and not peer.slow
+
+    def nodeid_of(self, life: bytes) -> int:
+        """The node on which that life of a store is; 0: it is gone."""
+        return next((member[0] for member, peer in self._peers.items() if peer.hello.life == life), 0)
+
+    def counts(self, message: Send) -> bool:
+        """Whether anybody would still heed it."""
+        return message.round in (b"", self._round)
+
+    # Inputs
+
+    def view(self, me: Member, members: Collection[Member], now: float) -> None:
+        """The group has these members from here on."""
+        self.now = now
+        self._joiner.keep(self._members, members)
+        self._me, self._members = me, tuple(sorted(members))
+        self.leases.members_are(members)
+        self._left_out = frozenset()
+        self._has_begun = self._goes_on = False
+        self._close("comparing")
+        if me not in members:
+            self.reason = "apart"
+        elif me == self._members[0]:
+            self._begin(frozenset())
+        else:
+            self._watch_round()
+        self.notes.view(me, members)
+
+    def ring_ends(self, left: Collection[int], now: float) -> None:
+        """These nodes do not go on together with this one. What is still delivered before the group's new members are
+        known may lack something of theirs in between, so it does not count: what copies have done in a round, one after
+        the other, is always the beginning of the same."""
+        self.now = now
+        if any(nodeid in left for nodeid, _ in self._members):
+            self._close("comparing")
+
+    def apart(self, now: float) -> None:
+        """There is no group any more, as the daemon is gone."""
+        self.quorate = False
+        self.view(self._me, (), now)
+        self._pending.fail("no_quorum", "there is no connection to the cluster")
+
+    def set_quorate(self, quorate: bool, now: float) -> None:
+        """The node's quorum has come or gone. Without it nothing that others send counts here, whatever they think."""
+        self.now = now
+        if quorate == self.quorate:
+            return
+        self.quorate, self._goes_on = quorate, False
+        if self._me in self._members:
+            self._close("comparing")
+            self._ask()
+        if not quorate:
+            self._pending.fail("no_quorum", "the cluster has no quorum")
+
+    def set_listed(self, nodeids: Collection[int], now: float) -> None:
+        """These are the nodes of the configuration; whoever is not among them has no copy that counts."""
+        self.now = now
+        self._listed, self._copies_fit = frozenset(nodeids), -1
+        if self.reason == "no_store":
+            self._ask()
+        self._look_after_copies()
+
+    def received(self, sender: Member, data: bytes, now: float) -> None:
+        """A multicast of a member, at its place in the order. BadPacket: it is none of ours."""
+        self.now = now
+        whole = self._joiner.take(sender, data) if sender in self._members else None
+        if whole is None:
+            return
+        message = decode_message(whole)
+        if isinstance(message, Said | LogIs | Values):
+            self.notes.received(sender, message)
+        elif isinstance(message, Begin):
+            self._begun(message)
+        elif isinstance(message, Ask):
+            if self._me == self._first():
+                self._begin(self._left_out - {sender})
+        elif message.round == self._round and sender in self._awaited:
+            self._in_round(sender, message)
+
+    def whispered(self, sender: Member, data: bytes, now: float) -> None:
+        """What a member has said to this one alone, some time ago. BadPacket: it is none of ours."""
+        self.now = now
+        message = decode_message(only_part(data))
+        peer = self._peers.get(sender)
+        if isinstance(message, Progress) and message.round == self._round and peer is not None and self._open:
+            self._progress(sender, peer, message)
+
+    def submit(self, operation: Operation, now: float, timeout_s: float, *, is_good: bool = False) -> int:
+        """Have it done: its number, under which the answer comes. FileError: it is known that it cannot be done now.
+        `is_good`: see `checked_operation`."""
+        self.now = now
+        if self.reason not in ("", "comparing"):
+            raise FileError("no_quorum" if self.reason != "no_store" else "not_found", REASONS[self.reason])
+        if self._open and self._lacks_feature(operation):
+            raise FileError("not_supported", REASONS["upgrade"])
+        if isinstance(operation, Dismiss):
+            if self.committed < self.state.copies_since:
+                raise FileError("busy", "another copy comes or goes in this moment: try again")
+            operation = Dismiss(operation.copy, self.state.copies_since)
+        number = self._pending.add(*checked_operation(operation, is_good=is_good), now + timeout_s)
+        self._send_operations()
+        return number
+
+    def go_on(self, now: float) -> None:
+        """The copies that are away are lost, as an operator says: let those count that are here, though they are half
+        of all or fewer. What only the lost ones had is gone. FileError: that is not what is missing."""
+        self.now = now
+        if self.reason not in ("no_majority", "damaged"):
+            why = REASONS.get(self.reason, "more than half of the copies are here")
+            raise FileError("invalid", f"the copies that are away are not what keeps the files from changes: {why}")
+        self._close("comparing")
+        self._goes_on = True
+        self._ask()
+
+    def stored(self, version: int, now: float) -> None:
+        """All up to there is on the disk."""
+        self.now = now
+        self._stored = max(self._stored, version)
+        if self._takes_part:
+            self._peers[self._me].stored = self._stored
+            self._tell_who_waits()
+            self._commit()
+
+    def promised(self, epoch: int, now: float) -> None:
+        """The disk knows the promise."""
+        self.now = now
+        if self._decision is not None and epoch == self._decision.epoch:
+            self._send(Promised(self._round))
+
+    # Time
+
+    def next_deadline(self) -> float:
+        """When `handle_timer` is to be called."""
+        return max(self._hears_until, self._first_deadline())
+
+    def _first_deadline(self) -> float:
+        return min(
+            self._pending.deadline,
+            self._round_deadline,
+            self._soon_deadline,
+            self._later_deadline,
+            self._behind_deadline,
+            self.leases.next_deadline(),
+        )
+
+    def handle_timer(self, now: float) -> None:
+        """Some time has passed."""
+        self.now = now
+        deadline = self._first_deadline()
+        if deadline + STOOD_S < now and self._hears_until < deadline:
+            self._hears_until = now + HEARS_S
+            return
+        if self._later_deadline <= now:
+            self._tell_progress()
+        elif self._soon_deadline <= now:
+            self._soon_deadline = inf
+            self._waiting |= self._patient
+            self._patient.clear()
+            self._tell_who_waits()
+        if self._round_deadline <= now:
+            self._begin_without_silent()
+        if self._behind_deadline <= now:
+            self._behind_deadline = now + BEHIND_S
+            self._ask()
+        for expired in self.leases.take_expired(now):
+            self._do(expired)
+        if self._pending.deadline <= now:
+            late = self._pending.look(now)
+            for member, peer in self._peers.items():
+                if self.awaits(member) and peer.applied < late and member != self._me:
+                    self._send(Slow(self._round, member))
+
+    # Rounds
+
+    def _close(self, reason: str) -> None:
+        """What is delivered counts no more until the next round is decided."""
+        self._open = False
+        self.reason = "no_quorum" if reason == "comparing" and not self.quorate else reason
+        self._round = b""
+        self._awaited = frozenset()
+        self._peers = {}
+        self._decision = None
+        if self._receiver is not None:
+            self._had = self._receiver.buckets
+        self._source = self._receiver = None
+        self.state.tree.thaw()
+        self._round_deadline = self._soon_deadline = self._later_deadline = self._behind_deadline = inf
+        self.leases.round_ended()
+        self._has_sent = False
+        self._pending.round_ended()
+
+    def _first(self) -> Member:
+        """Who begins rounds."""
+        return next((member for member in self._members if member not in self._left_out), self._me)
+
+    def _ask(self) -> None:
+        """Have a new round, whoever begins it."""
+        self._send(Ask())
+        self._watch_round()
+
+    def _begin(self, without: frozenset[Member]) -> None:
+        if not self._has_begun:
+            self._has_begun = True
+            self._send(Begin(self._randbytes(ROUND_BYTES), tuple(sorted(without))))
+        self._watch_round()
+
+    def _watch_round(self) -> None:
+        """Begin one if nobody else does, or somebody is silent."""
+        turn = sum(member <= self._me and member not in self._left_out for member in self._members)
+        self._round_deadline = self.now + SILENT_S * max(1, turn)
+
+    def _begin_without_silent(self) -> None:
+        silent = {self._first()}
+        if self._round:
+            heard = (member for member, peer in self._peers.items() if peer.hello.quorate)
+            silent = set(self._awaited.difference(heard))
+        self._begin(self._left_out.union(silent) - {self._me})
+
+    def _begun(self, message: Begin) -> None:
+        self._close("comparing")
+        self._has_begun = False
+        self._left_out = frozenset(message.without).intersection(self._members)
+        if self._me in self._left_out:
+            # The others believe that this member does not answer, or has no quorum.
+            if self.quorate:
+                self._ask()
+            return
+        self._round = message.round
+        self._awaited = frozenset(self._members) - self._left_out
+        self._watch_round()
+        state, identity = self.state, self.identity
+        self._send(
+            Hello(
+                message.round,
+                PROTOCOL,
+                identity.life,
+                identity.copy,
+                identity.name,
+                self.quorate,
+                self.store,
+                tuple(sorted(state.copies)),
+                state.version,
+                state.digest(),
+                self._promised,
+                len(self._listed),
+                self.founds,
+                self._goes_on,
+                FEATURES,
+                self.marks.items(),
+            )
+        )
+        # It was said of those who are away now.
+        self._goes_on = False
+
+    def _in_round(self, sender: Member, message: Message) -> None:
+        if isinstance(message, Hello):
+            if self._decision is None:
+                self._peers[sender] = Peer(message)
+                self.leases.met(sender, message.life)
+                if len(self._peers) == len(self._awaited):
+                    self._decide()
+            return
+        peer = self._peers.get(sender)
+        if peer is None:
+            return
+        if isinstance(message, Promised):
+            peer.promised = True
+            if not self._open and self._decision is not None and self._decision.is_promised(self._peers):
+                self._go_on(self._decision)
+        elif not self._open:
+            return
+        elif isinstance(message, Submitted):
+            self._operations(sender, peer, message)
+        elif isinstance(message, Progress):
+            peer.slow = False
+            peer.lags = message.stored < message.applied and message.stored <= peer.stored
+            self._progress(sender, peer, message)
+        elif isinstance(message, Slow):
+            if message.member in self._peers:
+                self._peers[message.member].slow = True
+                self._acknowledge()
+            if message.member == self._me:
+                self._tell_progress()
+        elif isinstance(message, CaughtUp):
+            self._caught_up(sender, peer)
+        else:
+            self._transfer(sender, message)
+
+    def _progress(self, sender: Member, peer: Peer, message: Progress) -> None:
+        if sender != self._me:
+            # Of itself a member knows more than what it said a while ago.
+            peer.applied, peer.stored = max(peer.applied, message.applied), max(peer.stored, message.stored)
+            self.marks.raise_to(peer.hello.copy, message.stored)
+        self._commit()
+
+    def _decide(self) -> None:
+        """All have said what they have, and all find the same."""
+        self.present = frozenset(peer.hello.copy for peer in self._peers.values())
+        self._compare_marks()
+        decision = decide(self._peers, self._round)
+        if decision == "no_quorum" and self.quorate:
+            # Somebody has not heard of it yet, and asks for a new round then; or that one has to do without them.
+            self._watch_round()
+            return
+        self._round_deadline = inf
+        if isinstance(decision, str):
+            self._close(decision)
+            self._pending.fail("no_quorum", REASONS[decision])
+            return
+        if self._me not in decision.members:
+            self._close("other_store")
+            self._pending.fail("no_quorum", REASONS["other_store"])
+            return
+        self._peers = {member: peer for member, peer in self._peers.items() if member in decision.members}
+        if decision.founded is not None:
+            self._emit(Store(self.state.found(decision.founded)))
+        self._decision = decision
+        self.store, self._promised = decision.store, decision.epoch
+        self._emit(Promise(decision.epoch, decision.store))
+
+    def _compare_marks(self) -> None:
+        """Learn from the members' hellos which replicas are damaged."""
+        hellos = {member: peer.hello for member, peer in self._peers.items()}
+        was_damaged = self.is_damaged
+        for hello in hellos.values():
+            self.marks.merge(hello.marks)
+        self.marks.keep_only({self.identity.copy, *self.state.copies})
+        known, self.damaged = self.damaged, damaged_among(hellos)
+        for (nodeid, _), hello in sorted(hellos.items()):
+            if hello.copy in self.damaged - known and hello.copy != self.identity.copy:
+                self._emit(Tell("warning", f"the replica of node {nodeid} has lost writes, and has to catch up"))
+        if self.is_damaged and not was_damaged:
+            self.report_damage("another replica knows that it had later writes: was its disk rolled back?")
+
+    def report_damage(self, evidence: str) -> None:
+        """Say in this node's log and in the cluster's that this replica is damaged."""
+        text = f"this replica is damaged, and does not count towards a majority until it has caught up; {evidence}"
+        self._emit(Tell("error", text))
+        self.notes.say("error", text)
+
+    def _go_on(self, decision: Decision) -> None:
+        """A majority will not go back: from here on operations count."""
+        self._open, self.reason, self.founds = True, "", False
+        self._copies_fit = -1
+        self._told, self._all_wait = (0, 0), True
+        self._waiting.clear()
+        self._patient.clear()
+        self.features = FEATURES
+        for member, peer in self._peers.items():
+            self.features &= peer.hello.features
+            peer.synced = member in decision.synced
+            if peer.synced:
+                self.damaged -= {peer.hello.copy}
+            peer.applied = first_version(decision.epoch) if peer.synced else 0
+        if decision.founded is not None:
+            self._emit(Tell("notice", f"new files begin here, with {len(decision.founded)} copies"))
+        if decision.left is not None:
+            text = f"an operator has said that the other copies are lost: the files go on with {len(decision.left)}"
+            self._emit(Tell("warning", text))
+        if self._me in decision.synced:
+            self._had = {}
+            lives = {peer.hello.life for peer in self._peers.values()}
+            self._emit(Store(self.state.begin_epoch(decision.epoch, lives, decision.left)))
+            if self._me == decision.source and len(decision.synced) < len(self._peers):
+                self._source = Source(self.state, self._round, self._send)
+            self._begin_leases()
+            self._send_pending()
+        else:
+            self.leases.fell_behind()
+            self._receiver = Receiver(self.state, self._round, self._send, self._had)
+            self._behind_deadline = self.now + BEHIND_S
+
+    def _begin_leases(self) -> None:
+        later_s = SILENT_S * sorted(self._peers).index(self._me)
+        self.leases.begin(self._round, self.state.locks.all(), later_s, self.now)
+
+    # Operations
+
+    def _send_operations(self) -> None:
+        """One message at a time: what is wanted meanwhile goes together with the next one, so that much of it takes few
+        places in the order."""
+        if self._takes_part and not self._has_sent:
+            operations = self._pending.send(self.now, self.state.count)
+            if operations:
+                self._has_sent = True
+                message = Submitted(self._round, self._wall_ns(), operations)
+                for part in split(*encode_submitted(message)):
+                    self._emit(Send(part, message.round))
+
+    def _lacks_feature(self, operation: Operation) -> bool:
+        """Whether a member of the round could not apply an operation."""
+        if self.features & FEATURE_PRIVATE_RIGHTS or not isinstance(operation, Change):
+            return False
+        return any(isinstance(step, SetRights) and step.in_private for step in operation.steps)
+
+    def _send_pending(self) -> None:
+        """What was under way when the last round ended: it was done, or never will be by what was sent then."""
+        unsent = []
+        for number, pending in self._pending:
+            pending.outcome = self.state.outcome(self.identity.life, number)
+            if pending.outcome is not None:
+                pending.sent_at = self.now
+            elif pending.was_sent and self.state.count - pending.count > OUTCOMES_MAX:
+                self._pending.end(number, Outcome(0, "open", "too much was done since to know what became of it"))
+            elif self._lacks_feature(pending.operation):
+                self._pending.end(number, Outcome(0, "not_supported", REASONS["upgrade"]))
+            else:
+                unsent.append(number)
+        self._pending.send_again(unsent)
+        if self.wants_private and self.state.tree.find(PRIVATE) is None:
+            self._do(Change((MakeDirectory(PRIVATE, may_exist=True),)))
+        self._send_operations()
+
+    def _operations(self, sender: Member, peer: Peer, message: Submitted) -> None:
+        found = [
+            Kept(
+                Cause(peer.hello.life, number, message.time_ns, encoded),
+                self._pending.decode(number, encoded) if sender == self._me else decode_operation(encoded),
+            )
+            for number, encoded in message.operations
+        ]
+        if self._receiver is not None:
+            if not all(map(self._receiver.keep, found)):
+                self._emit(Tell("warning", "too much was changed meanwhile: catching up begins anew"))
+                self._close("comparing")
+                self._ask()
+            return
+        self._emit(Announce(tuple([one.cause for one in found])))
+        for one in found:
+            outcome = self._apply(one)
+            if sender == self._me:
+                self._pending.done(one.cause.number, outcome)
+        self._peers[self._me].applied = self.state.version
+        if sender == self._me:
+            self._has_sent = False
+            self._send_operations()
+        elif self._is_counted_on(sender):
+            self._waiting.add(sender)
+            self._soon_deadline = min(self._soon_deadline, self.now + SOON_S)
+        else:
+            # While the disks are at work it can learn from this member that the operations are done.
+            self._patient.add(sender)
+            self._whisper((sender,))
+            if not self._waiting:
+                self._soon_deadline = self.now + SOON_S
+        self._acknowledge()
+
+    def _is_counted_on(self, sender: Member) -> bool:
+        """Whether that member waits for this one's disk: with those of the next ones behind it, its own makes a
+        majority. Who lags behind is passed over."""
+        copies, those = self.state.copies, (sender, self._me)
+        able = [
+            member
+            for member, peer in sorted(self._peers.items())
+            if peer.synced and peer.hello.copy in copies and (member in those or not peer.lags)
+        ]
+        if sender not in able or self._me not in able:
+            return True
+        return (able.index(self._me) - able.index(sender)) % len(able) <= len(copies) // 2
+
+    def _apply(self, wanted: Kept) -> Outcome:
+        cause = wanted.cause
+        outcome, changes = self.state.apply(cause.life, cause.number, cause.time_ns, wanted.operation)
+        if outcome.code == "fault":
+            self._emit(Tell("error", f"an operation was refused: {outcome.text}"))
+        for name in self.state.locks.named(changes.items):
+            self.leases.follow(name, self.state.locks.get(name), self.now)
+        self._emit(Store(changes, cause))
+        return outcome
+
+    def _transfer(self, sender: Member, message: Message) -> None:
+        """What a copy gets that is behind."""
+        source = self._decision.source if self._decision is not None else None
+        if isinstance(message, Need):
+            if self._source is not None:
+                self._source.needed(message.buckets)
+        elif sender != source:
+            return
+        elif isinstance(message, Piece) and self._source is not None:
+            self._source.came_back()
+        elif self._receiver is not None:
+            try:
+                self._receive(self._receiver, message)
+            except BadPacket as error:
+                self._emit(Tell("error", f"what node {sender[0]} has sent of the files is damaged: {error}"))
+                raise
+            self._behind_deadline = self.now + BEHIND_S
+
+    def _receive(self, receiver: Receiver, message: Message) -> None:
+        if isinstance(message, Digests):
+            receiver.compare(message.digests)
+        elif isinstance(message, Piece):
+            receiver.take(message)
+        elif isinstance(message, Whole):
+            finished = receiver.finish(message)
+            if finished is None:
+                return
+            if finished.alone:
+                self._emit(PutAside(finished.alone))
+            self._emit(Store(finished.changes))
+            self._receiver, self._had = None, {}
+            self._begin_leases()
+            for kept in finished.kept:
+                self._apply(kept)
+            self._send(CaughtUp(self._round))
+
+    def _caught_up(self, sender: Member, peer: Peer) -> None:
+        peer.synced, self._copies_fit = True, -1
+        if peer.hello.copy in self.damaged:
+            self.damaged -= {peer.hello.copy}
+            self._emit(Tell("notice", f"the damaged replica of node {sender[0]} has caught up, and counts again"))
+        if sender == self._me:
+            self._behind_deadline = inf
+            peer.applied, peer.stored = self.state.version, self._stored
+            self._tell_progress()
+            self._send_pending()
+        if self._source is not None and all(one.synced for one in self._peers.values()):
+            self._source = None
+            self.state.tree.thaw()
+
+    def _tell_progress(self) -> None:
+        self._soon_deadline = self._later_deadline = inf
+        if self._takes_part:
+            self._told = self.state.version, self._stored
+            if self._stored == self.state.version:
+                self._all_wait = False
+                self._waiting.clear()
+                self._patient.clear()
+            self._send(Progress(self._round, *self._told))
+
+    def _tell_who_waits(self) -> None:
+        if self._all_wait or len(self._waiting) > WHISPERS_MAX or not self._takes_part:
+            self._tell_progress()
+        else:
+            self._whisper_progress()
+
+    def _whisper_progress(self) -> None:
+        """Tell those who wait for it that the disk has it: with one place in the order for each member and change there
+        would be more of these than of changes."""
+        self._whisper(sorted(self._waiting))
+        if self._stored == self.state.version:
+            self._waiting.clear()
+            if not self._patient:
+                self._soon_deadline = inf
+
+    def _whisper(self, members: Sequence[Member]) -> None:
+        progress = self.state.version, self._stored
+        if members:
+            (part,) = split(encode_message(Progress(self._round, *progress)))
+            for member in members:
+                self._emit(Whisper(member, part, self._round))
+        if self._told != progress:
+            self._later_deadline = min(self._later_deadline, self.now + LATER_S)
+
+    def _commit(self) -> None:
+        """What a majority of the copies has on its disk is there to stay, but for what is older than the round: that is
+        as soon as the majority has the round's beginning. Else somebody with a later version, who was away, could
+        prevail."""
+        if not self._takes_part or self._decision is None:
+            return
+        copies = self.state.copies
+        stored: dict[bytes, int] = {}
+        for peer in self._peers.values():
+            if peer.synced and peer.hello.copy in copies:
+                stored[peer.hello.copy] = min(peer.stored, stored.get(peer.hello.copy, peer.stored))
+        enough = len(copies) // 2
+        if len(stored) > enough:
+            upto = sorted(stored.values(), reverse=True)[enough]
+            if upto >= first_version(self._decision.epoch):
+                self.committed = max(self.committed, min(upto, self.state.version))
+        self._acknowledge()
+        self._look_after_copies()
+
+    def _acknowledge(self) -> None:
+        if self._takes_part:
+            applied = min((peer.applied for member, peer in self._peers.items() if self.awaits(member)), default=0)
+            self._pending.answer_up_to(min(applied, self.committed))
+
+    def _look_after_copies(self) -> None:
+        """New copies count once they have everything, and those of nodes that are gone, or have another one now, count
+        no more: one after the other."""
+        copies, since = self.state.copies, self.state.copies_since
+        if since == self._copies_fit or self._pending.has_own or self.committed < self.state.version:
+            return
+        if not self._leads:
+            return
+        here = {peer.hello.copy: member for member, peer in sorted(self._peers.items()) if peer.synced}
+        new = next((copy for copy in here if copy not in copies), None)
+        if new is not None and len(copies) < COPIES_MAX:
+            member = here[new]
+            self._do(Admit(new, member[0], self._peers[member].hello.name, since))
+            return
+        replaced = {copies[copy].nodeid for copy in here if copy in copies}
+        for copy, one in sorted(copies.items()):
+            is_listed = one.nodeid in self._listed or not self._listed
+            if copy not in here and (one.nodeid in replaced or not is_listed):
+                self._do(Dismiss(copy, since))
+                return
+        self._copies_fit = since
+
+    def _do(self, operation: Operation) -> None:
+        self._pending.add(*checked_operation(operation), inf, is_own=True)
+        self._send_operations()
+
+    def _send(self, message: Message) -> None:
+        round_ = b"" if isinstance(message, Begin | Ask | Said | LogIs | Values) else message.round
+        for part in split(encode_message(message)):
+            self._emit(Send(part, round_))

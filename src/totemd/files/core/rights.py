@@ -1,0 +1,167 @@
+"""What a user may do: the rights of the entries hold as in any file system. They are looked at in the common order, in
+the moment in which a step is made, so that no change of another one comes in between."""
+
+from typing import Final
+
+from totemd.files.core.entry import DIRECTORY, PRIVATE, ROOT, Entry, split
+from totemd.files.core.errors import FileError
+from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights, Step
+from totemd.files.core.tree import Rights, Tree
+from totemd.record import record
+
+READ: Final = 4
+WRITE: Final = 2
+SEARCH: Final = 1
+
+LOOKS_MAX: Final = 50_000
+"""Entries that a change of who is not root moves or removes with what they lie in: all copies stand still meanwhile."""
+
+
+@record
+class Caller:
+    """A user, by the names that are the same on all nodes; `groups` begins with the one that new entries get."""
+
+    user: str
+    groups: tuple[str, ...]
+
+    @property
+    def is_root(self) -> bool:
+        """Whether everything is allowed."""
+        return self.user == "root"
+
+
+ROOT_CALLER: Final = Caller("root", ("root",))
+
+
+def may(caller: Caller, entry: Entry | Rights, wanted: int) -> bool:
+    """Whether the caller has these rights to an entry."""
+    if caller.is_root:
+        return True
+    shift = 6 if caller.user == entry.owner else 3 if entry.group in caller.groups else 0
+    return entry.mode >> shift & wanted == wanted
+
+
+def reach(caller: Caller, tree: Tree, target: str | int) -> Entry:
+    """What is meant by a path or an ident. FileError: there is nothing, or the caller may not get there; then they do
+    not learn what there is."""
+    check_way_to(caller, tree, target)
+    found = tree.at(target)
+    check_way(caller, tree, found)
+    return found
+
+
+def check_way_to(caller: Caller, tree: Tree, target: str | int) -> None:
+    """FileError if a path leads through a directory that the caller may not enter, whether there is something or not;
+    or an ident to something whose name they could not have found: idents can be guessed."""
+    if caller.is_root:
+        return
+    if isinstance(target, int):
+        found = tree.get(target)
+        if found is not None:
+            check_way(caller, tree, found, READ | SEARCH)
+        return
+    for above in tree.way(split(target)):
+        check(caller, tree, above, SEARCH)
+
+
+def check_way(caller: Caller, tree: Tree, entry: Entry, wanted: int = SEARCH) -> None:
+    """FileError unless the caller has these rights to all directories above the entry. It names the first one to which
+    they have not."""
+    way = []
+    above = tree.get(entry.parent)
+    while above is not None:
+        way.append(above)
+        above = tree.get(above.parent) if above.ident != ROOT else None
+    for directory in reversed(way):
+        check(caller, tree, directory, wanted)
+
+
+def check(caller: Caller, tree: Tree, entry: Entry, wanted: int) -> None:
+    """FileError unless the caller has these rights to the entry."""
+    if not may(caller, entry, wanted):
+        words = {READ: "read", WRITE: "change", SEARCH: "enter"}
+        text = " and ".join(word for bit, word in words.items() if wanted & bit)
+        raise FileError("access", f"{caller.user} may not {text} {tree.path_of(entry)}")
+
+
+def allowed(caller: Caller, tree: Tree, step: Step) -> Step:
+    """The step as the caller may make it: what is new is theirs. FileError: they may not."""
+    if caller.is_root:
+        return step
+    for path in places_of(step):
+        check_way_to(caller, tree, path)
+    match step:
+        case Put(target, data, if_version, rights):
+            found = tree.get(target) if isinstance(target, int) else tree.find(target)
+            if found is None:
+                _check_place(caller, tree, target)
+                return Put(target, data, if_version, _own(caller, rights))
+            check_way(caller, tree, found)
+            check(caller, tree, found, WRITE)
+            return step
+        case MakeDirectory(path, may_exist, rights):
+            if not (may_exist and tree.find(path) is not None):
+                _check_place(caller, tree, path)
+            return MakeDirectory(path, may_exist, _own(caller, rights))
+        case MakeLink(path, to, rights):
+            _check_place(caller, tree, path)
+            return MakeLink(path, to, _own(caller, rights))
+        case Remove(target, whole):
+            found = tree.at(target)
+            _check_removal(caller, tree, found)
+            for entry in tree.below(found, LOOKS_MAX) if whole else ():
+                if tree.has_children(entry):
+                    check(caller, tree, entry, WRITE | SEARCH)
+            return step
+        case Rename(target, to):
+            _check_removal(caller, tree, tree.at(target))
+            there = tree.find(to)
+            if there is None:
+                _check_place(caller, tree, to)
+            else:
+                _check_removal(caller, tree, there)
+            return step
+        case SetRights(target):
+            found = tree.at(target)
+            check_way(caller, tree, found)
+            if step.owner is not None and step.owner != found.owner:
+                raise FileError("access", "only root gives files away")
+            if step.group is not None and step.group not in (*caller.groups, found.group):
+                raise FileError("access", f"{caller.user} is not in group {step.group}")
+            if caller.user != found.owner:
+                raise FileError("access", f"{tree.path_of(found)} is {found.owner}'s")
+            return step
+
+
+def places_of(step: Step) -> tuple[str | int, ...]:
+    """What a step is about: paths, or idents."""
+    match step:
+        case Put(target) | Remove(target) | SetRights(target):
+            return (target,)
+        case MakeDirectory(path) | MakeLink(path):
+            return (path,)
+        case Rename(target, to):
+            return target, to
+
+
+def _own(caller: Caller, rights: Rights) -> Rights:
+    return Rights(rights.mode, caller.user, caller.groups[0])
+
+
+def _check_place(caller: Caller, tree: Tree, target: str | int) -> None:
+    """Something is to be new there."""
+    names = split(target) if isinstance(target, str) else ()
+    above = tree.find("/".join(names[:-1]))
+    if above is not None and above.kind == DIRECTORY:
+        check_way(caller, tree, above)
+        check(caller, tree, above, WRITE | SEARCH)
+    elif names[:1] == (PRIVATE,):
+        # Nobody learns what is there and what is not.
+        raise FileError("access", f"{caller.user} may not enter /{PRIVATE}")
+
+
+def _check_removal(caller: Caller, tree: Tree, entry: Entry) -> None:
+    above = tree.get(entry.parent)
+    if above is not None and entry.ident != ROOT:
+        check_way(caller, tree, entry)
+        check(caller, tree, above, WRITE | SEARCH)

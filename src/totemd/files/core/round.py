@@ -1,0 +1,141 @@
+"""What follows from what all members of a round have said. Everybody finds the same, as all have heard the same."""
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from hashlib import blake2b
+from itertools import islice
+from typing import Final
+
+from totemd.files.core.marks import damaged_among
+from totemd.files.core.messages import FEATURE_MARKS, PROTOCOL, Hello, Member
+from totemd.files.core.state import COPIES_MAX, Copy
+from totemd.record import record
+
+REASONS: Final = {
+    "apart": "there is no connection to the cluster",
+    "comparing": "the copies are finding out who has the newest files",
+    "no_quorum": "the cluster has no quorum",
+    "no_majority": "too few copies of the files are here: more than half of them have to be. "
+    "If the disks of the others are lost, see: totemctl files forget --help",
+    "damaged": "a replica has lost writes (a damaged journal, or a disk that was rolled back), and the intact replicas "
+    "that are present may lack them too. Start the missing nodes. "
+    "To accept the loss, see: totemctl files forget --help",
+    "no_store": "there are no files yet: they begin when all nodes are here, or with one `totemd-files serve --init`",
+    "other_store": "this node's files belong to another cluster, or were begun apart from those that are here: "
+    "with its database moved away it gets these",
+    "upgrade": "the stores of some nodes are too old for the others: upgrade totemd there, and restart totemd-files",
+}
+"""Why nothing can be changed, for people."""
+
+
+LOST_EPOCHS: Final = 100_000
+"""Copies that are taken for lost may have gone on in as many epochs of which nobody here knows."""
+
+
+class Peer:
+    """A member of a round, and how far it has come since."""
+
+    __slots__ = ("applied", "hello", "lags", "promised", "slow", "stored", "synced")
+
+    def __init__(self, hello: Hello) -> None:
+        self.hello = hello
+        self.promised = False
+        self.synced = False
+        """Whether it has everything up to what is done now."""
+        self.slow = False
+        """Whether nobody waits for it."""
+        self.lags = False
+        """Whether its disk has taken nothing from one time that it said so to the next."""
+        self.applied = 0
+        self.stored = 0
+
+
+@record
+class Decision:
+    """How the round goes on, once a majority has promised."""
+
+    store: bytes
+    members: frozenset[Member]
+    """Who takes part: all but those who have other files."""
+    epoch: int
+    source: Member
+    """Who sends what others lack."""
+    synced: frozenset[Member]
+    copies: frozenset[bytes]
+    founded: Mapping[bytes, Copy] | None = None
+    """With these copies new files begin."""
+    left: Mapping[bytes, Copy] | None = None
+    """These alone are copies from here on, as an operator has said that the others are lost."""
+
+    def is_promised(self, peers: Mapping[Member, Peer]) -> bool:
+        """Whether more than half of the copies have."""
+        return _are_most({peer.hello.copy for peer in peers.values() if peer.promised}, self.copies)
+
+
+def _are_most(here: set[bytes], copies: frozenset[bytes]) -> bool:
+    return 2 * len(here & copies) > len(copies)
+
+
+def decide(peers: Mapping[Member, Peer], round_: bytes) -> Decision | str:
+    """What to do, or which of REASONS keeps all from it."""
+    hellos = {member: peer.hello for member, peer in sorted(peers.items())}
+    if any(hello.protocol != PROTOCOL for hello in hellos.values()):
+        return "upgrade"
+    if not all(hello.quorate for hello in hellos.values()):
+        return "no_quorum"
+    epoch = max(hello.promised for hello in hellos.values()) + 1
+    # Files in which nothing was ever done are none yet: their beginning came to nothing.
+    versions: dict[bytes, list[int]] = {}
+    for hello in hellos.values():
+        if hello.version:
+            versions.setdefault(hello.store, []).append(hello.version)
+    if not versions:
+        return _found(hellos, round_, epoch)
+    store = max(versions, key=lambda one: (len(versions[one]), max(versions[one]), one))
+    known = {member: hello for member, hello in hellos.items() if hello.store == store}
+    newest = max(hello.version for hello in known.values())
+    # Equal versions have equal states. Should a disk or memory have failed somewhere, the others are right.
+    digests = Counter(hello.digest for hello in known.values() if hello.version == newest)
+    digest = min(digests, key=lambda one: (-digests[one], one))
+    synced = frozenset(m for m, hello in known.items() if (hello.version, hello.digest) == (newest, digest))
+    copies = frozenset(hellos[min(synced)].copies)
+    left = None
+    obstacle = _obstacle(hellos, {hello.copy for hello in known.values()}, copies)
+    if obstacle:
+        if not any(hello.goes_on for hello in known.values()):
+            return obstacle
+        if obstacle == "damaged" and not all(hello.features & FEATURE_MARKS for hello in hellos.values()):
+            # An older store sees no obstacle, and would begin another epoch than this one.
+            return "upgrade"
+        left = _copies_of(hellos, sorted(synced))
+        copies, epoch = frozenset(left), epoch + LOST_EPOCHS
+    members = frozenset(member for member, hello in hellos.items() if hello.store == store or not hello.version)
+    return Decision(store, members, epoch, min(synced), synced, copies, left=left)
+
+
+def _obstacle(hellos: Mapping[Member, Hello], here: set[bytes], copies: frozenset[bytes]) -> str:
+    """Return why the replicas that are `here` may lack an acknowledged write; empty if they cannot."""
+    if not _are_most(here, copies):
+        return "no_majority"
+    # A write is on a majority of the disks, so it is safe unless the absent and the damaged replicas are one.
+    return "damaged" if _are_most(set(copies - here | damaged_among(hellos)), copies) else ""
+
+
+def _copies_of(hellos: Mapping[Member, Hello], members: Iterable[Member]) -> dict[bytes, Copy]:
+    """Those that members have, as far as there may be so many."""
+    return {hellos[one].copy: Copy(one[0], hellos[one].name) for one in islice(members, COPIES_MAX)}
+
+
+def _found(hellos: Mapping[Member, Hello], round_: bytes, epoch: int) -> Decision | str:
+    """Nobody has any files. They begin where an operator says so, or by themselves when all nodes are here: then nobody
+    can have some who is away."""
+    founders = [member for member, hello in hellos.items() if hello.founds][:1]
+    listed = max(hello.listed for hello in hellos.values())
+    if not founders and 0 < listed <= len({nodeid for nodeid, _ in hellos}):
+        founders = list(hellos)
+    if not founders:
+        return "no_store"
+    copies = _copies_of(hellos, founders)
+    store = blake2b(round_, digest_size=16).digest()
+    members = frozenset(hellos)
+    return Decision(store, members, epoch, min(hellos), members, frozenset(copies), copies)

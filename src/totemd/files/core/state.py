@@ -1,0 +1,427 @@
+"""All that the copies have in common: the tree, the locks, which copies count, and what became of the last operations.
+
+The same operations in the same order make the same state everywhere, byte for byte.
+"""
+
+from collections.abc import Collection, Iterable, Mapping
+from hashlib import blake2b
+from math import inf
+from typing import Final
+
+import msgpack
+
+from totemd.errors import BadPacket
+from totemd.files.core.entry import Entry
+from totemd.files.core.errors import FileError
+from totemd.files.core.locks import STORED, Locks, lock_from
+from totemd.files.core.operation_bytes import unpack
+from totemd.files.core.operations import (
+    COPY_BYTES,
+    Acquire,
+    Admit,
+    Change,
+    Dismiss,
+    Expire,
+    Operation,
+    Release,
+    Renew,
+    SetLimits,
+    Withdraw,
+)
+from totemd.files.core.rights import LOOKS_MAX, allowed
+from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights, Step
+from totemd.files.core.tree import Limits, Tree
+from totemd.record import record
+
+EPOCH_BITS: Final = 36
+"""A version is an epoch and, in so many bits below it, the number of a step in it. Whoever goes on after others were
+cut off begins a new epoch: so no two versions are the same, and the larger one is the later one."""
+
+EPOCH_MAX: Final = (1 << 63 - EPOCH_BITS) - 1
+
+OUTCOMES_MAX: Final = 4096
+"""Operations of which it is remembered what became of them, for who asks again."""
+
+_SLOTS: Final = {f"outcome/{slot}": slot for slot in range(OUTCOMES_MAX)}
+"""By the names under which they are stored."""
+
+COPIES_MAX: Final = 64
+
+EPOCHS_MAX: Final = 1000
+"""Past epochs in which something was done, and of which the last version is known."""
+
+LIMITS_MAX: Final = Limits(1024 * 1024, 4 * 1024 * 1024 * 1024, 4_000_000)
+
+
+def first_version(epoch: int) -> int:
+    """The version that a new epoch begins with."""
+    return epoch << EPOCH_BITS
+
+
+@record
+class Copy:
+    """A node's copy of the files, as the others know it."""
+
+    nodeid: int
+    name: str
+
+
+@record
+class Outcome:
+    """What became of an operation: `version` is its last step's, `code` why it was refused, or empty."""
+
+    version: int
+    code: str = ""
+    text: str = ""
+    token: int = 0
+    """Of the lock that the caller has by it; 0: none."""
+
+
+@record
+class Event:
+    """What a step did, for who watches: `what` is put, directory, link, removed, renamed or rights."""
+
+    version: int
+    what: str
+    path: str
+    to: str = ""
+    """Where it lies now, if it was renamed."""
+
+
+@record
+class Stored:
+    """What one operation changed, for the disk and for who watches."""
+
+    version: int
+    entries: Mapping[int, Entry | None]
+    items: Mapping[str, bytes | None]
+    events: tuple[Event, ...] = ()
+    replaced: tuple[tuple[str, Entry], ...] = ()
+    """Files as they were before, by path."""
+    previous: tuple[tuple[int, Entry | None], ...] = ()
+    """Every changed entry as it was before, by ident. None: it is new."""
+    is_transfer: bool = False
+    """Whether this is the net effect of operations that the replica has missed."""
+
+
+def whole_digest(version: int, items_digest: int, tree_digest: int) -> bytes:
+    """Of everything; equal states have the same."""
+    parts = b"".join(part.to_bytes(8, "big") for part in (version, items_digest, tree_digest))
+    return blake2b(parts, digest_size=16).digest()
+
+
+def digest_of_items(items: Mapping[str, bytes]) -> int:
+    """Of all but the entries."""
+    digest = 0
+    for name, value in items.items():
+        digest ^= _item_digest(name, value)
+    return digest
+
+
+class State:
+    """One copy's state; `version` is that of the last step."""
+
+    def __init__(self) -> None:
+        self.version = 0
+        self.tree = Tree()
+        self.locks = Locks()
+        self.copies: dict[bytes, Copy] = {}
+        self.copies_since = 0
+        """The version that made them these, or began the epoch. Before a majority has that on its disks they must not
+        change again: two majorities could come about that have no copy in common."""
+        self._epochs: dict[int, int] = {}
+        self._outcomes: dict[tuple[bytes, int], Outcome] = {}
+        self._slots: dict[int, tuple[bytes, int]] = {}
+        self.count = 0
+        """Of operations, ever."""
+        self._items: dict[str, bytes] = {}
+        """All but the entries, as it is stored."""
+        self._items_digest = 0
+        self._events: list[Event] = []
+
+    def outcome(self, life: bytes, number: int) -> Outcome | None:
+        """What became of an operation; None: it never came, or is long past."""
+        return self._outcomes.get((life, number))
+
+    def digest(self) -> bytes:
+        """Of everything; equal states have the same."""
+        return whole_digest(self.version, self._items_digest, self.tree.digest)
+
+    # Operations
+
+    def apply(self, life: bytes, number: int, time_ns: int, operation: Operation) -> tuple[Outcome, Stored]:
+        """Do it, or find out that it cannot be done. `life` and `number` are the operation's own name: what comes again
+        is not done again."""
+        known = self._outcomes.get((life, number))
+        if known is not None:
+            return known, Stored(self.version, {}, {})
+        steps = operation.steps if isinstance(operation, Change) else ()
+        before = self.version
+        self.version += max(1, len(steps))
+        token = 0
+        try:
+            if isinstance(operation, Change):
+                self.tree.may_look_at = inf if operation.caller.is_root else LOOKS_MAX
+                for version, step in enumerate(steps, before + 1):
+                    self._step(allowed(operation.caller, self.tree, step), version, time_ns)
+            else:
+                token = self._do(operation, life)
+            outcome = Outcome(self.version, token=token)
+        except MemoryError:
+            # The others may have done it: this copy begins anew, and gets it from them.
+            raise
+        except Exception as error:
+            self.tree.undo()
+            self._events.clear()
+            # A fault of ours is the same on all copies. It must not end them all.
+            code = error.code if isinstance(error, FileError) else "fault"
+            outcome = Outcome(self.version, code, str(error) if code != "fault" else f"a fault in totemd: {error!r}")
+        return outcome, self._settle(life, number, outcome, common=isinstance(operation, Admit | Dismiss | SetLimits))
+
+    def _step(self, step: Step, version: int, time_ns: int) -> None:
+        tree = self.tree
+        what, path, to = "", "", ""
+        match step:
+            case Put():
+                made = tree.put(step.target, step.data, version, time_ns, step.rights, if_version=step.if_version)
+                what, path = "put", tree.path_of(made)
+            case MakeDirectory():
+                made = tree.make_directory(step.path, version, time_ns, step.rights, may_exist=step.may_exist)
+                what, path = "directory" if made.version == version else "", tree.path_of(made)
+            case MakeLink():
+                made = tree.make_link(step.path, step.to, version, time_ns, step.rights)
+                what, path = "link", tree.path_of(made)
+            case Remove():
+                what, path = "removed", tree.path_of(tree.at(step.target))
+                tree.remove(step.target, version, time_ns, whole=step.whole, if_version=step.if_version)
+            case Rename():
+                what, path = "renamed", tree.path_of(tree.at(step.target))
+                to = tree.path_of(tree.rename(step.target, step.to, version, time_ns, replaces=step.replaces))
+            case SetRights():
+                made = tree.set_rights(
+                    step.target,
+                    version,
+                    mode=step.mode,
+                    owner=step.owner,
+                    group=step.group,
+                    mtime_ns=step.mtime_ns,
+                    in_private=step.in_private,
+                )
+                what, path = "rights", tree.path_of(made)
+        if what:
+            self._events.append(Event(version, what, path, to))
+
+    def _do(self, operation: Operation, life: bytes) -> int:
+        """All that is no change of the tree. The token of the lock that the caller has by it, or 0."""
+        locks, version = self.locks, self.version
+        match operation:
+            case Acquire():
+                lock = locks.acquire(life, operation, version)
+                return lock.token if lock.token == version else 0
+            case Renew():
+                return locks.renew(life, operation).token
+            case Release():
+                locks.release(operation, version)
+            case Withdraw():
+                held = locks.withdraw(life, operation)
+                return 0 if held is None else held.token
+            case Expire():
+                locks.expire(operation, version)
+            case Admit():
+                if operation.copy not in self.copies and len(self.copies) >= COPIES_MAX:
+                    raise FileError("full", f"there are {COPIES_MAX} copies already")
+                self._change_copies(operation.since)
+                self.copies[operation.copy] = Copy(operation.nodeid, operation.name)
+            case Dismiss():
+                if len(self.copies) == 1 and operation.copy in self.copies:
+                    raise FileError("invalid", "the last copy stays")
+                self._change_copies(operation.since)
+                self.copies.pop(operation.copy, None)
+            case SetLimits():
+                wanted = Limits(operation.file_bytes, operation.total_bytes, operation.entries)
+                most = (LIMITS_MAX.file_bytes, LIMITS_MAX.total_bytes, LIMITS_MAX.entries)
+                if any(
+                    not 0 < one <= limit
+                    for one, limit in zip((wanted.file_bytes, wanted.total_bytes, wanted.entries), most, strict=True)
+                ):
+                    raise FileError(
+                        "invalid", f"limits are from 1 to {most[0]} and {most[1]} bytes and {most[2]} entries"
+                    )
+                self.tree.limits = wanted
+        return 0
+
+    def _change_copies(self, since: int) -> None:
+        if since != self.copies_since:
+            raise FileError("busy", "another copy has come or gone in this moment: try again")
+        self.copies_since = self.version
+
+    def begin_epoch(self, epoch: int, lives: Collection[bytes], copies: Mapping[bytes, Copy] | None = None) -> Stored:
+        """Others may have been cut off, and may have gone on a little: from here on versions are larger than theirs. Of
+        the stores' lives these are left; and these `copies`, if the others are lost."""
+        if copies is not None:
+            self.copies = dict(copies)
+        ended = self.version >> EPOCH_BITS
+        if self.version > first_version(ended):
+            self._epochs[ended] = self.version
+        while len(self._epochs) > EPOCHS_MAX:
+            del self._epochs[min(self._epochs)]
+        self.version = self.copies_since = first_version(epoch)
+        self.locks.forget(lives)
+        return self._settle(b"", 0, None, common=True)
+
+    def common_with(self, version: int) -> int:
+        """The last version that is a part of this history and of that of a copy which has `version`: what that has done
+        since it did alone. 0: none is known."""
+        epoch = version >> EPOCH_BITS
+        ends = (end for past, end in self._epochs.items() if past <= epoch)
+        return min(version, self.version if epoch == self.version >> EPOCH_BITS else max(ends, default=0))
+
+    def found(self, copies: Mapping[bytes, Copy]) -> Stored:
+        """The beginning of all files, which these copies have."""
+        self.copies, self.copies_since = dict(copies), 0
+        return self._settle(b"", 0, None, common=True)
+
+    # What is stored, and compared
+
+    def _common(self) -> dict[str, bytes]:
+        limits = self.tree.limits
+        return {
+            "copies": _packed(
+                [self.copies_since, {key: [copy.nodeid, copy.name] for key, copy in sorted(self.copies.items())}]
+            ),
+            "epochs": _packed(sorted(self._epochs.items())),
+            "limits": _packed([limits.file_bytes, limits.total_bytes, limits.entries]),
+        }
+
+    def _settle(self, life: bytes, number: int, outcome: Outcome | None, *, common: bool) -> Stored:
+        items: dict[str, bytes | None] = {}
+        for name in sorted(self.locks.changed):
+            lock = self.locks.get(name)
+            items[STORED + name] = None if lock is None else lock.encode()
+        self.locks.changed.clear()
+        if outcome is not None:
+            slot = self._remember(life, number, outcome)
+            items[slot] = _encode_outcome(life, number, self.count, outcome)
+        if common:
+            items |= {name: value for name, value in self._common().items() if self._items.get(name) != value}
+        for name, value in items.items():
+            self._set_item(name, value)
+        events, self._events = tuple(self._events), []
+        replaced, previous = self.tree.replaced(), self.tree.previous()
+        return Stored(self.version, self.tree.settle(), items, events, replaced, previous)
+
+    def _remember(self, life: bytes, number: int, outcome: Outcome) -> str:
+        slot = self.count % OUTCOMES_MAX
+        self.count += 1
+        self._place(slot, life, number, outcome)
+        return f"outcome/{slot}"
+
+    def _place(self, slot: int, life: bytes, number: int, outcome: Outcome) -> None:
+        if slot in self._slots:
+            self._outcomes.pop(self._slots[slot], None)
+        self._slots[slot] = life, number
+        self._outcomes[life, number] = outcome
+
+    def _set_item(self, name: str, value: bytes | None) -> None:
+        before = self._items.pop(name, None)
+        if before is not None:
+            self._items_digest ^= _item_digest(name, before)
+        if value is not None:
+            self._items[name] = value
+            self._items_digest ^= _item_digest(name, value)
+
+    def items(self) -> dict[str, bytes]:
+        """All but the tree, as it is stored."""
+        return dict(self._items)
+
+    def load(self, version: int, items: Mapping[str, bytes], buckets: Mapping[int, Iterable[Entry]]) -> Stored:
+        """Have what was stored, or what another copy has: all items, and these buckets of entries instead of one's own.
+        What is different now. BadPacket: it does not fit together, and nothing has changed."""
+        copies_since, copies, epochs, limits, locks, outcomes = 0, dict[bytes, Copy](), {}, Limits(), {}, {}
+        for name, value in items.items():
+            if name in _SLOTS:
+                outcomes[_SLOTS[name]] = _outcome_from(value)
+            elif name.startswith(STORED):
+                locks[name.removeprefix(STORED)] = lock_from(value)
+            elif name == "copies":
+                copies_since, copies = _copies_from(value)
+            elif name == "epochs":
+                epochs = _epochs_from(value)
+            elif name == "limits":
+                limits = _limits_from(value)
+            else:
+                raise BadPacket("files item", name[:80])
+        try:
+            self.tree.replace(buckets)
+        except BadPacket:
+            self.tree.undo()
+            raise
+        changed: dict[str, bytes | None] = dict.fromkeys(name for name in self._items if name not in items)
+        changed |= {name: value for name, value in items.items() if self._items.get(name) != value}
+        self.tree.limits, self._epochs, self.version = limits, epochs, version
+        self.copies, self.copies_since = copies, copies_since
+        self.locks.load(locks)
+        self._outcomes, self._slots, self.count = {}, {}, 0
+        for slot, (life, number, count, outcome) in sorted(outcomes.items()):
+            self._place(slot, life, number, outcome)
+            self.count = max(self.count, count)
+        for name, after in changed.items():
+            self._set_item(name, after)
+        replaced, previous = self.tree.replaced(), self.tree.previous()
+        return Stored(version, self.tree.settle(), changed, (), replaced, previous, is_transfer=True)
+
+
+def _packed(value: object) -> bytes:
+    packed: bytes = msgpack.packb(value)
+    return packed
+
+
+def _item_digest(name: str, value: bytes) -> int:
+    return int.from_bytes(blake2b(name.encode() + b"\0" + value, digest_size=8).digest(), "big")
+
+
+def _encode_outcome(life: bytes, number: int, count: int, outcome: Outcome) -> bytes:
+    # Not the text, which may be another one with another version of Python.
+    return _packed([life, number, count, outcome.version, outcome.code, outcome.token])
+
+
+def _outcome_from(data: bytes) -> tuple[bytes, int, int, Outcome]:
+    match unpack(data):
+        case [bytes(life), int(number), int(count), int(version), str(code), int(token)]:
+            return life, number, count, Outcome(version, code, token=token)
+        case _:
+            raise BadPacket("files item", "outcome")
+
+
+def _copies_from(data: bytes) -> tuple[int, dict[bytes, Copy]]:
+    found = {}
+    match unpack(data):
+        case [int(since), dict(copies)] if len(copies) <= COPIES_MAX:
+            for key, value in copies.items():
+                match key, value:
+                    case bytes(copy), [int(nodeid), str(name)] if len(copy) == COPY_BYTES:
+                        found[copy] = Copy(nodeid, name)
+                    case _:
+                        raise BadPacket("files item", "copies")
+        case _:
+            raise BadPacket("files item", "copies")
+    return since, found
+
+
+def _epochs_from(data: bytes) -> dict[int, int]:
+    match unpack(data):
+        case list(pairs) if all(
+            isinstance(pair, list) and len(pair) == 2 and all(isinstance(number, int) for number in pair)
+            for pair in pairs
+        ):
+            return dict(pairs[-EPOCHS_MAX:])
+        case _:
+            raise BadPacket("files item", "epochs")
+
+
+def _limits_from(data: bytes) -> Limits:
+    match unpack(data):
+        case [int(file_bytes), int(total_bytes), int(entries)] if min(file_bytes, total_bytes, entries) > 0:
+            return Limits(file_bytes, total_bytes, entries)
+        case _:
+            raise BadPacket("files item", "limits")

@@ -1,0 +1,544 @@
+"""The entries by directory and name, and what can be done with them. A change is made as a whole or not at all."""
+
+from collections.abc import Iterable, Iterator, Mapping
+from heapq import nsmallest
+from math import inf
+from typing import Final
+
+from totemd.errors import BadPacket
+from totemd.files.core.entry import (
+    DIRECTORY,
+    FILE,
+    LINK,
+    MODE_MAX,
+    PRIVATE,
+    ROOT,
+    Entry,
+    check_length,
+    check_name,
+    is_safe_link,
+    size_of,
+    split,
+)
+from totemd.files.core.errors import FileError
+from totemd.record import record
+
+BUCKETS: Final = 4096
+"""By their idents entries lie in so many parts. Copies that differ tell each other by these what has to be sent."""
+
+LARGE_BYTES: Final = 4096
+"""Of entries with so much in them the digest is kept: it takes long to make."""
+
+_SPREAD: Final = 0x9E3779B97F4A7C15
+"""Odd, and 64 bits long."""
+
+
+def bucket_of(ident: int) -> int:
+    """Where an entry lies. Idents are versions, and who always makes as many steps at once makes files at regular
+    distances: those do not meet in one bucket, which would be too much for one message."""
+    return (ident * _SPREAD >> 52) % BUCKETS
+
+
+def digest_of(entries: Iterable[Entry]) -> int:
+    """Of the entries in a bucket, whatever their order."""
+    digest = 0
+    for entry in entries:
+        digest ^= entry.digest()
+    return digest
+
+
+@record
+class Limits:
+    """What the files may hold; the same on all nodes, since it is kept with them."""
+
+    file_bytes: int = 1024 * 1024
+    total_bytes: int = 128 * 1024 * 1024
+    entries: int = 262_144
+
+
+@record
+class Rights:
+    """Whose a new entry is, and what others may do with it."""
+
+    mode: int
+    owner: str = "root"
+    group: str = "root"
+
+
+PRIVATE_RIGHTS: Final = {DIRECTORY: Rights(0o700), FILE: Rights(0o600), LINK: Rights(0o777)}
+
+
+class Tree:
+    """All entries. What a change has touched is kept until `settle`: to be undone, and to be stored."""
+
+    def __init__(self, limits: Limits | None = None) -> None:
+        self.limits = limits or Limits()
+        self.buckets: list[dict[int, Entry]] = [{} for _ in range(BUCKETS)]
+        self.digests: list[int] = [0] * BUCKETS
+        self.digest = 0
+        """Of all buckets."""
+        self.count = 0
+        self.bytes = 0
+        """Of all contents."""
+        self.may_look_at = inf
+        """How many entries the present change may still move or remove with what they lie in."""
+        self._links = 0
+        self._large: dict[int, int] = {}
+        """Digests of large entries."""
+        self._children: dict[int, dict[str, int]] = {}
+        self._touched: dict[int, Entry | None] = {}
+        self._frozen: dict[int, dict[int, Entry | None]] | None = None
+        """By bucket what was changed since `freeze`, as it was."""
+        self._put(Entry(ROOT, 0, "", DIRECTORY, ROOT, 0, 0o755, "root", "root"))
+        self._touched.clear()
+
+    # What is there
+
+    def get(self, ident: int) -> Entry | None:
+        """The entry with that ident."""
+        return self.buckets[bucket_of(ident)].get(ident)
+
+    def find(self, path: str) -> Entry | None:
+        """What lies there; links are not followed. FileError: no path."""
+        return self._walk(split(path))
+
+    def at(self, target: str | int) -> Entry:
+        """What is meant by a path or an ident. FileError: nothing."""
+        found = self.get(target) if isinstance(target, int) else self.find(target)
+        if found is None:
+            raise FileError("not_found", f"there is no {self._words(target)}")
+        return found
+
+    def _words(self, target: str | int) -> str:
+        return f"entry {target}" if isinstance(target, int) else f"/{'/'.join(split(target))}"
+
+    def _walk(self, names: tuple[str, ...]) -> Entry | None:
+        ident = ROOT
+        for name in names:
+            found = self._children.get(ident, {}).get(name)
+            if found is None:
+                return None
+            ident = found
+        return self.get(ident)
+
+    def way(self, names: Iterable[str]) -> Iterator[Entry]:
+        """The directories that lead to that path, from the top, as far as they are there."""
+        above = self.get(ROOT)
+        for name in names:
+            if above is None or above.kind != DIRECTORY:
+                return
+            yield above
+            above = self.get(self._children.get(above.ident, {}).get(name, 0))
+
+    def children(self, directory: Entry) -> list[Entry]:
+        """What lies in a directory, by name."""
+        found = (self.get(ident) for _, ident in sorted(self._children.get(directory.ident, {}).items()))
+        return [entry for entry in found if entry is not None]
+
+    def has_children(self, entry: Entry) -> bool:
+        """Whether something lies in it."""
+        return entry.ident in self._children
+
+    def some_children(self, directory: Entry, after: str, count: int) -> list[Entry]:
+        """As `children`, but only so many, and from behind that name on."""
+        there = self._children.get(directory.ident, {})
+        found = (self.get(there[name]) for name in nsmallest(count, (name for name in there if name > after)))
+        return [entry for entry in found if entry is not None]
+
+    def names_of(self, entry: Entry) -> tuple[str, ...]:
+        """Its path from the top."""
+        names: list[str] = []
+        while entry.ident != ROOT:
+            names.append(entry.name)
+            above = self.get(entry.parent)
+            if above is None:
+                break
+            entry = above
+        return tuple(reversed(names))
+
+    def path_of(self, entry: Entry) -> str:
+        """Its path as text, `/` for the top."""
+        return "/" + "/".join(self.names_of(entry))
+
+    def entries(self) -> Iterator[Entry]:
+        """All of them, in no order."""
+        for bucket in self.buckets:
+            yield from bucket.values()
+
+    def below(self, entry: Entry, most: float = inf) -> Iterator[Entry]:
+        """The entry and everything in it, what is above first. FileError: it is more than `most`."""
+        waiting = [entry]
+        while waiting:
+            if len(waiting) + len(self._children.get(waiting[-1].ident, ())) > most:
+                text = f"{self.path_of(entry)} has too much in it to be moved or removed at once: do it in parts"
+                raise FileError("too_big", text)
+            most -= 1
+            found = waiting.pop()
+            yield found
+            if found.kind == DIRECTORY:
+                waiting += reversed(self.children(found))
+
+    # The ground of all changes
+
+    def _put(self, entry: Entry) -> None:
+        """Have this entry, instead of one with the same ident."""
+        self._take(entry.ident)
+        bucket = bucket_of(entry.ident)
+        self.buckets[bucket][entry.ident] = entry
+        digest = entry.digest()
+        if len(entry.data) >= LARGE_BYTES:
+            self._large[entry.ident] = digest
+        self.digests[bucket] ^= digest
+        self.digest ^= digest
+        self.count += 1
+        self.bytes += len(entry.data)
+        self._links += entry.kind == LINK
+        if entry.ident != ROOT:
+            self._children.setdefault(entry.parent, {})[entry.name] = entry.ident
+
+    def _take(self, ident: int) -> None:
+        """Have none with that ident."""
+        bucket = bucket_of(ident)
+        before = self.buckets[bucket].pop(ident, None)
+        self._touched.setdefault(ident, before)
+        if self._frozen is not None:
+            self._frozen.setdefault(bucket, {}).setdefault(ident, before)
+        if before is None:
+            return
+        digest = self._large.pop(ident, None) or before.digest()
+        self.digests[bucket] ^= digest
+        self.digest ^= digest
+        self.count -= 1
+        self.bytes -= len(before.data)
+        self._links -= before.kind == LINK
+        siblings = self._children.get(before.parent)
+        if siblings is not None and siblings.get(before.name) == ident:
+            del siblings[before.name]
+            if not siblings:
+                del self._children[before.parent]
+
+    def settle(self) -> dict[int, Entry | None]:
+        """The change was made: which entries are new or other ones now, and which are none any more (None)."""
+        changed = {ident: self.get(ident) for ident, before in self._touched.items() if self.get(ident) is not before}
+        self._touched.clear()
+        return changed
+
+    def previous(self) -> tuple[tuple[int, Entry | None], ...]:
+        """The entries that have changed since the last `settle`, as they were then, by ident. None: it is new."""
+        found = []
+        for ident, before in self._touched.items():
+            now = self.get(ident)
+            if (0 if now is None else now.version) != (0 if before is None else before.version):
+                found.append((ident, before))
+        return tuple(found)
+
+    def replaced(self) -> tuple[tuple[str, Entry], ...]:
+        """What was removed since the last `settle`, contents that files had before, and files that lie elsewhere now:
+        as it was, and where."""
+        found = []
+        for ident, before in self._touched.items():
+            if before is None:
+                continue
+            now = self.get(ident)
+            moved = now is not None and (now.parent, now.name) != (before.parent, before.name)
+            if now is None or now.data != before.data or (moved and before.kind == FILE):
+                found.append((self._former_path(before), before))
+        return tuple(found)
+
+    def _former_path(self, entry: Entry) -> str:
+        names: list[str] = []
+        while entry.ident != ROOT:
+            names.append(entry.name)
+            above = self._touched.get(entry.parent) or self.get(entry.parent)
+            if above is None:
+                break
+            entry = above
+        return "/" + "/".join(reversed(names))
+
+    def undo(self) -> None:
+        """Put everything back as it was at the last `settle`."""
+        before, self._touched = self._touched, {}
+        for ident in before:
+            self._take(ident)
+        for entry in before.values():
+            if entry is not None:
+                self._put(entry)
+        self._touched.clear()
+
+    # For copies that are behind
+
+    def freeze(self) -> None:
+        """Remember how everything is now, whatever is changed from here on."""
+        self._frozen = {}
+
+    def thaw(self) -> None:
+        """Forget that again."""
+        self._frozen = None
+
+    def frozen(self, bucket: int) -> list[Entry]:
+        """A bucket's entries as they were when all was frozen, by ident."""
+        found: dict[int, Entry | None] = {**self.buckets[bucket], **(self._frozen or {}).get(bucket, {})}
+        return [entry for _, entry in sorted(found.items()) if entry is not None]
+
+    def replace(self, buckets: Mapping[int, Iterable[Entry]]) -> None:
+        """Have these entries instead of all that the buckets had. BadPacket if the whole is no tree then; `undo` has to
+        follow."""
+        gone = {ident for bucket in buckets for ident in self.buckets[bucket]}
+        for ident in gone:
+            self._take(ident)
+        for bucket in buckets:
+            # What was in it may not have been what its digest said: then a part of that is left.
+            self.digest ^= self.digests[bucket]
+            self.digests[bucket] = 0
+        new = [entry for entries in buckets.values() for entry in entries]
+        for entry in new:
+            if entry.ident != ROOT and entry.name in self._children.get(entry.parent, ()):
+                raise BadPacket("files tree", f"another entry has the place of {entry.ident}")
+            self._put(entry)
+        self._check(new, gone)
+
+    def _check(self, new: Iterable[Entry], gone: Iterable[int]) -> None:
+        """BadPacket unless every entry is found by its path, as all were before these have come and gone."""
+        for ident in (*gone, ROOT):
+            found = self.get(ident)
+            if (found is None or found.kind != DIRECTORY) and (ident in self._children or ident == ROOT):
+                raise BadPacket("files tree", f"entry {ident} is no directory, but something lies in it")
+        lies_well = {ROOT}
+        for entry in new:
+            if entry.kind != DIRECTORY and entry.parent in lies_well:
+                # That is what most are, and they need not be remembered.
+                continue
+            way: set[int] = set()
+            while entry.ident not in lies_well:
+                above = self.get(entry.parent)
+                if above is None or above.kind != DIRECTORY or entry.ident in way:
+                    raise BadPacket("files tree", f"entry {entry.ident} lies nowhere")
+                way.add(entry.ident)
+                entry = above
+            lies_well |= way
+
+    def mend(self, bucket: int, stored: Mapping[int, Entry]) -> int:
+        """Some of a bucket is not what its digest says, as of a bad memory: take it from what is stored, if all of it
+        is right then. How many entries that were; 0: it did not help."""
+        there = self.buckets[bucket]
+        others = {
+            ident: stored[ident]
+            for ident, entry in there.items()
+            if ident in stored and stored[ident].version == entry.version and stored[ident] != entry
+        }
+        if digest_of({**there, **others}.values()) != self.digests[bucket]:
+            return 0
+        self.bytes += sum(len(entry.data) - len(there[ident].data) for ident, entry in others.items())
+        there.update(others)
+        return len(others)
+
+    # Changes. Each raises FileError if it cannot be made; then `undo` has to follow.
+
+    def put(
+        self, target: str | int, data: bytes, version: int, time_ns: int, rights: Rights, *, if_version: int | None
+    ) -> Entry:
+        """Have a file there with this content. `if_version`: only if its last change was that; 0: if there is none."""
+        if len(data) > self.limits.file_bytes:
+            text = f"{len(data)} bytes are too many: a file has at most {self.limits.file_bytes}"
+            raise FileError("too_big", text)
+        found = self.get(target) if isinstance(target, int) else self.find(target)
+        if found is None and isinstance(target, int):
+            raise FileError("not_found", f"there is no {self._words(target)}")
+        if found is not None and found.kind != FILE:
+            raise FileError(
+                "is_a_directory" if found.kind == DIRECTORY else "exists", f"{self.path_of(found)} is no file"
+            )
+        self._check_version(found, target, if_version)
+        if found is None:
+            assert isinstance(target, str)
+            return self._add(target, FILE, version, time_ns, rights, data)
+        return self._change(found, version, data=data, mtime_ns=time_ns)
+
+    def make_directory(
+        self, path: str, version: int, time_ns: int, rights: Rights, *, may_exist: bool = False
+    ) -> Entry:
+        """A new directory, unless it `may_exist` and does."""
+        found = self.find(path) if may_exist else None
+        if found is not None and found.kind == DIRECTORY:
+            return found
+        return self._add(path, DIRECTORY, version, time_ns, rights, b"")
+
+    def make_link(self, path: str, to: str, version: int, time_ns: int, rights: Rights) -> Entry:
+        """A new symbolic link."""
+        if not is_safe_link(split(path), to):
+            text = f"a link to {to!r} would lead out of these files: only relative ones that stay inside are possible"
+            raise FileError("access", text)
+        return self._add(path, LINK, version, time_ns, rights, to.encode())
+
+    def remove(
+        self, target: str | int, version: int, time_ns: int, *, whole: bool = False, if_version: int | None = None
+    ) -> Entry:
+        """Have it no more; a directory that is not empty only as a `whole`."""
+        found = self.at(target)
+        if found.ident == ROOT:
+            raise FileError("access", "the topmost directory stays")
+        self._check_version(found, target, if_version)
+        if self.has_children(found) and not whole:
+            raise FileError("not_empty", f"{self.path_of(found)} is not empty")
+        for entry in list(self._look_below(found)):
+            self._take(entry.ident)
+        self._touch(found.parent, version, time_ns)
+        return found
+
+    def rename(self, target: str | int, to: str, version: int, time_ns: int, *, replaces: bool) -> Entry:
+        """Have it there from now on, instead of a file, a link or an empty directory if it `replaces` one."""
+        found, names = self.at(target), split(to)
+        if found.ident == ROOT or not names:
+            raise FileError("access", "the topmost directory stays")
+        there = self._walk(names)
+        if there is not None and there.ident == found.ident:
+            return found
+        above = self._directory(names[:-1])
+        if found.kind == DIRECTORY and found.ident in self._idents_above(above):
+            raise FileError("invalid", f"{self.path_of(found)} cannot be moved into itself")
+        if there is not None:
+            if not replaces:
+                raise FileError("exists", f"{self.path_of(there)} exists")
+            if (there.kind == DIRECTORY) != (found.kind == DIRECTORY):
+                code = "is_a_directory" if there.kind == DIRECTORY else "not_a_directory"
+                raise FileError(code, f"{self.path_of(there)} is {'a' if there.kind == DIRECTORY else 'no'} directory")
+            self.remove(there.ident, version, time_ns)
+        if (self.names_of(found)[0] == PRIVATE) != (names[0] == PRIVATE):
+            raise FileError("not_supported", f"what is in /{PRIVATE} is copied out of it, or into it, and not moved")
+        before = self.names_of(found)
+        moved = self._change(found, version, parent=above.ident, name=names[-1])
+        if self._links or len(names) > len(before) or size_of(names) > size_of(before):
+            self._check_moved(moved, names)
+        self._touch(above.ident, version, time_ns)
+        self._touch(found.parent, version, time_ns)
+        return moved
+
+    def _idents_above(self, entry: Entry) -> set[int]:
+        found = set()
+        while entry.ident not in found:
+            found.add(entry.ident)
+            entry = self.get(entry.parent) or entry
+        return found
+
+    def _look_below(self, entry: Entry) -> Iterator[Entry]:
+        """As `below`, as far as the present change may look."""
+        for found in self.below(entry, self.may_look_at):
+            self.may_look_at -= 1
+            yield found
+
+    def _check_moved(self, moved: Entry, names: tuple[str, ...]) -> None:
+        """Elsewhere a path may be too long, and a link may lead out."""
+        lengths = {moved.parent: (len(names) - 1, size_of(names[:-1]))}
+        for entry in self._look_below(moved):
+            depth, size = lengths[entry.parent]
+            length = depth + 1, size + size_of((entry.name,))
+            check_length(*length)
+            if entry.kind == DIRECTORY:
+                lengths[entry.ident] = length
+            elif entry.kind == LINK and not is_safe_link(self.names_of(entry), entry.data.decode()):
+                raise FileError("access", f"{self.path_of(entry)} would lead out of these files there")
+
+    def set_rights(
+        self,
+        target: str | int,
+        version: int,
+        *,
+        mode: int | None = None,
+        owner: str | None = None,
+        group: str | None = None,
+        mtime_ns: int | None = None,
+        in_private: bool = False,
+    ) -> Entry:
+        """Change what is given. The rights of /private itself are fixed, and without `in_private` those below it."""
+        found = self.at(target)
+        if self._is_private(self.names_of(found)) and not (in_private and found.parent != ROOT):
+            wanted = Rights(
+                found.mode if mode is None else mode & MODE_MAX,
+                found.owner if owner is None else owner,
+                found.group if group is None else group,
+            )
+            if wanted != Rights(found.mode, found.owner, found.group):
+                text = f"/{PRIVATE} keeps the mode 700 and the owner root"
+                if found.parent != ROOT:
+                    text = f"modes and owners below /{PRIVATE} are fixed until totemd-files is upgraded on all nodes"
+                raise FileError("access", text)
+        return self._change(found, version, mode=mode, owner=owner, group=group, mtime_ns=mtime_ns)
+
+    def _change(
+        self,
+        entry: Entry,
+        version: int,
+        *,
+        parent: int | None = None,
+        name: str | None = None,
+        mtime_ns: int | None = None,
+        mode: int | None = None,
+        owner: str | None = None,
+        group: str | None = None,
+        data: bytes | None = None,
+    ) -> Entry:
+        grows = 0 if data is None else len(data) - len(entry.data)
+        self._check_room(grows, 0)
+        changed = Entry(
+            entry.ident,
+            entry.parent if parent is None else parent,
+            entry.name if name is None else name,
+            entry.kind,
+            version,
+            entry.mtime_ns if mtime_ns is None else mtime_ns,
+            entry.mode if mode is None else mode & MODE_MAX,
+            entry.owner if owner is None else owner,
+            entry.group if group is None else group,
+            entry.data if data is None else data,
+        )
+        self._put(changed)
+        return changed
+
+    def _add(self, path: str, kind: int, version: int, time_ns: int, rights: Rights, data: bytes) -> Entry:
+        names = split(path)
+        if self._walk(names) is not None:
+            raise FileError("exists", f"/{'/'.join(names)} exists")
+        above = self._directory(names[:-1])
+        check_name(names[-1])
+        self._check_room(len(data), 1)
+        if self._is_private(names):
+            rights = PRIVATE_RIGHTS[kind]
+        mode, owner, group = rights.mode & MODE_MAX, rights.owner, rights.group
+        entry = Entry(version, above.ident, names[-1], kind, version, time_ns, mode, owner, group, data)
+        self._put(entry)
+        self._touch(above.ident, version, time_ns)
+        return entry
+
+    def _directory(self, names: tuple[str, ...]) -> Entry:
+        found = self._walk(names)
+        if found is None:
+            raise FileError("not_found", f"there is no directory /{'/'.join(names)}")
+        if found.kind != DIRECTORY:
+            raise FileError("not_a_directory", f"/{'/'.join(names)} is no directory")
+        return found
+
+    def _touch(self, ident: int, version: int, time_ns: int) -> None:
+        found = self.get(ident)
+        if found is not None:
+            self._change(found, version, mtime_ns=time_ns)
+
+    @staticmethod
+    def _is_private(names: tuple[str, ...]) -> bool:
+        return names[:1] == (PRIVATE,)
+
+    def _check_room(self, more_bytes: int, more_entries: int) -> None:
+        if more_entries > 0 and self.count + more_entries > self.limits.entries:
+            raise FileError(
+                "full", f"there are {self.count} entries, the most that are allowed (totemctl files limits)"
+            )
+        if more_bytes > 0 and self.bytes + more_bytes > self.limits.total_bytes:
+            text = f"{self.limits.total_bytes} bytes in all are allowed, and it would be {self.bytes + more_bytes}"
+            raise FileError("full", text)
+
+    def _check_version(self, found: Entry | None, target: str | int, if_version: int | None) -> None:
+        if if_version is None or if_version == (0 if found is None else found.version):
+            return
+        if if_version == 0:
+            raise FileError("exists", f"{self._words(target)} exists")
+        there = "is gone" if found is None else f"has changed: its version is {found.version}"
+        raise FileError("conflict", f"{self._words(target)} {there}, not {if_version}")

@@ -1,0 +1,104 @@
+"""What programs may do that use the mount, judged as the kernel does it, by this machine's numbers.
+
+The kernel has checked already, but against cached attributes, and the store refuses the mount nothing.
+"""
+
+import errno
+import grp
+import os
+import pwd
+import re
+from pathlib import Path
+from typing import Final
+
+from totemd.files.core.rights import Caller, may
+from totemd.files.core.tree import Rights
+from totemd.files.mount.entries import Stat
+from totemd.files.mount.owners import ROOT, attributes
+from totemd.record import record
+
+_STRONG: Final = 0b1111
+"""Of capabilities(7): CAP_CHOWN, CAP_DAC_OVERRIDE, CAP_DAC_READ_SEARCH and CAP_FOWNER."""
+
+
+@record
+class Process:
+    """Whose request it is, by the kernel's numbers."""
+
+    uid: int
+    gid: int
+    pid: int
+
+    def check(self, entry: Stat, wanted: int) -> None:
+        """OSError unless it has these rights to an entry; see `totemd.files.core.rights`."""
+        if self.uid == ROOT:
+            return
+        seen = attributes(entry)
+        rights = Rights(seen.mode, str(seen.uid), str(seen.gid))
+        caller = Caller(str(self.uid), tuple(map(str, self._groups())))
+        if not may(caller, rights, wanted) and not self._is_strong():
+            raise OSError(errno.EACCES, f"{entry.path} is not for user {self.uid}")
+
+    def names(self) -> tuple[str, ...]:
+        """By which the store knows it: its user, and the groups. Nothing: it may do everything."""
+        if self.uid == ROOT or self._is_strong():
+            return ()
+        groups = [self.gid, *sorted(self._groups() - {self.gid})]
+        return _user(self.uid), *map(_group, groups)
+
+    def check_owner(self, entry: Stat) -> None:
+        """OSError unless the entry is its user's."""
+        if self.uid not in (ROOT, attributes(entry).uid) and not self._is_strong():
+            raise OSError(errno.EPERM, f"{entry.path} is not user {self.uid}'s")
+
+    def _groups(self) -> set[int]:
+        groups = _status(self.pid, "Groups")
+        if groups is not None:
+            return {self.gid, *map(int, groups.split())}
+        try:
+            return {self.gid, *os.getgrouplist(pwd.getpwuid(self.uid).pw_name, self.gid)}
+        except KeyError:
+            return {self.gid}
+
+    def _is_strong(self) -> bool:
+        """Whether the kernel may have let it by for a capability, as backups have it. Those that it has in a user
+        namespace of its own count for nothing."""
+        try:
+            is_same = Path(f"/proc/{self.pid}/uid_map").read_text() == Path("/proc/self/uid_map").read_text()
+        except OSError:
+            return False
+        return is_same and bool(int(_status(self.pid, "CapEff") or "0", 16) & _STRONG)
+
+
+def process_of(thread: int) -> int:
+    """Return the process that a thread belongs to; the thread's own id if /proc does not tell."""
+    try:
+        os.close(os.pidfd_open(thread))
+    except (OSError, AttributeError):
+        # Only a main thread has a pidfd. Reading the status takes ten times as long.
+        return int(_status(thread, "Tgid") or thread)
+    return thread
+
+
+def _status(thread: int, name: str) -> str | None:
+    """Return a field of a thread's status. None: the thread is hidden from the mount, or gone."""
+    try:
+        status = Path(f"/proc/{thread}/status").read_text(errors="replace")
+    except OSError:
+        return None
+    found = re.search(f"^{name}:(.*)$", status, re.MULTILINE)
+    return found[1] if found else None
+
+
+def _user(uid: int) -> str:
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return f"uid {uid}"
+
+
+def _group(gid: int) -> str:
+    try:
+        return grp.getgrgid(gid).gr_name
+    except KeyError:
+        return f"gid {gid}"

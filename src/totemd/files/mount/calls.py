@@ -1,0 +1,164 @@
+"""How the mount asks the store: many threads do at once, and no wait is without an end."""
+
+import errno
+import time
+from collections.abc import Mapping, Sequence
+from math import inf
+from threading import Lock
+from typing import Final, TypeVar
+
+from totemd.client import Files, files, open_files
+from totemd.client.errors import CannotConnect, Refused, TotemdClientError
+from totemd.client.requests import Request
+from totemd.files.core.errors import ERRNOS
+
+T = TypeVar("T")
+
+READ_S: Final = 5.0
+"""A store that lives answers within a millisecond."""
+
+CHANGE_S: Final = 10.0
+"""How long a change may take. If nobody knows by then what becomes of it, that is what its program is told."""
+
+ANSWER_S: Final = 2.0
+"""What the store may take longer than that to say so."""
+
+AWAY_S: Final = 5.0
+"""For so long a store that is gone is waited for: it may have been restarted."""
+
+AGAIN_S: Final = 0.02
+"""After so long it is asked again."""
+
+CHANGES_MAX: Final = 400
+"""That wait at a time; further ones are refused at once. The other threads are left for who reads."""
+
+CONFIRMED_MIN_S: Final = 0.005
+CONFIRMED_MAX_S: Final = 0.05
+"""A commit proves that the cluster is writable for twice as long as it took, within these bounds. A series of writes
+then pays one round trip each, and the time in which a failure goes unnoticed stays of the order of one commit."""
+
+IDLE_MAX: Final = 32
+"""Connections that are kept for later."""
+
+
+class StoreCalls:
+    """To be used by any thread. Whatever fails raises OSError, with the number that programs get."""
+
+    def __init__(self, socket: str) -> None:
+        self.socket = socket
+        # Each is one thread's at a time.
+        self._idle: list[Files] = []
+        self._away_since: float | None = None
+        self._changes = 0
+        """How many wait."""
+        self._counting = Lock()
+        self._confirmed_at = -inf
+        self._confirmed_s = 0.0
+        """When the last commit from here was acknowledged, and for how long that counts."""
+
+    def ask(self, request: Request[T]) -> T:
+        """Send a request that can safely be repeated, and wait for a store that is restarting."""
+        return self._repeat(request, READ_S)
+
+    def _repeat(self, request: Request[T], timeout_s: float) -> T:
+        while True:
+            began = time.monotonic()
+            try:
+                answer = self._call(request, timeout_s)
+            except TotemdClientError as error:
+                self._away_since = since = self._away_since or began
+                if time.monotonic() - since > AWAY_S:
+                    raise OSError(errno.ECONNREFUSED, str(error)) from None
+                time.sleep(AGAIN_S)
+            else:
+                self._away_since = None
+                return answer
+
+    def confirm_writable(self, within_s: float = 0.0) -> None:
+        """Raise EROFS unless a majority has just acknowledged a commit, or within that time, or does so now.
+
+        The store's status is no proof: after a cable is pulled it says "writable" until the failure timeout ends."""
+        if time.monotonic() >= self._confirmed_at + max(within_s, self._confirmed_s):
+            self.probe()
+
+    def probe(self) -> None:
+        """Commit an empty change, or raise EROFS."""
+        began = self._count_change()
+        try:
+            self._repeat(files.barrier(timeout_s=CHANGE_S), CHANGE_S + ANSWER_S)
+        except OSError as error:
+            if error.errno == errno.ECONNREFUSED:
+                raise
+            raise OSError(errno.EROFS, f"the cluster is not writable: {error.strerror}") from None
+        finally:
+            self._uncount_change()
+        self._confirmed(began)
+
+    def change(self, *steps: Mapping[str, object], caller: Sequence[str] = ()) -> int:
+        """Commit steps atomically, with a user's permissions if there is a `caller`; return the new version."""
+        request = files.change(steps, timeout_s=CHANGE_S, caller=caller)
+        began = self._count_change()
+        try:
+            version = self._commit(request)
+        except CannotConnect as error:
+            raise OSError(errno.ECONNREFUSED, str(error)) from None
+        except TotemdClientError as error:
+            raise OSError(ERRNOS["open"], f"it is not known whether it was done: {error}") from None
+        finally:
+            self._uncount_change()
+        self._confirmed(began)
+        return version
+
+    def _commit(self, request: Request[int]) -> int:
+        """Send a change once. A store that has restarted, or is about to, gets some time to rejoin first."""
+        try:
+            return self._call(request, CHANGE_S + ANSWER_S)
+        except CannotConnect:
+            deadline = time.monotonic() + AWAY_S
+            while not self.ask(files.status())["writable"] and time.monotonic() < deadline:
+                time.sleep(AGAIN_S)
+            return self._call(request, CHANGE_S + ANSWER_S)
+
+    def _confirmed(self, began: float) -> None:
+        self._confirmed_at = now = time.monotonic()
+        self._confirmed_s = min(max(2 * (now - began), CONFIRMED_MIN_S), CONFIRMED_MAX_S)
+
+    def _count_change(self) -> float:
+        """Count a change that waits; return the time."""
+        with self._counting:
+            if self._changes >= CHANGES_MAX:
+                raise OSError(errno.EAGAIN, f"{CHANGES_MAX} changes wait already")
+            self._changes += 1
+        return time.monotonic()
+
+    def _uncount_change(self) -> None:
+        with self._counting:
+            self._changes -= 1
+
+    def _call(self, request: Request[T], timeout_s: float) -> T:
+        try:
+            store = self._idle.pop()
+        except IndexError:
+            store = open_files(self.socket, name="mount", timeout_s=READ_S)
+        try:
+            if store.has_ended():
+                raise CannotConnect(self.socket, "totemd-files has ended")
+            answer = store.call(request, timeout_s=timeout_s)
+        except Refused as error:
+            self._keep(store)
+            raise OSError(ERRNOS.get(error.code, errno.EIO), error.message) from None
+        except BaseException:
+            store.close()
+            # The other connections have lost their store as well.
+            idle, self._idle = self._idle, []
+            for other in idle:
+                other.close()
+            raise
+        self._keep(store)
+        return answer
+
+    def _keep(self, store: Files) -> None:
+        if len(self._idle) < IDLE_MAX:
+            self._idle.append(store)
+        else:
+            store.close()

@@ -1,0 +1,189 @@
+"""Entries as the store has them now, by identity. Answers are cached while the change stamps prove them current."""
+
+import errno
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from threading import Lock
+from typing import Any, Final
+
+from totemd.client.records import as_map
+from totemd.client.requests import Request
+from totemd.files.core.entry import ROOT
+from totemd.files.mount.calls import StoreCalls
+from totemd.files.store.stamps import FILE_NAME, StampReader
+from totemd.record import record
+
+CACHED_MAX: Final = 100_000
+
+ALIVE_S: Final = 0.1
+"""The cache is used only this long after an answer of the store: the stamps of a dead store never change."""
+
+
+@record
+class Stat:
+    """An entry's metadata. `path` is outdated if a directory above has been renamed since."""
+
+    ident: int
+    path: str
+    kind: str
+    version: int
+    size: int
+    mode: int
+    owner: str
+    group: str
+    mtime_ns: int
+    ctime_ns: int
+    to: str = ""
+
+    def with_content(self, version: int, size: int, mtime_ns: int, ctime_ns: int) -> "Stat":
+        """Return the same entry with another content."""
+        mode, owner, group = self.mode, self.owner, self.group
+        return Stat(self.ident, self.path, self.kind, version, size, mode, owner, group, mtime_ns, ctime_ns, self.to)
+
+    def with_mtime(self, mtime_ns: int) -> "Stat":
+        """Return the same entry with another modification time."""
+        return self.with_content(self.version, self.size, mtime_ns, self.ctime_ns)
+
+    def with_rights(self, mode: int, owner: str, group: str) -> "Stat":
+        """Return the same entry with other permissions."""
+        version, size, mtime_ns, ctime_ns = self.version, self.size, self.mtime_ns, self.ctime_ns
+        return Stat(self.ident, self.path, self.kind, version, size, mode, owner, group, mtime_ns, ctime_ns, self.to)
+
+
+@record
+class Quota:
+    """The size limit of one file, and the bytes that all files together may still grow."""
+
+    file_bytes: int
+    free_bytes: int
+
+
+def _stat(fields: Mapping[str, Any]) -> Stat:
+    mtime_ns = fields["mtime_ns"]
+    return Stat(
+        fields["ident"],
+        fields["path"],
+        fields["kind"],
+        fields["version"],
+        fields["size"],
+        fields["mode"],
+        fields["owner"],
+        fields["group"],
+        mtime_ns,
+        fields.get("ctime_ns") or mtime_ns,
+        fields["to"] or "",
+    )
+
+
+class _Cache:
+    """Answers of one run of the store, each with the change count from before its request."""
+
+    def __init__(self, stamps: StampReader | None) -> None:
+        self.stamps = stamps
+        self.entries: dict[int | tuple[int, str], tuple[int, Stat]] = {}
+        """By ident, and by the directory's ident and the name."""
+        self.quota: tuple[int, Quota] | None = None
+
+    def count(self) -> int:
+        return 0 if self.stamps is None else self.stamps.count()
+
+    def get(self, key: int | tuple[int, str]) -> Stat | None:
+        known = self.entries.get(key)
+        if known is None or self.stamps is None or not self.stamps.is_unchanged(known[1].ident, known[0]):
+            return None
+        return known[1]
+
+    def put(self, count: int, entry: Stat, directory: int, name: str) -> None:
+        if len(self.entries) >= 2 * CACHED_MAX:
+            self.entries.clear()
+        known = self.entries[entry.ident] = count, entry
+        if name:
+            self.entries[directory, name] = known
+
+
+class Entries:
+    """Thread-safe. Failures raise OSError: FileNotFoundError for an entry that does not exist (any more)."""
+
+    def __init__(self, calls: StoreCalls) -> None:
+        self._calls = calls
+        self._stamps_path = Path(calls.socket).parent / FILE_NAME
+        self._cache = _Cache(None)
+        self._alive_until = 0.0
+        self._renewing = Lock()
+
+    def stat(self, ident: int, name: str = "") -> Stat:
+        """Return the entry with this ident or, given a name, the entry of that name in it."""
+        if time.monotonic() < self._alive_until:
+            cached = self._cache.get((ident, name) if name else ident)
+            if cached is not None:
+                return cached
+        return self.fetch(ident, name)
+
+    def fetch(self, ident: int, name: str = "") -> Stat:
+        """Like `stat`, but bypass the cache: the path is current too."""
+        return self._entry("files_stat", ident, name)[0]
+
+    def content(self, ident: int, name: str = "") -> tuple[Stat, bytes]:
+        """Return a file with its content."""
+        entry, answer = self._entry("files_get", ident, name)
+        return entry, answer["data"]
+
+    def listing(self, directory: int) -> list[Stat]:
+        """Return the entries of a directory, and cache them for the lookups that usually follow."""
+        found: list[Stat] = []
+        after = ""
+        while True:
+            cache = self._cache
+            count = cache.count()
+            answer = self._ask("files_list", {"path": directory, "after_name": after})
+            for fields in answer["entries"]:
+                entry = _stat(fields)
+                after = entry.path.rpartition("/")[2]
+                cache.put(count, entry, directory, after)
+                found.append(entry)
+            if not answer["more"]:
+                return found
+
+    def quota(self) -> Quota:
+        """Return the present limits. OSError: the files are read-only."""
+        cache = self._cache
+        known = cache.quota
+        if known and cache.stamps and known[0] == cache.count() and time.monotonic() < self._alive_until:
+            return known[1]
+        answer = self._entry("files_stat", ROOT, "")[1]
+        if "file_bytes" not in answer:
+            # The replicas may only be comparing their states: wait for the outcome.
+            self._calls.probe()
+            answer = self._entry("files_stat", ROOT, "")[1]
+        if "file_bytes" not in answer:
+            raise OSError(errno.EROFS, "the cluster is not writable")
+        return Quota(answer["file_bytes"], answer["free_bytes"])
+
+    def _entry(self, request: str, ident: int, name: str) -> tuple[Stat, Mapping[str, Any]]:
+        cache = self._cache
+        count = cache.count()
+        answer = self._ask(request, {"path": ident, "name": name} if name else {"path": ident})
+        entry = _stat(answer)
+        cache.put(count, entry, ident, name)
+        if "file_bytes" in answer:
+            cache.quota = count, Quota(answer["file_bytes"], answer["free_bytes"])
+        return entry, answer
+
+    def _ask(self, request: str, arguments: dict[str, object]) -> Mapping[str, Any]:
+        asked_at = time.monotonic()
+        answer = self._calls.ask(Request(request, arguments, as_map))
+        if asked_at >= self._alive_until:
+            with self._renewing:
+                self._follow_restart()
+                self._alive_until = asked_at + ALIVE_S
+        return answer
+
+    def _follow_restart(self) -> None:
+        """Start with an empty cache if the store has made a new stamp file."""
+        stamps = self._cache.stamps
+        try:
+            if stamps is None or stamps.inode != self._stamps_path.stat().st_ino:
+                self._cache = _Cache(StampReader(self._stamps_path))
+        except (OSError, ValueError):
+            self._cache = _Cache(None)

@@ -1,0 +1,430 @@
+"""Open files.
+
+Writes go to the file's *draft*, which all processes of this node see at once, as on a local disk. The draft is
+committed as one change when a process that opened and wrote the file closes it, on fsync, and when the last descriptor
+is gone. Without a draft, a descriptor reads the *snapshot* that it opened, so a change on another node never tears a
+read. It moves on to the present version when it rewinds, and at the end of the file it follows appends.
+"""
+
+import errno
+import os
+import time
+from threading import Lock
+from typing import Final
+
+from totemd.files.core.errors import ERRNOS
+from totemd.files.mount.calls import CHANGE_S, StoreCalls
+from totemd.files.mount.entries import Entries, Stat
+from totemd.files.mount.inodes import Inode
+from totemd.files.mount.rescue import Rescue
+from totemd.files.mount.snapshots import Budget, Mark, Snapshot, mark_of
+
+WRITE_CONFIRMED_S: Final = 0.1
+"""A write confirms again that the cluster is writable if the last confirmation is older."""
+
+IN_FLIGHT_S: Final = 60.0
+"""How long pages may wait in a socket's queue after sendfile(2)."""
+
+FMODE_EXEC: Final = 0x20
+"""Among the flags of a file that the kernel opens to execute it."""
+
+
+class Backend:
+    """State and services shared by all open files."""
+
+    def __init__(self, calls: StoreCalls, rescue: Rescue) -> None:
+        self.calls = calls
+        self.entries = Entries(calls)
+        self.rescue = rescue
+        self.budget = Budget()
+        self.lock = Lock()
+        """Guards inodes, pins, snapshots and `reserved_bytes`. Never held while waiting for the store."""
+        self.reserved_bytes = 0
+        """The quota that all drafts of this node will use."""
+
+
+class Draft:
+    """Uncommitted content. `base` is the content of `version` that it was made from; None: it replaces any content."""
+
+    def __init__(self, base: bytes | None, version: int) -> None:
+        self.data = bytearray(base or b"")
+        self.base = base
+        self.version = version
+        self.only_appends = True
+        self.written_ns = time.time_ns()
+        self.mtime_ns: int | None = None
+        """Set after the last write, as by `cp -p`; committed with the content."""
+        self.refusal: OSError | None = None
+        """Why the last write failed. A new content that lacks its end is not committed."""
+        self.doubtful: list[Mark] = []
+        """Contents whose commit had an unknown outcome."""
+        self.held_bytes = 0
+        self.reserved_bytes = 0
+
+
+class Handle:
+    """An open file description. `process` is the id of the process that opened it."""
+
+    def __init__(self, file: "SharedFile", inode: Inode, flags: int, process: int) -> None:
+        self.file = file
+        self.inode = inode
+        self.process = process
+        self.appends = bool(flags & os.O_APPEND)
+        self.executes = bool(flags & FMODE_EXEC)
+        self.is_mapped = self.executes
+        """Whether it backs memory pages, which must stay of one version."""
+        self.snapshot: Snapshot | None = None
+        self.is_pinning = False
+        self.has_read = False
+        self.replaces = False
+        """Whether it has created the file with O_TRUNC, and nothing was committed on this node since."""
+        self.has_written = False
+        self.has_emptied = False
+        """Both since the last commit. A shell closes a descriptor before it writes the first byte, so a truncation by
+        open(2) alone is committed only when the last descriptor is gone."""
+        self.lost: OSError | None = None
+        """Why a draft with its writes was given up."""
+
+    def check(self) -> None:
+        """Raise if earlier writes were given up. Only an appender can go on afterwards without leaving a gap."""
+        lost = self.lost
+        if lost is not None:
+            if self.appends:
+                self.lost = None
+            raise OSError(lost.errno, lost.strerror)
+
+    def move_to(self, snapshot: Snapshot | None) -> None:
+        """Read this version from now on. The caller holds the backend's lock."""
+        if snapshot is not self.snapshot:
+            self.unpin()
+            _exchange(self.snapshot, snapshot)
+            self.snapshot = snapshot
+
+    def pin(self) -> None:
+        """Make fstat(2) agree with the snapshot, unless the inode shows another. The caller holds the lock."""
+        inode = self.inode
+        if not self.is_pinning and (inode.pinned is None or inode.pinned is self.snapshot):
+            inode.pinned, self.is_pinning = self.snapshot, True
+            inode.pins += 1
+
+    def unpin(self) -> None:
+        """Undo `pin`. The caller holds the lock."""
+        if self.is_pinning:
+            self.is_pinning = False
+            self.inode.pins -= 1
+            if not self.inode.pins:
+                self.inode.pinned = None
+
+
+def _exchange(old: Snapshot | None, new: Snapshot | None) -> None:
+    if old is not None:
+        old.release()
+    if new is not None:
+        new.retain()
+
+
+class SharedFile:
+    """A file that is open on this node, with all its handles."""
+
+    def __init__(self, backend: Backend, entry: Stat) -> None:
+        self._backend = backend
+        self._entry = entry
+        self.handles: set[Handle] = set()
+        self.latest: Snapshot | None = None
+        """The last version that was seen, which is the content after a removal."""
+        self.draft: Draft | None = None
+        self.commits = 0
+        self._writing = Lock()
+        """Held while the draft is changed or committed. Readers do not wait for it."""
+
+    # Reading
+
+    def present(self) -> Snapshot:
+        """Return the store's version. FileNotFoundError: the file was removed."""
+        entries, latest = self._backend.entries, self.latest
+        if latest is not None:
+            entry = entries.stat(self._entry.ident)
+            if entry.version == latest.entry.version:
+                latest.entry = entry
+                return latest
+        return self.adopt(*entries.content(self._entry.ident))
+
+    def adopt(self, entry: Stat, data: bytes) -> Snapshot:
+        """Make this the latest version."""
+        with self._backend.lock:
+            latest = self.latest
+            if latest is not None and latest.equals(data):
+                latest.entry = entry
+                return latest
+            snapshot = Snapshot(self._backend.budget, entry, data)
+            _exchange(latest, snapshot)
+            self.latest = snapshot
+            return snapshot
+
+    def _present_or_last(self) -> Snapshot:
+        try:
+            return self.present()
+        except FileNotFoundError:
+            return self.latest or self.adopt(self._entry.with_content(self._entry.version, 0, 0, 0), b"")
+
+    def _content(self, snapshot: Snapshot) -> bytes:
+        data = snapshot.data
+        if data is not None:
+            return data
+        try:
+            data = self._backend.entries.content(self._entry.ident)[1]
+        except FileNotFoundError:
+            data = None
+        if data is None or not snapshot.begins(data):
+            raise OSError(errno.ESTALE, "the file was changed while it was read, and there was no memory to keep it")
+        return data[: snapshot.entry.size]
+
+    def refresh(self, handle: Handle, *, only_appended: bool = False) -> Snapshot:
+        """Move a handle to the present version; with `only_appended`, only if that continues the handle's."""
+        commits, before = self.commits, handle.snapshot
+        if before is not None and handle.is_mapped:
+            return before
+        present = self._present_or_last()
+        if only_appended and before is not None and before is not present and not before.begins(self._content(present)):
+            return before
+        with self._backend.lock:
+            if commits == self.commits and present is not before:
+                handle.inode.frozen_until = 0.0
+                handle.move_to(present)
+            return handle.snapshot or present
+
+    def read(self, handle: Handle, size: int, offset: int, *, is_paged: bool = False) -> bytes:
+        """Return at most `size` bytes. `is_paged`: for the page cache."""
+        draft = self.draft
+        if draft is not None:
+            return bytes(draft.data[offset : offset + size])
+        if is_paged:
+            with self._backend.lock:
+                handle.is_mapped, handle.inode.frozen_until = True, time.monotonic() + IN_FLIGHT_S
+                handle.pin()
+        snapshot = handle.snapshot
+        if snapshot is None or (not offset and handle.has_read):
+            snapshot = self.refresh(handle)
+        elif offset and offset >= snapshot.entry.size:
+            snapshot = self.refresh(handle, only_appended=True)
+        handle.has_read = True
+        if handle.is_pinning and not handle.is_mapped and offset + size >= snapshot.entry.size:
+            with self._backend.lock:
+                handle.unpin()
+        return self._content(snapshot)[offset : offset + size]
+
+    # Writing
+
+    def empty(self, handle: Handle) -> None:
+        """Truncate the file for open(2) with O_TRUNC."""
+        with self._writing:
+            self._set_draft(Draft(None, 0))
+            handle.has_emptied = True
+
+    def write(self, handle: Handle, data: bytes, offset: int | None) -> None:
+        """Write at an offset, or append."""
+        with self._writing:
+            handle.check()
+            draft = self.draft
+            try:
+                self._backend.calls.confirm_writable(WRITE_CONFIRMED_S)
+                draft = draft or (Draft(None, 0) if handle.replaces else self._new_draft())
+                begin = len(draft.data) if offset is None else offset
+                self._make_room(draft, max(len(draft.data), begin + len(data)))
+            except OSError as error:
+                if draft is not None and not draft.base and (draft.base is None or offset is not None):
+                    draft.refusal = error
+                raise
+            draft.data[begin : begin + len(data)] = bytes(max(0, begin - len(draft.data))) + data
+            draft.only_appends &= offset is None
+            self._changed(handle, draft)
+
+    def truncate(self, handle: Handle, size: int) -> None:
+        """Cut the file, or extend it with zeros."""
+        with self._writing:
+            self._backend.calls.confirm_writable(WRITE_CONFIRMED_S)
+            if size:
+                handle.check()
+                draft = self.draft or self._new_draft()
+                self._make_room(draft, size)
+                draft.data[size:] = bytes(max(0, size - len(draft.data)))
+                draft.only_appends = False
+            else:
+                draft, handle.lost = Draft(None, 0), None
+            self._changed(handle, draft)
+
+    def set_mtime(self, mtime_ns: int) -> bool:
+        """Set the time that is committed with the draft. False: there is no draft."""
+        with self._writing:
+            if self.draft is None:
+                return False
+            self._backend.calls.confirm_writable(WRITE_CONFIRMED_S)
+            self.draft.mtime_ns = mtime_ns
+            return True
+
+    def _new_draft(self) -> Draft:
+        present = self._present_or_last()
+        return Draft(self._content(present), present.entry.version)
+
+    def _changed(self, handle: Handle, draft: Draft) -> None:
+        draft.written_ns, draft.mtime_ns, draft.refusal = time.time_ns(), None, None
+        handle.has_written = True
+        self._set_draft(draft)
+
+    def _make_room(self, draft: Draft, size: int) -> None:
+        """Reserve quota and memory for a draft of this size, or raise."""
+        backend = self._backend
+        quota = backend.entries.quota()
+        if size > quota.file_bytes:
+            raise OSError(errno.EFBIG, f"a file has at most {quota.file_bytes} bytes")
+        growth = max(0, size - (self._stored_bytes(size) if draft.base is None else len(draft.base)))
+        held_bytes = size + len(draft.base or b"")
+        with backend.lock:
+            more = growth - draft.reserved_bytes
+            if more > max(0, quota.free_bytes - backend.reserved_bytes):
+                raise OSError(errno.ENOSPC, "the size limit of the shared files is reached")
+            if not backend.budget.take(held_bytes - draft.held_bytes, writes=True):
+                raise OSError(errno.ENOMEM, "open files hold too much memory")
+            backend.reserved_bytes += more
+            draft.reserved_bytes, draft.held_bytes = growth, held_bytes
+
+    def _stored_bytes(self, if_removed: int) -> int:
+        try:
+            return self._backend.entries.stat(self._entry.ident).size
+        except FileNotFoundError:
+            return if_removed
+
+    def _set_draft(self, draft: Draft | None) -> None:
+        old, self.draft = self.draft, draft
+        if old is not None and old is not draft:
+            with self._backend.lock:
+                self._backend.reserved_bytes -= old.reserved_bytes
+                self._backend.budget.take(-old.held_bytes, writes=True)
+
+    # Committing
+
+    def sync(self, handle: Handle | None = None) -> None:
+        """Commit the draft. On failure it is kept, for another attempt."""
+        with self._writing:
+            if handle is not None:
+                handle.check()
+            self._commit()
+
+    def flush(self, handle: Handle) -> None:
+        """Commit for close(2) by the process that opened the handle. On failure the draft is rescued and given up."""
+        if not (handle.has_written or handle.has_emptied or handle.lost):
+            return
+        with self._writing:
+            draft = self.draft
+            if draft is not None and (handle.has_written or (handle.has_emptied and draft.refusal is not None)):
+                self._commit_or_rescue(draft)
+            handle.check()
+
+    def finish(self, handle: Handle) -> None:
+        """Commit what is left when a handle's last descriptor is gone. No program hears of an error."""
+        if not (handle.has_written or handle.has_emptied):
+            return
+        with self._writing:
+            handle.has_emptied = False
+            draft = self.draft
+            if draft is not None and (handle.has_written or not self._writers()):
+                self._commit_or_rescue(draft)
+
+    def discard(self, handle: Handle) -> None:
+        """Drop a handle's change after its program was told of the failure, unless others share the draft."""
+        with self._writing:
+            handle.has_written = handle.has_emptied = False
+            if not self._writers():
+                self._set_draft(None)
+
+    def abandon(self) -> None:
+        """Rescue the draft, because the mount ends."""
+        draft = self.draft
+        if draft is not None and draft.data:
+            self._backend.rescue.save(self._entry.path, bytes(draft.data), "the mount was stopped while it was open")
+
+    def _writers(self) -> list[Handle]:
+        with self._backend.lock:
+            return [handle for handle in self.handles if handle.has_written or handle.has_emptied]
+
+    def _commit_or_rescue(self, draft: Draft) -> None:
+        try:
+            self._commit()
+        except OSError as error:
+            # A writer that has run into a limit was told, and its fragments must not push out other rescued files.
+            refusal = draft.refusal
+            if refusal is None or (draft.data and refusal.errno not in (errno.EFBIG, errno.ENOSPC)):
+                self._backend.rescue.save(self._entry.path, bytes(draft.data), str(error.strerror))
+            for writer in self._writers():
+                writer.lost, writer.has_written, writer.has_emptied = error, False, False
+            self._set_draft(None)
+
+    def _commit(self) -> None:
+        draft = self.draft
+        if draft is None:
+            return
+        if draft.refusal is not None:
+            raise OSError(draft.refusal.errno, f"the content is incomplete: {draft.refusal.strerror}")
+        deadline = time.monotonic() + CHANGE_S
+        while not self._try_commit(draft):
+            if time.monotonic() > deadline:
+                raise OSError(errno.EAGAIN, "other nodes change the file all the time")
+
+    def _try_commit(self, draft: Draft) -> bool:
+        """False: another node has changed the file, and the draft was rebased on that."""
+        data, ident = bytes(draft.data), self._entry.ident
+        put: dict[str, object] = {"do": "put", "path": ident, "data": data}
+        if draft.base is not None:
+            put["if_version"] = draft.version
+        steps = [put]
+        if draft.mtime_ns is not None:
+            steps.append({"do": "rights", "path": ident, "mtime_ns": draft.mtime_ns})
+        try:
+            version = self._backend.calls.change(*steps)
+        except FileNotFoundError:
+            # As on a local disk, a removed file lives on for those who have it open.
+            version = max(draft.version, self._entry.version)
+        except OSError as error:
+            if error.errno == ERRNOS["open"]:
+                draft.doubtful.append(mark_of(data))
+            if error.errno != ERRNOS["conflict"]:
+                raise
+            self._rebase(draft)
+            return False
+        mtime_ns = draft.written_ns if draft.mtime_ns is None else draft.mtime_ns
+        snapshot = self.adopt(self._entry.with_content(version, len(data), mtime_ns, draft.written_ns), data)
+        with self._backend.lock:
+            self.commits += 1
+            for handle in self.handles:
+                handle.move_to(snapshot)
+                handle.inode.size = len(data)
+                handle.has_written = handle.has_emptied = handle.replaces = False
+        self._set_draft(None)
+        return True
+
+    def _rebase(self, draft: Draft) -> None:
+        """Put appended bytes after the store's content. OSError: the changes conflict."""
+        base = draft.base
+        assert base is not None
+        try:
+            entry, data = self._backend.entries.content(self._entry.ident)
+        except FileNotFoundError:
+            return
+        # A commit with an unknown outcome may have succeeded: its bytes must not be appended twice.
+        if draft.doubtful:
+            known = [mark.size for mark in (mark_of(base), *draft.doubtful) if mark.begins(data)]
+            base = data[: max(known)] if known else base
+        if draft.only_appends and draft.data.startswith(base):
+            draft.data[: len(base)] = data
+        elif data != base:
+            raise OSError(errno.ESTALE, "another node has changed the file meanwhile")
+        draft.base, draft.version = data, entry.version
+        draft.doubtful.clear()
+
+    def detach(self, handle: Handle) -> None:
+        """Forget a handle. The caller holds the backend's lock."""
+        handle.move_to(None)
+        self.handles.remove(handle)
+        if not self.handles:
+            _exchange(self.latest, None)
+            self.latest = None

@@ -1,0 +1,108 @@
+"""The kernel's inodes. Each stands for one entry, by its ident, whatever becomes of the entry's name.
+
+The kernel has one size and one page cache per inode, which sendfile(2) and mappings use, and it zeroes pages that are
+still in a socket's queue when the size shrinks. So when another node changes a file's size, or rewrites a file that is
+being read here, the inode is *retired*: it stays with those who have it open, and later lookups get a new one for the
+same entry. All of them show the same `st_ino`.
+"""
+
+import errno
+import time
+from typing import Final
+
+from totemd.files.core.entry import ROOT
+from totemd.files.mount.entries import Stat
+from totemd.files.mount.snapshots import Snapshot
+
+TOP: Final = 1
+"""The number of the mount's own directory."""
+
+
+class Inode:
+    """An entry as the kernel knows it."""
+
+    def __init__(self, number: int, entry: Stat) -> None:
+        self.number = number
+        self.ident = entry.ident
+        self.entry = entry
+        """The last known metadata, which an open file keeps after its removal."""
+        self.size = entry.size
+        """The size that the kernel is told, unless the file has a draft."""
+        self.is_resized = False
+        """Whether a change on another node has reached `size`. The kernel may then have either size."""
+        self.frozen_until = 0.0
+        """Until then `size` does not follow other nodes."""
+        self.newest = entry.version
+        """The highest version that was seen."""
+        self.has_changed = False
+        """Whether the kernel may have cached attributes of more than one version."""
+        self.lookups = 0
+        """The kernel's reference count."""
+        self.looked_at = 0.0
+        self.pinned: Snapshot | None = None
+        """The content whose size and mtime the inode shows, while `pins` descriptors have not finished reading it."""
+        self.pins = 0
+
+    def update(self, entry: Stat) -> None:
+        """Note the store's answer."""
+        if entry.version != self.entry.version:
+            self.has_changed = True
+            self.newest = max(self.newest, entry.version)
+        self.entry = entry
+
+
+class Inodes:
+    """The inodes that the kernel references. The caller serializes all methods but `get`."""
+
+    def __init__(self) -> None:
+        top = Inode(TOP, Stat(ROOT, "/", "directory", 0, 0, 0o755, "root", "root", 0, 0))
+        self._by_number = {TOP: top}
+        self._by_ident = {ROOT: top}
+        self._last = TOP
+
+    def __len__(self) -> int:
+        return len(self._by_number)
+
+    def get(self, number: int) -> Inode:
+        """OSError: the kernel has forgotten the number."""
+        found = self._by_number.get(number)
+        if found is None:
+            raise OSError(errno.ESTALE, "no such inode")
+        return found
+
+    def current(self, ident: int) -> Inode | None:
+        """Return the inode that lookups of this entry get."""
+        return self._by_ident.get(ident)
+
+    def found(self, entry: Stat) -> Inode:
+        """Count a lookup that the kernel is about to be told of."""
+        inode = self._by_ident.get(entry.ident)
+        # Idents come again only in a store that was founded anew.
+        if inode is None or inode.entry.kind != entry.kind:
+            self._last += 1
+            inode = self._by_number[self._last] = self._by_ident[entry.ident] = Inode(self._last, entry)
+        inode.update(entry)
+        inode.lookups += 1
+        inode.looked_at = time.monotonic()
+        return inode
+
+    def retire(self, inode: Inode) -> None:
+        """Leave the inode to those who have it open."""
+        if self._by_ident.get(inode.ident) is inode:
+            del self._by_ident[inode.ident]
+
+    def resize(self, inode: Inode, size: int) -> None:
+        """Follow a change of size on another node."""
+        if size != inode.size:
+            inode.size, inode.is_resized = size, True
+            self.retire(inode)
+
+    def forget(self, number: int, lookups: int) -> None:
+        """Drop so many of the kernel's references."""
+        inode = self._by_number.get(number)
+        if inode is None or number == TOP:
+            return
+        inode.lookups -= lookups
+        if inode.lookups <= 0:
+            del self._by_number[number]
+            self.retire(inode)

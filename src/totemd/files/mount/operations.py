@@ -1,0 +1,512 @@
+"""The file system's operations on inodes, as requests to the store.
+
+The kernel looks every name up again for each system call, so a change that was acknowledged on any node is seen by the
+next one. The kernel checks permissions against attributes that may be 10 ms old; the mount and the store check again.
+"""
+
+import errno
+import os
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from itertools import count
+from typing import Final
+
+from totemd.client import files
+from totemd.files.core.entry import MODE_MAX, ROOT, is_safe_link, split
+from totemd.files.core.errors import ERRNOS
+from totemd.files.core.operations import NUMBER_MAX
+from totemd.files.core.rights import READ, SEARCH, WRITE
+from totemd.files.mount.callers import Process, process_of
+from totemd.files.mount.calls import CHANGE_S, StoreCalls
+from totemd.files.mount.entries import Stat
+from totemd.files.mount.files import FMODE_EXEC, Backend, Handle, SharedFile
+from totemd.files.mount.inodes import Inode, Inodes
+from totemd.files.mount.owners import TYPES, Attributes, attributes, group_name, user_name
+from totemd.files.mount.rescue import Rescue
+from totemd.files.mount.snapshots import Snapshot
+from totemd.record import record
+
+LOOKUP_S: Final = 5.0
+"""The longest time between the lookup and the open of one system call."""
+
+PREFETCHED_MAX: Final = 32
+RETRYING_MAX: Final = 1000
+TRIES: Final = 5
+
+RENAME_NOREPLACE: Final = 1
+"""Of renameat2(2)."""
+
+
+@record
+class Space:
+    """The limits of all files together, and what is left of them."""
+
+    bytes_: int
+    free_bytes: int
+    entries: int
+    free_entries: int
+
+
+class Operations:
+    """Thread-safe. `who` returns the user, group and thread whose request is served. A `file` is a handle's number."""
+
+    def __init__(
+        self, calls: StoreCalls, who: Callable[[], tuple[int, int, int]], log: Callable[[str, str], None]
+    ) -> None:
+        self._calls = calls
+        self._who = who
+        self.backend = Backend(calls, Rescue(calls, log))
+        self.inodes = Inodes()
+        self._entries = self.backend.entries
+        self._lock = self.backend.lock
+        self._files: dict[int, SharedFile] = {}
+        """By ident."""
+        self._handles: dict[int, Handle] = {}
+        self._numbers = count(1)
+        self._retrying: dict[int, float] = {}
+        """Threads whose file was replaced or resized between lookup and open, and when. The kernel repeats both only
+        once, so their next lookup fetches the content too."""
+        self._prefetched: dict[int, tuple[Stat, bytes]] = {}
+        """By inode number."""
+
+    def end(self) -> None:
+        """Rescue what is written and not committed, because the mount ends."""
+        for file in list(self._files.values()):
+            file.abandon()
+        self.backend.rescue.report()
+
+    # Lookups and attributes
+
+    def look_up(self, directory: Inode, name: str) -> Inode:
+        """Return the inode of a name, with one more reference of the kernel."""
+        entry = self._entries.stat(directory.ident, _text(name))
+        if not (self._retrying and entry.kind == "file" and self._is_retrying()):
+            return self._found(entry)
+        prefetched = self._entries.content(directory.ident, name)
+        inode = self._found(prefetched[0], frozen_s=LOOKUP_S)
+        with self._lock:
+            self._prefetched.pop(inode.number, None)
+            self._prefetched[inode.number] = prefetched
+            if len(self._prefetched) > PREFETCHED_MAX:
+                del self._prefetched[next(iter(self._prefetched))]
+        return inode
+
+    def _is_retrying(self) -> bool:
+        return time.monotonic() < self._retrying.get(self._who()[2], -LOOKUP_S) + LOOKUP_S
+
+    def _found(self, entry: Stat, frozen_s: float = 0.0) -> Inode:
+        """Return an inode that can show this version: the entry's current one, or a new one."""
+        inode = self.inodes.current(entry.ident)
+        pinned = None if inode is None else inode.pinned
+        if pinned is not None and pinned.entry.version != entry.version and pinned.entry.size == entry.size:
+            with suppress(FileNotFoundError):
+                present, data = self._entries.content(entry.ident)
+                if present.version == entry.version and pinned.equals(data):
+                    # Only the metadata has changed.
+                    pinned.entry = present
+        with self._lock:
+            inode = self.inodes.current(entry.ident)
+            if inode is not None and not self._has_draft(inode):
+                pinned = inode.pinned
+                if inode.size != entry.size or (pinned is not None and pinned.entry.version != entry.version):
+                    self.inodes.retire(inode)
+            inode = self.inodes.found(entry)
+            inode.frozen_until = max(inode.frozen_until, inode.looked_at + frozen_s)
+            return inode
+
+    def _has_draft(self, inode: Inode) -> bool:
+        file = self._files.get(inode.ident)
+        return file is not None and file.draft is not None
+
+    def forget(self, number: int, lookups: int) -> None:
+        """Drop references of the kernel."""
+        with self._lock:
+            self.inodes.forget(number, lookups)
+
+    def getattr(self, inode: Inode) -> Attributes:
+        """Return the present attributes, also of an entry that was removed."""
+        exists = self._update(inode)
+        with self._lock:
+            if inode.pinned is None and time.monotonic() >= inode.frozen_until and not self._has_draft(inode):
+                file = self._files.get(inode.ident)
+                last = None if exists or file is None else file.latest
+                self.inodes.resize(inode, inode.entry.size if last is None else last.entry.size)
+        return self.attributes(inode, exists=exists)
+
+    def _update(self, inode: Inode) -> bool:
+        """Refresh the inode's entry. False: it was removed."""
+        try:
+            entry = self._entries.stat(inode.ident)
+        except FileNotFoundError:
+            return False
+        with self._lock:
+            inode.update(entry)
+        return True
+
+    def attributes(self, inode: Inode, *, exists: bool = True) -> Attributes:
+        """Return the last known attributes, with the size and mtime of the content that a read would return."""
+        entry, file, pinned = inode.entry, self._files.get(inode.ident), inode.pinned
+        draft = None if file is None else file.draft
+        if draft is not None:
+            mtime_ns = draft.written_ns if draft.mtime_ns is None else draft.mtime_ns
+            entry = entry.with_content(entry.version, len(draft.data), mtime_ns, draft.written_ns)
+        elif pinned is not None or inode.size != entry.size:
+            mtime_ns = (entry if pinned is None else pinned.entry).mtime_ns
+            entry = entry.with_content(entry.version, inode.size, mtime_ns, entry.ctime_ns)
+        return attributes(entry, links=int(exists))
+
+    def opendir(self, inode: Inode) -> None:
+        """Check that the caller may read a directory."""
+        self._update(inode)
+        self._process().check(inode.entry, READ)
+
+    def readdir(self, inode: Inode) -> Iterator[tuple[str, int, int]]:
+        """List a directory: names, types as in a mode, and idents."""
+        found = self._entries.listing(inode.ident)
+        yield ".", TYPES["directory"], inode.ident
+        # Any number but 0, which would hide the name.
+        yield "..", TYPES["directory"], ROOT
+        for entry in found:
+            yield entry.path.rpartition("/")[2], TYPES[entry.kind], entry.ident
+
+    def statfs(self) -> Space:
+        """For df(1)."""
+        status = self._calls.ask(files.status())
+        total_bytes, entries = status["limits"]["total_bytes"], status["limits"]["entries"]
+        return Space(total_bytes, max(0, total_bytes - status["bytes"]), entries, max(0, entries - status["entries"]))
+
+    # Open files
+
+    def open(self, inode: Inode, flags: int) -> int:
+        """Open a file, and return the handle's number."""
+        changes = flags & os.O_ACCMODE != os.O_RDONLY or bool(flags & os.O_TRUNC)
+        if changes:
+            self.backend.rescue.prepare()
+            self._calls.confirm_writable()
+        exists = self._update(inode)
+        self._process().check(inode.entry, _wanted(flags))
+        number, handle = self._attach(inode, flags, changes=changes)
+        try:
+            if changes and any(other.executes for other in list(handle.file.handles)):
+                raise OSError(errno.ETXTBSY, "the file is being executed")
+            if not (flags & os.O_TRUNC and exists):
+                self._take_snapshot(handle, flags & os.O_ACCMODE)
+            if flags & os.O_TRUNC:
+                handle.file.empty(handle)
+        except BaseException:
+            self.release(number)
+            raise
+        if self._retrying:
+            self._retrying.pop(self._who()[2], None)
+        return number
+
+    def _attach(self, inode: Inode, flags: int, *, changes: bool) -> tuple[int, Handle]:
+        process = process_of(self._who()[2]) if changes else -1
+        with self._lock:
+            file = self._files.get(inode.ident)
+            if file is None:
+                file = self._files[inode.ident] = SharedFile(self.backend, inode.entry)
+            number, handle = next(self._numbers), Handle(file, inode, flags, process)
+            self._handles[number] = handle
+            file.handles.add(handle)
+        return number, handle
+
+    def _take_snapshot(self, handle: Handle, access: int) -> None:
+        """Give a new handle the version that its lookup has found, or a later one."""
+        inode = handle.inode
+        # Not so for a bind mount of the file, or /proc/self/fd.
+        reads_by_name = access == os.O_RDONLY and time.monotonic() < inode.looked_at + LOOKUP_S
+        snapshot: Snapshot | None = None
+        for left in range(TRIES, -1, -1):
+            with self._lock:
+                if handle.snapshot is not None:
+                    # A commit on this node has moved it meanwhile.
+                    return
+                if reads_by_name and inode.pinned is not None:
+                    self._bind(handle, inode.pinned, access)
+                    return
+                if snapshot is not None and (snapshot.entry.version >= inode.newest or not left):
+                    fits = self._has_draft(inode) or (snapshot.entry.size == inode.size and not inode.is_resized)
+                    if reads_by_name and not fits:
+                        snapshot = self._look_again(inode) or snapshot
+                    self._bind(handle, snapshot, access)
+                    return
+            try:
+                snapshot = handle.file.present()
+            except FileNotFoundError:
+                self._take_removed(handle, access)
+                return
+
+    def _take_removed(self, handle: Handle, access: int) -> None:
+        with self._lock:
+            snapshot = self._look_again(handle.inode) or handle.file.latest
+            if snapshot is None:
+                raise OSError(errno.ESTALE, "the file was removed")
+            self._bind(handle, (handle.inode.pinned if access == os.O_RDONLY else None) or snapshot, access)
+        if handle.file.latest is None and snapshot.data is not None:
+            handle.file.adopt(snapshot.entry, snapshot.data)
+
+    def _look_again(self, inode: Inode) -> Snapshot | None:
+        """Make the kernel repeat lookup and open. The second time, return the content that the lookup has fetched."""
+        if self._is_retrying():
+            prefetched = self._prefetched.get(inode.number)
+            return None if prefetched is None else Snapshot(self.backend.budget, *prefetched)
+        if len(self._retrying) >= RETRYING_MAX:
+            self._retrying.clear()
+        self._retrying[self._who()[2]] = time.monotonic()
+        raise OSError(errno.ESTALE, "the file has changed since its lookup")
+
+    def _bind(self, handle: Handle, snapshot: Snapshot, access: int) -> None:
+        inode = handle.inode
+        handle.move_to(snapshot)
+        inode.has_changed |= snapshot.entry.version != inode.entry.version
+        if inode.pinned is None and not self._has_draft(inode):
+            self.inodes.resize(inode, snapshot.entry.size)
+        if access != os.O_WRONLY:
+            handle.pin()
+
+    def create(self, directory: Inode, name: str, mode: int, flags: int) -> tuple[Inode, int]:
+        """Create and open a file that the kernel's lookup has not found."""
+        self.backend.rescue.prepare()
+        for _ in range(TRIES):
+            try:
+                inode = self._make(directory, name, "file", mode, {"do": "put", "data": b"", "if_version": 0})
+            except FileExistsError:
+                if flags & os.O_EXCL:
+                    raise
+                # Another node was faster.
+                with suppress(FileNotFoundError):
+                    return self._open_existing(directory, name, flags)
+            else:
+                number, handle = self._attach(inode, flags, changes=True)
+                if not inode.entry.size:
+                    snapshot = handle.file.adopt(inode.entry, b"")
+                    with self._lock:
+                        handle.move_to(snapshot)
+                handle.replaces = bool(flags & os.O_TRUNC) and not handle.appends
+                return inode, number
+        raise OSError(errno.EAGAIN, "other nodes create and remove the file all the time")
+
+    def _open_existing(self, directory: Inode, name: str, flags: int) -> tuple[Inode, int]:
+        inode = self.look_up(directory, name)
+        try:
+            if inode.entry.kind != "file":
+                raise OSError(errno.ESTALE, "another node has put something else there")
+            return inode, self.open(inode, flags)
+        except BaseException:
+            self.forget(inode.number, 1)
+            raise
+
+    def read(self, file: int, size: int, offset: int, *, is_paged: bool = False) -> bytes:
+        """Return at most `size` bytes. `is_paged`: for the page cache."""
+        handle = self._handles[file]
+        return handle.file.read(handle, size, offset, is_paged=is_paged)
+
+    def refresh(self, file: int) -> None:
+        """Let a handle read the present version."""
+        handle = self._handles[file]
+        handle.file.refresh(handle)
+
+    def write(self, file: int, data: bytes, offset: int, flags: int) -> None:
+        """Write all of `data`. `flags` are the descriptor's, as they are now."""
+        handle = self._handles[file]
+        handle.file.write(handle, data, None if flags & os.O_APPEND else offset)
+        if flags & os.O_DSYNC:
+            handle.file.sync(handle)
+
+    def truncate(self, inode: Inode, length: int, file: int = 0) -> None:
+        """For ftruncate(2), and without a file for truncate(2)."""
+        if file:
+            handle = self._handles[file]
+            handle.file.truncate(handle, length)
+            return
+        file = self.open(inode, os.O_WRONLY)
+        handle = self._handles[file]
+        try:
+            handle.file.truncate(handle, length)
+            handle.file.sync(handle)
+        finally:
+            handle.file.discard(handle)
+            self.release(file)
+
+    def flush(self, file: int) -> None:
+        """For close(2). Every process that has inherited the descriptor closes it, but only the opener commits."""
+        handle, thread = self._handles[file], self._who()[2]
+        if handle.process >= 0 and (thread == handle.process or process_of(thread) == handle.process):
+            handle.file.flush(handle)
+
+    def fsync(self, file: int) -> None:
+        """For fsync(2)."""
+        handle = self._handles[file]
+        handle.file.sync(handle)
+
+    def release(self, file: int) -> None:
+        """Close a handle whose last descriptor is gone."""
+        handle = self._handles.pop(file)
+        try:
+            handle.file.finish(handle)
+        finally:
+            with self._lock:
+                handle.file.detach(handle)
+                if not handle.file.handles:
+                    del self._files[handle.inode.ident]
+
+    # Names
+
+    def _process(self) -> Process:
+        return Process(*self._who())
+
+    def _change(self, *steps: Mapping[str, object]) -> int:
+        """Change names. The store checks the caller's permissions as it applies the change."""
+        return self._calls.change(*steps, caller=self._process().names())
+
+    def _path(self, directory: Inode, name: str) -> str:
+        """Return the path that a name in this directory has now: replicated changes name new entries by path."""
+        return f"{self._entries.fetch(directory.ident).path.rstrip('/')}/{_text(name)}"
+
+    def _make(self, directory: Inode, name: str, kind: str, mode: int, step: Mapping[str, object]) -> Inode:
+        uid, gid, _ = self._who()
+        owner, group = user_name(uid), group_name(gid)
+        rights = {"mode": _mode(mode), "owner": owner, "group": group}
+        path = self._path(directory, name)
+        while True:
+            try:
+                if kind == "link":
+                    ident = self._change({**step, "path": path}, {"do": "rights", "path": path, **rights}) - 1
+                else:
+                    ident = self._change({**step, "path": path, **rights})
+                break
+            except FileNotFoundError:
+                # The directory may have been renamed while the change was under way.
+                before, path = path, self._path(directory, name)
+                if path == before:
+                    raise
+        try:
+            return self._found(self._entries.stat(ident))
+        except FileNotFoundError:
+            # Another node has removed it already.
+            now_ns = time.time_ns()
+            return self._found(Stat(ident, path, kind, ident, 0, mode & MODE_MAX, owner, group, now_ns, now_ns))
+
+    def mkdir(self, directory: Inode, name: str, mode: int) -> Inode:
+        """Create a directory."""
+        return self._make(directory, name, "directory", mode, {"do": "directory"})
+
+    def symlink(self, directory: Inode, name: str, to: str) -> Inode:
+        """Create a symbolic link."""
+        if not is_safe_link(split(self._path(directory, name)), _text(to)):
+            raise OSError(errno.EPERM, "only relative links that stay inside the shared files are supported")
+        return self._make(directory, name, "link", MODE_MAX, {"do": "link", "to": to})
+
+    def remove(self, directory: Inode, name: str, *, is_directory: bool) -> None:
+        """Remove a file, a link or an empty directory."""
+        entry, deadline = self._entries.stat(directory.ident, name), time.monotonic() + CHANGE_S
+        while True:
+            if (entry.kind == "directory") != is_directory:
+                raise OSError(errno.ENOTDIR if is_directory else errno.EISDIR, "another node has replaced it")
+            try:
+                # The version makes sure that the path still leads to this entry.
+                self._change({"do": "remove", "path": entry.path, "if_version": entry.version})
+                return
+            except OSError as error:
+                if error.errno not in (errno.ENOENT, errno.ESTALE, errno.EACCES) or time.monotonic() > deadline:
+                    raise
+                before, entry = entry, self._entries.fetch(directory.ident, name)
+                if entry == before:
+                    raise
+
+    def rename(self, directory: Inode, name: str, new_directory: Inode, new_name: str, flags: int) -> None:
+        """Move an entry. Drafts in it are committed first, or other nodes would find an empty file at the new name."""
+        if flags & ~RENAME_NOREPLACE:
+            raise OSError(errno.EINVAL, "RENAME_EXCHANGE and RENAME_WHITEOUT are not supported")
+        self._commit_below(directory, name)
+        paths = self._path(directory, name), self._path(new_directory, new_name)
+        while True:
+            try:
+                self._change({"do": "rename", "path": paths[0], "to": paths[1], "replaces": not flags})
+                return
+            except FileNotFoundError:
+                before, paths = paths, (self._path(directory, name), self._path(new_directory, new_name))
+                if paths == before:
+                    raise
+            except OSError as error:
+                if error.errno == ERRNOS["not_supported"]:
+                    # Into or out of /private: on EXDEV, mv and its like copy instead.
+                    raise OSError(errno.EXDEV, error.strerror) from None
+                raise
+
+    def _commit_below(self, directory: Inode, name: str) -> None:
+        drafted = [(ident, file) for ident, file in list(self._files.items()) if file.draft is not None]
+        if not drafted:
+            return
+        moved = self._entries.fetch(directory.ident, name)
+        for ident, file in drafted:
+            with suppress(FileNotFoundError):
+                if ident == moved.ident or (
+                    moved.kind == "directory" and self._entries.fetch(ident).path.startswith(f"{moved.path}/")
+                ):
+                    file.sync()
+
+    # Metadata
+
+    def set_rights(self, inode: Inode, mode: int | None, uid: int | None, gid: int | None) -> None:
+        """Change what is given, as one change."""
+        mode = None if mode is None else _mode(mode)
+        owner, group = None if uid is None else user_name(uid), None if gid is None else group_name(gid)
+        self._update(inode)
+        self._process().check_owner(inode.entry)
+        try:
+            self._calls.change({"do": "rights", "path": inode.ident, "mode": mode, "owner": owner, "group": group})
+        except FileNotFoundError:
+            # A removed entry exists only here.
+            entry = inode.entry
+            mode = entry.mode if mode is None else mode
+            inode.entry = entry.with_rights(mode, owner or entry.owner, group or entry.group)
+
+    def set_mtime(self, inode: Inode, mtime_ns: int) -> None:
+        """Change the modification time."""
+        if not 0 <= mtime_ns <= NUMBER_MAX:
+            raise OSError(errno.EINVAL, "times range from 1970 to 2262")
+        self._update(inode)
+        process, file = self._process(), self._files.get(inode.ident)
+        try:
+            process.check_owner(inode.entry)
+        except PermissionError:
+            # Whoever may write a file may touch it.
+            process.check(inode.entry, WRITE)
+        if file is not None and file.set_mtime(mtime_ns):
+            return
+        try:
+            self._calls.change({"do": "rights", "path": inode.ident, "mtime_ns": mtime_ns})
+        except FileNotFoundError:
+            inode.entry = inode.entry.with_mtime(mtime_ns)
+        for shown in (inode.pinned, None if file is None else file.latest):
+            if shown is not None:
+                shown.entry = shown.entry.with_mtime(mtime_ns)
+
+
+def _mode(mode: int) -> int:
+    """Return the permission bits of a mode. OSError: it has bits that the replicated format cannot keep."""
+    if mode & 0o7000:
+        raise OSError(errno.EPERM, "the setuid, setgid and sticky bits are not supported")
+    return mode & MODE_MAX
+
+
+def _wanted(flags: int) -> int:
+    """Return the permissions that an open with these flags needs."""
+    access = flags & os.O_ACCMODE
+    if access == os.O_RDONLY:
+        wanted = SEARCH if flags & FMODE_EXEC else READ
+    else:
+        wanted = WRITE if access == os.O_WRONLY else READ | WRITE
+    return wanted | (WRITE if flags & os.O_TRUNC else 0)
+
+
+def _text(name: str) -> str:
+    """Refuse a name that is not UTF-8."""
+    try:
+        name.encode()
+    except UnicodeEncodeError:
+        raise OSError(errno.EILSEQ, "names must be UTF-8") from None
+    return name

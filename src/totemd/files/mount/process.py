@@ -1,0 +1,166 @@
+"""The mount as processes: one that only mounts, waits and unmounts, as root, and one that answers the kernel, as the
+user who keeps the store.
+
+The second gets /dev/fuse as an open descriptor and needs no right at all. When it ends, however it does, the kernel
+answers everybody who waits for the mount with an error, and the first one takes the mount away. If that was killed,
+too, the next one does it.
+"""
+
+import ctypes
+import errno
+import os
+import signal
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from totemd.errors import MachineError, OperatorError
+from totemd.files.mount.calls import StoreCalls
+from totemd.files.mount.mountpoint import COVER, FILES, Log, locked, mounted_source, system_call, unmount
+from totemd.files.mount.operations import Operations
+from totemd.files.mount.requests import Requests
+from totemd.files.mount.threads import Threads, who
+from totemd.host.core_files import keep_memory_secret
+
+STOP_S: Final = 5
+"""How long requests that are under way may take at the end."""
+
+_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGCHLD)
+
+# Of mount(2) and prctl(2).
+_MS_NOSUID, _MS_NODEV, _MS_NOATIME = 2, 4, 1024
+_PR_SET_PDEATHSIG: Final = 1
+_PR_SET_NO_NEW_PRIVS: Final = 38
+
+
+def run(directory: Path, socket: str, log: Log, ready: Callable[[], None]) -> None:
+    """Have the files there until SIGTERM comes or somebody unmounts them; `ready` is called when they are. MachineError
+    and OperatorError: it cannot be, or the second process has ended without being told to."""
+    uid, gid = _keeper(socket)
+    with locked(directory):
+        _prepare(directory, log)
+        signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
+        device = _open_device()
+        _mount(directory, device)
+    server = 0
+    try:
+        told, telling = os.pipe()
+        server = os.fork()
+        if not server:
+            os.close(told)
+            _be_server(device, socket, uid, gid, telling, log)
+        os.close(device)
+        os.close(telling)
+        if not os.read(told, 1):
+            raise MachineError(f"nobody answers for {directory}: see above")
+        log("notice", f"the cluster's files are mounted at {directory}")
+        ready()
+        while signal.sigwait(_SIGNALS) == signal.SIGCHLD:
+            ended, status = os.waitpid(server, os.WNOHANG)
+            if ended:
+                server = 0
+                if status:
+                    text = f"the process behind {directory} has ended with {os.waitstatus_to_exitcode(status)}"
+                    raise MachineError(text)
+                log("notice", f"somebody has unmounted {directory}")
+                break
+    finally:
+        # After an unmount by hand the topmost mount may be the guard.
+        if mounted_source(directory) == FILES:
+            unmount(directory)
+        if server:
+            _end(server)
+
+
+def _keeper(socket: str) -> tuple[int, int]:
+    """Who keeps the store."""
+    if os.geteuid() != 0:
+        raise OperatorError("only root can mount the files; totemctl files works without that")
+    try:
+        found = os.stat(socket)
+    except OSError as error:
+        raise MachineError(
+            f"no store at {socket}: {error.strerror}. Start it first: systemctl start totemd-files"
+        ) from None
+    return found.st_uid, found.st_gid
+
+
+def _prepare(directory: Path, log: Log) -> None:
+    """Have a directory there, and no mount of an earlier life."""
+    taken = OperatorError(f"something is mounted at {directory} already: umount {directory}, or name another place")
+    try:
+        while True:
+            try:
+                os.stat(directory)
+                break
+            except FileNotFoundError:
+                directory.mkdir(parents=True)
+            except OSError as error:
+                if error.errno == errno.ECONNREFUSED:
+                    # One of these mounts, whose store is away.
+                    raise taken from None
+                if error.errno != errno.ENOTCONN:
+                    raise
+                unmount(directory)
+                log("notice", f"{directory} was mounted by a process that is gone: cleaned up")
+        if directory.is_mount() and mounted_source(directory) != COVER:
+            raise taken
+        hidden = sorted(os.listdir(directory))
+    except OSError as error:
+        raise MachineError(f"cannot mount at {directory}: {error.strerror}") from error
+    if hidden:
+        log("warning", f"the mount hides what lies in {directory} on this machine alone: {', '.join(hidden[:10])}")
+
+
+def _open_device() -> int:
+    try:
+        return os.open("/dev/fuse", os.O_RDWR | os.O_CLOEXEC)
+    except OSError as error:
+        raise MachineError(
+            f"cannot open /dev/fuse: {error.strerror}; modprobe fuse, or let this container use it"
+        ) from error
+
+
+def _mount(directory: Path, device: int) -> None:
+    options = f"fd={device},rootmode=40755,user_id=0,group_id=0,default_permissions,allow_other"
+    flags = ctypes.c_ulong(_MS_NOSUID | _MS_NODEV | _MS_NOATIME)
+    try:
+        system_call("mount", FILES.encode(), os.fsencode(directory), b"fuse.totemd-files", flags, options.encode())
+    except OSError as error:
+        raise MachineError(f"cannot mount at {directory}: {error.strerror}") from error
+
+
+def _be_server(device: int, socket: str, uid: int, gid: int, telling: int, log: Log) -> None:
+    """The second process; this does not return."""
+    status = 1
+    try:
+        # The terminal's Ctrl-C is for the first one.
+        os.setpgid(0, 0)
+        if uid:
+            os.setgroups([])
+            os.setgid(gid)
+            os.setuid(uid)
+        system_call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
+        system_call("prctl", _PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0)
+        keep_memory_secret()
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, _SIGNALS)
+
+        def began() -> None:
+            os.write(telling, b"1")
+
+        Threads(device, Requests(Operations(StoreCalls(socket), who, log), began), log).run()
+        status = 0
+    except BaseException:
+        import traceback
+
+        traceback.print_exc()
+    finally:
+        os._exit(status)
+
+
+def _end(server: int) -> None:
+    """Have the second process end."""
+    os.kill(server, signal.SIGTERM)
+    if signal.sigtimedwait({signal.SIGCHLD}, STOP_S) is None:
+        os.kill(server, signal.SIGKILL)
+    os.waitpid(server, 0)

@@ -1,0 +1,278 @@
+"""Decodes the kernel's requests, calls `Operations`, and encodes the answers."""
+
+import errno
+import fcntl
+import os
+import stat
+import time
+from collections.abc import Callable
+from itertools import count
+from typing import Final
+
+from totemd.files.mount import wire
+from totemd.files.mount.inodes import Inode
+from totemd.files.mount.operations import Operations
+
+VALID_NS: Final = 10_000_000
+"""How long the kernel caches attributes: enough for the permission checks of one system call."""
+
+NAME_BYTES: Final = 255
+PAGE_BYTES: Final = 4096
+
+LISTED_MAX: Final = 1_000_000
+"""Entries of all open directories together; beyond that the oldest are listed anew when they are read on."""
+
+WANTED: Final = (
+    wire.POSIX_LOCKS
+    | wire.FLOCK_LOCKS
+    | wire.ATOMIC_O_TRUNC
+    | wire.BIG_WRITES
+    | wire.AUTO_INVAL_DATA
+    | wire.PARALLEL_DIROPS
+    | wire.HANDLE_KILLPRIV
+)
+"""Locks have to come here to be refused, or the kernel would grant them. No file has a set-user-ID bit to lose."""
+
+_BODY: Final = wire.REQUEST.size
+
+
+class Requests:
+    """For several threads at once. `began` is called when the kernel has greeted."""
+
+    def __init__(self, operations: Operations, began: Callable[[], None]) -> None:
+        self.notify: Callable[[bytes], None] = lambda message: None
+        """Sends the kernel a message that it has not asked for."""
+        self._operations = operations
+        self._began = began
+        self._numbers = count(1)
+        self._listings: dict[int, list[bytes]] = {}
+        """The entries of each open directory, as of its last read from the start."""
+        self._answers: dict[int, Callable[[Inode, bytes], bytes]] = {
+            wire.LOOKUP: self._look_up,
+            wire.GETATTR: self._getattr,
+            wire.SETATTR: self._setattr,
+            wire.READLINK: self._readlink,
+            wire.STATFS: self._statfs,
+            wire.OPEN: self._open,
+            wire.CREATE: self._create,
+            wire.MKNOD: self._mknod,
+            wire.READ: self._read,
+            wire.WRITE: self._write,
+            wire.FLUSH: self._flush,
+            wire.FSYNC: self._fsync,
+            wire.RELEASE: self._release,
+            wire.OPENDIR: self._opendir,
+            wire.READDIR: self._readdir,
+            wire.RELEASEDIR: self._releasedir,
+            wire.MKDIR: self._mkdir,
+            wire.SYMLINK: self._symlink,
+            wire.UNLINK: self._unlink,
+            wire.RMDIR: self._rmdir,
+            wire.RENAME: self._rename,
+            wire.RENAME2: self._rename_with_flags,
+            wire.LINK: _link,
+            wire.GETLK: _test_lock,
+            wire.SETLK: self._lock,
+            wire.SETLKW: self._lock,
+        }
+
+    def answer(self, kind: int, inode: int, request: bytes) -> bytes | None:
+        """What the kernel is told; None: it wants nothing. OSError: what its program is."""
+        answer = self._answers.get(kind)
+        if answer is not None:
+            return answer(self._operations.inodes.get(inode), request)
+        if kind == wire.INIT:
+            return self._greet(request)
+        if kind == wire.FORGET:
+            self._operations.forget(inode, wire.FORGET_IN.unpack_from(request, _BODY)[0])
+        elif kind == wire.BATCH_FORGET:
+            for number, lookups in wire.FORGET_ONE.iter_unpack(request[_BODY + wire.BATCH_FORGET_IN.size :]):
+                self._operations.forget(number, lookups)
+        elif kind != wire.INTERRUPT:
+            # The kernel does without it then. An interrupt changes nothing: every wait here has an end.
+            raise OSError(errno.ENOSYS, f"request {kind}")
+        return None
+
+    def end(self) -> None:
+        """Call when the mount ends."""
+        self._operations.end()
+
+    def _greet(self, request: bytes) -> bytes:
+        major, minor, ahead_bytes, offered = wire.INIT_IN.unpack_from(request, _BODY)
+        if major < wire.OLDEST[0] or (major == wire.OLDEST[0] and minor < wire.OLDEST[1]):
+            raise OSError(errno.EPROTO, "the kernel is too old")
+        self._began()
+        return wire.INIT_OUT.pack(*wire.VERSION, ahead_bytes, offered & WANTED, wire.WRITE_BYTES, 1)
+
+    # Names
+
+    def _entry(self, inode: Inode) -> bytes:
+        return wire.encode_entry(inode.number, self._operations.attributes(inode), VALID_NS)
+
+    def _look_up(self, above: Inode, request: bytes) -> bytes:
+        return self._entry(self._operations.look_up(above, wire.names_in(request, _BODY)[0]))
+
+    def _mkdir(self, above: Inode, request: bytes) -> bytes:
+        name = wire.names_in(request, _BODY + wire.MKDIR_IN.size)[0]
+        return self._entry(self._operations.mkdir(above, name, wire.MKDIR_IN.unpack_from(request, _BODY)[0]))
+
+    def _symlink(self, above: Inode, request: bytes) -> bytes:
+        name, to = wire.names_in(request, _BODY)
+        return self._entry(self._operations.symlink(above, name, to))
+
+    def _mknod(self, above: Inode, request: bytes) -> bytes:
+        (mode,) = wire.MKNOD_IN.unpack_from(request, _BODY)
+        if not stat.S_ISREG(mode):
+            raise OSError(errno.EPERM, "there are files, directories and links")
+        name = wire.names_in(request, _BODY + wire.MKNOD_IN.size)[0]
+        inode, file = self._operations.create(above, name, mode, os.O_WRONLY | os.O_EXCL)
+        self._operations.release(file)
+        return self._entry(inode)
+
+    def _unlink(self, above: Inode, request: bytes) -> bytes:
+        self._operations.remove(above, wire.names_in(request, _BODY)[0], is_directory=False)
+        return b""
+
+    def _rmdir(self, above: Inode, request: bytes) -> bytes:
+        self._operations.remove(above, wire.names_in(request, _BODY)[0], is_directory=True)
+        return b""
+
+    def _rename(self, above: Inode, request: bytes) -> bytes:
+        (new_above,) = wire.RENAME_IN.unpack_from(request, _BODY)
+        return self._move(above, new_above, wire.names_in(request, _BODY + wire.RENAME_IN.size), 0)
+
+    def _rename_with_flags(self, above: Inode, request: bytes) -> bytes:
+        new_above, flags = wire.RENAME2_IN.unpack_from(request, _BODY)
+        return self._move(above, new_above, wire.names_in(request, _BODY + wire.RENAME2_IN.size), flags)
+
+    def _move(self, above: Inode, to: int, names: list[str], flags: int) -> bytes:
+        self._operations.rename(above, names[0], self._operations.inodes.get(to), names[1], flags)
+        return b""
+
+    # Attributes
+
+    def _getattr(self, inode: Inode, request: bytes) -> bytes:
+        return wire.encode_attributes(self._operations.getattr(inode), VALID_NS)
+
+    def _setattr(self, inode: Inode, request: bytes) -> bytes:
+        sets, file, size, seconds, ns, mode, uid, gid = wire.SETATTR_IN.unpack_from(request, _BODY)
+        operations = self._operations
+        if sets & (wire.SETS_MODE | wire.SETS_UID | wire.SETS_GID):
+            operations.set_rights(
+                inode,
+                mode if sets & wire.SETS_MODE else None,
+                uid if sets & wire.SETS_UID else None,
+                gid if sets & wire.SETS_GID else None,
+            )
+        if sets & wire.SETS_SIZE:
+            operations.truncate(inode, size, file if sets & wire.SETS_BY_FILE else 0)
+        elif sets & wire.SETS_MTIME:
+            operations.set_mtime(inode, time.time_ns() if sets & wire.SETS_MTIME_NOW else seconds * 10**9 + ns)
+        return self._getattr(inode, request)
+
+    def _readlink(self, inode: Inode, request: bytes) -> bytes:
+        return inode.entry.to.encode()
+
+    def _statfs(self, inode: Inode, request: bytes) -> bytes:
+        space = self._operations.statfs()
+        blocks, free = space.bytes_ // PAGE_BYTES, space.free_bytes // PAGE_BYTES
+        entries = space.entries, space.free_entries
+        return wire.STATFS_OUT.pack(blocks, free, free, *entries, PAGE_BYTES, NAME_BYTES, PAGE_BYTES)
+
+    # Open files
+
+    def _open(self, inode: Inode, request: bytes) -> bytes:
+        (flags,) = wire.OPEN_IN.unpack_from(request, _BODY)
+        file = self._operations.open(inode, flags)
+        if inode.has_changed and not flags & os.O_TRUNC:
+            # The fstat(2) that follows must describe the version that was opened, not the one that was looked up.
+            self.notify(wire.encode_invalidation(inode.number))
+        return wire.OPEN_OUT.pack(file, wire.DIRECT_IO)
+
+    def _create(self, above: Inode, request: bytes) -> bytes:
+        flags, mode = wire.CREATE_IN.unpack_from(request, _BODY)
+        name = wire.names_in(request, _BODY + wire.CREATE_IN.size)[0]
+        inode, file = self._operations.create(above, name, mode, flags)
+        return self._entry(inode) + wire.OPEN_OUT.pack(file, wire.DIRECT_IO)
+
+    def _read(self, inode: Inode, request: bytes) -> bytes:
+        file, offset, size, how, _ = wire.TRANSFER_IN.unpack_from(request, _BODY)
+        return self._operations.read(file, size, offset, is_paged=not how & wire.READS_FOR_OWNER)
+
+    def _write(self, inode: Inode, request: bytes) -> bytes:
+        file, offset, size, _, flags = wire.TRANSFER_IN.unpack_from(request, _BODY)
+        self._operations.write(file, request[_BODY + wire.TRANSFER_IN.size :], offset, flags)
+        return wire.WRITE_OUT.pack(size)
+
+    def _flush(self, inode: Inode, request: bytes) -> bytes:
+        self._operations.flush(_file(request))
+        return b""
+
+    def _fsync(self, inode: Inode, request: bytes) -> bytes:
+        self._operations.fsync(_file(request))
+        return b""
+
+    def _release(self, inode: Inode, request: bytes) -> bytes:
+        self._operations.release(_file(request))
+        return b""
+
+    def _lock(self, inode: Inode, request: bytes) -> bytes:
+        if _lock_kind(request) == fcntl.F_RDLCK:
+            # As on NFS, whoever takes a lock reads the present content.
+            self._operations.refresh(_file(request))
+            self.notify(wire.encode_invalidation(inode.number))
+        return b""
+
+    # Open directories
+
+    def _opendir(self, inode: Inode, request: bytes) -> bytes:
+        self._operations.opendir(inode)
+        return wire.OPEN_OUT.pack(next(self._numbers), 0)
+
+    def _readdir(self, inode: Inode, request: bytes) -> bytes:
+        number, place, size, _, _ = wire.TRANSFER_IN.unpack_from(request, _BODY)
+        listing = self._listings.get(number)
+        if listing is None or not place:
+            found = enumerate(self._operations.readdir(inode), 1)
+            listing = [wire.encode_listed(name, kind, ident, following) for following, (name, kind, ident) in found]
+            self._keep(number, listing)
+        end = place
+        while end < len(listing) and len(listing[end]) <= size:
+            size -= len(listing[end])
+            end += 1
+        return b"".join(listing[place:end])
+
+    def _keep(self, number: int, listing: list[bytes]) -> None:
+        room = LISTED_MAX - len(listing)
+        for other, theirs in reversed(list(self._listings.items())):
+            room -= len(theirs)
+            if room < 0:
+                self._listings.pop(other, None)
+        self._listings[number] = listing
+
+    def _releasedir(self, inode: Inode, request: bytes) -> bytes:
+        self._listings.pop(_file(request), None)
+        return b""
+
+
+def _file(request: bytes) -> int:
+    number: int = wire.FILE_IN.unpack_from(request, _BODY)[0]
+    return number
+
+
+def _link(inode: Inode, request: bytes) -> bytes:
+    raise OSError(errno.EPERM, "each file has one name")
+
+
+def _test_lock(inode: Inode, request: bytes) -> bytes:
+    _lock_kind(request)
+    return wire.LOCK_OUT.pack(fcntl.F_UNLCK)
+
+
+def _lock_kind(request: bytes) -> int:
+    """Refuse exclusive locks: one that holds on this node alone is worse than none, and a lease can end while its
+    holder goes on. Since no node grants those, a shared lock holds cluster-wide without any bookkeeping."""
+    kind: int = wire.LOCK_IN.unpack_from(request, _BODY)[0]
+    if kind == fcntl.F_WRLCK:
+        raise OSError(errno.ENOLCK, "an exclusive lock would not hold on other nodes")
+    return kind

@@ -1,0 +1,130 @@
+"""Saves content on the local disk when its commit at close fails, since shells and many programs ignore that error."""
+
+import os
+import time
+from collections.abc import Callable
+from itertools import count
+from pathlib import Path
+from threading import Lock, Thread
+from typing import Final
+
+from totemd.client.records import as_map
+from totemd.client.requests import Request
+from totemd.errors import printable
+from totemd.files.core.entry import PRIVATE
+from totemd.files.mount.calls import StoreCalls
+
+BYTES_MAX: Final = 128 * 1024 * 1024
+FILES_MAX: Final = 1000
+"""Beyond either limit the oldest rescued files are deleted."""
+
+REPORT_S: Final = 10.0
+"""At most one report in this time goes to the history; it is also the retry interval."""
+
+REPORT_TRIES: Final = 8640
+
+_SHOWN_MAX: Final = 250
+"""Characters of a path or a reason in a report."""
+
+_numbers: Final = count(1)
+
+
+class Rescue:
+    """Thread-safe. The mount writes the files itself, because the store may be what is missing."""
+
+    def __init__(self, calls: StoreCalls, log: Callable[[str, str], None]) -> None:
+        self._calls = calls
+        self._log = log
+        self._directory: Path | None = None
+        self._lock = Lock()
+        self._sending = Lock()
+        """Held during a report, so that a mount that stops waits for one that is under way."""
+        self._first = ""
+        self._unreported = 0
+        """The first of the reports that wait, and their number."""
+        self._is_reporting = False
+
+    def prepare(self) -> None:
+        """Ask the store for the directory, before anything is written."""
+        if self._directory is None:
+            self._directory = Path(self._calls.ask(Request("files_rescue_directory", {}, as_map))["directory"])
+
+    def save(self, path: str, data: bytes, reason: str) -> None:
+        """Save the content that was meant for `path`, and say where: in the log, the history and an alert."""
+        # More users can read the history than /private.
+        is_private = path.startswith(f"/{PRIVATE}/")
+        with self._lock:
+            try:
+                place = self._write(PRIVATE if is_private else path.rpartition("/")[2], data)
+                fate = f"its content is saved in {printable(str(place))}"
+            except OSError as error:
+                fate = f"its content is lost: cannot write to {self._directory}: {error.strerror}"
+            self._log("error", f"cannot commit {printable(path)} ({printable(reason)}); {fate}")
+            if not self._unreported:
+                what = f"{printable(path)[-_SHOWN_MAX:]} ({printable(reason)[:_SHOWN_MAX]})"
+                self._first = f"could not commit {f'a file in /{PRIVATE}' if is_private else what}; {fate}"
+            self._unreported += 1
+            if not self._is_reporting:
+                self._is_reporting = True
+                Thread(target=self._keep_reporting, daemon=True).start()
+
+    def _write(self, name: str, data: bytes) -> Path:
+        directory = self._directory
+        assert directory is not None
+        directory.mkdir(mode=0o700, exist_ok=True)
+        for removed in _prune(directory, len(data)):
+            self._log("warning", f"removed the rescued file {printable(str(removed))} to make room")
+        stamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+        place = directory / f"{stamp}-{os.getpid()}-{next(_numbers):06}-{name[-50:]}"
+        with open(os.open(place, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+            file.write(data)
+            file.flush()
+            os.fsync(file.fileno())
+        for above in (directory, directory.parent):
+            descriptor = os.open(above, os.O_RDONLY)
+            try:
+                os.fsync(descriptor)
+            finally:
+                os.close(descriptor)
+        return place
+
+    def _keep_reporting(self) -> None:
+        for _ in range(REPORT_TRIES):
+            self.report()
+            time.sleep(REPORT_S)
+            with self._lock:
+                if not self._unreported:
+                    self._is_reporting = False
+                    return
+        self._is_reporting = False
+
+    def report(self) -> None:
+        """Send what waits to the history. It goes on waiting if the store or the daemon is away."""
+        with self._sending:
+            self._send()
+
+    def _send(self) -> None:
+        with self._lock:
+            first, number = self._first, self._unreported
+            self._unreported = 0
+        if not number:
+            return
+        more = f"; {number - 1} more failed, see the log of totemd-files-mount" if number > 1 else ""
+        try:
+            self._calls.ask(Request("files_rescued", {"text": first + more}, as_map))
+        except OSError:
+            with self._lock:
+                self._first = first
+                self._unreported += number
+
+
+def _prune(directory: Path, new_bytes: int) -> list[Path]:
+    """Make room for one more file, and return the removed ones. Names sort by age."""
+    total_bytes, removed = new_bytes, []
+    for number, place in enumerate(sorted(directory.iterdir(), reverse=True), 2):
+        if place.is_file():
+            total_bytes += place.stat().st_size
+            if number > FILES_MAX or total_bytes > BYTES_MAX:
+                place.unlink()
+                removed.append(place)
+    return removed

@@ -1,0 +1,86 @@
+"""Committed versions of open files, and the bound on the memory that the mount spends on file contents."""
+
+from hashlib import blake2b
+from threading import Lock
+from typing import Final
+
+from totemd.files.mount.entries import Stat
+from totemd.record import record
+
+HELD_BYTES_MAX: Final = 256 * 1024 * 1024
+"""For all open files together."""
+
+
+@record
+class Mark:
+    """The fingerprint of a content that is not kept itself."""
+
+    size: int
+    digest: bytes
+
+    def begins(self, data: bytes) -> bool:
+        """Tell whether `data` begins with that content."""
+        return len(data) >= self.size and mark_of(data[: self.size]) == self
+
+
+def mark_of(data: bytes) -> Mark:
+    """Return the fingerprint of a content."""
+    return Mark(len(data), blake2b(data, digest_size=16).digest())
+
+
+class Budget:
+    """Memory for contents. Half of it is reserved for writers, so that readers cannot starve them."""
+
+    def __init__(self, most_bytes: int = HELD_BYTES_MAX) -> None:
+        self.free_bytes = most_bytes
+        self._for_writers = most_bytes // 2
+        self._lock = Lock()
+
+    def take(self, more_bytes: int, *, writes: bool) -> bool:
+        """Take bytes, or return them if negative. False: there are not so many."""
+        with self._lock:
+            if more_bytes > max(0, self.free_bytes - (0 if writes else self._for_writers)):
+                return False
+            self.free_bytes -= more_bytes
+            return True
+
+
+class Snapshot:
+    """One version of a file, shared by the descriptors that read it. The caller serializes `retain` and `release`."""
+
+    def __init__(self, budget: Budget, entry: Stat, data: bytes) -> None:
+        self.entry = entry
+        """The newest version that is known to have this content."""
+        self._budget = budget
+        self._users = 0
+        self._is_counted = False
+        self.data: bytes | None = data
+        """None: over budget. Each read then fetches the content again and checks it against the mark."""
+        self._mark: Mark | None = None
+
+    def retain(self) -> None:
+        """Count a user."""
+        self._users += 1
+        data = self.data
+        if data is not None and not self._is_counted:
+            self._is_counted = self._budget.take(len(data), writes=False)
+            if not self._is_counted:
+                self._mark, self.data = mark_of(data), None
+
+    def release(self) -> None:
+        """Count a user less."""
+        self._users -= 1
+        if not self._users and self._is_counted:
+            self._is_counted = False
+            self._budget.take(-len(self.data or b""), writes=False)
+
+    def begins(self, data: bytes) -> bool:
+        """Tell whether `data` begins with this content."""
+        own = self.data
+        if own is not None:
+            return data.startswith(own)
+        return self._mark is not None and self._mark.begins(data)
+
+    def equals(self, data: bytes) -> bool:
+        """Tell whether `data` is this content."""
+        return len(data) == self.entry.size and self.begins(data)

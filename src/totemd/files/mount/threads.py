@@ -1,0 +1,114 @@
+"""The threads that take the kernel's requests: always one more than there are requests, up to THREADS_MAX."""
+
+import errno
+import os
+import signal
+import threading
+import time
+import traceback
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from totemd.files.mount.calls import CHANGES_MAX
+from totemd.files.mount.requests import Requests
+from totemd.files.mount.wire import ANSWER, REQUEST, REQUEST_BYTES
+
+THREADS_MAX: Final = CHANGES_MAX + 100
+"""Each serves one request at a time, and waits with it. There is always one for who only reads."""
+
+IDLE_THREADS_MAX: Final = 16
+
+POLL_S: Final = 0.01
+
+_served: Final = threading.local()
+
+
+def who() -> tuple[int, int, int]:
+    """User, group and process whose request this thread serves."""
+    found: tuple[int, int, int] = _served.who
+    return found
+
+
+class Threads:
+    """On a descriptor of /dev/fuse that is mounted already."""
+
+    def __init__(self, device: int, requests: Requests, log: Callable[[str, str], None]) -> None:
+        self._device = device
+        self._requests = requests
+        self._log = log
+        self._lock = threading.Lock()
+        self._threads = self._idle = 0
+        self._ended = threading.Event()
+        requests.notify = self._notify
+
+    def run(self) -> None:
+        """Until somebody unmounts it, or SIGTERM or SIGINT comes."""
+        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+            signal.signal(number, lambda *_: self._ended.set())
+        with self._lock:
+            self._begin_thread()
+        self._ended.wait()
+        # Before the wait, which a commit that hangs can prolong until this process is killed.
+        self._requests.end()
+        # What is under way is answered yet; whoever has started this process is not patient for ever.
+        while self._idle < self._threads:
+            time.sleep(POLL_S)
+
+    def _notify(self, message: bytes) -> None:
+        # ENOENT: the kernel has dropped the inode already.
+        with suppress(FileNotFoundError):
+            os.write(self._device, message)
+
+    def _begin_thread(self) -> None:
+        try:
+            threading.Thread(target=self._work, daemon=True).start()
+        except RuntimeError:
+            if not self._threads:
+                raise
+            # This process may have no more: requests wait for those that there are.
+            return
+        self._threads += 1
+        self._idle += 1
+
+    def _work(self) -> None:
+        buffer = memoryview(bytearray(REQUEST_BYTES))
+        while not self._ended.is_set():
+            try:
+                size = os.readv(self._device, [buffer])
+            except OSError as error:
+                # ENOENT: the request was withdrawn. ENODEV: somebody has unmounted it.
+                if error.errno != errno.ENOENT:
+                    self._ended.set()
+                continue
+            with self._lock:
+                self._idle -= 1
+                if not self._idle and self._threads < THREADS_MAX:
+                    self._begin_thread()
+            self._serve(bytes(buffer[:size]))
+            with self._lock:
+                if self._idle == IDLE_THREADS_MAX:
+                    self._threads -= 1
+                    return
+                self._idle += 1
+
+    def _serve(self, request: bytes) -> None:
+        kind, number, inode, uid, gid, pid = REQUEST.unpack_from(request)
+        _served.who = uid, gid, pid
+        refusal = 0
+        try:
+            answer = self._requests.answer(kind, inode, request)
+        except OSError as error:
+            answer, refusal = b"", error.errno or errno.EIO
+        except Exception:
+            # Without an answer its program would wait for ever.
+            self._log("error", f"a request of the kernel has met a fault in totemd: {traceback.format_exc()}")
+            answer, refusal = b"", errno.EIO
+        if answer is None:
+            return
+        try:
+            os.write(self._device, ANSWER.pack(ANSWER.size + len(answer), -refusal, number) + answer)
+        except OSError as error:
+            # Else the mount is gone, as the next one who reads will find.
+            if error.errno not in (errno.ENOENT, errno.ENODEV):
+                self._log("error", f"the kernel refuses the answer to a request of kind {kind}: {error.strerror}")

@@ -1,0 +1,141 @@
+"""What programs may write in their requests, and what is made of it. Whatever passes here all copies understand."""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from totemd.files.core.operations import GROUPS_MAX, NUMBER_MAX, STEPS_MAX, TEXT_MAX
+from totemd.files.core.rights import Caller
+from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights, Step
+from totemd.files.core.tree import Rights
+from totemd.ipc.native.arguments import (
+    BOOLEAN,
+    BYTES,
+    Argument,
+    Arguments,
+    BadRequest,
+    Kind,
+    check_arguments,
+    integer,
+    shown,
+    suggestion,
+)
+
+TIMEOUT_S: Final = 10.0
+"""How long a change may take if its caller does not say."""
+
+TIMEOUT_MAX_S: Final = 3600.0
+WAIT_MAX_S: Final = 1e9
+"""For a lock: as good as for ever."""
+
+NAME_MAX: Final = 64
+"""Characters of a user's or a group's name."""
+
+
+def _text(value: object) -> str:
+    if type(value) is not str or len(value) > TEXT_MAX or "\0" in value:
+        raise ValueError
+    return value
+
+
+def _name(value: object) -> str:
+    if type(value) is not str or not 0 < len(value) <= NAME_MAX or "\0" in value:
+        raise ValueError
+    return value
+
+
+def _target(value: object) -> str | int:
+    return NUMBER.convert(value) if type(value) is int else _text(value)
+
+
+def _names(value: object) -> Caller:
+    if type(value) is not list or not 2 <= len(value) <= GROUPS_MAX + 1:
+        raise ValueError
+    user, *groups = map(_name, value)
+    return Caller(user, tuple(groups))
+
+
+def _seconds(most: float) -> Kind:
+    def convert(value: object) -> float:
+        if (type(value) is not int and type(value) is not float) or not 0 <= value <= most:
+            raise ValueError
+        return float(value)
+
+    return Kind(f"seconds from 0 to {most:g}", convert)
+
+
+def _list(value: object) -> list[object]:
+    if type(value) is not list or not 0 < len(value) <= STEPS_MAX:
+        raise ValueError
+    return value
+
+
+NUMBER: Final = integer(0, NUMBER_MAX)
+TEXT: Final = Kind(f"a string of at most {TEXT_MAX} characters", _text)
+NAME: Final = Kind(f"a name of 1 to {NAME_MAX} characters", _name)
+TARGET: Final = Kind("a path, or an entry's ident", _target)
+TIMEOUT: Final = Argument("timeout_s", _seconds(TIMEOUT_MAX_S), required=False, default=TIMEOUT_S)
+WAIT: Final = Argument("wait_s", _seconds(WAIT_MAX_S), required=False, default=0.0)
+CALLER: Final = Argument("caller", Kind("a list of a user's name and those of their groups", _names), required=False)
+STEPS: Final = Argument("steps", Kind(f"a list of 1 to {STEPS_MAX} steps", _list))
+
+_RIGHTS: Final = (
+    # Bits beyond 0777 are accepted, as programs give them that copy files, and not kept.
+    Argument("mode", integer(0, 0o7777), required=False),
+    Argument("owner", NAME, required=False),
+    Argument("group", NAME, required=False),
+)
+_AT: Final = Argument("path", TARGET)
+_NEW: Final = Argument("path", TEXT)
+_TO: Final = Argument("to", TEXT)
+_IF_VERSION: Final = Argument("if_version", NUMBER, required=False)
+
+
+def _optional(name: str, default: bool) -> Argument:
+    return Argument(name, BOOLEAN, required=False, default=default)
+
+
+STEP_ARGUMENTS: Final[Mapping[str, tuple[Argument, ...]]] = {
+    "put": (_AT, Argument("data", BYTES), _IF_VERSION, *_RIGHTS),
+    "directory": (_NEW, _optional("may_exist", False), *_RIGHTS),
+    "link": (_NEW, _TO),
+    "remove": (_AT, _optional("whole", False), _IF_VERSION),
+    "rename": (_AT, _TO, _optional("replaces", True)),
+    "rights": (_AT, *_RIGHTS, Argument("mtime_ns", NUMBER, required=False)),
+}
+"""By the word that a step has as `do`."""
+
+
+def step_from(given: object, number: int) -> Step:
+    """The step that a program means by a map; `number` is its place among others, for people. BadRequest."""
+    if not isinstance(given, dict):
+        raise BadRequest(f"step {number} is {shown(given)}; it must be a map")
+    named = dict(given)
+    what = named.pop("do", None)
+    specification = STEP_ARGUMENTS.get(what) if type(what) is str else None
+    if specification is None:
+        words = ", ".join(STEP_ARGUMENTS)
+        raise BadRequest(
+            f'step {number}: "do" is {shown(what)}{suggestion(what, STEP_ARGUMENTS)}; it must be one of {words}'
+        )
+    return _made(what, check_arguments(f"step {number} ({what})", specification, named))
+
+
+def _made(what: str, given: Arguments) -> Step:
+    match what:
+        case "put":
+            return Put(given["path"], given["data"], given["if_version"], _rights(given, 0o644))
+        case "directory":
+            return MakeDirectory(given["path"], given["may_exist"], _rights(given, 0o755))
+        case "link":
+            return MakeLink(given["path"], given["to"])
+        case "remove":
+            return Remove(given["path"], given["whole"], given["if_version"])
+        case "rename":
+            return Rename(given["path"], given["to"], given["replaces"])
+        case _:
+            return SetRights(given["path"], given["mode"], given["owner"], given["group"], given["mtime_ns"])
+
+
+def _rights(given: Mapping[str, Any], usual: int) -> Rights:
+    mode = usual if given["mode"] is None else given["mode"]
+    return Rights(mode, given["owner"] or "root", given["group"] or "root")

@@ -1,0 +1,31 @@
+"""When each entry was last changed: its ctime. Users can set an mtime, but not this."""
+
+from totemd.files.core.entry import Entry
+from totemd.files.core.state import Stored
+
+
+class ChangeTimes:
+    """At most one time for each entry that exists. It is local to a replica, and not part of the replicated state."""
+
+    __slots__ = ("_by_ident", "_unrecorded_ns")
+
+    def __init__(self, by_ident: dict[int, int], unrecorded_ns: int) -> None:
+        """`unrecorded_ns` stands in for entries that were last changed by a release that recorded no times."""
+        self._by_ident = by_ident
+        self._unrecorded_ns = unrecorded_ns
+
+    def of(self, entry: Entry) -> int:
+        """The ctime of a current entry, in nanoseconds since the epoch."""
+        return self._by_ident.get(entry.ident, self._unrecorded_ns)
+
+    def advance(self, changes: Stored, time_ns: int, unwritten: dict[int, int]) -> None:
+        """Record changes that were made at `time_ns`, and add the new times to `unwritten`.
+
+        Every change of an entry increases its ctime, even if the clock of the writing node is behind.
+        """
+        for ident, before in changes.previous:
+            if changes.entries[ident] is None:
+                self._by_ident.pop(ident, None)
+            else:
+                ctime_ns = time_ns if before is None else max(time_ns, self.of(before) + 1)
+                self._by_ident[ident] = unwritten[ident] = ctime_ns

@@ -1,0 +1,305 @@
+"""The store's connection to the daemon: what that says of the group and of the ring is heard at once and in its order,
+and what the store wants to say to the group goes out without a wait."""
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Any, Final, Self, TypeVar
+
+import msgpack
+import trio
+
+from totemd.client import requests
+from totemd.client.errors import CannotConnect, ConnectionLost, ProtocolError, TotemdClientError, TryAgain
+from totemd.client.protocol import (
+    POST,
+    TOTEMD,
+    ClientProtocol,
+    Incoming,
+    OtherEnd,
+    Pushed,
+    Ready,
+    Reply,
+    socket_path,
+    why_not_connected,
+)
+from totemd.client.records import Welcome
+from totemd.client.requests import Request
+from totemd.client.sockets import new_socket
+from totemd.files.store.readiness import Readiness
+from totemd.ipc.native.access import FILES, LOCKS
+from totemd.ipc.native.frames import encode_frame, frame_head
+from totemd.limits import FILES_BUFFER_BYTES
+from totemd.packed import bytes_head
+from totemd.record import record
+
+T = TypeVar("T")
+
+HELLO_S: Final = 10.0
+"""How long the daemon may take to answer our hello."""
+
+READY_S: Final = 1.0
+"""What was refused for a moment is asked again after so long, though the daemon has not said that it can be."""
+
+_RECEIVE_BYTES: Final = 2 * FILES_BUFFER_BYTES
+
+
+@record
+class GroupMessage:
+    """What a member has sent: at its place in the order, or whispered."""
+
+    member: tuple[int, int]
+    data: bytes
+    is_ordered: bool
+
+
+@record
+class Countdowns:
+    """A message of the group `totemd.locks`."""
+
+    data: bytes
+
+
+def _decode_event(name: str, value: object) -> object:
+    """Messages without the client's records, which are not compiled: each change brings three."""
+    if name in ("deliver", "whisper") and isinstance(value, dict):
+        nodeid, pid, data = value.get("nodeid"), value.get("pid"), value.get("data")
+        if isinstance(nodeid, int) and isinstance(pid, int) and isinstance(data, bytes):
+            if value.get("group") == LOCKS:
+                return Countdowns(data)
+            return GroupMessage((nodeid, pid), data, name == "deliver")
+    return TOTEMD.decode_event(name, value)
+
+
+_DAEMON: Final = OtherEnd(TOTEMD.program, TOTEMD.called, TOTEMD.socket, TOTEMD.variable, TOTEMD.for_whom, _decode_event)
+
+
+class Daemon:
+    """`async with Daemon(...) as daemon`: a connection to the one on this machine, at `path` or where it usually is.
+    Events go to `hear`, and `room` is called when messages are taken again."""
+
+    def __init__(
+        self, path: str | None, readiness: Readiness, hear: Callable[[Any], object], room: Callable[[], object]
+    ) -> None:
+        """CannotConnect."""
+        self.failure: TotemdClientError | None = None
+        """Why it has ended."""
+        self._readiness = readiness
+        self._hear = hear
+        self._room = room
+        self._protocol = ClientProtocol("files", _DAEMON)
+        self._asked: dict[int, Callable[[Reply | None], None]] = {}
+        """Requests by their ids; None: no answer will come."""
+        self._ready = trio.Event()
+        """The next "ready"."""
+        self._changed = trio.Event()
+        """The daemon has greeted, or this has ended."""
+        self._unsent: deque[memoryview] = deque()
+        """What the socket has not taken yet."""
+        self._held: list[bytes] = []
+        """Posts that go with the next: a daemon that is woken for each takes this processor, and both work in turns."""
+        self._held_bytes = 0
+        self._heads = {0: _head()}
+        """What is in front of messages to all, and to those on one node."""
+        where = socket_path(path)
+        self._socket = new_socket(FILES_BUFFER_BYTES)
+        self._socket.setblocking(False)
+        try:
+            self._socket.connect(where)
+        except OSError as error:
+            self._socket.close()
+            raise CannotConnect(where, why_not_connected(where, error)) from None
+        readiness.register(self._socket.fileno(), self._on_ready)
+
+    async def __aenter__(self) -> Self:
+        """TotemdClientError: it does not let us in."""
+        try:
+            await self._greet()
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
+
+    @property
+    def welcome(self) -> Welcome:
+        """What the daemon says of itself."""
+        assert self._protocol.welcome is not None
+        return self._protocol.welcome
+
+    @property
+    def confirms_presence(self) -> bool:
+        """Whether the daemon knows `presence_watch` and `presence_confirm`. Older versions do not."""
+        return "presence" in self.welcome.features
+
+    async def _greet(self) -> None:
+        self._send(self._protocol.hello())
+        with trio.move_on_after(HELLO_S):
+            await self._changed.wait()
+        self._check()
+        if self._protocol.welcome is None:
+            raise ConnectionLost("the daemon does not answer. Look at its log; if it hangs, restart it")
+        if not self._protocol.may_post:
+            raise ProtocolError("the daemon is older than this store: restart it")
+
+    def _check(self) -> None:
+        if self.failure is not None:
+            raise self.failure
+
+    async def ended(self) -> TotemdClientError:
+        """Wait for the connection's end; why."""
+        while self.failure is None:
+            self._changed = trio.Event()
+            await self._changed.wait()
+        return self.failure
+
+    # What is asked
+
+    async def ask(self, request: Request[T], heed: Callable[[T], object] | None = None) -> T:
+        """Its answer, which `heed` gets at its place among the events. Asked again while the daemon is busy."""
+        while True:
+            ready = self._ready
+            try:
+                return await self._ask(request, heed)
+            except TryAgain:
+                with trio.move_on_after(READY_S):
+                    await ready.wait()
+
+    async def _ask(self, request: Request[T], heed: Callable[[T], object] | None) -> T:
+        answered, found = trio.Event(), list[T | TotemdClientError]()
+
+        def take(reply: Reply | None) -> None:
+            answered.set()
+            if reply is None:
+                return
+            if reply.error is not None:
+                found.append(reply.error)
+                return
+            value = request.decode(reply.value)
+            found.append(value)
+            if heed is not None:
+                heed(value)
+
+        self._check()
+        ident, frame = self._protocol.request(request)
+        self._asked[ident] = take
+        self._send(frame)
+        await answered.wait()
+        if not found:
+            raise self.failure or ConnectionLost("the daemon has not answered")
+        if isinstance(found[0], TotemdClientError):
+            raise found[0]
+        return found[0]
+
+    # What is said
+
+    def post(self, data: bytes, only: int = 0, *, more: bool = False) -> bool:
+        """Multicast to the group; `only`: for the members on that node alone, soon and at no place of the order, or it
+        gets lost. `more`: another one follows at once. False: it was not taken, and `room` will be called."""
+        if self._unsent or self.failure is not None:
+            return False
+        only = only if self._protocol.may_whisper else 0
+        head = self._heads.get(only)
+        if head is None:
+            head = self._heads[only] = _head(only)
+        kind = bytes_head(len(data))
+        self._held += (frame_head(len(head) + len(kind) + len(data)) + head + kind, data)
+        self._held_bytes += len(data)
+        if not more or self._held_bytes > FILES_BUFFER_BYTES:
+            pieces, self._held, self._held_bytes = self._held, [], 0
+            self._send(*pieces)
+        return True
+
+    def share(self, data: bytes) -> None:
+        """Multicast to the group `totemd.locks`, unless the socket is full."""
+        if self.confirms_presence and not self._unsent and self.failure is None:
+            request = requests.cpg_post(LOCKS, data, safe=False)
+            self._send(encode_frame({"id": POST, "do": request.do, "with": request.arguments}))
+
+    def _send(self, *pieces: bytes) -> None:
+        taken = 0 if self._unsent else self._take(pieces)
+        for piece in pieces:
+            if taken < len(piece):
+                self._unsent.append(memoryview(piece)[taken:])
+            taken = max(0, taken - len(piece))
+        if self._unsent:
+            self._readiness.expect(self._socket.fileno(), room=True)
+
+    def _take(self, pieces: Sequence[bytes | memoryview]) -> int:
+        try:
+            return self._socket.sendmsg(pieces)
+        except OSError:
+            # Whoever reads learns why, if it was more than that there is no room.
+            return 0
+
+    def _send_rest(self) -> None:
+        while self._unsent:
+            first = self._unsent[0]
+            taken = self._take([first])
+            if taken < len(first):
+                self._unsent[0] = first[taken:]
+                return
+            self._unsent.popleft()
+        self._readiness.expect(self._socket.fileno(), room=False)
+        self._room()
+
+    # What is heard
+
+    def _on_ready(self) -> None:
+        """The socket has something, or room for it."""
+        if self._unsent:
+            self._send_rest()
+        try:
+            data = self._socket.recv(_RECEIVE_BYTES)
+        except BlockingIOError:
+            return
+        except OSError as error:
+            self.end(self._protocol.ended(error.strerror or str(error)))
+            return
+        try:
+            if not data:
+                raise self._protocol.ended()
+            self._protocol.append(data)
+            while self.failure is None and (incoming := self._protocol.take()) is not None:
+                self._sort(incoming)
+        except TotemdClientError as error:
+            self.end(error)
+
+    def _sort(self, incoming: Incoming) -> None:
+        if isinstance(incoming, Pushed):
+            self._hear(incoming.event)
+        elif isinstance(incoming, Reply):
+            take = self._asked.pop(incoming.id, None)
+            if take is not None:
+                take(incoming)
+            elif incoming.id == POST and incoming.error is not None:
+                # What was posted did not come into the order, and what follows must not do without it.
+                raise incoming.error
+        elif isinstance(incoming, Ready):
+            self._ready.set()
+            self._ready = trio.Event()
+        else:
+            self._changed.set()
+
+    def end(self, failure: TotemdClientError) -> None:
+        """Treat the connection as lost."""
+        if self.failure is None:
+            self.failure = failure
+            self._readiness.unregister(self._socket.fileno())
+            for take in self._asked.values():
+                take(None)
+            self._changed.set()
+
+    def close(self) -> None:
+        """Nothing is heard any more."""
+        self.end(ConnectionLost("this store ends"))
+        self._socket.close()
+
+
+def _head(only: int = 0) -> bytes:
+    """A request to multicast, encoded up to the data."""
+    request = requests.cpg_whisper(FILES, b"", only) if only else requests.cpg_post(FILES, b"", safe=False)
+    arguments = {name: value for name, value in request.arguments.items() if name != "data"}
+    packed: bytes = msgpack.packb({"id": POST, "do": request.do, "with": {**arguments, "data": b""}})
+    return packed[: -len(msgpack.packb(b""))]

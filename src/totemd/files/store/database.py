@@ -1,0 +1,387 @@
+"""A copy of the files on the disk: one SQLite database, in which what is written at once is there as a whole or not at
+all.
+
+Contents lie apart from what has them, by their digest: so a change writes a content once, and the one before stays
+where it is, for who wants an older version back.
+"""
+
+import shutil
+import sqlite3
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from hashlib import blake2b
+from pathlib import Path
+from typing import Final
+
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+from totemd.errors import BadPacket, MachineError
+from totemd.files.core.entry import Entry, entry_from
+from totemd.files.core.operations import COPY_BYTES
+from totemd.files.core.state import State
+from totemd.files.core.tree import LARGE_BYTES, bucket_of
+from totemd.files.store.change_times import ChangeTimes
+from totemd.files.store.history import History, Page
+from totemd.files.store.unwritten import OLD_COST_BYTES, Unwritten
+from totemd.record import record
+
+FORMAT: Final = 3
+FORMAT_BEFORE: Final = 2
+"""The same but for the digest of the state, which is made in another way now."""
+
+_DAMAGE: Final = sqlite3.Error, ValueError, TypeError, OverflowError
+"""What comes of bytes that are others than were written."""
+
+OLD_S: Final = 14 * 86400
+"""For so long older versions are kept at most."""
+
+OLD_BYTES_MAX: Final = 512 * 1024 * 1024
+"""Of their contents, and OLD_COST_BYTES for each."""
+
+OLD_DISK_SHARE: Final = 0.25
+"""Of a small disk. All copies grow alike: older versions would fill their disks together, and end all changes."""
+
+HISTORY_RECORD_BYTES: Final = 512
+"""The undo log has one record for this many bytes of the older versions' space. A record takes about 100."""
+
+_OLD_BYTES: Final = f"SELECT coalesce(sum(bytes + {OLD_COST_BYTES}), 0) FROM old"
+
+_PAGE_BYTES: Final = 16 * 1024
+"""With the usual 4 KiB a large content takes twice as long."""
+
+_CACHE_KIB: Final = 12 * 1024
+"""Room for the index of all entries' contents, which is written in no order."""
+
+_TABLES: Final = f"""
+BEGIN;
+CREATE TABLE facts (name TEXT PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
+CREATE TABLE contents (digest BLOB PRIMARY KEY, data BLOB NOT NULL);
+CREATE TABLE entries (
+    ident INTEGER PRIMARY KEY, parent INTEGER NOT NULL, name TEXT NOT NULL, kind INTEGER NOT NULL,
+    version INTEGER NOT NULL, mtime_ns INTEGER NOT NULL, mode INTEGER NOT NULL, owner TEXT NOT NULL,
+    grp TEXT NOT NULL, content BLOB NOT NULL);
+CREATE INDEX entries_by_content ON entries (content);
+CREATE TABLE items (name TEXT PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
+CREATE TABLE old (
+    number INTEGER PRIMARY KEY, path TEXT NOT NULL, kind INTEGER NOT NULL, version INTEGER NOT NULL,
+    mtime_ns INTEGER NOT NULL, mode INTEGER NOT NULL, owner TEXT NOT NULL, grp TEXT NOT NULL,
+    until_ns INTEGER NOT NULL, bytes INTEGER NOT NULL, content BLOB NOT NULL);
+CREATE INDEX old_by_path ON old (path, until_ns);
+CREATE INDEX old_by_content ON old (content);
+INSERT INTO facts VALUES ('format', CAST('{FORMAT}' AS BLOB));
+COMMIT;
+"""
+
+
+_ENTRIES: Final = (
+    "SELECT ident, parent, name, kind, version, mtime_ns, mode, owner, grp, data"
+    " FROM entries LEFT JOIN contents ON content = digest"
+)
+
+_OLD: Final = "path, kind, version, mtime_ns, mode, owner, grp, until_ns, bytes"
+"""The columns that make an OldVersion."""
+
+
+@record
+class OldVersion:
+    """What was there until `until_ns`, the time of day."""
+
+    path: str
+    kind: int
+    version: int
+    mtime_ns: int
+    mode: int
+    owner: str
+    group: str
+    until_ns: int
+    size: int
+
+
+@record
+class Loaded:
+    """What the last life of this copy has left."""
+
+    state: State
+    copy: bytes
+    store: bytes
+    promised: int
+    ctimes: ChangeTimes
+
+
+class Database:
+    """To be used by one thread at a time."""
+
+    def __init__(self, path: Path) -> None:
+        """MachineError: it cannot be opened, or is damaged."""
+        self.path = path
+        try:
+            path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+            # With more than its head a file had tables; without them it is damaged.
+            may_be_new = not path.exists() or path.stat().st_size <= _PAGE_BYTES
+            self._connection = sqlite3.connect(path, check_same_thread=False, isolation_level=None, timeout=1.0)
+            path.chmod(0o600)
+            self._disk_bytes = shutil.disk_usage(path).total
+            run = self._connection.execute
+            # No second store may use it, nor a program that looks into it: copies of it are made by the store.
+            run("PRAGMA locking_mode = EXCLUSIVE")
+            run(f"PRAGMA page_size = {_PAGE_BYTES}")
+            # Else the pages that each single row changes are written to a file, in case it is refused.
+            run("PRAGMA temp_store = MEMORY")
+            run(f"PRAGMA cache_size = -{_CACHE_KIB}")
+            # So contents are written once: where there was nothing before, nothing has to be kept to be put back.
+            run("PRAGMA journal_mode = TRUNCATE")
+            run("PRAGMA synchronous = FULL")
+            if may_be_new and not self._number("SELECT count(*) FROM sqlite_master"):
+                self._connection.executescript(_TABLES)
+            found = self._fact("format")
+            self._old_bytes = self._number(_OLD_BYTES)
+        except (OSError, *_DAMAGE) as error:
+            raise self.failure(error) from error
+        self.has_digests = found == str(FORMAT).encode()
+        """Whether those that it has, and the journal beside it, can be checked."""
+        if not self.has_digests and found != str(FORMAT_BEFORE).encode():
+            format_ = "no format" if found is None else f"format {found.decode(errors='replace')}"
+            raise MachineError(f"{path} has {format_}; this totemd knows {FORMAT}")
+
+    def failure(self, error: Exception) -> MachineError:
+        """What to say of a copy that cannot be used."""
+        if "locked" in str(error):
+            return MachineError(f"{self.path}: another store is using it")
+        if isinstance(error, OSError) or "full" in str(error):
+            return MachineError(f"{self.path}: {getattr(error, 'strerror', None) or error}")
+        return MachineError(
+            f"{self.path}: {error}. The other copies have all files: with this one moved away the node gets a new one"
+        )
+
+    @property
+    def _old_bytes_max(self) -> int:
+        # Some file systems tell no size.
+        return min(OLD_BYTES_MAX, int(OLD_DISK_SHARE * self._disk_bytes) or OLD_BYTES_MAX)
+
+    def _number(self, query: str, values: tuple[object, ...] = ()) -> int:
+        return int(self._connection.execute(query, values).fetchone()[0])
+
+    def _fact(self, name: str) -> bytes | None:
+        row = self._connection.execute("SELECT value FROM facts WHERE name = ?", (name,)).fetchone()
+        return None if row is None else bytes(row[0])
+
+    def _set_fact(self, name: str, value: bytes) -> None:
+        self._connection.execute("INSERT OR REPLACE INTO facts VALUES (?, ?)", (name, value))
+
+    def close(self) -> None:
+        """Nothing is lost without it."""
+        with suppress(sqlite3.Error):
+            self._connection.close()
+
+    def load(self, new_copy: bytes) -> Loaded:
+        """What is there; a database that is new gets the identity `new_copy`. MachineError: it is damaged."""
+        try:
+            copy = self._fact("copy")
+            if copy is None or len(copy) != COPY_BYTES:
+                copy = new_copy
+                self._set_fact("copy", copy)
+            self._secret = AESGCM(copy)
+            buckets: dict[int, list[Entry]] = {}
+            parents: dict[object, object] = {}
+            for row in self._connection.execute(_ENTRIES):
+                if row[-1] is None:
+                    raise BadPacket("content", f"of {row[2]} is missing")
+                ident, parent, *rest = row
+                entry = entry_from([ident, parents.setdefault(parent, parent), *rest])
+                buckets.setdefault(bucket_of(entry.ident), []).append(entry)
+            rows = self._connection.execute("SELECT name, value FROM items")
+            items = {str(name): bytes(value) for name, value in rows}
+            state = State()
+            if items:
+                state.load(int(self._fact("version") or b"0"), items, buckets)
+            digest = self._fact("digest")
+            if self.has_digests and digest is not None and digest != state.digest():
+                raise BadPacket("digest", "some of it is not what was written")
+            self._history = History(self._connection, time.time_ns())
+            promised = int(self._fact("promised") or b"0")
+            return Loaded(state, copy, self._fact("store") or b"", promised, self._history.change_times())
+        except (BadPacket, *_DAMAGE) as error:
+            raise self.failure(error) from error
+
+    @contextmanager
+    def _transaction(self) -> Iterator[None]:
+        """All that is done in it, or nothing. OSError: the disk refuses."""
+        run = self._connection.execute
+        try:
+            run("BEGIN IMMEDIATE")
+            try:
+                if not self._history.is_prepared:
+                    self._history.prepare()
+                yield
+                run("COMMIT")
+                self._history.is_prepared = True
+            except BaseException:
+                if self._connection.in_transaction:
+                    run("ROLLBACK")
+                self._old_bytes = self._number(_OLD_BYTES)
+                raise
+        except sqlite3.Error as error:
+            raise OSError(f"{self.path}: {error}") from error
+
+    def write(self, new: Unwritten, now_ns: int) -> None:
+        """All of it, in one step. OSError: the disk refuses, and nothing has changed."""
+        with self._transaction():
+            if new.promise is not None:
+                self._set_fact("promised", str(new.promise.epoch).encode())
+                self._set_fact("store", new.promise.store)
+            if new.version is not None:
+                self._write_changes(new)
+                self._set_fact("version", str(new.version).encode())
+            if new.digest:
+                self._set_fact("digest", new.digest)
+                self._set_fact("format", str(FORMAT).encode())
+            if self._old_bytes > self._old_bytes_max:
+                self._prune(now_ns)
+            self._history.limit(self._old_bytes_max // HISTORY_RECORD_BYTES)
+
+    def _digest_of(self, content: bytes) -> bytes:
+        """By which it is found. Nobody can make two with the same who does not know the copy's identity, which never
+        leaves the disk; GMAC is thirty times as fast as a hash that needs no secret."""
+        if len(content) < LARGE_BYTES:
+            return blake2b(content, digest_size=16).digest()
+        return self._secret.encrypt(bytes(12), b"", content)
+
+    def _write_changes(self, new: Unwritten) -> None:
+        run_all = self._connection.executemany
+        contents: dict[bytes, bytes] = {}
+        digests: dict[int, bytes] = {}
+
+        def digest_of(data: bytes) -> bytes:
+            # Successive versions of an entry share the object, which `new` keeps alive.
+            return digests.get(id(data)) or digests.setdefault(id(data), self._digest_of(data))
+
+        def facts(entry: Entry) -> tuple[object, ...]:
+            return entry.kind, entry.version, entry.mtime_ns, entry.mode, entry.owner, entry.group
+
+        def content(data: bytes) -> bytes:
+            """Have it there, once; its digest."""
+            digest = digest_of(data)
+            contents[digest] = data
+            return digest
+
+        # Of changes that came together the contents in between were never written.
+        old = [
+            (path, *facts(entry), change.time_ns, len(entry.data), content(entry.data))
+            for change in new.changes
+            for path, entry in change.replaced
+        ]
+        # In the order of their keys: else the same pages are written again and again.
+        entries = [one for ident in sorted(new.entries) if (one := new.entries[ident])]
+        there = [(one.ident, one.parent, one.name, *facts(one), content(one.data)) for one in entries]
+        run_all("INSERT OR IGNORE INTO contents VALUES (?, ?)", ((key, contents[key]) for key in sorted(contents)))
+        run_all(f"INSERT INTO old ({_OLD}, content) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", old)
+        self._old_bytes += sum(len(one.data) + OLD_COST_BYTES for change in new.changes for _, one in change.replaced)
+        run_all("DELETE FROM entries WHERE ident = ?", [(ident,) for ident, one in new.entries.items() if not one])
+        run_all("INSERT OR REPLACE INTO entries VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", there)
+        run_all("DELETE FROM items WHERE name = ?", [(name,) for name, value in new.items.items() if value is None])
+        items = [(name, value) for name, value in new.items.items() if value is not None]
+        run_all("INSERT OR REPLACE INTO items VALUES (?, ?)", items)
+        if new.version is not None:
+            self._history.write(new, new.version, digest_of)
+
+    def tidy(self, now_ns: int) -> None:
+        """Forget older versions whose time is over. OSError."""
+        with self._transaction():
+            self._prune(now_ns)
+            self._history.expire(now_ns - OLD_S * 10**9)
+
+    def _prune(self, now_ns: int) -> None:
+        run = self._connection.execute
+        run("DELETE FROM old WHERE until_ns < ?", (now_ns - OLD_S * 10**9,))
+        self._old_bytes = self._number(_OLD_BYTES)
+        last = 0
+        if self._old_bytes > self._old_bytes_max * 3 // 4:
+            # In one pass, however many there are: changes wait for it.
+            for number, size in run("SELECT number, bytes FROM old ORDER BY number"):
+                last = number
+                self._old_bytes -= size + OLD_COST_BYTES
+                if self._old_bytes <= self._old_bytes_max * 3 // 4:
+                    break
+        run("DELETE FROM old WHERE number <= ?", (last,))
+        run(
+            "DELETE FROM contents WHERE digest NOT IN (SELECT content FROM entries)"
+            " AND digest NOT IN (SELECT content FROM old)"
+        )
+
+    def entries(self, idents: Sequence[int]) -> tuple[int, dict[int, Entry]]:
+        """The version that is on the disk, and those of these entries that are there and can be read. OSError: the disk
+        is damaged."""
+        marks = ", ".join("?" * len(idents))
+        found: dict[int, Entry] = {}
+        try:
+            for row in self._connection.execute(f"{_ENTRIES} WHERE ident IN ({marks})", tuple(idents)):
+                with suppress(BadPacket):
+                    found[row[0]] = entry_from(list(row))
+            return int(self._fact("version") or b"0"), found
+        except sqlite3.Error as error:
+            raise OSError(f"{self.path}: {error}") from error
+
+    def mend(self, entries: Sequence[Entry]) -> None:
+        """Write these anew, though they should be there. OSError."""
+        lost = [(self._digest_of(one.data),) for one in entries]
+        again = Unwritten()
+        again.entries.update({one.ident: one for one in entries})
+        with self._transaction():
+            self._connection.executemany("DELETE FROM contents WHERE digest = ?", lost)
+            self._write_changes(again)
+
+    def history(self, time_ns: int, after: int, limit: int, now_ns: int) -> Page:
+        """See `History.since`. OSError."""
+        with self._transaction():
+            return self._history.since(time_ns, after, limit, now_ns)
+
+    def history_contents(self, records: Sequence[tuple[int, int]], bytes_max: int) -> list[bytes | None]:
+        """See `History.contents`. OSError."""
+        with self._transaction():
+            return self._history.contents(records, bytes_max)
+
+    def old_versions(self, path: str, limit: int) -> list[OldVersion]:
+        """What was at that path before and, of a directory, in it: the latest first."""
+        rows = self._connection.execute(
+            f"SELECT {_OLD} FROM old WHERE path = ? OR (path > ? AND path < ?)"
+            " ORDER BY until_ns DESC, number DESC LIMIT ?",
+            (path, *_below(path), limit),
+        )
+        return [OldVersion(*row) for row in rows]
+
+    def old_at(self, path: str, time_ns: int, after: str, paths: int) -> tuple[list[OldVersion], str]:
+        """What was at that path and in it at that time of day, and is not there any more as it was: of so many paths
+        from behind `after` on, and the last of them. That is empty after the last of all."""
+        first, end = _below(path)
+        found = [] if after else self._old_one(path, time_ns)
+        after = max(after, first)
+        for _ in range(paths):
+            # One path after the other: there may be thousands of versions of each.
+            row = self._connection.execute(
+                "SELECT min(path) FROM old WHERE path > ? AND path < ?", (after, end)
+            ).fetchone()
+            if row[0] is None:
+                return found, ""
+            after = str(row[0])
+            found += self._old_one(after, time_ns)
+        return found, after
+
+    def _old_one(self, path: str, time_ns: int) -> list[OldVersion]:
+        rows = self._connection.execute(
+            f"SELECT {_OLD} FROM old WHERE path = ? AND until_ns > ? ORDER BY until_ns, number LIMIT 1", (path, time_ns)
+        )
+        return [OldVersion(*row) for row in rows]
+
+    def old_content(self, path: str, version: int) -> bytes | None:
+        """The file's content as of that version; None: it is not kept."""
+        row = self._connection.execute(
+            "SELECT data FROM old JOIN contents ON content = digest WHERE path = ? AND version = ?", (path, version)
+        ).fetchone()
+        return None if row is None else bytes(row[0])
+
+
+def _below(path: str) -> tuple[str, str]:
+    """Between these two are the paths of all that lies in a directory."""
+    above = path.rstrip("/")
+    return f"{above}/", f"{above}0"

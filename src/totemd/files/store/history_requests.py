@@ -1,0 +1,133 @@
+"""Requests for older versions of files (protocol/, chapter "Files")."""
+
+import time
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+import trio
+
+from totemd.errors import printable
+from totemd.files.core.entry import split
+from totemd.files.core.errors import FileError
+from totemd.files.store.arguments import (
+    NUMBER,
+    TEXT,
+    TIMEOUT,
+)
+from totemd.files.store.database import Database, OldVersion
+from totemd.files.store.requests import AFTER, KINDS, PART_BYTES, Answer, Handler, Request, optional
+from totemd.ipc.native.arguments import Argument, Arguments, Kind
+
+T = TypeVar("T")
+
+OLD_MAX: Final = 1000
+"""Older versions in one answer."""
+
+OLD_PATHS: Final = 100
+"""Paths in one answer of which it is told how they were."""
+
+RECORDS_MAX: Final = 1000
+"""Records of the undo log in one answer. With the longest names they still fit in a frame."""
+
+
+class HistoryRequests(Handler):
+    """Answers one client's requests for older versions."""
+
+    async def old(self, given: Arguments, ident: int) -> Answer:
+        """Older versions of a file, or of what lay in a directory: the latest first."""
+        path = "/" + "/".join(split(given["path"]))
+        return {"versions": _old_maps(await self._store.disk.ask(Database.old_versions, path, OLD_MAX))}
+
+    async def old_at(self, given: Arguments, ident: int) -> Answer:
+        """What was at a path and in it at a time of day, and is not there any more as it was. If there is `more`, the
+        next part is behind `after`."""
+        path = "/" + "/".join(split(given["path"]))
+        found, after = await self._store.disk.ask(Database.old_at, path, given["time_ns"], given["after"], OLD_PATHS)
+        return {"versions": _old_maps(found), "after": after, "more": after != ""}
+
+    async def old_get(self, given: Arguments, ident: int) -> Answer:
+        """The content of an older version."""
+        path, version = given["path"], given["version"]
+        data = await self._store.disk.ask(Database.old_content, path, version)
+        if data is None:
+            raise FileError("not_found", f"version {version} of {printable(path)} is not kept on this node")
+        return {"data": data}
+
+    async def history(self, given: Arguments, ident: int) -> Answer:
+        """The entries that have changed since a time, each as it was before. The next part follows `after`, unless that
+        is 0."""
+        if not given["after"]:
+            await self._wait_for_database(given["timeout_s"])
+        page = await self._ask(Database.history, given["time_ns"], given["after"], RECORDS_MAX, time.time_ns())
+        return {
+            "entries": [_as_map(one) | {"kind": KINDS[one.kind]} for one in page.entries],
+            "version": page.version,
+            "gaps": [_as_map(gap) for gap in page.gaps],
+            "after": page.after,
+        }
+
+    async def history_get(self, given: Arguments, ident: int) -> Answer:
+        """The contents of entries from `history`, for as many of the first as fit in the answer."""
+        return {"contents": await self._ask(Database.history_contents, given["records"], PART_BYTES)}
+
+    async def _wait_for_database(self, timeout_s: float) -> None:
+        """Wait until the log covers every change that a client can have seen on this node."""
+        version = self._store.state.version
+        deadline = trio.current_time() + timeout_s
+        while (await self._ask(Database.entries, ()))[0] < version:
+            if trio.current_time() > deadline:
+                raise FileError("busy", "this node's disk has not taken the latest changes; try another node")
+            await trio.sleep(0.01)
+
+    async def _ask(self, question: Callable[..., T], *arguments: object) -> T:
+        try:
+            return await self._store.disk.ask(question, *arguments)
+        except OSError as error:
+            raise FileError("fault", f"cannot read this node's history: {error}; try another node") from None
+
+
+def _as_map(one: object) -> dict[str, object]:
+    return {name: getattr(one, name) for name in type(one).__slots__}  # type: ignore[attr-defined]
+
+
+def _old_maps(found: list[OldVersion]) -> list[Answer]:
+    maps: list[Answer] = []
+    size = 0
+    for one in found:
+        size += 4 * len(one.path) + 200
+        if size > PART_BYTES:
+            # Of names that are so long nobody needs as many.
+            break
+        maps.append(_as_map(one) | {"kind": KINDS[one.kind]})
+    return maps
+
+
+def _records(value: object) -> list[tuple[int, int]]:
+    if type(value) is not list or any(type(pair) is not list or len(pair) != 2 for pair in value):
+        raise ValueError
+    return [(NUMBER.convert(number), NUMBER.convert(version)) for number, version in value]
+
+
+_BELOW: Final = Argument("path", TEXT)
+
+HISTORY_REQUESTS: Final = (
+    Request("files_old", (_BELOW,), HistoryRequests.old, waits=True, for_root=True),
+    Request(
+        "files_old_at", (_BELOW, Argument("time_ns", NUMBER), AFTER), HistoryRequests.old_at, waits=True, for_root=True
+    ),
+    Request("files_old_get", (_BELOW, Argument("version", NUMBER)), HistoryRequests.old_get, waits=True, for_root=True),
+    Request(
+        "files_history",
+        (Argument("time_ns", NUMBER), optional("after", NUMBER, 0), TIMEOUT),
+        HistoryRequests.history,
+        waits=True,
+        for_root=True,
+    ),
+    Request(
+        "files_history_get",
+        (Argument("records", Kind("a list of pairs of number and version", _records)),),
+        HistoryRequests.history_get,
+        waits=True,
+        for_root=True,
+    ),
+)

@@ -1,0 +1,554 @@
+"""What local programs ask of the files, by the frames of the daemon's own socket (protocol/, chapter "Files").
+
+Each request gets one answer; several of one program may be under way at once. Rights are those of the caller.
+"""
+
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import AbstractAsyncContextManager, suppress
+from functools import partial
+from itertools import pairwise
+from typing import Any, Final
+
+import trio
+
+from totemd.errors import printable
+from totemd.files.core.entry import DIRECTORY, FILE, LINK, PRIVATE, Entry, check_name, split
+from totemd.files.core.errors import FileError
+from totemd.files.core.messages import FEATURE_PRIVATE_RIGHTS, LIFE_BYTES
+from totemd.files.core.operations import Acquire, Change, Dismiss, Release, SetLimits, Withdraw
+from totemd.files.core.rights import READ, SEARCH, Caller, allowed, check, may, places_of, reach
+from totemd.files.core.round import REASONS
+from totemd.files.core.state import OUTCOMES_MAX, Outcome
+from totemd.files.core.steps import MakeDirectory, SetRights, Step
+from totemd.files.store import verification
+from totemd.files.store.arguments import (
+    CALLER,
+    NUMBER,
+    STEPS,
+    TARGET,
+    TEXT,
+    TIMEOUT,
+    TIMEOUT_S,
+    step_from,
+)
+from totemd.files.store.history_requests import HISTORY_REQUESTS, HistoryRequests
+from totemd.files.store.lock_requests import LOCK_REQUESTS, LockRequests
+from totemd.files.store.outbox import Outbox, Subscription
+from totemd.files.store.requests import AFTER, KINDS, PART_BYTES, PART_ENTRIES, Answer, Later, Request, optional
+from totemd.files.store.store import FileStore
+from totemd.files.store.watching import Recent, Watcher, event_map
+from totemd.ipc.native.arguments import (
+    BOOLEAN,
+    BYTES,
+    Argument,
+    Arguments,
+    BadRequest,
+    check_arguments,
+    shown,
+    suggestion,
+)
+from totemd.record import replace
+from totemd.services.history.event import EventKind
+
+SUBSCRIPTIONS_MAX: Final = 20
+"""Of one program."""
+
+USER_SUBSCRIPTIONS_MAX: Final = 200
+"""Of all programs of a user who is not root."""
+
+CHANGE: Final = "files_change"
+"""The request that there is most to do for."""
+
+
+class Interface(LockRequests, HistoryRequests):
+    """Answers requests of one program."""
+
+    def __init__(
+        self,
+        store: FileStore,
+        caller: Caller,
+        session: int,
+        outbox: Outbox,
+        recent: Recent,
+        later: Later,
+        share: AbstractAsyncContextManager[object],
+    ) -> None:
+        """`session` is the program's number in the life of this store. `later` runs what outlives the program. `share`
+        is had while something is changed."""
+        super().__init__(store, caller, session, later, share)
+        self._outbox = outbox
+        self._recent = recent
+        self._watched: dict[int, Subscription] = {}
+        self._copied: list[Entry] = []
+        """All entries, as they were when the program began to copy them."""
+        self._place = 0
+
+    def ended(self) -> None:
+        """The program is gone. What it has locked passes on when its lease ends."""
+        for subscription in self._watched.values():
+            del self._recent.watchers[subscription]
+        self._watched.clear()
+
+    def answer(self, request: "Request", given: Mapping[Any, object], ident: int) -> Answer | Awaitable[Answer]:
+        """Now, or if the request `waits` later. FileError or BadRequest: why not."""
+        arguments = check_arguments(request.name, request.arguments, given)
+        if request.for_root and not self._caller.is_root:
+            raise FileError("access", f"{request.name}: only root may do this")
+        return request.handle(self, arguments, ident)
+
+    # Reading
+
+    def status(self, given: Arguments, ident: int) -> Answer:
+        """How the files are, and who has copies."""
+        store, replica = self._store, self._store.replica
+        state, tree = store.state, store.state.tree
+        reason = "apart" if replica is None else replica.reason
+        here = set() if replica is None else {nodeid for nodeid, _ in replica.members}
+        # A node whose disk is a new one is here, and its copy is not.
+        present = () if replica is None else replica.present
+        copies = [
+            {
+                "nodeid": copy.nodeid,
+                "name": store.listed_names.get(copy.nodeid, copy.name),
+                "here": copy.nodeid in here and ident in present,
+                "damaged": replica is not None and ident in replica.damaged,
+            }
+            for ident, copy in state.copies.items()
+        ]
+        limits = tree.limits
+        return {
+            "nodeid": store.nodeid,
+            "writable": reason == "" and replica is not None and not replica.behind,
+            "reason": reason,
+            "text": REASONS.get(reason, ""),
+            "behind": replica is not None and replica.behind,
+            "damaged": replica is not None and replica.is_damaged,
+            "version": state.version,
+            "committed": 0 if replica is None else replica.committed,
+            "copies": sorted(copies, key=lambda copy: (copy["nodeid"], copy["name"])),
+            "entries": tree.count,
+            "bytes": tree.bytes,
+            "limits": {"file_bytes": limits.file_bytes, "total_bytes": limits.total_bytes, "entries": limits.entries},
+            "disk_error": store.disk.error,
+            "sealed": store.sealed,
+            "locks": len(state.locks),
+        }
+
+    def _found(self, given: Arguments) -> Entry:
+        """Return the entry at `path` or, if a `name` is given, the entry of that name in it."""
+        tree, name = self._store.state.tree, given.get("name")
+        entry = reach(self._caller, tree, given["path"])
+        if name is None:
+            return entry
+        check_name(name)
+        return reach(self._caller, tree, f"{self._path(entry)}/{name}")
+
+    def _path(self, entry: Entry) -> str:
+        return self._store.state.tree.path_of(entry)
+
+    def _entry_map(self, entry: Entry, path: str) -> Answer:
+        found = entry_map(entry, path)
+        found["ctime_ns"] = self._store.disk.loaded.ctimes.of(entry)
+        return found
+
+    def stat(self, given: Arguments, ident: int) -> Answer:
+        """An entry without its content; while changes are accepted, also the size limit of a file and the free
+        bytes, which saves a writer a request."""
+        entry, replica = self._found(given), self._store.replica
+        found = self._entry_map(entry, self._path(entry))
+        if replica is not None and not replica.reason:
+            tree = self._store.state.tree
+            return {**found, "file_bytes": tree.limits.file_bytes, "free_bytes": tree.limits.total_bytes - tree.bytes}
+        return found
+
+    def get(self, given: Arguments, ident: int) -> Answer:
+        """A file with its content."""
+        entry = self._found(given)
+        path = self._path(entry)
+        if entry.kind == DIRECTORY:
+            raise FileError("is_a_directory", f"{path} is a directory")
+        if entry.kind == LINK:
+            raise FileError("invalid", f"{path} is a link to {printable(entry.data.decode())}: ask for that")
+        check(self._caller, self._store.state.tree, entry, READ)
+        return {**self._entry_map(entry, path), "data": entry.data}
+
+    def list(self, given: Arguments, ident: int) -> Answer:
+        """What lies in a directory, by path; `whole`: and in those below it, as far as the caller may look. If there is
+        `more`, the next part is behind the last path."""
+        tree, entry = self._store.state.tree, self._found(given)
+        path = self._path(entry)
+        if entry.kind != DIRECTORY:
+            return {"entries": [self._entry_map(entry, path)], "version": self._store.state.version, "more": False}
+        check(self._caller, tree, entry, READ | SEARCH)
+        names = tree.names_of(entry)
+        # Unlike a path, a name stays valid when the directory is renamed between two parts.
+        after = (*names, given["after_name"]) if given["after_name"] else split(given["after"])
+        if after and after[: len(names)] != names:
+            raise BadRequest(f"files_list: after is {shown(given['after'])}; it must be a path below {path}")
+        entries: list[Answer] = []
+        size = 0
+        more = False
+        for found, place in self._below(entry, path.rstrip("/"), after[len(names) :], whole=given["whole"]):
+            if size > PART_BYTES or len(entries) == PART_ENTRIES:
+                more = True
+                break
+            entries.append(self._entry_map(found, place))
+            size += _map_bytes(found, place)
+        return {"entries": entries, "version": self._store.state.version, "more": more}
+
+    def _below(self, above: Entry, path: str, after: tuple[str, ...], *, whole: bool) -> Iterator[tuple[Entry, str]]:
+        """What lies in a directory, behind a place in it."""
+        names = [*after, ""]
+        levels = [(path, self._children(above, names[0]))]
+        for name, following in pairwise(names):
+            begun = self._store.state.tree.find(f"{path}/{name}")
+            if not whole or begun is None or not _may_look(self._caller, begun):
+                break
+            path = f"{path}/{name}"
+            levels.append((path, self._children(begun, following)))
+        while levels:
+            path, entries = levels[-1]
+            entry = next(entries, None)
+            if entry is None:
+                levels.pop()
+                continue
+            place = f"{path}/{entry.name}"
+            yield entry, place
+            if whole and _may_look(self._caller, entry):
+                levels.append((place, self._children(entry, "")))
+
+    def _children(self, directory: Entry, after: str) -> Iterator[Entry]:
+        """By name, from behind that one on."""
+        while True:
+            some = self._store.state.tree.some_children(directory, after, PART_ENTRIES + 1)
+            yield from some
+            if len(some) <= PART_ENTRIES:
+                return
+            after = some[-1].name
+
+    def copy(self, given: Arguments, ident: int) -> Answer:
+        """All entries as they are at one moment, each with the ident of what it lies in; then, if the program wants
+        them, the `contents` of the files among them as they were then. `begin`: the first part, else the next one."""
+        contents = given["contents"]
+        if given["begin"]:
+            self._place = 0
+            if not contents:
+                self._copied = list(self._store.state.tree.entries())
+        entries: list[Answer] = []
+        size = 0
+        for place in range(self._place, len(self._copied)):
+            entry = self._copied[place]
+            if entries and size + len(entry.data) > PART_BYTES:
+                break
+            self._place += 1
+            if not contents:
+                entries.append({**entry_map(entry, entry.name), "parent": entry.parent})
+                size += _map_bytes(entry, entry.name)
+            elif entry.kind == FILE:
+                entries.append({"ident": entry.ident, "data": entry.data})
+                size += len(entry.data) + 50
+        more = self._place < len(self._copied)
+        if contents and not more:
+            self._copied = []
+        return {"entries": entries, "more": more}
+
+    # Changing
+
+    async def change(self, given: Arguments, ident: int) -> Answer:
+        """Steps that are made together."""
+        number, outcome = await self._do(self._wanted(given), given["timeout_s"])
+        return self._changed(number, outcome)
+
+    def change_at_once(self, given: Mapping[Any, object], answer: Callable[[Answer | FileError], None]) -> bool:
+        """The same without a task that waits, which is what most changes are: it takes half the time. False: something
+        is unusual, nothing has been done, go the way that explains."""
+        if not self._caller.is_root:
+            return False
+
+        def tell(outcome: Outcome) -> None:
+            try:
+                self._store.check(number, outcome)
+            except FileError as error:
+                answer(error)
+            else:
+                answer(self._changed(number, outcome))
+
+        try:
+            arguments = check_arguments(CHANGE, REQUESTS[CHANGE].arguments, given)
+            number = self._store.begin(self._wanted(arguments), arguments["timeout_s"], tell)
+        except (FileError, BadRequest):
+            return False
+        return True
+
+    def _changed(self, number: int, outcome: Outcome) -> Answer:
+        return {"version": outcome.version, "name": self._store.name_of(number)}
+
+    def _wanted(self, given: Arguments) -> Change:
+        caller = given["caller"] or self._caller
+        if caller is not self._caller and not self._caller.is_root:
+            raise FileError("access", "only root changes files for others")
+        steps = tuple(step_from(step, number) for number, step in enumerate(given["steps"], 1))
+        steps = tuple(self._private_step(step) if self._is_private(step) else step for step in steps)
+        if self._store.replica is not None and not self._store.replica.behind:
+            # Who may not change anything does not keep the others busy.
+            allowed(caller, self._store.state.tree, steps[0])
+        return Change(steps, caller)
+
+    def _private_step(self, step: Step) -> Step:
+        """Return a step that touches /private as the replicas are to apply it. FileError: the ring is not encrypted."""
+        if not self._store.sealed:
+            text = f"/{PRIVATE} exists only in encrypted rings: set totem.secauth, or crypto_cipher on knet"
+            raise FileError("not_supported", text)
+        replica = self._store.replica
+        if isinstance(step, SetRights) and replica is not None and replica.features & FEATURE_PRIVATE_RIGHTS:
+            return replace(step, in_private=True)
+        if isinstance(step, MakeDirectory) and split(step.path) == (PRIVATE,):
+            # Clients of earlier versions had to create it.
+            return replace(step, may_exist=True)
+        return step
+
+    def _is_private(self, step: Step) -> bool:
+        tree = self._store.state.tree
+        for place in places_of(step):
+            entry = tree.get(place) if isinstance(place, int) else None
+            names = split(place) if isinstance(place, str) else () if entry is None else tree.names_of(entry)
+            if names[:1] == (PRIVATE,):
+                return True
+        return False
+
+    async def barrier(self, given: Arguments, ident: int) -> Answer:
+        """Wait until this node has all that was answered anywhere before."""
+        _, outcome = await self._do(Withdraw(0, "barrier"), given["timeout_s"])
+        return {"version": outcome.version}
+
+    async def outcome(self, given: Arguments, ident: int) -> Answer:
+        """What became of a change whose answer did not come in time: done, refused, not_done, or unknown."""
+        life, _, number = given["name"].partition("-")
+        try:
+            key = bytes.fromhex(life), int(number)
+        except ValueError:
+            key = b"", 0
+        if len(key[0]) != LIFE_BYTES:
+            raise BadRequest(f"files_outcome: name is {shown(given['name'])}; it must be one that a change had")
+        await self.barrier(given, ident)
+        found = self._store.state.outcome(*key)
+        if found is not None:
+            return {"state": "refused" if found.code else "done", "code": found.code, "version": found.version}
+        # Operations of a store's life are done in the order of their numbers: if others before and after it are known,
+        # this one was passed over. Otherwise it may be long ago, or still come.
+        is_known = self._store.state.outcome
+        before = any(is_known(key[0], key[1] - step) for step in range(1, OUTCOMES_MAX))
+        after = any(is_known(key[0], key[1] + step) for step in range(1, OUTCOMES_MAX))
+        return {"state": "not_done" if before and after else "unknown", "code": "", "version": 0}
+
+    # Watching
+
+    def watch(self, given: Arguments, ident: int) -> Answer:
+        """Say all changes at a path and below it, from now on or from a version on."""
+        if ident in self._watched or len(self._watched) >= SUBSCRIPTIONS_MAX:
+            raise FileError(
+                "busy", f"a program has at most {SUBSCRIPTIONS_MAX} subscriptions, each with an ident of its own"
+            )
+        watchers = self._recent.watchers.values()
+        if not self._caller.is_root and (
+            sum(one.caller.user == self._caller.user for one in watchers) >= USER_SUBSCRIPTIONS_MAX
+        ):
+            raise FileError("busy", f"{self._caller.user} has {USER_SUBSCRIPTIONS_MAX} subscriptions already")
+        path = split(given["path"])
+        state = self._store.state
+        subscription = Subscription(ident, lambda: event_map(state.version, "all", path))
+        watcher = Watcher(self._caller, path, self._outbox, subscription)
+        if given["since"] is not None:
+            missed = self._recent.since(given["since"])
+            if missed is None:
+                watcher.start_anew(state.version)
+            for known in missed or ():
+                watcher.tell(known)
+        self._watched[ident] = subscription
+        self._recent.watchers[subscription] = watcher
+        return {"version": state.version}
+
+    def untrack(self, given: Arguments, ident: int) -> Answer:
+        """End what `files_watch` began."""
+        subscription = self._watched.pop(given["id"], None)
+        if subscription is not None:
+            del self._recent.watchers[subscription]
+            self._outbox.end(subscription)
+        return {}
+
+    # Administration
+
+    async def limits(self, given: Arguments, ident: int) -> Answer:
+        """Set what all files together may be."""
+        tree = self._store.state.tree
+        present = tree.limits
+        if (given["total_bytes"] or tree.bytes) < tree.bytes or (given["entries"] or tree.count) < tree.count:
+            text = f"there are {tree.bytes} bytes in {tree.count} entries already, and no limit can be below that"
+            raise FileError("invalid", text)
+        names = ("file_bytes", "total_bytes", "entries")
+        wanted = (getattr(present, name) if given[name] is None else given[name] for name in names)
+        await self._do(SetLimits(*wanted), given["timeout_s"])
+        return {}
+
+    async def forget(self, given: Arguments, ident: int) -> Answer:
+        """Have a node's copy count no more."""
+        copies = [copy for copy, one in self._store.state.copies.items() if one.nodeid == given["nodeid"]]
+        if not copies:
+            raise FileError("not_found", f"node {given['nodeid']} has no copy")
+        for copy in copies:
+            await self._do(Dismiss(copy), given["timeout_s"])
+        return {}
+
+    async def go_on(self, given: Arguments, ident: int) -> Answer:
+        """Have the copies that are here count alone, as the others are lost."""
+        if self._store.replica is not None:
+            self._store.replica.go_on(trio.current_time())
+        return await self.barrier(given, ident)
+
+    async def verify(self, given: Arguments, ident: int) -> Answer:
+        """Have all copies that are here look at what they have, at the same place of the common order."""
+        store = self._store
+        _, outcome = await self._do(Acquire(verification.LOCK, self._session, verification.LEASE_MS), TIMEOUT_S)
+        try:
+            found = await verification.findings(store, outcome.token, given["timeout_s"])
+        finally:
+            self._later(partial(self._release_later, verification.LOCK, outcome.token))
+        return {
+            "copies": [
+                {
+                    "nodeid": nodeid,
+                    "name": store.nodes.get(nodeid, ""),
+                    "version": 0 if one is None else one.version,
+                    "digest": "" if one is None else one.digest.hex(),
+                    "problem": "it has not answered in time" if one is None else one.problem,
+                    "mended": 0 if one is None else one.mended,
+                }
+                for nodeid, one in sorted(found.items())
+            ]
+        }
+
+    async def _release_later(self, name: str, token: int) -> None:
+        with suppress(FileError):
+            await self._do(Release(name, token), TIMEOUT_S)
+
+    def log(self, given: Arguments, ident: int) -> Answer:
+        """What was said to all nodes, the latest last."""
+        entries: deque[Answer] = deque()
+        size = 0
+        for entry in reversed(self._store.notes.log):
+            size += 4 * len(entry.text) + 100
+            if size > PART_BYTES:
+                break
+            fields = {"nodeid": entry.nodeid, "time_ns": entry.time_ns, "severity": entry.severity, "text": entry.text}
+            entries.appendleft(fields)
+        return {"entries": list(entries)}
+
+    def say(self, given: Arguments, ident: int) -> Answer:
+        """Say something to all nodes."""
+        self._store.notes.say(given["severity"], given["text"])
+        return {}
+
+    def rescue_directory(self, given: Arguments, ident: int) -> Answer:
+        """Tell the mount where to save content that it cannot commit."""
+        return {"directory": str(self._store.disk.path.absolute().parent / "rescued")}
+
+    async def rescued(self, given: Arguments, ident: int) -> Answer:
+        """Record in the history and the cluster's log that the mount could not commit a file."""
+        await self._store.note_in_history(EventKind.FILE_RESCUED, given["text"])
+        self._store.notes.say("error", given["text"])
+        return {}
+
+    def values(self, given: Arguments, ident: int) -> Answer:
+        """What the nodes say of themselves."""
+        values = self._store.notes.values()
+        return {"nodes": [{"nodeid": nodeid, "values": dict(known)} for nodeid, known in values.items()]}
+
+    def set_value(self, given: Arguments, ident: int) -> Answer:
+        """Have all nodes know something of this one, until its store ends."""
+        self._store.notes.set(given["name"], given["value"])
+        return {}
+
+
+_PATH: Final = Argument("path", TARGET)
+_NAME: Final = optional("name", TEXT)
+
+REQUESTS: Final = {
+    request.name: request
+    for request in (
+        Request("files_status", (), Interface.status),
+        Request("files_stat", (_PATH, _NAME), Interface.stat),
+        Request("files_get", (_PATH, _NAME), Interface.get),
+        Request(
+            "files_list",
+            (_PATH, optional("whole", BOOLEAN, False), AFTER, optional("after_name", TEXT)),
+            Interface.list,
+        ),
+        Request(
+            "files_copy",
+            (optional("begin", BOOLEAN, False), optional("contents", BOOLEAN, False)),
+            Interface.copy,
+            for_root=True,
+        ),
+        Request(CHANGE, (STEPS, TIMEOUT, CALLER), Interface.change, waits=True),
+        Request("files_barrier", (TIMEOUT,), Interface.barrier, waits=True),
+        Request("files_outcome", (Argument("name", TEXT), TIMEOUT), Interface.outcome, waits=True),
+        Request("files_watch", (optional("path", TEXT, "/"), optional("since", NUMBER)), Interface.watch),
+        Request("untrack", (Argument("id", NUMBER),), Interface.untrack),
+        *HISTORY_REQUESTS,
+        Request(
+            "files_limits",
+            (*(optional(name, NUMBER) for name in ("file_bytes", "total_bytes", "entries")), TIMEOUT),
+            Interface.limits,
+            waits=True,
+            for_root=True,
+        ),
+        Request("files_verify", (TIMEOUT,), Interface.verify, waits=True, for_root=True),
+        Request("files_log", (), Interface.log, for_root=True),
+        Request(
+            "files_say", (Argument("text", TEXT), optional("severity", TEXT, "notice")), Interface.say, for_root=True
+        ),
+        Request("files_rescue_directory", (), Interface.rescue_directory, for_root=True),
+        Request("files_rescued", (Argument("text", TEXT),), Interface.rescued, waits=True, for_root=True),
+        Request("files_values", (), Interface.values, for_root=True),
+        Request(
+            "files_set_value", (Argument("name", TEXT), optional("value", BYTES)), Interface.set_value, for_root=True
+        ),
+        Request("files_forget", (Argument("nodeid", NUMBER), TIMEOUT), Interface.forget, waits=True, for_root=True),
+        Request("files_go_on", (TIMEOUT,), Interface.go_on, waits=True, for_root=True),
+        *LOCK_REQUESTS,
+    )
+}
+
+
+def find_request(name: object) -> Request:
+    """The request of that name. BadRequest: there is none."""
+    request = REQUESTS.get(name) if type(name) is str else None
+    if request is None:
+        raise BadRequest(f"unknown request {shown(name)}{suggestion(name, REQUESTS)}")
+    return request
+
+
+def entry_map(entry: Entry, path: str) -> dict[str, object]:
+    """An entry as programs get it, without its content."""
+    return {
+        "path": path,
+        "ident": entry.ident,
+        "kind": KINDS[entry.kind],
+        "version": entry.version,
+        "mtime_ns": entry.mtime_ns,
+        "mode": entry.mode,
+        "owner": entry.owner,
+        "group": entry.group,
+        "size": len(entry.data),
+        "to": entry.data.decode() if entry.kind == LINK else None,
+    }
+
+
+def _map_bytes(entry: Entry, path: str) -> int:
+    """An upper bound for the size of an `entry_map` in a frame."""
+    return 4 * (len(path) + len(entry.owner) + len(entry.group)) + 200 + (len(entry.data) if entry.kind == LINK else 0)
+
+
+def _may_look(caller: Caller, entry: Entry) -> bool:
+    return entry.kind == DIRECTORY and may(caller, entry, READ | SEARCH)

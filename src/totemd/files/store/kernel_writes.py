@@ -1,0 +1,72 @@
+"""Writes for which no thread has to wait, by the system calls behind io_submit(2)."""
+
+import ctypes
+import os
+import platform
+from struct import Struct
+from typing import Final
+
+from totemd.host.portability import RWF_DSYNC
+
+_CALLS: Final = {"x86_64": (206, 207, 208, 209), "aarch64": (0, 1, 4, 2)}
+"""The numbers of io_setup, io_destroy, io_getevents and io_submit."""
+
+_ONE: Final = ctypes.c_long(1)
+
+_PWRITE: Final = 1
+_RINGS: Final = 1
+"""A descriptor becomes readable at the write's end."""
+
+_CONTROL: Final = Struct("<QIIHhIQQqQII")
+"""struct iocb."""
+
+_EVENT: Final = Struct("<QQqq")
+"""struct io_event."""
+
+
+class KernelWrites:
+    """One at a time. Each is on the disk when it has come to its end."""
+
+    def __init__(self, bell: int) -> None:
+        """`bell` is rung at each end, an eventfd(2). OSError: this machine has nothing of the kind for us."""
+        calls = _CALLS.get(platform.machine())
+        if calls is None:
+            raise OSError("the numbers of the system calls are not known")
+        self._setup, self._destroy, self._events, self._submit = map(ctypes.c_long, calls)
+        self._bell = bell
+        # None of them keeps us waiting: Python's lock stays ours.
+        self._system_call = ctypes.PyDLL(None, use_errno=True).syscall
+        self._system_call.restype = ctypes.c_long
+        self._context = ctypes.c_ulong(0)
+        self._control = ctypes.create_string_buffer(_CONTROL.size)
+        self._pointer = ctypes.pointer(ctypes.pointer(self._control))
+        self._event = ctypes.create_string_buffer(_EVENT.size)
+        self._call(self._setup, _ONE, ctypes.byref(self._context))
+
+    def _call(self, number: ctypes.c_long, *arguments: object) -> int:
+        found: int = self._system_call(number, *arguments)
+        if found < 0:
+            error = ctypes.get_errno()
+            raise OSError(error, os.strerror(error))
+        return found
+
+    def begin(self, file: int, address: int, size: int, place: int) -> bool:
+        """Write what is in memory there. OSError, or False: it has not begun."""
+        _CONTROL.pack_into(
+            self._control, 0, 0, 0, RWF_DSYNC, _PWRITE, 0, file, address, size, place, 0, _RINGS, self._bell
+        )
+        return self._call(self._submit, self._context, _ONE, self._pointer) == 1
+
+    def end(self) -> int:
+        """How many bytes were written by what has ended. OSError."""
+        self._call(self._events, self._context, _ONE, _ONE, self._event, None)
+        _, _, written, _ = _EVENT.unpack(self._event)
+        if written < 0:
+            raise OSError(-written, os.strerror(-written))
+        return int(written)
+
+    def close(self) -> None:
+        """Wait until nothing is being written."""
+        if self._context.value:
+            self._call(self._destroy, self._context)
+            self._context.value = 0

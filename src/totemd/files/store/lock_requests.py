@@ -1,0 +1,244 @@
+"""Requests for locks (protocol/, chapter "Files")."""
+
+from contextlib import AbstractAsyncContextManager
+from typing import Final
+
+import trio
+
+from totemd.files.core.errors import FileError
+from totemd.files.core.extensions import AGAIN_S
+from totemd.files.core.locks import LEASE_MS, Lock, Session
+from totemd.files.core.operations import Acquire, Operation, Release, Renew, Withdraw
+from totemd.files.core.rights import Caller
+from totemd.files.core.state import Stored
+from totemd.files.store.arguments import (
+    NUMBER,
+    TEXT,
+    TIMEOUT,
+    TIMEOUT_S,
+    WAIT,
+)
+from totemd.files.store.requests import AFTER, PART_ENTRIES, Answer, Handler, Later, Request
+from totemd.files.store.store import FileStore
+from totemd.ipc.native.arguments import Argument, Arguments
+
+USER_LOCKS_MAX: Final = 100
+"""That a user who is not root may have on all nodes: there is a bound for all users together."""
+
+GIVE_UP_AGAIN_S: Final = 1.0
+"""After so long it is tried again to take a program out of the queue for a lock that it does not wait for any more."""
+
+
+class LockRequests(Handler):
+    """Answers one client's lock requests."""
+
+    def __init__(
+        self, store: FileStore, caller: Caller, session: int, later: Later, share: AbstractAsyncContextManager[object]
+    ) -> None:
+        super().__init__(store, caller, session, later, share)
+        self._given_up: dict[trio.Event, str] = {}
+        """Locks that the client no longer waits for, until all replicas know that."""
+
+    def _lock_name(self, given: Arguments) -> str:
+        """FileError: it is another user's, or root's."""
+        name: str = given["name"]
+        if not self._caller.is_root and not name.startswith(f"{self._caller.user}/"):
+            text = f"{self._caller.user} has locks whose names begin with {self._caller.user}/; the others are root's"
+            raise FileError("access", text)
+        return name
+
+    def _check_quota(self, operation: Operation) -> None:
+        locks, own = self._store.state.locks, f"{self._caller.user}/"
+        if not isinstance(operation, Acquire) or self._caller.is_root or locks.get(operation.name) is not None:
+            return
+        if sum(other.startswith(own) for other in locks.all()) >= USER_LOCKS_MAX:
+            raise FileError("full", f"{self._caller.user} has {USER_LOCKS_MAX} locks already")
+
+    async def acquire(self, given: Arguments, ident: int) -> Answer:
+        """Have a lock, at once or when it is free."""
+        name, wait_s = self._lock_name(given), given["wait_s"]
+        deadline = trio.current_time() + wait_s
+        await self._settled(name)
+        # What this session has had before it keeps, whatever comes of asking again.
+        has_it = self._is_own(name)
+        may_be_left = False
+        """Whether it may have the lock, or wait for it, without knowing."""
+        try:
+            while True:
+                wanted = Acquire(name, self._session, given["lease_ms"], waits=trio.current_time() < deadline)
+                may_be_left = True
+                try:
+                    token = await self._hold(wanted, wanted.lease_ms, TIMEOUT_S)
+                except FileError as error:
+                    may_be_left = error.code == "open"
+                    raise
+                if not token:
+                    with trio.move_on_at(deadline):
+                        token = await self._granted(name)
+                        if not token:
+                            # This node was cut off for a while, and lost its place in the queue.
+                            continue
+                    if token and not await self._is_kept(name, token):
+                        continue
+                if not token:
+                    raise FileError("locked", f"lock {name!r} was not free within {wait_s:g} s")
+                may_be_left = False
+                return {"token": token}
+        finally:
+            if may_be_left and not has_it:
+                await self._give_up(name, min(TIMEOUT_S, GIVE_UP_AGAIN_S + wait_s))
+
+    async def _renew(self, name: str, token: int, timeout_s: float) -> int:
+        lock = self._store.state.locks.get(name)
+        return await self._hold(Renew(name, token), LEASE_MS[1] if lock is None else lock.lease_ms, timeout_s)
+
+    async def _hold(self, operation: Acquire | Renew, lease_ms: int, timeout_s: float) -> int:
+        """Acquire or renew a lock for one lease from now, and return its token; 0 if the client has to wait. A renewal
+        is not replicated if this store can extend the lock by itself."""
+        presence = self._store.presence
+        if presence is None:
+            return (await self._do(operation, timeout_s))[1].token
+        extensions, name, asked_at = presence.extensions, operation.name, trio.current_time()
+        extensions.expect(lease_ms / 1000)
+
+        async def is_extended() -> bool:
+            await presence.confirm()
+            now = trio.current_time()
+            return isinstance(operation, Renew) and extensions.extend(name, operation.token, asked_at, now)
+
+        async def keep_trying(scope: trio.CancelScope) -> None:
+            while extensions.may_extend(name, trio.current_time()):
+                await trio.sleep(AGAIN_S)
+                if await is_extended():
+                    scope.cancel()
+
+        token = operation.token if isinstance(operation, Renew) else 0
+        with trio.move_on_after(timeout_s) as patience:
+            if await is_extended():
+                return token
+        if patience.cancelled_caught:
+            raise FileError("busy", f"the daemon did not answer within {timeout_s:g} s")
+        term, submitted_at, failure = extensions.term, trio.current_time(), None
+        async with trio.open_nursery() as nursery:
+            if token:
+                nursery.start_soon(keep_trying, nursery.cancel_scope)
+            try:
+                token = (await self._do(operation, asked_at + timeout_s - submitted_at))[1].token
+                extensions.committed(name, token, term, submitted_at)
+            except FileError as error:
+                # Raised outside the nursery, so that it is not wrapped in an exception group.
+                failure = error
+            nursery.cancel_scope.cancel()
+        if failure is not None:
+            raise failure
+        return token
+
+    async def _is_kept(self, name: str, token: int) -> bool:
+        """Whether the others agree that the lock is this session's: what was done here last may not count."""
+        try:
+            await self._renew(name, token, TIMEOUT_S)
+        except FileError as error:
+            if error.code != "conflict":
+                raise
+            return False
+        return True
+
+    async def _give_up(self, name: str, patience_s: float) -> None:
+        """Wait for a lock no more. That is seen to when this program is gone as well, or there is no quorum now."""
+        is_done = trio.Event()
+        self._given_up[is_done] = name
+
+        async def give_up() -> None:
+            while True:
+                try:
+                    _, outcome = await self._do(Withdraw(self._session, name), TIMEOUT_S)
+                    if outcome.token:
+                        # It came in that very moment.
+                        await self._do(Release(name, outcome.token), TIMEOUT_S)
+                    break
+                except FileError:
+                    await trio.sleep(GIVE_UP_AGAIN_S)
+            del self._given_up[is_done]
+            is_done.set()
+
+        self._later(give_up)
+        with trio.move_on_after(patience_s):
+            await is_done.wait()
+
+    async def _settled(self, name: str) -> None:
+        """Wait until nothing is left of an earlier attempt to have the lock: it would be given back with that."""
+        with trio.move_on_after(TIMEOUT_S) as patience:
+            while before := [is_done for is_done, other in self._given_up.items() if other == name]:
+                await before[0].wait()
+        if patience.cancelled_caught:
+            raise FileError("busy", f"it is not known yet what became of the last attempt to have lock {name!r}")
+
+    @property
+    def _own(self) -> Session:
+        """As the locks know it."""
+        assert self._store.replica is not None
+        return Session(self._store.replica.identity.life, self._session)
+
+    def _is_own(self, name: str) -> bool:
+        lock = self._store.state.locks.get(name)
+        return lock is not None and self._store.replica is not None and lock.holder == self._own
+
+    async def _granted(self, name: str) -> int:
+        """The token, once the lock is this session's; 0 if it does not wait for it any more."""
+        changed = trio.Event()
+
+        def follow(changes: Stored) -> None:
+            if f"lock/{name}" in changes.items:
+                changed.set()
+
+        self._store.followers.append(follow)
+        try:
+            while True:
+                lock = self._store.state.locks.get(name)
+                if lock is not None and lock.holder == self._own:
+                    return lock.token
+                if lock is None or self._own not in (waiter for waiter, _ in lock.waiters):
+                    return 0
+                await changed.wait()
+                changed = trio.Event()
+        finally:
+            self._store.followers.remove(follow)
+
+    async def renew(self, given: Arguments, ident: int) -> Answer:
+        """Keep a lock for its lease again."""
+        return {"token": await self._renew(self._lock_name(given), given["token"], given["timeout_s"])}
+
+    async def release(self, given: Arguments, ident: int) -> Answer:
+        """Give a lock back."""
+        name = self._lock_name(given)
+        if self._store.presence is not None:
+            self._store.presence.extensions.drop(name, given["token"])
+        await self._do(Release(name, given["token"]), given["timeout_s"])
+        return {}
+
+    def locks(self, given: Arguments, ident: int) -> Answer:
+        """Which locks are held, as far as they are the caller's affair."""
+        state, own = self._store.state, f"{self._caller.user}/"
+        after: str = given["after"]
+        found = sorted(
+            name for name in state.locks.all() if name > after and (self._caller.is_root or name.startswith(own))
+        )
+        part = found[:PART_ENTRIES]
+        locks = [{"name": name, **self._lock_map(state.locks.all()[name])} for name in part]
+        return {"locks": locks, "more": len(part) < len(found)}
+
+    def _lock_map(self, lock: Lock) -> dict[str, object]:
+        nodeid = 0 if self._store.replica is None else self._store.replica.nodeid_of(lock.holder.life)
+        return {"token": lock.token, "lease_ms": lock.lease_ms, "nodeid": nodeid, "waiting": len(lock.waiters)}
+
+
+_LOCK: Final = Argument("name", TEXT), Argument("token", NUMBER)
+
+LOCK_REQUESTS: Final = (
+    Request(
+        "lock_acquire", (Argument("name", TEXT), Argument("lease_ms", NUMBER), WAIT), LockRequests.acquire, waits=True
+    ),
+    Request("lock_renew", (*_LOCK, TIMEOUT), LockRequests.renew, waits=True),
+    Request("lock_release", (*_LOCK, TIMEOUT), LockRequests.release, waits=True),
+    Request("lock_list", (AFTER,), LockRequests.locks),
+)

@@ -1,0 +1,405 @@
+"""The store's socket: programs come, say who they are, and ask."""
+
+import os
+import socket
+import traceback
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AbstractAsyncContextManager, nullcontext
+from functools import partial
+from itertools import count
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from totemd.errors import BadFrame
+from totemd.files.core.errors import FileError, NotKnown
+from totemd.files.core.operations import STEPS_MAX
+from totemd.files.core.rights import Caller
+from totemd.files.store.callers import caller_with, has_all, numbers_of
+from totemd.files.store.interface import CHANGE, Interface, find_request
+from totemd.files.store.outbox import Outbox
+from totemd.files.store.readiness import Readiness
+from totemd.files.store.requests import Answer, Request
+from totemd.files.store.stamps import StampWriter
+from totemd.files.store.store import FileStore
+from totemd.files.store.verification import Verification
+from totemd.files.store.watching import Recent
+from totemd.host.listener import Listener
+from totemd.ipc.native.arguments import BadRequest, shown
+from totemd.ipc.native.frames import Frame, FrameBounds, FrameDecoder, encode_frame
+from totemd.limits import FILES_BUFFER_BYTES
+
+PROTOCOL: Final = 1
+SOCKET_NAME: Final = "files.sock"
+
+CONNECTIONS_MAX: Final = 900
+"""Of all ordinary users; root is always let in."""
+
+USER_CONNECTIONS_MAX: Final = 100
+"""Of one of them."""
+
+REQUESTS_MAX: Final = 64
+"""Of one program whose answers it has not got yet; then the next one waits."""
+
+LARGE_BYTES: Final = 16 * 1024
+"""An ordinary user's program that asks for so much with one request gets its answer before the next one is taken: what
+waits has to be in memory."""
+
+TOGETHER_MAX: Final = 16
+"""Requests of one program that are answered without a pause."""
+
+HELLO_S: Final = 10.0
+"""How long a program may take to say who it is."""
+
+GOODBYE_S: Final = 0.2
+"""How long it may take to hear why its connection ends."""
+
+CHANGES_MAX: Final = 16
+"""Of all ordinary users together under way; further ones wait."""
+
+BOUNDS: Final = FrameBounds(array_entries_max=STEPS_MAX, map_entries_max=16)
+
+_RECEIVE_BYTES: Final = 256 * 1024
+
+Job = Callable[[], Awaitable[None]]
+
+
+class Server:
+    """Serves programs until cancelled."""
+
+    def __init__(self, store: FileStore, directory: Path, version: str) -> None:
+        """MachineError: the place is taken."""
+        self._store = store
+        self._listener = Listener(directory / SOCKET_NAME)
+        self._version = version
+        self._incarnation = os.urandom(8).hex()
+        self._recent = Recent(store)
+        stamps = StampWriter(directory)
+        store.followers.append(lambda changes: stamps.changed(changes.entries))
+        self._verification = Verification(store)
+        self._sessions = count(1)
+        self._connections: Counter[int] = Counter()
+        """By user."""
+        self._turn = trio.Lock()
+        """Of ordinary users who read: one after the other, and between them the store does its own work."""
+        self._changes = trio.Semaphore(CHANGES_MAX)
+
+    async def run(self) -> None:
+        """Take connections."""
+        listening = trio.socket.from_stdlib_socket(self._listener.socket)
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._verification.run)
+
+                async def serve(stream: trio.SocketStream) -> None:
+                    await self._serve(stream, nursery.start_soon)
+
+                await trio.serve_listeners(serve, [trio.SocketListener(listening)], handler_nursery=nursery)
+        finally:
+            self._listener.close()
+
+    async def _serve(self, stream: trio.SocketStream, later: Callable[[Job], None]) -> None:
+        # trio's own does nothing without a wait.
+        program = socket.socket(fileno=stream.socket.detach())
+        program.setblocking(False)
+        uid, gid = numbers_of(program)
+        self._connections[uid] += 1
+        try:
+            connection = _Connection(program, self._store.readiness, None if has_all(uid) else self._turn)
+            if self._is_one_too_many(uid):
+                await connection.say(
+                    {"error": {"code": "no_resources", "message": f"uid {uid} has too many connections"}}
+                )
+                return
+            # Names may come from the network.
+            caller = await trio.to_thread.run_sync(caller_with, uid, gid, abandon_on_cancel=True)
+            if await connection.greet(self._welcome()):
+                share: AbstractAsyncContextManager[object] = nullcontext() if caller.is_root else self._changes
+                interface = Interface(
+                    self._store, caller, next(self._sessions), connection.outbox, self._recent, later, share
+                )
+                await self._converse(connection, interface, caller)
+        except OSError:
+            # The program is gone.
+            pass
+        finally:
+            self._connections[uid] -= 1
+            if not self._connections[uid]:
+                del self._connections[uid]
+            program.close()
+
+    def _is_one_too_many(self, uid: int) -> bool:
+        ordinary = sum(number for user, number in self._connections.items() if not has_all(user))
+        return not has_all(uid) and (ordinary > CONNECTIONS_MAX or self._connections[uid] > USER_CONNECTIONS_MAX)
+
+    async def _converse(self, connection: "_Connection", interface: Interface, caller: Caller) -> None:
+        try:
+            await connection.run(interface)
+        except* OSError:
+            # It is gone.
+            pass
+        except* Exception as errors:
+            # Whatever a program has brought about, the others go on.
+            text = "".join(traceback.format_exception(errors))
+            self._store.log(
+                "error", f"the connection of a program of {caller.user} was ended by a fault in totemd: {text}"
+            )
+        finally:
+            interface.ended()
+
+    def _welcome(self) -> Frame:
+        return {
+            "hello": {
+                "protocol": PROTOCOL,
+                "server": "totemd-files",
+                "version": self._version,
+                "nodeid": self._store.nodeid,
+                "cluster_name": "",
+                "incarnation": self._incarnation,
+                "features": [],
+            }
+        }
+
+
+class _Connection:
+    def __init__(
+        self, program: socket.socket, readiness: Readiness, turn: AbstractAsyncContextManager[object] | None
+    ) -> None:
+        """`turn` is had while something is read. None: nothing is refused to that user."""
+        self.outbox = Outbox()
+        self._program = program
+        self._readiness = readiness
+        self._is_trusted = turn is None
+        self._turn = turn or nullcontext()
+        self._frame_bytes = 0
+        """Of the last frame."""
+        self._interface: Interface | None = None
+        """That of a user to whom nothing is refused: then most requests are answered as soon as they are heard."""
+        self._heard = trio.Event()
+        """There is something that takes a task."""
+        self._postponed: Frame | None = None
+        """The request that does."""
+        self._fault: Exception | None = None
+        self._has_ended = False
+        self._writing = trio.Lock()
+        self._decoder = FrameDecoder(BOUNDS)
+        self._unanswered = trio.Semaphore(REQUESTS_MAX)
+        self._between_frames = True
+
+    async def say(self, frame: Frame) -> None:
+        """Write a frame now."""
+        await self._write(encode_frame(frame))
+
+    async def _write(self, data: bytes) -> None:
+        async with self._writing:
+            self._between_frames = False
+            rest = memoryview(data)
+            while rest := rest[self._send(rest) :]:
+                await trio.lowlevel.wait_writable(self._program)
+            self._between_frames = True
+
+    def _send(self, data: bytes | memoryview) -> int:
+        """How many bytes the program's socket takes now. OSError."""
+        try:
+            return self._program.send(data)
+        except BlockingIOError:
+            return 0
+
+    async def greet(self, welcome: Frame) -> bool:
+        """Exchange hellos. False: it was none, or none came."""
+        with trio.move_on_after(HELLO_S):
+            while (frame := await self._receive()) is not None:
+                hello = frame.get("hello")
+                if isinstance(hello, dict) and hello.get("protocol") == PROTOCOL:
+                    await self.say(welcome)
+                    return True
+                refusal = {"code": "protocol", "message": "a hello comes first", "supported": [PROTOCOL]}
+                await self.say({"error": refusal})
+                return False
+        return False
+
+    async def _receive(self) -> Frame | None:
+        """The next frame that takes a task; None: there is none any more."""
+        while True:
+            try:
+                frame, self._postponed = self._postponed or self._take(), None
+            except BadFrame as error:
+                await self._say_goodbye({"error": {"code": "bad_frame", "message": str(error)}})
+                return None
+            if frame is not None:
+                return frame
+            if self._has_ended:
+                return None
+            self._heard = trio.Event()
+            self._readiness.register(self._program.fileno(), self._hear)
+            try:
+                await self._heard.wait()
+            finally:
+                self._readiness.unregister(self._program.fileno())
+            if self._fault is not None:
+                raise self._fault
+
+    def _take(self) -> Frame | None:
+        """The next frame, if all of it is there. BadFrame."""
+        buffered = self._decoder.buffered_bytes
+        frame = self._decoder.take()
+        self._frame_bytes = buffered - self._decoder.buffered_bytes
+        return frame
+
+    def _hear(self) -> None:
+        """The program has sent something, or is gone."""
+        try:
+            data = self._program.recv(2 * FILES_BUFFER_BYTES if self._is_trusted else _RECEIVE_BYTES)
+        except BlockingIOError:
+            return
+        except OSError:
+            data = b""
+        try:
+            if not data:
+                self._has_ended = True
+            elif self._answer_at_once(data):
+                return
+        except Exception as error:
+            self._fault = error
+        self._heard.set()
+
+    def _answer_at_once(self, data: bytes) -> bool:
+        """Answer what can be. False: the rest takes a task, which lets others have their turn."""
+        self._decoder.append(data)
+        if self._interface is None:
+            return not self._decoder.has_frame
+        for _ in range(TOGETHER_MAX):
+            if not self._decoder.has_frame:
+                return True
+            if not self._unanswered.value or not self.outbox.has_room:
+                return False
+            try:
+                frame = self._take()
+            except BadFrame:
+                # It is raised again.
+                return False
+            assert frame is not None
+            self._unanswered.acquire_nowait()
+            request = self._request_in(frame)
+            if request is not None and not self._answer_now(self._interface, *request):
+                self._unanswered.release()
+                self._postponed = frame
+                return False
+        return not self._decoder.has_frame
+
+    async def run(self, interface: Interface) -> None:
+        """Answer requests until the program is gone."""
+        self._interface = interface if self._is_trusted else None
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._write_answers)
+                while (frame := await self._receive()) is not None:
+                    if self._decoder.has_frame or not self._unanswered.value:
+                        # Others have their turn.
+                        await self._unanswered.acquire()
+                    else:
+                        self._unanswered.acquire_nowait()
+                    await self.outbox.room()
+                    request = self._request_in(frame)
+                    if request is not None:
+                        await self._carry_out(interface, *request, nursery)
+                nursery.cancel_scope.cancel()
+        except* trio.Cancelled:
+            await self._say_goodbye({"event": "closing", "data": {"reason": "totemd-files ends, or is started anew"}})
+            raise
+
+    async def _say_goodbye(self, frame: Frame) -> None:
+        with trio.move_on_after(GOODBYE_S, shield=True):
+            async with self._writing:
+                if not self._between_frames:
+                    return
+            await self.say(frame)
+
+    async def _write_answers(self) -> None:
+        while True:
+            data, is_answer = await self.outbox.take()
+            await self._write(data)
+            if is_answer:
+                self._unanswered.release()
+
+    def _request_in(self, frame: Frame) -> tuple[int, Request, Mapping[object, object]] | None:
+        """Its ident, what it is and its arguments. None: it is none, and is answered."""
+        ident, given = frame.get("id"), frame.get("with")
+        try:
+            if type(ident) is not int:
+                raise BadRequest(f'"id" is {shown(ident)}; it must be an integer')
+            if given is not None and not isinstance(given, dict):
+                raise BadRequest(f'"with" is {shown(given)}; it must be a map of arguments')
+            return ident, find_request(frame.get("do")), given or {}
+        except BadRequest as error:
+            self._answer(ident if type(ident) is int else 0, error={"code": "bad_request", "message": str(error)})
+            return None
+
+    def _answer_now(self, interface: Interface, ident: int, request: Request, given: Mapping[object, object]) -> bool:
+        """False: its answer takes a while, and nothing has been done."""
+        if request.waits:
+            return request.name == CHANGE and interface.change_at_once(given, partial(self._reply, ident))
+        try:
+            value = interface.answer(request, given, ident)
+        except (FileError, BadRequest) as error:
+            self._reply(ident, error)
+        else:
+            assert isinstance(value, Mapping)
+            self._reply(ident, value)
+        return True
+
+    async def _carry_out(
+        self,
+        interface: Interface,
+        ident: int,
+        request: Request,
+        given: Mapping[object, object],
+        nursery: trio.Nursery,
+    ) -> None:
+        if not request.waits:
+            async with self._turn:
+                self._answer_now(interface, ident, request, given)
+        elif not self._answer_now(interface, ident, request, given):
+            if self._frame_bytes > LARGE_BYTES and not self._is_trusted:
+                await self._answer_later(interface, ident, request, given)
+            else:
+                nursery.start_soon(self._answer_later, interface, ident, request, given)
+
+    async def _answer_later(
+        self, interface: Interface, ident: int, request: Request, given: Mapping[object, object]
+    ) -> None:
+        try:
+            value = interface.answer(request, given, ident)
+            self._reply(ident, value if isinstance(value, Mapping) else await value)
+        except (FileError, BadRequest) as error:
+            self._reply(ident, error)
+
+    def _reply(self, ident: int, value: Answer | FileError | BadRequest) -> None:
+        if isinstance(value, NotKnown):
+            self._answer(ident, error={"code": value.code, "message": str(value), "change": value.change})
+        elif isinstance(value, FileError):
+            self._answer(ident, error={"code": value.code, "message": str(value)})
+        elif isinstance(value, BadRequest):
+            self._answer(ident, error={"code": "bad_request", "message": str(value)})
+        else:
+            self._answer(ident, ok=value)
+
+    def _answer(self, ident: int, **said: object) -> None:
+        try:
+            data = encode_frame({"id": ident, **said})
+        except BadFrame as error:
+            data = encode_frame({"id": ident, "error": {"code": "too_big", "message": str(error)}})
+        if self.outbox.is_idle and self._between_frames:
+            try:
+                taken = self._send(data)
+            except OSError:
+                # The program is gone, as its reader will find.
+                taken = len(data)
+            if taken == len(data):
+                self._unanswered.release()
+                return
+            self._between_frames = not taken
+            data = data[taken:]
+        self.outbox.answer(data)

@@ -1,0 +1,392 @@
+"""A node's copy at work: what the daemon's group says goes to the replica, and what that wants to the disk, the group
+and the programs that wait."""
+
+import os
+import time
+import traceback
+from collections import deque
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from hashlib import blake2b
+from math import inf
+from typing import Final, TypeVar
+
+import trio
+
+from totemd.client import MembersChanged, Membership, QuorumStatus, requests
+from totemd.client.errors import Refused, TotemdClientError
+from totemd.client.records import CmapChanged, Event
+from totemd.errors import BadPacket
+from totemd.files.core.effects import (
+    Announce,
+    Answer,
+    Effect,
+    Promise,
+    PutAside,
+    Send,
+    ShareCountdowns,
+    Store,
+    Tell,
+    Whisper,
+)
+from totemd.files.core.errors import FileError, NotKnown
+from totemd.files.core.extensions import TIMEOUT_S, Extensions
+from totemd.files.core.fragments import is_followed
+from totemd.files.core.messages import LIFE_BYTES, NODE_NAME_MAX
+from totemd.files.core.notes import Notes
+from totemd.files.core.operations import COPY_BYTES, Change, Operation
+from totemd.files.core.replica import SOON_S, Identity, Replica
+from totemd.files.core.state import Outcome, State, Stored
+from totemd.files.store.daemon import Countdowns, Daemon, GroupMessage
+from totemd.files.store.disk import Disk
+from totemd.files.store.marks_file import MarkItems, MarksFile
+from totemd.files.store.presence import Presence
+from totemd.files.store.readiness import Readiness
+from totemd.files.store.unwritten import Unwritten
+from totemd.ipc.native.access import FILES, LOCKS
+
+T = TypeVar("T")
+
+AGAIN_S: Final = 0.5
+"""After so long the daemon is tried again."""
+
+Follower = Callable[[Stored], None]
+
+
+class FileStore:
+    """All of it, in one trio task group: no other thread uses anything here."""
+
+    def __init__(self, disk: Disk, socket: str | None, log: Callable[[str, str], None], *, founds: bool) -> None:
+        self.readiness = Readiness()
+        """Calls whoever waits for a descriptor, while the store runs."""
+        self.disk = disk
+        self.state: State = disk.loaded.state
+        self.sealed = False
+        """Whether the ring is: only then there is something private."""
+        self.followers: list[Follower] = []
+        """Called with each change."""
+        self.refused = 0
+        """Messages that were none of ours."""
+        self.nodes: dict[int, str] = {}
+        """Names of the nodes."""
+        self.listed_names: dict[int, str] = {}
+        """The names that the nodelist gives now. A replica's stored name is the one its node had when it was added."""
+        self.nodeid = 0
+        self._clock: Callable[[], float] = trio.current_time
+        self._socket = socket
+        self.log = log
+        self._founds = founds
+        self._marks_file = MarksFile(disk.path)
+        self._outbox: deque[Send] = deque()
+        self._daemon: Daemon | None = None
+        """None: there is no connection, or this store is not in the group yet."""
+        self._quorum_bell = trio.Event()
+        self._wakes_at = inf
+        """When the clock looks next whether something is to be done."""
+        self._clock_bell = trio.Event()
+        """It has to look earlier."""
+        self._is_busy = False
+        """Whether something has happened since it has looked."""
+        self._waiting: dict[int, Callable[[Outcome], None]] = {}
+        """Who is told what became of an operation."""
+        self.replica: Replica | None = None
+        """None until the daemon has said who this node is."""
+        self.presence: Presence | None = None
+        """None: there is no connection, or the daemon is too old to confirm this store's presence."""
+
+    # Programs
+
+    async def do(self, operation: Operation, timeout_s: float) -> tuple[int, Outcome]:
+        """Have it done everywhere. Its name here, and what came of it. FileError: it was refused, or is `open`."""
+        is_answered, found = trio.Event(), list[Outcome]()
+
+        def answer(outcome: Outcome) -> None:
+            found.append(outcome)
+            is_answered.set()
+
+        number = self.begin(operation, timeout_s, answer)
+        try:
+            await is_answered.wait()
+        finally:
+            self._waiting.pop(number, None)
+        self.check(number, found[0])
+        return number, found[0]
+
+    def begin(self, operation: Operation, timeout_s: float, answer: Callable[[Outcome], None]) -> int:
+        """Have it done everywhere: its name here. What comes of it `answer` is told. FileError: it was refused."""
+        if self.replica is None:
+            raise FileError("no_quorum", "there is no connection to the cluster")
+        # What a program may write as a step `arguments` has checked.
+        number = self.replica.submit(operation, self._clock(), timeout_s, is_good=isinstance(operation, Change))
+        self._waiting[number] = answer
+        self._plan()
+        return number
+
+    def check(self, number: int, outcome: Outcome) -> None:
+        """FileError unless the operation was done."""
+        if outcome.code == "open":
+            raise NotKnown(outcome.text, self.name_of(number))
+        if outcome.code:
+            raise FileError(outcome.code, outcome.text or f"it was refused ({outcome.code})")
+
+    def name_of(self, number: int) -> str:
+        """By which an operation can be asked for later, on any node."""
+        assert self.replica is not None
+        return f"{self.replica.identity.life.hex()}-{number}"
+
+    @property
+    def notes(self) -> Notes:
+        """Status values and the cluster's log. FileError: this node was never in the cluster since the store began."""
+        if self.replica is None:
+            raise FileError("no_quorum", "there is no connection to the cluster")
+        return self.replica.notes
+
+    async def note_in_history(self, kind: str, text: str) -> None:
+        """Add an event to this node's history. FileError: the daemon is away, or too old."""
+        if self._daemon is None:
+            raise FileError("no_quorum", "there is no connection to the cluster")
+        try:
+            await self._daemon.ask(requests.history_note(kind, text))
+        except TotemdClientError as error:
+            raise FileError("no_quorum", f"the daemon has not recorded the event: {error}") from None
+
+    # The replica
+
+    def _emit(self, effect: Effect) -> None:
+        if isinstance(effect, Send):
+            if self._outbox or not self._post(effect.data):
+                self._outbox.append(effect)
+        elif isinstance(effect, Whisper):
+            if self._outbox or not self._post(effect.data, effect.member[0]):
+                self._emit(Send(effect.data, effect.round))
+        elif isinstance(effect, Announce):
+            self.disk.announce(effect.causes)
+        elif isinstance(effect, Store | Promise):
+            self.disk.put(effect)
+            if isinstance(effect, Store):
+                self._tell_followers(effect.changes)
+        elif isinstance(effect, Answer):
+            answer = self._waiting.pop(effect.number, None)
+            if answer is not None:
+                answer(effect.outcome)
+        elif isinstance(effect, PutAside):
+            self._put_aside(effect)
+        elif isinstance(effect, ShareCountdowns) and self._daemon is not None:
+            self._daemon.share(effect.data)
+        elif isinstance(effect, Tell):
+            self.log(effect.severity, effect.text)
+
+    def _post(self, data: bytes, only: int = 0) -> bool:
+        return self._daemon is not None and self._daemon.post(data, only, more=is_followed(data))
+
+    def _tell_followers(self, changes: Stored) -> None:
+        for follower in list(self.followers):
+            try:
+                follower(changes)
+            except Exception:
+                # All stores hear the same, and would end together.
+                text = f"a fault in totemd: a change is not told to all who watch the files: {traceback.format_exc()}"
+                self.log("error", text)
+
+    def _put_aside(self, effect: PutAside) -> None:
+        directory = self.disk.path.parent / "aside" / time.strftime("%Y-%m-%dT%H%M%S")
+        for path, entry in effect.files:
+            place = directory / path.lstrip("/")
+            try:
+                place.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+                place.write_bytes(entry.data)
+                place.chmod(0o600)
+            except OSError as error:
+                self.log("error", f"{path} was changed here alone, and cannot be kept in {place}: {error.strerror}")
+        names = ", ".join(path for path, _ in effect.files[:10])
+        text = f"changed here alone while this node was cut off, and kept in {directory}: {names}"
+        self.log("warning", text)
+        self.notes.say("warning", text)
+
+    def _plan(self) -> None:
+        """Something has happened: the disk may have to get something, and the replica may want to be called earlier."""
+        self.disk.begin()
+        self._is_busy = True
+        if self._wakes_at < self._clock() + SOON_S:
+            # It looks soon enough whatever was changed.
+            return
+        if self.replica is not None and self.replica.next_deadline() < self._wakes_at:
+            self._clock_bell.set()
+
+    # Tasks
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        # It is asked ten times for each change, and trio looks for it each time.
+        self._clock = trio.lowlevel.current_clock().current_time
+        async with trio.open_nursery() as nursery:
+            await nursery.start(self.readiness.run)
+            nursery.start_soon(self.disk.run, self.readiness, self._written, self.log)
+            nursery.start_soon(self._keep_time)
+            nursery.start_soon(self._marks_file.keep_saved, self._marks)
+            told = ""
+            while True:
+                try:
+                    async with Daemon(self._socket, self.readiness, self._hear, self._send_more) as daemon:
+                        told = ""
+                        failure = await self._serve(daemon)
+                except TotemdClientError as error:
+                    failure = error
+                finally:
+                    self._daemon = self.presence = None
+                if self.replica is not None:
+                    self.replica.apart(self._clock())
+                text = f"no connection to the daemon: {failure}"
+                if text != told:
+                    # It may be away for days.
+                    self.log("warning", text)
+                    told = text
+                await trio.sleep(AGAIN_S)
+
+    async def _serve(self, daemon: Daemon) -> TotemdClientError:
+        """Until the connection ends; why."""
+        self._outbox.clear()
+        self.nodeid = daemon.welcome.nodeid
+        await self._learn_nodes(daemon)
+        assert self.replica is not None
+        # Else the others would have to wait for this one.
+        self.replica.set_quorate((await daemon.ask(requests.status())).quorate, self._clock())
+        if daemon.confirms_presence:
+            await daemon.ask(requests.presence_watch(TIMEOUT_S[1]))
+            await daemon.ask(requests.cpg_join(LOCKS))
+        await daemon.ask(requests.cpg_join(FILES))
+        await daemon.ask(requests.track(), self._hear_all)
+        # A renamed node changes nothing else. Without this the names are updated with the next quorum event.
+        with suppress(Refused):
+            await daemon.ask(requests.cmap_track("nodelist."))
+        self._daemon = daemon
+        self._send_more()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._follow_nodes, daemon)
+            if daemon.confirms_presence:
+                self.presence = Presence(Extensions(self.replica.identity.life, self.state, self.replica.leases))
+                nursery.start_soon(self.presence.run, daemon, self._socket, self.readiness)
+            failure = await daemon.ended()
+            nursery.cancel_scope.cancel()
+        return failure
+
+    async def _follow_nodes(self, daemon: Daemon) -> None:
+        """Those that are listed may be others when quorum is told."""
+        # What ends the connection is told by that.
+        with suppress(TotemdClientError):
+            while True:
+                await self._quorum_bell.wait()
+                self._quorum_bell = trio.Event()
+                await self._learn_nodes(daemon)
+
+    async def _learn_nodes(self, daemon: Daemon) -> None:
+        status = await daemon.ask(requests.status())
+        nodes = await daemon.ask(requests.nodes())
+        suite = None if status.configuration is None else status.configuration.sealed
+        # A hash alone keeps nobody from reading.
+        self.sealed = suite is not None and not suite.endswith(" alone")
+        self.nodes = {node.nodeid: node.name or f"node {node.nodeid}" for node in nodes}
+        self.listed_names = {node.nodeid: node.name for node in nodes if node.name}
+        if self.replica is None:
+            self.replica = self._begin()
+        self.replica.wants_private = self.sealed
+        # The daemon also names nodes that it has only seen at some time: they have no address.
+        listed = [node.nodeid for node in nodes if node.address]
+        self.replica.set_listed(listed, self._clock())
+        self._plan()
+
+    def _begin(self) -> Replica:
+        loaded = self.disk.loaded
+        name = self.nodes.get(self.nodeid, f"node {self.nodeid}")
+        # A disk that was moved, or copied, to another node is another copy.
+        copy = blake2b(loaded.copy + self.nodeid.to_bytes(4, "big"), digest_size=COPY_BYTES).digest()
+        replica = Replica(
+            Identity(os.urandom(LIFE_BYTES), copy, self.nodeid, name[:NODE_NAME_MAX]),
+            loaded.state,
+            store=loaded.store,
+            promised=loaded.promised,
+            emit=self._emit,
+            randbytes=os.urandom,
+            wall_ns=time.time_ns,
+            now=self._clock(),
+        )
+        replica.founds = self._founds
+        replica.marks.merge(self._marks_file.saved)
+        replica.marks.raise_to(copy, self.disk.lost_up_to)
+        if self.disk.lost_up_to:
+            replica.report_damage(f"a record of the journal beside {self.disk.path} is corrupt: check the disk")
+        elif replica.is_damaged:
+            replica.report_damage("it had later writes before: was its disk rolled back?")
+        return replica
+
+    def _marks(self) -> MarkItems:
+        return self._marks_file.saved if self.replica is None else self.replica.marks.items()
+
+    def _hear_all(self, events: Iterable[Event]) -> None:
+        for event in events:
+            self._hear(event)
+
+    def _hear(self, event: Event | GroupMessage | Countdowns) -> None:
+        assert self.replica is not None
+        now = self._clock()
+        if isinstance(event, GroupMessage):
+            try:
+                if event.is_ordered:
+                    self.replica.received(event.member, event.data, now)
+                else:
+                    self.replica.whispered(event.member, event.data, now)
+            except BadPacket as error:
+                self.refused += 1
+                self.log("debug", f"node {event.member[0]} has sent something else: {error}")
+        elif isinstance(event, MembersChanged):
+            members = [(member.nodeid, member.pid) for member in event.members]
+            if event.group == LOCKS:
+                self.replica.leases.watched_are(members)
+            else:
+                self.replica.view((self.nodeid, os.getpid()), members, now)
+        elif isinstance(event, Countdowns):
+            try:
+                self.replica.leases.shared(event.data, self.state.locks.all(), now)
+            except BadPacket:
+                self.refused += 1
+        elif isinstance(event, Membership):
+            if event.kind == "transitional":
+                self.replica.ring_ends(event.left, now)
+        elif isinstance(event, QuorumStatus):
+            self.replica.set_quorate(event.quorate, now)
+            self._quorum_bell.set()
+        elif isinstance(event, CmapChanged):
+            self._quorum_bell.set()
+        self._plan()
+
+    def _send_more(self) -> None:
+        """What the daemon did not take at once."""
+        while self._outbox:
+            effect = self._outbox[0]
+            if self.replica is not None and self.replica.counts(effect) and not self._post(effect.data):
+                return
+            # Only now, since what comes meanwhile must not overtake it.
+            self._outbox.popleft()
+
+    async def _keep_time(self) -> None:
+        while True:
+            self._clock_bell = trio.Event()
+            self._wakes_at = inf if self.replica is None else self.replica.next_deadline()
+            if self._is_busy:
+                # With each change the deadlines move a little, and nobody needs to be woken for that.
+                self._wakes_at = min(self._wakes_at, self._clock() + SOON_S)
+                self._is_busy = False
+            with trio.move_on_at(self._wakes_at):
+                await self._clock_bell.wait()
+            if self.replica is not None and self.replica.next_deadline() <= self._clock():
+                self.replica.handle_timer(self._clock())
+                self.disk.begin()
+
+    def _written(self, batch: Unwritten) -> None:
+        assert self.replica is not None
+        now = self._clock()
+        if batch.promise is not None:
+            self.replica.promised(batch.promise.epoch, now)
+        if batch.version is not None:
+            self.replica.stored(batch.version, now)
+        self._plan()

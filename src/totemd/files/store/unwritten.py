@@ -1,0 +1,128 @@
+"""Changes that are not on the disk yet: the latest state of each entry, and a bounded amount of history."""
+
+from collections import deque
+from typing import Final
+
+from totemd.files.core.effects import Cause, Promise, Store
+from totemd.files.core.entry import Entry
+from totemd.files.store.change_times import ChangeTimes
+from totemd.record import record
+
+REPLACED_BYTES_MAX: Final = 64 * 1024 * 1024
+"""Limit for history in memory, besides its largest change. If the disk takes nothing, the oldest is dropped."""
+
+OLD_COST_BYTES: Final = 200
+"""What an older version takes besides its content."""
+
+CAUSES_BYTES_MAX: Final = 4 * 1024 * 1024
+"""Of operations: beyond that what they have changed is written, and not they."""
+
+
+@record
+class Applied:
+    """One change of the tree, for the history. `replaced` and `previous` are those of `Stored`."""
+
+    time_ns: int
+    """By this node's clock."""
+    version: int
+    replaced: tuple[tuple[str, Entry], ...]
+    previous: tuple[tuple[int, Entry | None], ...]
+    is_late: bool
+    """Whether the other replicas applied it earlier, while this one was away or catching up."""
+    cost_bytes: int
+
+
+class Unwritten:
+    """Several effects as one."""
+
+    __slots__ = (
+        "_is_late",
+        "_largest_bytes",
+        "causes",
+        "causes_bytes",
+        "changes",
+        "ctimes",
+        "digest",
+        "dropped",
+        "entries",
+        "items",
+        "promise",
+        "replaced_bytes",
+        "version",
+    )
+
+    def __init__(self) -> None:
+        self.promise: Promise | None = None
+        self.version: int | None = None
+        """The state's, after all of them. None: there is nothing but the promise."""
+        self.digest = b""
+        """And its digest, as far as somebody has set it."""
+        self.entries: dict[int, Entry | None] = {}
+        self.ctimes: dict[int, int] = {}
+        self.items: dict[str, bytes | None] = {}
+        self.changes: deque[Applied] = deque()
+        self.dropped: tuple[int, int] | None = None
+        """Time and version of the last change that was dropped from the start of `changes`."""
+        self.replaced_bytes = 0
+        """The memory that `changes` takes."""
+        self._largest_bytes = 0
+        self._is_late = False
+        self.causes: list[Cause] | None = []
+        """The operations, if there was nothing else."""
+        self.causes_bytes = 0
+
+    def __bool__(self) -> bool:
+        return self.promise is not None or self.version is not None
+
+    def add(self, effect: Store | Promise, now_ns: int, ctimes: ChangeTimes | None = None) -> None:
+        """Append an effect, and advance the `ctimes` of the entries that it changes."""
+        if isinstance(effect, Promise):
+            self.promise, self.causes = effect, None
+            return
+        changes, cause = effect.changes, effect.cause
+        self.version = changes.version
+        self.entries.update(changes.entries)
+        self.items.update(changes.items)
+        # The operations that waited for a state transfer follow it at once.
+        self._is_late = self._is_late or changes.is_transfer
+        if changes.previous:
+            cost = OLD_COST_BYTES * len(changes.previous)
+            for _, entry in changes.replaced:
+                cost += len(entry.data)
+            self._keep(Applied(now_ns, changes.version, changes.replaced, changes.previous, self._is_late, cost))
+            if ctimes is not None:
+                # The writer's time is the same on all replicas, and after a replay of the journal.
+                ctimes.advance(changes, now_ns if cause is None else cause.time_ns, self.ctimes)
+        if self.causes is not None:
+            if cause is None or self.causes_bytes > CAUSES_BYTES_MAX:
+                self.causes = None
+            else:
+                self.causes.append(cause)
+                self.causes_bytes += len(cause.operation)
+
+    def follow(self, later: "Unwritten") -> None:
+        """All of that one comes after these."""
+        self.promise = later.promise or self.promise
+        if later.version is not None:
+            self.version = later.version
+        self.digest = later.digest or self.digest
+        self.entries.update(later.entries)
+        self.ctimes.update(later.ctimes)
+        self.items.update(later.items)
+        if later.dropped is not None:
+            # One gap covers everything up to there.
+            self.changes.clear()
+            self.dropped, self.replaced_bytes = later.dropped, 0
+        for change in later.changes:
+            self._keep(change)
+        self.causes = None
+
+    def _keep(self, change: Applied) -> None:
+        self.changes.append(change)
+        self.replaced_bytes += change.cost_bytes
+        # The removal of a whole tree stays: its contents were in memory before, too.
+        self._largest_bytes = max(self._largest_bytes, change.cost_bytes)
+        while self.replaced_bytes > REPLACED_BYTES_MAX + self._largest_bytes:
+            oldest = self.changes.popleft()
+            self.replaced_bytes -= oldest.cost_bytes
+            self.dropped = oldest.time_ns, oldest.version

@@ -1,0 +1,172 @@
+"""Whether all copies are equal, in memory and on their disks.
+
+Who wants to know takes a lock, by which all copies look at what they have at the same place of the common order. Each
+says by a status value what it has found. What is wrong in one of the two is mended from the other: what is right the
+digests tell, which go back to when it was written.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import msgpack
+import trio
+
+from totemd.files.core.entry import Entry
+from totemd.files.core.errors import FileError
+from totemd.files.core.locks import STORED
+from totemd.files.core.state import Stored
+from totemd.files.core.tree import digest_of
+from totemd.files.store.database import Database
+from totemd.files.store.store import FileStore
+from totemd.record import record
+
+LOCK: Final = "totemd/verify"
+VALUE: Final = "totemd/verified"
+"""The name of the status value."""
+
+LEASE_MS: Final = 600_000
+
+AGAIN_S: Final = 0.05
+"""So often it is looked whether all have answered."""
+
+PART: Final = 500
+"""Entries that are looked at without a pause, so that nobody has to wait for the disk or the processor."""
+
+
+@record
+class Finding:
+    """What a copy has found. `digest` is that of everything; `problem` is empty if memory and disk have what they
+    should, or have it again: so many entries were `mended`."""
+
+    token: int
+    """Of the lock by which it was asked."""
+    version: int
+    digest: bytes
+    problem: str
+    mended: int = 0
+
+    def encode(self) -> bytes:
+        """As a status value."""
+        packed: bytes = msgpack.packb([self.token, self.version, self.digest, self.problem, self.mended])
+        return packed
+
+
+def finding_from(value: bytes) -> Finding | None:
+    """None: it is none."""
+    try:
+        fields = msgpack.unpackb(value)
+    except (ValueError, TypeError):
+        return None
+    match fields:
+        case [int(token), int(version), bytes(digest), str(problem), int(mended)]:
+            return Finding(token, version, digest, problem, mended)
+        case _:
+            return None
+
+
+class Verification:
+    """This node's part in it."""
+
+    def __init__(self, store: FileStore) -> None:
+        self._store = store
+        self._token = 0
+        self._asked = trio.Event()
+        self._found = Finding(0, 0, b"", "")
+        self._buckets: Sequence[tuple[Entry, ...]] = ()
+        self._digests: Sequence[int] = ()
+        store.followers.append(self._follow)
+
+    def _follow(self, changes: Stored) -> None:
+        """At this place of the order the copies have to be equal."""
+        state = self._store.state
+        lock = state.locks.get(LOCK) if STORED + LOCK in changes.items else None
+        if lock is not None and lock.token != self._found.token:
+            self._found = Finding(lock.token, state.version, state.digest(), "")
+            self._buckets = [tuple(bucket.values()) for bucket in state.tree.buckets]
+            self._digests = list(state.tree.digests)
+            self._asked.set()
+
+    async def run(self) -> None:
+        """Look whenever somebody asks."""
+        while True:
+            await self._asked.wait()
+            self._asked = trio.Event()
+            found = self._found
+            in_memory, problem = await self._look_at_memory(self._buckets, self._digests)
+            on_disk = 0
+            if not problem:
+                on_disk, problem = await self._look_at_disk([one for bucket in self._buckets for one in bucket])
+            self._buckets = ()
+            if in_memory or on_disk:
+                text = (
+                    f"entries that were not what was written, and are mended: {in_memory} in memory, {on_disk} on disk"
+                )
+                self._store.log("warning", text)
+                self._store.notes.say("warning", text)
+            finding = Finding(found.token, found.version, found.digest, problem, in_memory + on_disk)
+            self._store.notes.set(VALUE, finding.encode())
+
+    async def _look_at_memory(self, buckets: Sequence[tuple[Entry, ...]], digests: Sequence[int]) -> tuple[int, str]:
+        """How many entries were mended, and what is wrong yet."""
+        mended = looked = 0
+        for bucket, (entries, digest) in enumerate(zip(buckets, digests, strict=True)):
+            if digest_of(entries) != digest:
+                try:
+                    _, stored = await self._store.disk.ask(Database.entries, [one.ident for one in entries])
+                except OSError as error:
+                    return mended, str(error)
+                count = self._store.state.tree.mend(bucket, stored)
+                if not count:
+                    return mended, "some of what is in its memory is not what was written, nor is it on its disk"
+                mended += count
+            looked += len(entries)
+            if looked >= PART:
+                looked = 0
+                await trio.lowlevel.checkpoint()
+        return mended, ""
+
+    async def _look_at_disk(self, entries: Sequence[Entry]) -> tuple[int, str]:
+        """The same."""
+        mended = 0
+        for part in _parts(entries):
+            try:
+                wrong = await self._wrong_on_disk(part)
+                if wrong:
+                    await self._store.disk.ask(Database.mend, wrong)
+                    mended += len(wrong)
+                    wrong = await self._wrong_on_disk(wrong)
+            except OSError as error:
+                return mended, str(error)
+            if wrong:
+                return mended, f"entries on its disk that are not what was written: {len(wrong)}"
+        return mended, ""
+
+    async def _wrong_on_disk(self, entries: Sequence[Entry]) -> Sequence[Entry]:
+        """What was changed since, or is on its way to the disk, says nothing."""
+        tree = self._store.state.tree
+        version, stored = await self._store.disk.ask(Database.entries, [one.ident for one in entries])
+        return [
+            entry
+            for entry in entries
+            if entry.version <= version and tree.get(entry.ident) is entry and stored.get(entry.ident) != entry
+        ]
+
+
+def _parts(entries: Sequence[Entry]) -> Iterator[Sequence[Entry]]:
+    return (entries[place : place + PART] for place in range(0, len(entries), PART))
+
+
+async def findings(store: FileStore, token: int, timeout_s: float) -> dict[int, Finding | None]:
+    """By node what the copies have found that are here; None: it has not said so in time."""
+    found: dict[int, Finding | None] = {}
+    with trio.move_on_after(timeout_s):
+        while True:
+            if store.replica is None:
+                raise FileError("no_quorum", "there is no connection to the cluster")
+            values = store.notes.values()
+            here = {nodeid: finding_from(values.get(nodeid, {}).get(VALUE, b"")) for nodeid, _ in store.replica.members}
+            found = {nodeid: one if one is not None and one.token == token else None for nodeid, one in here.items()}
+            if all(found.values()):
+                break
+            await trio.sleep(AGAIN_S)
+    return found

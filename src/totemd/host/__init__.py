@@ -1,0 +1,3 @@
+"""Operating system facilities that several processes share: addresses, state directory, logging, scheduling,
+systemd.
+"""

@@ -1,0 +1,99 @@
+"""Certificates that are self-signed, for whoever is to trust one is told its fingerprint: by a ticket, or a login."""
+
+import os
+import ssl
+from collections.abc import Iterable
+from datetime import UTC, datetime, timedelta
+from hashlib import sha256
+from ipaddress import ip_address
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from totemd.errors import MachineError
+from totemd.host.state import read_file, replace_file
+
+if TYPE_CHECKING:
+    from cryptography.x509 import GeneralName
+
+CERTIFICATE_FILE: Final = "join_certificate.pem"
+"""In the state directory: key and certificate; mode 0600."""
+
+FILE_SIZE_MAX: Final = 65536
+
+
+def open_certificate(state_dir: Path) -> tuple[ssl.SSLContext, bytes]:
+    """The TLS settings of a member that others join, and its certificate's SHA-256. Blocks. MachineError."""
+    file = state_dir / CERTIFICATE_FILE
+    found = own_certificate(file)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    # Each ticket is for its own conversation; sessions that could be taken up again would only be kept.
+    context.num_tickets = 0
+    try:
+        context.load_cert_chain(file)
+    except (ssl.SSLError, OSError) as error:
+        raise MachineError(f"{file} cannot be used: {error}; remove it, and another one is made") from error
+    return context, found
+
+
+def own_certificate(file: Path, names: Iterable[str] = ()) -> bytes:
+    """The SHA-256 of the certificate in `file`, where its key is as well; made, for hosts with these names or
+    addresses, if there is none. Blocks. MachineError."""
+    data = read_file(file, FILE_SIZE_MAX)
+    if data is None or not _is_usable(data):
+        data = _made(names)
+        replace_file(file, data, 0o600)
+    return fingerprint(data)
+
+
+def fingerprint(pem: bytes) -> bytes:
+    """SHA-256 of the certificate in `pem`."""
+    text = pem.decode("ascii")
+    begin = text.index("-----BEGIN CERTIFICATE-----")
+    return sha256(ssl.PEM_cert_to_DER_cert(text[begin:])).digest()
+
+
+def _is_usable(pem: bytes) -> bool:
+    try:
+        fingerprint(pem)
+    except ValueError:
+        return False
+    return True
+
+
+def _made(names: Iterable[str]) -> bytes:
+    from cryptography import x509
+    from cryptography.hazmat.primitives import hashes, serialization
+    from cryptography.hazmat.primitives.asymmetric import ec
+    from cryptography.x509.oid import NameOID
+
+    key = ec.generate_private_key(ec.SECP256R1())
+    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "totemd")])
+    # Nobody looks at this name, nor at the dates: a ticket says for how long it may be used.
+    begin = datetime.now(UTC) - timedelta(days=365)
+    builder = (
+        x509.CertificateBuilder()
+        .subject_name(subject)
+        .issuer_name(subject)
+        .public_key(key.public_key())
+        .serial_number(int.from_bytes(os.urandom(16), "big") | 1)
+        .not_valid_before(begin)
+        .not_valid_after(begin + timedelta(days=100 * 365))
+    )
+    hosts = [_host(name) for name in names]
+    if hosts:
+        builder = builder.add_extension(x509.SubjectAlternativeName(hosts), critical=False)
+    certificate = builder.sign(key, hashes.SHA256())
+    secret = key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
+    return secret + certificate.public_bytes(serialization.Encoding.PEM)
+
+
+def _host(name: str) -> "GeneralName":
+    from cryptography import x509
+
+    try:
+        return x509.IPAddress(ip_address(name))
+    except ValueError:
+        return x509.DNSName(name)

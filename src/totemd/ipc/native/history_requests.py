@@ -1,0 +1,114 @@
+"""Requests about the cluster's history: history, history_track, history_note."""
+
+from typing import TYPE_CHECKING, Final
+
+from totemd.errors import Code, ServiceError
+from totemd.ipc.native.arguments import NODE_ID, Argument, Arguments, Kind, integer, text
+from totemd.ipc.native.events import history_map
+from totemd.ipc.native.table import Request
+from totemd.limits import PROCESSOR_COUNT_MAX
+from totemd.services.history.event import TEXT_MAX, TIME_MAX, EventKind, HistoryEvent
+from totemd.services.history.service import History
+
+if TYPE_CHECKING:
+    from totemd.ipc.native.session import Session
+
+EVENTS_MAX: Final = 1000
+"""In one answer."""
+
+_LIST_CHARACTERS_MAX: Final = 11 * PROCESSOR_COUNT_MAX
+
+
+def _history(session: "Session") -> History:
+    """ServiceError NOT_SUPPORTED."""
+    if session.services.history is None:
+        raise ServiceError(Code.NOT_SUPPORTED, "this node keeps no history")
+    return session.services.history
+
+
+def _find(session: "Session", ident: int, given: Arguments) -> object:
+    events = _history(session).find(
+        since=given["since"], until=given["until"], nodes=given["nodes"], kinds=given["kinds"], limit=given["limit"]
+    )
+    return {"events": [history_map(event) for event in events]}
+
+
+class HistorySubscription:
+    """A client that is told of new events."""
+
+    def __init__(self, session: "Session", ident: int, history: History) -> None:
+        self._session = session
+        self._ident = ident
+        self._history = history
+        history.watch(self)
+
+    def push(self, event: object) -> None:
+        """Queue one."""
+        if isinstance(event, HistoryEvent):
+            self._session.event(self._ident, "history", history_map(event))
+
+    def disconnect(self) -> None:
+        """Watch no more."""
+        self._history.forget(self)
+
+
+def _track(session: "Session", ident: int, given: Arguments) -> object:
+    session.check_subscription(ident)
+    session.subscriptions[ident] = HistorySubscription(session, ident, _history(session))
+    return {}
+
+
+def _note(session: "Session", ident: int, given: Arguments) -> object:
+    history = _history(session)
+    history.note(given["kind"], f"node {history.own.node} {given['text']}", (history.own.node,))
+    return {}
+
+
+def _noted_kind(value: object) -> str:
+    """Clients must not forge the events that the daemon's diagnosis rests on."""
+    if value != EventKind.FILE_RESCUED:
+        raise ValueError
+    return str(value)
+
+
+def _time(value: object) -> float:
+    if type(value) not in (int, float):
+        raise ValueError
+    assert isinstance(value, int | float)
+    if not 0 <= value <= TIME_MAX:
+        raise ValueError
+    return float(value)
+
+
+def _words(value: object) -> tuple[str, ...]:
+    """A request has no lists ([NAT-1])."""
+    return tuple(text(_LIST_CHARACTERS_MAX, empty=True).convert(value).replace(",", " ").split())
+
+
+def _nodes(value: object) -> tuple[int, ...]:
+    return tuple(NODE_ID.convert(int(word)) for word in _words(value))
+
+
+_TIME: Final = Kind("seconds since 1970", _time)
+
+HISTORY_REQUESTS = (
+    Request(
+        "history",
+        (
+            Argument("since", _TIME, False),
+            Argument("until", _TIME, False),
+            Argument("nodes", Kind("node ids with commas between them", _nodes), False, ()),
+            Argument("kinds", Kind("kinds of events with commas between them", _words), False, ()),
+            Argument("limit", integer(1, EVENTS_MAX), False, 100),
+        ),
+        _find,
+        for_readers=True,
+    ),
+    Request("history_track", (), _track, for_readers=True),
+    Request(
+        "history_note",
+        (Argument("kind", Kind(str(EventKind.FILE_RESCUED), _noted_kind)), Argument("text", text(TEXT_MAX))),
+        _note,
+        administrative=True,
+    ),
+)

@@ -1,0 +1,81 @@
+"""Requests that the node itself answers: ping, status, nodes, stats, metrics, renew_session; and track and
+untrack."""
+
+from typing import TYPE_CHECKING
+
+from totemd.errors import Code, ServiceError
+from totemd.ipc.native.arguments import BOOLEAN, IDENT, Argument, Arguments
+from totemd.ipc.native.events import membership_map
+from totemd.ipc.native.subscriptions import GroupSubscription
+from totemd.ipc.native.table import Request
+from totemd.ipc.native.track import TrackSubscription, quorum_now
+
+if TYPE_CHECKING:
+    from totemd.ipc.native.session import Session
+
+
+def _ping(session: "Session", ident: int, given: Arguments) -> object:
+    return {"time": session.services.node.now}
+
+
+def _status(session: "Session", ident: int, given: Arguments) -> object:
+    return session.services.node.status()
+
+
+def _nodes(session: "Session", ident: int, given: Arguments) -> object:
+    return {"nodes": session.services.node.nodes()}
+
+
+def _stats(session: "Session", ident: int, given: Arguments) -> object:
+    return session.services.node.stats()
+
+
+def _metrics(session: "Session", ident: int, given: Arguments) -> object:
+    return {"metrics": session.services.node.metrics()}
+
+
+def _flight_record(session: "Session", ident: int, given: Arguments) -> object:
+    return {"seconds": session.services.node.flight_record()}
+
+
+def _renew_session(session: "Session", ident: int, given: Arguments) -> object:
+    session.services.renew_session()
+    return {}
+
+
+def _track(session: "Session", ident: int, given: Arguments) -> object:
+    session.check_subscription(ident)
+    subscription = TrackSubscription(session, ident)
+    subscription.start()
+    session.subscriptions[ident] = subscription
+    if not given["current"]:
+        return {"membership": None, "quorum": None}
+    membership = session.services.node.current_membership()
+    return {
+        "membership": None if membership is None else membership_map(membership),
+        "quorum": quorum_now(session.services),
+    }
+
+
+def _untrack(session: "Session", ident: int, given: Arguments) -> object:
+    subscription = session.subscriptions.get(given["id"])
+    if subscription is None:
+        raise ServiceError(Code.NOT_EXIST, f"this connection has no subscription with the id {given['id']}")
+    if isinstance(subscription, GroupSubscription):
+        raise ServiceError(Code.INVALID_PARAM, f"the subscription {given['id']} is a group; leave it with cpg_leave")
+    subscription.disconnect()
+    del session.subscriptions[given["id"]]
+    return {}
+
+
+NODE_REQUESTS = (
+    Request("ping", (), _ping, for_readers=True),
+    Request("status", (), _status, for_readers=True),
+    Request("nodes", (), _nodes, for_readers=True),
+    Request("stats", (), _stats, for_readers=True),
+    Request("metrics", (), _metrics, for_readers=True),
+    Request("flight_record", (), _flight_record, for_readers=True),
+    Request("renew_session", (), _renew_session, administrative=True),
+    Request("track", (Argument("current", BOOLEAN, False, True),), _track, for_readers=True),
+    Request("untrack", (Argument("id", IDENT),), _untrack, for_readers=True),
+)

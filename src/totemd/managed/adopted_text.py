@@ -1,0 +1,93 @@
+"""The configuration of a ring that was made by hand, as that of a managed cluster of the same nodes.
+
+What the file says stays: comments, order, networks, times, votes, options, names of its own. New are the cluster's id,
+who each node is, and the seal; what only transport knet obeys goes.
+"""
+
+import base64
+from collections.abc import Callable, Mapping
+
+from totemd.config.directives import SCHEMA
+from totemd.config.model import Configuration, TransportKind
+from totemd.config.schema import Status
+from totemd.config.sealing import DEFAULT_SUITE
+from totemd.errors import OperatorError
+from totemd.ids import NodeId
+from totemd.managed.edited_text import Block, EditedText
+from totemd.managed.nodelist_text import check_node_name
+from totemd.managed.text import with_version
+from totemd.record import record
+
+
+@record
+class AdoptedNode:
+    """Who a node of the nodelist is."""
+
+    name: str
+    uuid: bytes
+    public_key: bytes
+
+
+def adopted_text(
+    text: str,
+    configuration: Configuration,
+    nodes: Mapping[NodeId, AdoptedNode],
+    *,
+    cluster_id: bytes,
+    transport: TransportKind,
+) -> tuple[str, list[str]]:
+    """The new text, of the next version, and the keys that went. `configuration` is what `text` means.
+
+    OperatorError if a node cannot be written, or has no address on link 0.
+    """
+    file = EditedText(text)
+    left_out: dict[str, None] = {}
+    for node, block in zip(configuration.nodes, file.nodes, strict=True):
+        if 0 not in dict(node.links):
+            raise OperatorError(
+                f"node {node.name or node.nodeid} has no ring0_addr, and a managed cluster has link 0 alone: give all "
+                "nodes one, and restart them, first"
+            )
+        who = nodes[node.nodeid]
+        check_node_name(who.name)
+        public_key = base64.b64encode(who.public_key).decode()
+        # A name of an address may mean something else where the file is read next.
+        settings = {f"ring{number}_addr": address for number, address in node.links}
+        settings |= {"nodeid": str(node.nodeid), "name": who.name}
+        for key, value in {**settings, "uuid": who.uuid.hex(), "public_key": public_key}.items():
+            file.set(block, key, value)
+    if configuration.transport.kind is TransportKind.KNET:
+        _drop_what_knet_has(file, left_out)
+    for block in file.all("totem"):
+        # A managed cluster is sealed, and says so by its cipher.
+        _drop(file, block, "secauth".__eq__, {})
+    totem = file.one("totem")
+    assert totem is not None, "it has a version"
+    file.set(totem, "transport", transport.value)
+    file.set(totem, "cluster_id", cluster_id.hex())
+    cipher = configuration.entries.get("totem.crypto_cipher")
+    if cipher is None or cipher.value == "none":
+        file.set(totem, "crypto_cipher", DEFAULT_SUITE)
+    if transport is TransportKind.UDP and any(":" in address for _, address in configuration.local.links):
+        # By default a ring with multicast is one of IPv4.
+        file.set(totem, "ip_version", "ipv6-4")
+    return with_version(file.checked(), configuration.config_version + 1), list(left_out)
+
+
+def _drop_what_knet_has(file: EditedText, left_out: dict[str, None]) -> None:
+    """Take out what no other transport obeys. Further links get their ports from the first one."""
+    for path in ("totem", "totem.interface"):
+        keys = {entry.key for entry in SCHEMA.directives if entry.section == path and entry.status is Status.BY_KNET}
+        for block in file.all(path):
+            # With knet it is no size of datagrams.
+            _drop(file, block, (keys | {"netmtu"}).__contains__, left_out)
+            if path == "totem.interface" and block.value("linknumber") not in (None, "0"):
+                left_out[f"interface {block.value('linknumber')}"] = None
+                file.drop(block.start, block.end)
+
+
+def _drop(file: EditedText, block: Block, wanted: Callable[[str], bool], left_out: dict[str, None]) -> None:
+    for key, _, line in block.settings:
+        if wanted(key):
+            left_out[key] = None
+            file.drop(line, line)

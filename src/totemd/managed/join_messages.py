@@ -1,0 +1,317 @@
+"""What a joining node and the member that lets it in say to each other (protocol/, chapter "Joining").
+
+Each message is 4 bytes of length, most significant first, and a msgpack map; `do` says which it is. Everything that
+comes in is checked here: types, sizes, ranges.
+"""
+
+from collections.abc import Callable
+from ipaddress import ip_address
+from typing import Any, Final, TypeAlias
+
+import msgpack
+
+from totemd.config.identity import is_low_order
+from totemd.errors import BadPacket
+from totemd.ids import NodeId
+from totemd.limits import LINKS_MAX, VOTES_MAX
+from totemd.managed.boxes import BOX_OVERHEAD_BYTES
+from totemd.managed.change import CHANGE_SIZE_MAX
+from totemd.managed.identity import KEY_SIZE, UUID_SIZE
+from totemd.managed.nodelist_text import Links
+from totemd.managed.probe import (
+    ANSWER_PROOF_SIZE,
+    ASK_ALONE,
+    ASK_ECHO,
+    MEMBERS_MAX,
+    PROBE_ID_SIZE,
+    PROBE_SIZE_MAX,
+    PROBE_SIZE_MIN,
+    ProbeOrder,
+    Proofs,
+    Target,
+)
+from totemd.managed.ticket import CLUSTER_SIZE_MAX, SECRET_SIZE
+from totemd.record import record
+
+VERSION: Final = 1
+"""Of the hello, which every member reads."""
+
+PROVES_IDENTITY: Final = 2
+KNOWS_LINKS: Final = 3
+"""Ways of joining: since then a joiner proves who it is, and can have an address on each of several networks."""
+
+NEWEST: Final = 3
+"""The newest way that is spoken here."""
+
+PROOF_SIZE: Final = 32
+LENGTH_SIZE: Final = 4
+FROM_JOINER_MAX: Final = 64 * 1024
+"""Bytes of a message that a member reads; all but a report of many problems are small."""
+
+FIRST_MAX: Final = 2048
+"""Bytes of the first message: its sender has not shown a ticket yet."""
+
+FROM_MEMBER_MAX: Final = CHANGE_SIZE_MAX + FROM_JOINER_MAX + 64 * 1024
+"""Bytes of a message that a joiner reads; a reservation carries the whole configuration."""
+
+KEYS_MAX: Final = 64 * 1024
+TEXT_MAX: Final = 1024
+TEXTS_MAX: Final = 100
+
+
+@record
+class Hello:
+    """Joiner: who it is and its ticket's secret. `nodeid` None: any; `newest`: the newest way to join that it
+    speaks."""
+
+    version: int
+    secret: bytes
+    cluster: str
+    name: str
+    uuid: bytes
+    public_key: bytes
+    address: str
+    votes: int
+    nodeid: NodeId | None
+    newest: int = 1
+
+
+@record
+class Refused:
+    """Member: no, and why; `code` is for programs. With "busy" it is worth another try in a moment."""
+
+    code: str
+    reasons: tuple[str, ...]
+
+
+@record
+class Prove:
+    """Member: show that you have the private key. What is in `box` is sealed with the member's `public_key` of this
+    conversation (`totemd.managed.proving`)."""
+
+    public_key: bytes
+    box: bytes
+
+
+@record
+class Proof:
+    """Joiner: what was in the box."""
+
+    value: bytes
+
+
+@record
+class Report:
+    """Joiner: what the probes did not prove; empty: all is well, which `proofs` show."""
+
+    problems: tuple[str, ...]
+    proofs: Proofs = ()
+    links: Links = ()
+    """The joiner's addresses on the further networks."""
+
+
+@record
+class Reservation:
+    """Member: listed as `nodeid`, without votes yet. To be stored: `record`, the committed change with the
+    configuration's text, and the key ring, in a box if the joiner was asked to prove who it is."""
+
+    nodeid: NodeId
+    record: bytes
+    keys: bytes
+    patience_s: int
+    """For how long the place is kept without the node being seen."""
+
+
+@record
+class Stored:
+    """Joiner: everything is on its disk."""
+
+
+@record
+class Welcome:
+    """Member: start your daemon."""
+
+
+Message: TypeAlias = Hello | Refused | Prove | Proof | ProbeOrder | Report | Reservation | Stored | Welcome
+
+
+def encode(message: Message) -> bytes:
+    """The bytes on the connection."""
+    body: bytes = msgpack.packb({"do": _WORDS[type(message)], **_fields(message)})
+    return len(body).to_bytes(LENGTH_SIZE, "big") + body
+
+
+def decode(body: bytes) -> Message:
+    """A message's body. BadPacket if it is not valid."""
+    try:
+        fields = msgpack.unpackb(body, strict_map_key=True)
+        word = fields.pop("do") if isinstance(fields, dict) else None
+        return _READERS[word](fields)
+    except BadPacket:
+        raise
+    except Exception as error:
+        # msgpack raises half a dozen kinds, and the readers the usual ones for what is missing or of another type.
+        raise BadPacket("bad join message", f"{type(error).__name__}: {error}"[:200]) from None
+
+
+def _fields(message: Message) -> dict[str, Any]:
+    fields = {name: getattr(message, name) for name in message.__slots__}  # type: ignore[union-attr] # records have them
+    if isinstance(message, ProbeOrder):
+        fields["members"] = [[target.nodeid, target.name, target.address] for target in message.members]
+        del fields["link"]
+        fields["further"] = [{**_fields(order), "link": order.link} for order in message.further]
+    elif isinstance(message, Report):
+        fields["proofs"] = [list(proof) for proof in message.proofs]
+        fields["links"] = [list(link) for link in message.links]
+    return fields
+
+
+def _octets(value: object, size: int) -> bytes:
+    if type(value) is not bytes or len(value) != size:
+        raise BadPacket("bad join message", f"expected {size} bytes")
+    return value
+
+
+def _public_key(value: object) -> bytes:
+    key = _octets(value, KEY_SIZE)
+    if is_low_order(key):
+        raise BadPacket("bad join message", "a public key for which there are no boxes")
+    return key
+
+
+def _octets_up_to(value: object, size: int) -> bytes:
+    if type(value) is not bytes or len(value) > size:
+        raise BadPacket("bad join message", f"expected up to {size} bytes")
+    return value
+
+
+def _text(value: object, size: int = TEXT_MAX) -> str:
+    if type(value) is not str or len(value) > size:
+        raise BadPacket("bad join message", f"expected a string of up to {size} characters")
+    return value
+
+
+def _number(value: object, low: int, high: int) -> int:
+    if type(value) is not int or not low <= value <= high:
+        raise BadPacket("bad join message", f"expected a number from {low} to {high}")
+    return value
+
+
+def _texts(value: object) -> tuple[str, ...]:
+    if type(value) is not list or len(value) > TEXTS_MAX:
+        raise BadPacket("bad join message", f"expected up to {TEXTS_MAX} strings")
+    return tuple(_text(item) for item in value)
+
+
+def _address(value: object) -> str:
+    return str(ip_address(_text(value, 64)))
+
+
+def _hello(fields: dict[str, Any]) -> Hello:
+    nodeid = fields.get("nodeid")
+    return Hello(
+        version=_number(fields["version"], 1, 0xFFFF),
+        secret=_octets(fields["secret"], SECRET_SIZE),
+        cluster=_text(fields["cluster"], CLUSTER_SIZE_MAX),
+        name=_text(fields["name"], 256),
+        uuid=_octets(fields["uuid"], UUID_SIZE),
+        public_key=_public_key(fields["public_key"]),
+        address=_address(fields["address"]),
+        votes=_number(fields["votes"], 0, VOTES_MAX),
+        nodeid=None if nodeid is None else _number(nodeid, 1, 0xFFFFFFFF),
+        newest=_number(fields.get("newest", 1), 1, 0xFFFF),
+    )
+
+
+def _refused(fields: dict[str, Any]) -> Refused:
+    return Refused(_text(fields["code"], 64), _texts(fields["reasons"]))
+
+
+def _prove(fields: dict[str, Any]) -> Prove:
+    return Prove(_public_key(fields["public_key"]), _octets(fields["box"], PROOF_SIZE + BOX_OVERHEAD_BYTES))
+
+
+def _probe_order(fields: dict[str, Any]) -> ProbeOrder:
+    further = fields.get("further", [])
+    if type(further) is not list or len(further) >= LINKS_MAX:
+        raise BadPacket("bad join message", f"expected up to {LINKS_MAX} networks")
+    return _order(fields, 0, tuple(_order(order, _number(order["link"], 1, LINKS_MAX - 1)) for order in further))
+
+
+def _order(fields: dict[str, Any], link: int, further: tuple[ProbeOrder, ...] = ()) -> ProbeOrder:
+    members, group = fields["members"], fields["mcast_address"]
+    if type(members) is not list or len(members) > MEMBERS_MAX:
+        raise BadPacket("bad join message", f"expected up to {MEMBERS_MAX} members")
+    return ProbeOrder(
+        probe_id=_octets(fields["probe_id"], PROBE_ID_SIZE),
+        key=_octets(fields["key"], 32),
+        port=_number(fields["port"], 2, 65535),
+        mcast_address=None if group is None else _address(group),
+        ttl=_number(fields["ttl"], 0, 255),
+        size_bytes=_number(fields["size_bytes"], PROBE_SIZE_MIN, PROBE_SIZE_MAX),
+        members=tuple(_target(member) for member in members),
+        link=link,
+        further=further,
+    )
+
+
+def _target(value: object) -> Target:
+    if type(value) is not list or len(value) != 3:
+        raise BadPacket("bad join message", "expected a member")
+    nodeid, name, address = value
+    return Target(_number(nodeid, 1, 0xFFFFFFFF), _text(name, 256), _address(address))
+
+
+def _report(fields: dict[str, Any]) -> Report:
+    proofs, links = fields.get("proofs", []), fields.get("links", [])
+    if type(proofs) is not list or len(proofs) > 3 * MEMBERS_MAX * LINKS_MAX:
+        raise BadPacket("bad join message", f"expected up to {3 * MEMBERS_MAX * LINKS_MAX} proofs")
+    if type(links) is not list or len(links) >= LINKS_MAX:
+        raise BadPacket("bad join message", f"expected up to {LINKS_MAX} networks")
+    return Report(_texts(fields["problems"]), tuple(map(_proof, proofs)), tuple(map(_link, links)))
+
+
+def _link(value: object) -> tuple[int, str]:
+    if type(value) is not list or len(value) != 2:
+        raise BadPacket("bad join message", "expected a network's number and an address")
+    return _number(value[0], 1, LINKS_MAX - 1), _address(value[1])
+
+
+def _proof(value: object) -> tuple[NodeId, int, bytes]:
+    if type(value) is not list or len(value) != 3:
+        raise BadPacket("bad join message", "expected a proof")
+    nodeid, asked, proof = value
+    return _number(nodeid, 1, 0xFFFFFFFF), _number(asked, ASK_ALONE, ASK_ECHO), _octets(proof, ANSWER_PROOF_SIZE)
+
+
+def _reservation(fields: dict[str, Any]) -> Reservation:
+    return Reservation(
+        nodeid=_number(fields["nodeid"], 1, 0xFFFFFFFF),
+        record=_octets_up_to(fields["record"], CHANGE_SIZE_MAX),
+        keys=_octets_up_to(fields["keys"], KEYS_MAX),
+        patience_s=_number(fields["patience_s"], 0, 1 << 31),
+    )
+
+
+_WORDS: Final[dict[type, str]] = {
+    Hello: "hello",
+    Refused: "refused",
+    Prove: "prove",
+    Proof: "proof",
+    ProbeOrder: "probe",
+    Report: "report",
+    Reservation: "reserved",
+    Stored: "stored",
+    Welcome: "welcome",
+}
+_READERS: Final[dict[object, Callable[[dict[str, Any]], Message]]] = {
+    "hello": _hello,
+    "refused": _refused,
+    "prove": _prove,
+    "proof": lambda fields: Proof(_octets(fields["value"], PROOF_SIZE)),
+    "probe": _probe_order,
+    "report": _report,
+    "reserved": _reservation,
+    "stored": lambda fields: Stored(),
+    "welcome": lambda fields: Welcome(),
+}

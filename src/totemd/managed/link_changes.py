@@ -1,0 +1,116 @@
+"""Networks that a running cluster gets or loses: who has which address there, and the configuration's text."""
+
+from collections.abc import Mapping, Sequence
+
+from totemd.config.addresses import is_loopback, numeric, same_address
+from totemd.config.model import Configuration
+from totemd.config.transport import PORT_MAX, link_port
+from totemd.errors import OperatorError
+from totemd.ids import NodeId
+from totemd.limits import LINKS_MAX
+from totemd.managed.edited_text import EditedText
+from totemd.managed.removal import find_listed
+from totemd.record import record
+
+
+@record
+class NewLink:
+    """A network to be added, with the address of every node."""
+
+    number: int
+    addresses: Mapping[NodeId, str]
+
+    def edit(self, text: str) -> str:
+        """The configuration's text with it. OperatorError if nodes or networks have changed meanwhile."""
+        file = EditedText(text)
+        key = f"ring{self.number}_addr"
+        if {block.nodeid for block in file.nodes} != set(self.addresses) or any(
+            block.value(key) for block in file.nodes
+        ):
+            raise OperatorError("the nodelist has changed meanwhile; see totemctl cluster link, and try again")
+        for block in file.nodes:
+            assert block.nodeid is not None
+            file.set(block, key, self.addresses[block.nodeid])
+        return file.checked()
+
+
+def plan_link(configuration: Configuration, given: Mapping[str, str]) -> NewLink:
+    """The network on which nodes, by name or id, have the `given` addresses. OperatorError says who is missing, or what
+    is wrong with an address."""
+    if configuration.seal is None:
+        raise OperatorError("packets of this cluster are not sealed, and only a sealed one can have several networks")
+    used = {number for number, _ in configuration.local.links}
+    number = next((number for number in range(LINKS_MAX) if number not in used), LINKS_MAX)
+    if number == LINKS_MAX:
+        raise OperatorError(f"the cluster has {LINKS_MAX} networks already, and cannot have more")
+    if link_port(configuration.transport.port, number) > PORT_MAX:
+        raise OperatorError(
+            f"the ring's port {configuration.transport.port} leaves none for link {number}, which would need "
+            f"{link_port(configuration.transport.port, number)}; lower ones are needed (totem.interface.mcastport)"
+        )
+    addresses: dict[NodeId, str] = {}
+    for wanted, address in given.items():
+        node = find_listed(configuration, wanted)
+        if node.nodeid in addresses:
+            raise OperatorError(f"{node.name or node.nodeid} is named twice")
+        addresses[node.nodeid] = _checked(configuration, address, addresses)
+    missing = [f"{node.name or node.nodeid}=ADDRESS" for node in configuration.nodes if node.nodeid not in addresses]
+    if missing:
+        raise OperatorError(f"every node needs an address on the new network; missing: {', '.join(missing)}")
+    return NewLink(number, addresses)
+
+
+def _checked(configuration: Configuration, given: str, others: Mapping[NodeId, str]) -> str:
+    parsed = numeric(given)
+    if parsed is None or parsed.is_unspecified or parsed.is_multicast:
+        raise OperatorError(f'"{given[:80]}" is no IP address of a machine; names are not looked up')
+    address, first = str(parsed), configuration.local.address
+    if (":" in address) != (":" in first):
+        raise OperatorError(f"{address} and {first} are of different IP versions; all networks need the same")
+    if is_loopback(address) != is_loopback(first):
+        raise OperatorError(f"{address if is_loopback(address) else first} is a loopback address, which no other has")
+    if any(same_address(address, other) for other in others.values()):
+        raise OperatorError(f"{address} is given to two nodes; each needs its own")
+    for node in configuration.nodes:
+        for number, known in node.links:
+            if same_address(known, address):
+                who = node.name or node.nodeid
+                raise OperatorError(f"{address} is the address of {who} on link {number} already")
+    return address
+
+
+def check_removable(configuration: Configuration, number: int) -> None:
+    """OperatorError if the cluster cannot do without that network, with what to do instead."""
+    numbers = [known for known, _ in configuration.local.links]
+    if number not in numbers:
+        raise OperatorError(f"there is no link {number}; there are: {_listed(numbers)}")
+    if len(numbers) == 1:
+        raise OperatorError(f"link {number} is the only one; add another first (totemctl cluster link add)")
+    if number == 0:
+        raise OperatorError(
+            "link 0 cannot go while the daemons run: nodes are known by their addresses there. If it is only out of "
+            "order, leave it: the others are used by themselves. To be rid of it, stop the daemons of all nodes, write "
+            "other addresses as ring0_addr into corosync.conf on all, raise config_version, move STATE_DIR/changes "
+            "away, and start them"
+        )
+
+
+def without_link(text: str, number: int) -> str:
+    """The configuration's text without it. OperatorError if it has gone meanwhile."""
+    file = EditedText(text)
+    lines = [line for block in file.nodes for key, _, line in block.settings if key == f"ring{number}_addr"]
+    if not lines:
+        raise OperatorError(f"there is no link {number} any more: another change has removed it")
+    for line in lines:
+        file.drop(line, line)
+    return file.checked()
+
+
+def link_numbers(text: str) -> set[int]:
+    """Which networks the nodes of a configuration's text have."""
+    nodes = EditedText(text).nodes
+    return {number for number in range(LINKS_MAX) if any(block.value(f"ring{number}_addr") for block in nodes)}
+
+
+def _listed(numbers: Sequence[int]) -> str:
+    return ", ".join(map(str, numbers))

@@ -1,0 +1,141 @@
+"""Whether the members of a cluster reach each other on a network that it is to get (protocol/, chapter "Joining",
+section "Networks").
+
+Each member sends to each other one, alone and to all, in the ring's largest datagrams, and says whom it has heard: so
+for each pair and direction it is known what arrives.
+"""
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Final
+
+from totemd.ids import NodeId
+from totemd.managed.probe import ASK_ALONE, ASK_GROUP, IGMP_ADVICE, Probe, parse_probe, probe_key
+from totemd.record import record
+
+PERIOD_S: Final = 0.1
+PATIENCE_S: Final = 3.0
+"""How often a member sends, and after how long it says whom it has heard if that are not all."""
+
+
+@record
+class Trial:
+    """A network that is tried: its number, and the members' addresses there. `ident` is 16 random bytes."""
+
+    ident: bytes
+    number: int
+    addresses: Mapping[NodeId, str]
+
+
+@record
+class Heard:
+    """Whom a member has heard: who has sent to it alone, and who to all. `problem`: why it could not listen."""
+
+    alone: frozenset[NodeId] = frozenset()
+    to_all: frozenset[NodeId] = frozenset()
+    problem: str = ""
+
+
+@record
+class TriedLink:
+    """What a trial is about, for people; `group` None: there is no multicast."""
+
+    port: int
+    group: str | None
+    size_bytes: int
+
+
+class Participant:
+    """One member's part in a trial."""
+
+    def __init__(
+        self,
+        me: NodeId,
+        trial: Trial,
+        network: TriedLink,
+        cluster_id: bytes,
+        secrets: Callable[[], Iterable[bytes]],
+    ) -> None:
+        """`secrets` gives the cluster's keys that count now, the one to send with first."""
+        self._me = me
+        self._trial = trial
+        self._network = network
+        self._cluster_id = cluster_id
+        self._secrets = secrets
+        self._heard: dict[int, set[NodeId]] = {ASK_ALONE: set(), ASK_GROUP: set()}
+        self._others = set(trial.addresses) - {me}
+
+    @property
+    def complete(self) -> bool:
+        """Whether all others were heard in each way."""
+        ways = (ASK_ALONE,) if self._network.group is None else (ASK_ALONE, ASK_GROUP)
+        return all(self._others <= self._heard[way] for way in ways)
+
+    @property
+    def heard(self) -> Heard:
+        """Whom this member has heard."""
+        return Heard(frozenset(self._heard[ASK_ALONE]), frozenset(self._heard[ASK_GROUP]))
+
+    def due(self) -> list[tuple[str | None, bytes]]:
+        """What to send now: to an address, or None: to the group."""
+        sends: list[tuple[str | None, bytes]] = [
+            (self._trial.addresses[nodeid], self._datagram(ASK_ALONE)) for nodeid in sorted(self._others)
+        ]
+        return sends if self._network.group is None else [*sends, (None, self._datagram(ASK_GROUP))]
+
+    def receive(self, data: bytes) -> None:
+        """A datagram came on that network."""
+        found = parse_probe(data, self._keys)
+        if found is not None and found[0].nodeid in self._others and found[0].kind in self._heard:
+            self._heard[found[0].kind].add(found[0].nodeid)
+
+    def _keys(self, ident: bytes) -> Iterable[bytes]:
+        if ident != self._trial.ident:
+            return ()
+        return [probe_key(secret, self._cluster_id, ident) for secret in self._secrets()]
+
+    def _datagram(self, kind: int) -> bytes:
+        trial = self._trial
+        probe = Probe(kind, 0, trial.ident, self._me, trial.addresses[self._me], trial.number)
+        return probe.to_bytes(next(iter(self._keys(trial.ident))), self._network.size_bytes)
+
+
+def trial_problems(
+    trial: Trial, heard: Mapping[NodeId, Heard], network: TriedLink, names: Callable[[NodeId], str]
+) -> list[str]:
+    """What does not work, a sentence for each pair, with what to look at."""
+    problems = [
+        f"{names(nodeid)}: {heard[nodeid].problem}" if nodeid in heard else f"{names(nodeid)} has not answered"
+        for nodeid in sorted(trial.addresses)
+        if nodeid not in heard or heard[nodeid].problem
+    ]
+    able = [nodeid for nodeid in sorted(trial.addresses) if nodeid in heard and not heard[nodeid].problem]
+    where = {nodeid: f"{names(nodeid)} ({trial.addresses[nodeid]})" for nodeid in able}
+    for position, one in enumerate(able):
+        for other in able[position + 1 :]:
+            problems += _between(where[one], where[other], _lost(one, other, heard), network)
+    return problems
+
+
+def _lost(one: NodeId, other: NodeId, heard: Mapping[NodeId, Heard]) -> tuple[Collection[int], Collection[int]]:
+    """The ways in which `other` does not hear `one`, and the reverse."""
+
+    def ways(sender: NodeId, receiver: NodeId) -> set[int]:
+        found = heard[receiver]
+        return {way for way, who in ((ASK_ALONE, found.alone), (ASK_GROUP, found.to_all)) if sender not in who}
+
+    return ways(one, other), ways(other, one)
+
+
+def _between(one: str, other: str, lost: tuple[Collection[int], Collection[int]], network: TriedLink) -> Iterable[str]:
+    port = network.port
+    ports = f"UDP ports {port - 1} and {port}" if network.group is not None else f"UDP port {port}"
+    size = f"and see that datagrams of {network.size_bytes} bytes pass"
+    there, back = lost
+    if ASK_ALONE in there and ASK_ALONE in back:
+        yield f"{one} and {other} do not reach each other: are both there? Let {ports} through on both, {size}"
+        return
+    for sender, receiver, ways in ((one, other, there), (other, one, back)):
+        if ASK_ALONE in ways:
+            yield f"{sender} does not reach {receiver}, the other way works: let {ports} through there, {size}"
+        elif ASK_GROUP in ways and network.group is not None:
+            yield f"multicasts from {sender} to {network.group} port {port} do not reach {receiver}: {IGMP_ADVICE}"

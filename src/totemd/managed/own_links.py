@@ -1,0 +1,51 @@
+"""Which of a machine's addresses are those on a cluster's networks, when it joins."""
+
+from collections.abc import Sequence
+from ipaddress import ip_address, ip_interface
+from typing import Final
+
+from totemd.errors import OperatorError, printable
+from totemd.managed.nodelist_text import Links
+from totemd.managed.probe import ProbeOrder
+
+_SHOWN_MAX: Final = 4
+
+
+def choose_links(order: ProbeOrder, given: Sequence[str], machine: Sequence[tuple[str, int]]) -> Links:
+    """The addresses on the further networks: those that are `given`, in the order of the networks, then the only one
+    that the machine has in the members' subnet. `machine` has all of its addresses and the lengths of their prefixes.
+
+    OperatorError lists the networks and the machine's addresses.
+    """
+    networks = (order, *order.further)
+    if len(given) > len(order.further):
+        raise OperatorError(f"--link: {len(given) + 1} addresses are given; {_described(networks, machine)}")
+    found = [(further.link, address) for further, address in zip(order.further, given, strict=False)]
+    for further in order.further[len(given) :]:
+        members = {member.address for member in further.members}
+        own = [address for address, prefix in machine if _is_among(address, prefix, members)]
+        if len(own) != 1:
+            which = "several addresses" if own else "no address"
+            raise OperatorError(
+                f"this machine has {which} in the members' subnet of link {further.link}; name its address on each "
+                f"network, in their order, with --link A --link A ...: {_described(networks, machine)}"
+            )
+        found.append((further.link, own[0]))
+    return tuple(found)
+
+
+def _is_among(address: str, prefix: int, members: set[str]) -> bool:
+    subnet = ip_interface(f"{address}/{prefix}").network
+    if subnet.is_loopback or subnet.is_link_local or address in members:
+        return False
+    return any(ip_address(member) in subnet for member in members)
+
+
+def _described(networks: Sequence[ProbeOrder], machine: Sequence[tuple[str, int]]) -> str:
+    lines = [f"the cluster has {len(networks)} network{'s' * (len(networks) > 1)}"]
+    for order in networks:
+        members = [f"{printable(member.name)} {member.address}" for member in order.members]
+        more = f" and {len(members) - _SHOWN_MAX} more" if len(members) > _SHOWN_MAX else ""
+        lines.append(f"  link {order.link}: {', '.join(members[:_SHOWN_MAX])}{more}")
+    lines.append(f"this machine has {', '.join(address for address, _ in machine)}")
+    return "\n".join(lines)

@@ -1,0 +1,372 @@
+"""The member's side of a join, without IO: the one that gave the ticket (protocol/, chapter "Joining")."""
+
+from collections.abc import Callable
+from enum import Enum
+from typing import Protocol
+
+from totemd.config.model import Configuration, NodeEntry
+from totemd.errors import BadPacket, OperatorError
+from totemd.ids import NodeId
+from totemd.managed.duplicates import Candidate, free_nodeid, objections
+from totemd.managed.join_messages import (
+    KNOWS_LINKS,
+    PROVES_IDENTITY,
+    VERSION,
+    Hello,
+    Message,
+    Proof,
+    Refused,
+    Report,
+    Reservation,
+    Stored,
+    Welcome,
+)
+from totemd.managed.joining import PATIENCE_S, Close, Propose, Send, SponsorAction
+from totemd.managed.nodelist_text import Links, ListedNode, add_node, check_node_name, drop_node
+from totemd.managed.probe import ProbeOrder, Proofs
+from totemd.managed.proving import Examiner
+from totemd.managed.standing import joining_votes
+from totemd.managed.ticket import secret_digest, ticket_ident
+from totemd.managed.tickets import ABORTED_MAX, IssuedTicket, Tickets, TicketUse
+
+
+class ClusterView(Protocol):
+    """What a sponsor must know of its node."""
+
+    @property
+    def configuration(self) -> Configuration:
+        """The committed one."""
+
+    @property
+    def text(self) -> str:
+        """Its text."""
+
+    @property
+    def quorate(self) -> bool: ...
+
+    def record(self) -> bytes:
+        """The committed change, encoded."""
+
+    def key_ring(self) -> bytes:
+        """What goes into the joiner's key file."""
+
+    def probe_order(self, address: str) -> tuple[ProbeOrder, Proofs]:
+        """A fresh order for the joiner at `address` to probe the members that are present, and what it has to bring
+        back at least from the first network."""
+
+    def proofs(self, order: ProbeOrder, address: str) -> Proofs:
+        """What the joiner has to bring back at least if it has `address` on the network of `order`."""
+
+
+class _SponsorState(Enum):
+    HELLO = "waits for the hello"
+    PROOF = "waits for the proof that the joiner is who it says"
+    REPORT = "waits for the report"
+    RESERVING = "waits for the change"
+    STORED = "waits for the joiner's disk"
+    DONE = "has nothing more to do"
+
+
+class Sponsor:
+    """The member's side of one connection. After each input perform the actions in order."""
+
+    def __init__(
+        self,
+        cluster: ClusterView,
+        tickets: Tickets,
+        unix_now: Callable[[], int],
+        *,
+        fingerprint: bytes,
+        random_bytes: Callable[[int], bytes],
+    ) -> None:
+        """`fingerprint`: of the certificate that the joiner sees."""
+        self._cluster = cluster
+        self._tickets = tickets
+        self._unix_now = unix_now
+        self._fingerprint = fingerprint
+        self._random_bytes = random_bytes
+        self._state = _SponsorState.HELLO
+        self._visitor: Hello | None = None
+        """Who says that it joins, whatever becomes of it."""
+        self._asked: tuple[Hello, Examiner] | None = None
+        """Who says that it joins, and has still to prove that it is that node."""
+        self._hello: Hello | None = None
+        """The joiner, once it has."""
+        self._nodeid: NodeId = 0
+        self._wanted: Proofs = ()
+        """Of the answers to the probes."""
+        self._further: tuple[ProbeOrder, ...] = ()
+        """What the joiner was to probe on the further networks."""
+        self._links: Links = ()
+        """Its addresses there."""
+        self._claimed = False
+        """Whether the ticket is the joiner's for a change that is not decided yet."""
+
+    @property
+    def authenticated(self) -> bool:
+        """Whether the other end has shown a valid ticket, and is who it says."""
+        return self._hello is not None
+
+    @property
+    def nodeid(self) -> NodeId:
+        """As which node the joiner is listed, 0 before it is."""
+        return self._nodeid
+
+    @property
+    def ticket(self) -> str:
+        """The ident of the ticket that was brought, for the history."""
+        return "" if self._hello is None else ticket_ident(secret_digest(self._hello.secret))
+
+    @property
+    def who(self) -> str:
+        """The joiner, for a log."""
+        return "" if self._hello is None else f"{self._hello.name} ({self._hello.address})"
+
+    def receive(self, message: Message) -> list[SponsorAction]:
+        """A message came."""
+        if self._state is _SponsorState.HELLO and isinstance(message, Hello):
+            return self._greet(message)
+        if self._state is _SponsorState.PROOF and isinstance(message, Proof):
+            return self._examine(message)
+        if self._state is _SponsorState.REPORT and isinstance(message, Report):
+            return self._weigh(message)
+        if self._state is _SponsorState.STORED and isinstance(message, Stored):
+            self._state = _SponsorState.DONE
+            return [Send(Welcome()), Close()]
+        return self._refuse("protocol", f"{type(message).__name__} is not what was to come")
+
+    def compose(self) -> str:
+        """The text of the change, from the configuration as it is now. OperatorError if it cannot be made any more."""
+        if self._state is _SponsorState.DONE:
+            return drop_node(self._cluster.text, self._nodeid)
+        assert self._hello is not None
+        hello, configuration = self._hello, self._cluster.configuration
+        found = objections(configuration, _candidate(hello, self._links))
+        if found:
+            raise OperatorError("; ".join(found))
+        if [number for number, _ in configuration.local.links] != [0, *(number for number, _ in self._links)]:
+            raise OperatorError("the cluster has got or lost a network meanwhile; join again, with the same ticket")
+        self._nodeid = hello.nodeid or free_nodeid(configuration)
+        node = ListedNode(
+            self._nodeid, hello.name, hello.address, hello.uuid, hello.public_key, 0, hello.votes, self._links
+        )
+        return add_node(self._cluster.text, node)
+
+    @property
+    def what(self) -> str:
+        """The change in words, for the history."""
+        assert self._hello is not None
+        verb = "did not complete its join" if self._state is _SponsorState.DONE else "joins"
+        return f"node {self._nodeid} ({self._hello.name}) {verb}, from {self._hello.address}"
+
+    def committed(self) -> list[SponsorAction]:
+        """The change is in force."""
+        assert self._hello is not None
+        self._claimed = False
+        if self._state is _SponsorState.DONE:
+            self._note("gave up, and was taken out again")
+            self._tickets.release(self._hello.uuid, aborted=True)
+            self.forget()
+            return []
+        return self._reserve()
+
+    def rejected(self, reasons: tuple[str, ...]) -> list[SponsorAction]:
+        """The change was not made, and nothing has changed."""
+        if self._claimed and self._hello is not None:
+            self._tickets.release(self._hello.uuid)
+            self._claimed = False
+        if self._state is _SponsorState.DONE:
+            self.forget()
+            return []
+        return self._refuse("rejected", *reasons)
+
+    def disconnected(self) -> list[SponsorAction]:
+        """The connection is gone. A joiner that had its place and did not say that it has it on disk loses it."""
+        gave_up = self._state is _SponsorState.STORED and self._pending() is not None
+        self._state = _SponsorState.DONE
+        if gave_up:
+            return [Propose("abort-join")]
+        self.forget()
+        return []
+
+    def forget(self) -> None:
+        """This is over, whatever has become of it: the node may come again."""
+        if self._hello is not None:
+            self._tickets.busy -= _claims(self._hello)
+
+    def undecided(self, reason: str) -> list[SponsorAction]:
+        """The change may yet be made: the joiner keeps its ticket and its identity, and comes again."""
+        self._claimed = False
+        if self._state is _SponsorState.DONE:
+            self.forget()
+            return []
+        return self._refuse("busy", reason)
+
+    def _claim(self) -> list[SponsorAction]:
+        """The ticket is this joiner's before the change is proposed: of several that bring it, one gets in."""
+        assert self._hello is not None
+        found = self._ticket_for(self._hello)
+        if isinstance(found, Refused):
+            return self._refuse(found.code, *found.reasons)
+        self._tickets.use(found.digest, self._hello.uuid)
+        self._claimed = True
+        self._state = _SponsorState.RESERVING
+        return [Propose("join")]
+
+    def _ticket_for(self, hello: Hello) -> IssuedTicket | Refused:
+        """The ticket that the joiner has brought, if it lets this one in at this moment."""
+        ticket = self._tickets.find(secret_digest(hello.secret))
+        if ticket is None:
+            return Refused("ticket", ("this ticket is not known here; ask for a new one (totemctl cluster invite)",))
+        if ticket.revoked:
+            return Refused("revoked", ("this ticket was revoked; ask for a new one (totemctl cluster invite)",))
+        if ticket.expires <= self._unix_now():
+            return Refused("expired", ("this ticket has expired; ask for a new one (totemctl cluster invite)",))
+        if ticket.used_by is not None and ticket.used_by != hello.uuid:
+            return Refused("used", ("this ticket has been used; ask for a new one (totemctl cluster invite)",))
+        if ticket.aborted >= ABORTED_MAX and ticket.used_by is None:
+            text = (
+                f"{ticket.aborted} joins with this ticket were broken off; ask for a new one (totemctl cluster invite)"
+            )
+            return Refused("void", (text,))
+        return ticket
+
+    def _greet(self, hello: Hello) -> list[SponsorAction]:
+        self._visitor = hello
+        ticket = self._ticket_for(hello)
+        if isinstance(ticket, Refused):
+            return self._refuse(ticket.code, *ticket.reasons)
+        if hello.version != VERSION:
+            return self._refuse("version", f"this member speaks version {VERSION} of joining, not {hello.version}")
+        if ticket.node_name is not None and ticket.node_name.lower() != hello.name.lower():
+            return self._refuse("name", f'this ticket is for the node "{ticket.node_name}", not for "{hello.name}"')
+        if hello.votes > ticket.votes:
+            text = f"this ticket is for a node with {ticket.votes} vote{'' if ticket.votes == 1 else 's'} at most"
+            return self._refuse("votes", f"{text}, not {hello.votes}; invite --votes {hello.votes} makes another")
+        name = self._cluster.configuration.cluster_name
+        if hello.cluster != name:
+            return self._refuse("cluster", f'this is the cluster "{name}"')
+        networks = len(self._cluster.configuration.local.links)
+        if networks > 1 and PROVES_IDENTITY <= hello.newest < KNOWS_LINKS:
+            text = (
+                f"this cluster has {networks} networks, and this machine's version of totemd joins clusters with one "
+                "only; install the member's version here, then join with the same ticket"
+            )
+            return self._refuse("version", text)
+        if hello.newest < PROVES_IDENTITY:
+            text = (
+                "this machine has an earlier version of totemd than the member that gave the ticket, and cannot prove "
+                "who it is; install the member's version here, then join with the same ticket"
+            )
+            return self._refuse("version", text)
+        examiner = Examiner(self._fingerprint, hello.uuid, hello.public_key, self._random_bytes)
+        try:
+            question = examiner.question()
+        except BadPacket as error:
+            return self._refuse("protocol", str(error))
+        # What it shows of itself may stand in a file that everybody may read: until it is proven nothing is kept of it,
+        # and nothing told.
+        self._asked = hello, examiner
+        self._state = _SponsorState.PROOF
+        return [Send(question)]
+
+    def _examine(self, proof: Proof) -> list[SponsorAction]:
+        assert self._asked is not None
+        hello, examiner = self._asked
+        if not examiner.is_proven(proof):
+            return self._refuse("identity", "this machine does not have the private key of the node that it says it is")
+        if _claims(hello) & self._tickets.busy:
+            return self._refuse("busy", "an earlier try with this ticket, or of this node, is still being dealt with")
+        self._tickets.busy |= _claims(hello)
+        self._hello = hello
+        return self._admit(hello)
+
+    def _admit(self, hello: Hello) -> list[SponsorAction]:
+        """The node is who it says: it is told its place, or how to get one."""
+        ticket = self._ticket_for(hello)
+        if isinstance(ticket, Refused):
+            return self._refuse(ticket.code, *ticket.reasons)
+        if not self._cluster.quorate:
+            return self._refuse("no_quorum", "the cluster has no quorum, so nothing can be changed; try again later")
+        try:
+            check_node_name(hello.name)
+        except OperatorError as error:
+            return self._refuse("name", str(error))
+        if self._pending() is not None:
+            # It was here before, and one of us lost the rest. Who is counted has all it needs.
+            self._tickets.use(ticket.digest, hello.uuid)
+            return self._reserve()
+        found = objections(self._cluster.configuration, _candidate(hello))
+        if found:
+            return self._refuse("duplicate", *found)
+        self._state = _SponsorState.REPORT
+        order, self._wanted = self._cluster.probe_order(hello.address)
+        self._further = order.further
+        return [Send(order)]
+
+    def _weigh(self, report: Report) -> list[SponsorAction]:
+        """The joiner says whether it and the members reach each other; that all is well, it has to show."""
+        if report.problems:
+            return self._refuse("unreachable", *report.problems)
+        if [number for number, _ in report.links] != [order.link for order in self._further]:
+            return self._refuse("protocol", "the report does not have an address on each of the cluster's networks")
+        assert self._hello is not None
+        found = objections(self._cluster.configuration, _candidate(self._hello, report.links))
+        if found:
+            return self._refuse("duplicate", *found)
+        self._links = report.links
+        wanted = set(self._wanted)
+        for order, (_, address) in zip(self._further, report.links, strict=True):
+            wanted.update(self._cluster.proofs(order, address))
+        missing = sorted({nodeid for nodeid, _, _ in wanted - set(report.proofs)})
+        if missing:
+            nodes = f"node{'s' * (len(missing) > 1)} {', '.join(map(str, missing))}"
+            return self._refuse("unreachable", f"the report lacks what {nodes} answered to the probes")
+        return self._claim()
+
+    def _listed(self) -> NodeEntry | None:
+        """The joiner's own entry, if it has one that is all its."""
+        hello = self._hello
+        assert hello is not None
+        for node in self._cluster.configuration.nodes:
+            if node.uuid == hello.uuid.hex() and node.public_key == hello.public_key and node.address == hello.address:
+                return node
+        return None
+
+    def _pending(self) -> NodeEntry | None:
+        """The same, if it is not counted yet."""
+        node = None if self._hello is None else self._listed()
+        return node if node is not None and joining_votes(self._cluster.configuration, node) is not None else None
+
+    def _reserve(self) -> list[SponsorAction]:
+        node = self._listed()
+        if node is None:
+            return self._refuse("busy", "the configuration has changed again meanwhile")
+        assert self._asked is not None
+        _, examiner = self._asked
+        keys = examiner.box_keys(self._cluster.key_ring())
+        self._nodeid = node.nodeid
+        self._note(f"has its place as node {node.nodeid}", node.nodeid)
+        self._state = _SponsorState.STORED
+        return [Send(Reservation(node.nodeid, self._cluster.record(), keys, PATIENCE_S))]
+
+    def _refuse(self, code: str, *reasons: str) -> list[SponsorAction]:
+        if code != "busy":
+            self._note(f"was refused ({code})")
+        self._state = _SponsorState.DONE
+        return [Send(Refused(code, reasons)), Close()]
+
+    def _note(self, what: str, nodeid: NodeId = 0) -> None:
+        """Have it stand with the ticket who came for what."""
+        if self._visitor is not None:
+            who = f"{self._visitor.name} ({self._visitor.address})"
+            self._tickets.note(secret_digest(self._visitor.secret), TicketUse(self._unix_now(), who, what, nodeid))
+
+
+def _candidate(hello: Hello, links: Links = ()) -> Candidate:
+    return Candidate(hello.name, hello.address, hello.uuid, hello.public_key, hello.nodeid, links)
+
+
+def _claims(hello: Hello) -> set[bytes]:
+    """What one conversation at a time may have."""
+    return {hello.public_key, secret_digest(hello.secret)}

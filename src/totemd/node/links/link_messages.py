@@ -1,0 +1,60 @@
+"""What people are told of links to other nodes that are looked after."""
+
+from collections.abc import Collection, Iterable, Iterator
+from typing import TYPE_CHECKING, Final
+
+from totemd.ids import NodeId
+from totemd.node.nodelist.report import RingWarning
+
+if TYPE_CHECKING:
+    # An open ring has no use for knet.
+    from totemd.knet.link import Link
+    from totemd.node.node import Node
+
+LINK_DOWN: Final = "link down"
+"""The first node of such a warning is this one, the others are at the other end."""
+
+
+def tell_change(node: "Node", subsystem: str, link: "Link", links: "Collection[Link]") -> None:
+    """Tell log and history if the link has come or gone since they were told last; `links` are all to that node."""
+    if link.is_told == link.up:
+        return
+    link.is_told = link.up
+    if node.reporter is not None:
+        node.reporter.link_changed(link, links)
+    who = f"link {link.number} to node {link.nodeid} ({link.address})"
+    if link.up:
+        node.log("notice", subsystem, f"{who} is up")
+        return
+    others = [other.number for other in links if other.up]
+    goes_on = f"link {', '.join(map(str, others))} goes on" if others else "no link to it is left"
+    node.log("warning", subsystem, f"{who} is down: {link.reason}; {goes_on}")
+
+
+def link_map(number: int, address: str, link: "Link | None" = None, now: float = 0.0) -> dict[str, object]:
+    """For programs; without a `link` it is this node's own end."""
+    up = link is None or link.up
+    return {
+        "number": number,
+        "address": address,
+        "up": up,
+        "reason": None if link is None or up else link.reason,
+        "latency_ms": round(link.latency_s * 1000, 3) if link is not None and up else None,
+        "loss_percent": round(link.losses.share * 100, 1) if link is not None and up else None,
+        "mtu_bytes": link.mtu_bytes if link is not None and up else None,
+        "heard_ago_s": round(now - link.heard_at, 3) if link is not None and link.was_heard else None,
+    }
+
+
+def down_warnings(me: NodeId, ways: "Iterable[Collection[Link]]") -> Iterator[RingWarning]:
+    """Of links to nodes, given for each node, those that do not work though another one to that node does; together
+    what one cable may explain."""
+    down: dict[tuple[int, str], list[Link]] = {}
+    for links in ways:
+        for link in links:
+            if not link.up and any(other.up for other in links):
+                down.setdefault((link.number, link.reason), []).append(link)
+    for (number, reason), found in sorted(down.items()):
+        nodes = [link.nodeid for link in found]
+        who = f"node {nodes[0]} ({found[0].address})" if len(found) == 1 else f"nodes {', '.join(map(str, nodes))}"
+        yield RingWarning(LINK_DOWN, (me, *nodes), f"link {number} to {who} is down: {reason}")

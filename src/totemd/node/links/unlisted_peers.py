@@ -1,0 +1,121 @@
+"""Who is heard and does not belong here: what is dropped is told of once, and then once in an hour with its count."""
+
+from typing import TYPE_CHECKING, Final
+
+from totemd.ids import NodeId
+from totemd.node.links.gate import UNLISTED_SOURCE
+from totemd.node.nodelist.report import RingWarning
+
+if TYPE_CHECKING:
+    from totemd.node.node import Node
+
+PERIOD_S: Final = 3600.0
+HEARD_S: Final = 60.0
+"""After so long without a packet somebody is no neighbour any more."""
+KNOWN_MAX: Final = 256
+"""Different sources and reasons in one period; what is beyond them is only counted."""
+
+OTHER_KEY: Final = "sealed with a key that this node does not have"
+OTHER_PROTECTION: Final = "not protected as this node's packets are"
+"""By a listed node: it has another key, as a rule."""
+
+
+_SHOWN: Final = {
+    UNLISTED_SOURCE: "packets of another ring",
+    OTHER_KEY: "packets of another ring",
+    OTHER_PROTECTION: "packets that cannot be opened",
+}
+"""What status tells of, by reason."""
+
+
+class _Heard:
+    """What one address has sent in vain, for one reason."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.last = 0.0
+
+
+class UnlistedPeers:
+    """Tells of them, for one node."""
+
+    def __init__(self, node: "Node") -> None:
+        self._node = node
+        self._heard: dict[tuple[str, str], _Heard] = {}
+        self._period_ends = 0.0
+
+    def dropped(self, source: str, reason: str) -> None:
+        """A datagram from `source` did not count."""
+        now = self._node.now
+        if now >= self._period_ends:
+            self._end_period()
+            self._period_ends = now + PERIOD_S
+        heard = self._heard.get((source, reason))
+        if heard is None:
+            if len(self._heard) >= KNOWN_MAX:
+                return
+            heard = self._heard[source, reason] = _Heard()
+            self._log(f"datagram from {source} dropped: {reason}{self._cause(reason)}")
+        heard.count += 1
+        heard.last = now
+
+    def warnings(self) -> list[RingWarning]:
+        """For status: another ring at the same place."""
+        since = self._node.now - HEARD_S
+        found = []
+        for wanted, what in _SHOWN.items():
+            sources = [
+                source
+                for (source, reason), heard in self._heard.items()
+                # One packet may be of a node that was just taken out, and some of a member whose key has changed.
+                if reason == wanted and heard.last >= since and heard.count > 2 and not self._is_explained(source)
+            ]
+            if sources:
+                text = f"{what} come from {', '.join(sorted(sources)[:8])}{self._cause(wanted)}"
+                found.append(RingWarning("neighbour", self._listed(sources), text))
+        return found
+
+    def _is_explained(self, source: str) -> bool:
+        """Whether it is a member, or has said why it does not let this node in: another key is only what follows."""
+        sealing = self._node.sealing
+        refusing = {} if sealing is None else sealing.refusals
+        return any(self._node.in_ring(nodeid) or nodeid in refusing for nodeid in self._listed([source]))
+
+    def _listed(self, sources: list[str]) -> tuple[NodeId, ...]:
+        """The nodes of the nodelist that have these addresses."""
+        nodes = self._node.configuration.nodes
+        return tuple(
+            node.nodeid for node in nodes if not {node.address, *dict(node.links).values()}.isdisjoint(sources)
+        )
+
+    def _end_period(self) -> None:
+        for (source, reason), heard in list(self._heard.items()):
+            if heard.count > 1:
+                times = f"{heard.count} times in the last hour"
+                self._log(f"datagrams from {source} dropped {times}: {reason}{self._cause(reason)}")
+                heard.count = 0
+            else:
+                del self._heard[source, reason]
+
+    def _log(self, text: str) -> None:
+        self._node.log("warning", "TOTEM", text)
+
+    def _cause(self, reason: str) -> str:
+        """What it probably is, and what to do."""
+        if reason == OTHER_PROTECTION:
+            return "; give all nodes the same key file, crypto_cipher, crypto_hash and transport"
+        if reason not in (UNLISTED_SOURCE, OTHER_KEY):
+            return ""
+        configuration = self._node.configuration
+        name = configuration.cluster_name
+        if configuration.transport.mcast_address is None:
+            return "; a machine that lists this one and is not listed here: add it, or take this node out of its file"
+        if configuration.cluster_id is None:
+            return (
+                "; a node that this file lacks, or another cluster with the same multicast address and port: add the "
+                f"node, or give one cluster another name than {name}, or another mcastport"
+            )
+        return (
+            f"; another cluster {name}, or one with the same multicast address and port. If that machine is to belong "
+            "to this cluster: totemctl cluster join --replace there; if not, give one of them another name"
+        )

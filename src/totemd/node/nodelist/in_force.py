@@ -1,0 +1,587 @@
+"""The nodelist in force: who may be in this node's ring while the members' files differ (protocol/, chapter
+"Nodelists").
+
+Each node states its nodelist after its joins, and to its ring when its file is read again. While all say the same,
+the file's nodelist is in force, and nothing here is noticed. A ring with quorum goes on with the nodes that it has
+until its members agree about another; without such a ring one of the stated lists is followed by all whom it lists.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
+from ipaddress import ip_address
+from typing import TYPE_CHECKING, Final
+
+from totemd.config.model import Configuration, NodeEntry, QuorumSettings, TieBreaker, TransportKind
+from totemd.errors import BadPacket
+from totemd.ids import NodeId
+from totemd.limits import PROCESSOR_COUNT_MAX
+from totemd.node.effects import SendNow
+from totemd.node.nodelist.choice import nodes_to_follow
+from totemd.node.nodelist.report import (
+    Difference,
+    RingWarning,
+    device_warning,
+    differences,
+    kept_out_warning,
+    options_warning,
+    ties_warning,
+    transport_warning,
+)
+from totemd.totem.causes import Cause, CauseKind
+from totemd.totem.core import State
+from totemd.wire.nodelists import (
+    RING_MASK,
+    Nodelist,
+    StatedNode,
+    decode_nodelist,
+    decode_statement,
+    encode_nodelist,
+    encode_statement,
+    fnv1a,
+    stated_node,
+)
+
+if TYPE_CHECKING:
+    from totemd.node.node import Node
+
+TRANSPORTS: Final = {TransportKind.UDP: 1, TransportKind.UDPU: 2, TransportKind.KNET: 3}
+TRANSPORT_WORDS: Final = {number: kind.value for kind, number in TRANSPORTS.items()}
+
+KEPT_CONSENSUS_TIMEOUTS: Final = 3
+"""For so long what a node says that is in no ring with this one counts, without being said again."""
+
+SHOW_AGAIN_S: Final = 1.0
+"""How often at most a ring shows itself to a node that it does not let in."""
+
+JOIN_ROOM: Final = 160
+"""Bytes of a join besides its lists and its nodelist, the UDP and IP headers among them."""
+
+REPORT_AFTER_S: Final = 1.0
+"""By then the members of a new ring have said what their files have."""
+
+TAKEN_OUT_S: Final = 0.1
+"""By then all members know who was taken out, and that node has given back its grants, so that the others agree on a
+ring without it at once."""
+
+_REPORT: Final = "nodelists report"
+_EXPIRY: Final = "nodelists stated"
+_AGREED: Final = "nodelists agreed"
+_FOLLOWED: Final = "nodelists followed"
+_TAKEN_OUT: Final = "nodelists taken out"
+
+
+def stated_by(configuration: Configuration) -> Nodelist:
+    """What a node states of its file."""
+    nodes = sorted(configuration.nodes, key=lambda node: node.nodeid)
+    return Nodelist(
+        transport=TRANSPORTS[configuration.transport.kind],
+        version=configuration.config_version,
+        digest=_digest(nodes, configuration.quorum),
+        nodes=_stated_nodes(nodes),
+    )
+
+
+def _digest(nodes: list[NodeEntry], quorum: QuorumSettings) -> bytes:
+    """Of all that makes quorum easier or harder, and is the same in the files of all nodes ([LST-1])."""
+    numbers = {
+        "expected_votes": quorum.expected_votes,
+        "two_node": quorum.two_node,
+        "wait_for_all": quorum.wait_for_all,
+        "last_man_standing": quorum.last_man_standing,
+        "auto_tie_breaker": quorum.tie_breaker.value,
+        "allow_downscale": quorum.allow_downscale,
+        "expected_votes_tracking": quorum.expected_votes_tracking,
+        "device_votes": quorum.device_votes,
+    }
+    # One that joins a managed cluster changes nobody's quorum before it has a vote.
+    lines = [f"node {node.nodeid} {node.quorum_votes}\n" for node in nodes if not node.votes_later]
+    lines += [f"breaks ties {nodeid}\n" for nodeid in quorum.tie_breaker_nodes]
+    lines += [f"{name} {int(number)}\n" for name, number in numbers.items()]
+    return fnv1a("".join(lines).encode())
+
+
+class Nodelists:
+    """Compares, decides, and tells the node's parts who may be in the ring."""
+
+    def __init__(self, node: "Node", agree: Callable[[bool], None]) -> None:
+        """`agree` is told whether all listed nodes have the same nodelist and quorum options."""
+        self._node = node
+        self._agree = agree
+        self._configuration = node.configuration
+        self._managed = node.configuration.cluster_id is not None
+        self._own = stated_by(node.configuration)
+        self.in_force = node.configuration
+        """The configuration with the nodes that may be in the ring."""
+        self._stated: dict[NodeId, tuple[Nodelist, float]] = {}
+        """What others have stated last after a packet, and when."""
+        self._raw: dict[NodeId, bytes] = {}
+        """The same as it came."""
+        self._others: set[NodeId] = set()
+        """Whose nodelist or transport was not this node's."""
+        self._told: dict[NodeId, Nodelist] = {}
+        """What members of this ring have said that their files have."""
+        self._files: dict[NodeId, Nodelist] = {}
+        """What the file of each has, as far as it has been said; rings state their own list after joins."""
+        self._unable: set[NodeId] = set()
+        """Who sends joins without a nodelist."""
+        self._ring_nodes: tuple[StatedNode, ...] = ()
+        """With whom the present ring was formed, members or not."""
+        self._members: tuple[NodeId, ...] = ()
+        self._kept_out_by: tuple[NodeId, ...] = ()
+        """The nodelist of a ring with quorum that lacks this node, until it is in a ring with one of them."""
+        self._must_confirm = False
+        self._confirmed: dict[NodeId, bytes] = {}
+        """The digest that each node has stated last."""
+        self._has_spoken = False
+        """This ring has been told what this node's file has, or will be when there is room."""
+        self._unsent = False
+        self._unsent_ring_list = False
+        self._ring_list_told = False
+        self._shown_at = 0.0
+        self._reported: tuple[Difference, ...] = ()
+        self._refresh_statement()
+
+    # --- what others say
+
+    def heard(self, sender: NodeId, data: bytes) -> None:
+        """A node that somebody lists states its nodelist after a join or a merge detect."""
+        if self._managed:
+            return
+        if self._raw.get(sender) == data and sender in self._stated and not self._differ():
+            # As nearly always. When 32 nodes start at once they say it thousands of times.
+            self._stated[sender] = self._stated[sender][0], self._node.now
+            return
+        try:
+            nodelist = decode_nodelist(data)
+        except BadPacket as error:
+            self._node.gate.dropped[error.reason] += 1
+            return
+        if sender not in self._stated and len(self._stated) >= PROCESSOR_COUNT_MAX:
+            return
+        self._raw[sender] = data
+        self._stated[sender] = nodelist, self._node.now
+        if self._is_other(nodelist):
+            self._others.add(sender)
+        else:
+            self._others.discard(sender)
+        if not nodelist.quorate:
+            self._note_file(sender, nodelist)
+        self._unable.discard(sender)
+        self._confirm(sender, nodelist)
+        if nodelist.quorate and not nodelist.lists(self._node.nodeid) and not self._kept_out_by:
+            self._kept_out_by = _ids(nodelist.nodes)
+            self._node.log("warning", "CONFIG", kept_out_warning(self._node.nodeid, self._kept_out_by).text)
+            self._look_whether_agreed()
+        if self._differ():
+            # Members of an installed ring are heard until it ends.
+            self._choose(at_once=self._node.ring.state is State.GATHER)
+
+    def heard_nothing(self, sender: NodeId) -> None:
+        """A node has sent a join without a nodelist."""
+        if not self._managed:
+            self._unable.add(sender)
+            self._forget([sender] if sender in self._stated else [])
+            self._look_whether_agreed()
+
+    def receive(self, sender: NodeId, message: bytes) -> None:
+        """A member tells the ring what its file has, at its place in the total order."""
+        nodelist = decode_statement(message)
+        if self._managed or sender not in self._members:
+            return
+        self._confirm(sender, nodelist)
+        if nodelist.quorate:
+            if nodelist.ring == self._ring_number:
+                self._adopt_ring_list(nodelist)
+        else:
+            self._note_told(sender, nodelist)
+
+    # --- what happens to this node
+
+    def configured(self, configuration: Configuration) -> None:
+        """The file was read again."""
+        before = self._own
+        former = self._configuration.quorum
+        self._configuration = configuration
+        self._own = stated_by(configuration)
+        # Others' files may have been changed, too, and who is kept out of a sealed ring does not hear of it.
+        ring = self._node.membership
+        here = {*self._members, *(() if ring is None else ring.members)}
+        self._forget([nodeid for nodeid in self._stated if nodeid not in here])
+        self._others = {nodeid for nodeid, (nodelist, _) in self._stated.items() if self._is_other(nodelist)}
+        if self._own.digest != before.digest:
+            self._must_confirm = True
+            if self._managed:
+                # It came into force at one place of the order on all who are here.
+                self._confirmed = dict.fromkeys(self._members, self._own.digest)
+            else:
+                # Whoever is elsewhere may have changed its file as well.
+                self._confirmed = {each: digest for each, digest in self._confirmed.items() if each in here}
+        if self._managed:
+            self._put_in_force(configuration)
+        else:
+            if self._own.digest != before.digest or self._own.nodes != before.nodes or self._differ():
+                self._tell()
+            self._choose()
+        quorum = configuration.quorum
+        eases = quorum.two_node or quorum.breaks_ties or former.breaks_ties
+        if eases or quorum.device_votes < former.device_votes:
+            self._look_whether_agreed()
+        # Else what made quorum easier ends with the new options, and not a moment before them.
+
+    def ring_begins(self, members: tuple[NodeId, ...]) -> None:
+        """Nobody has said anything in it. Whoever has gone counts for as long as others that are in no ring with this
+        node, also when no synchronization ends for a while."""
+        self._members = tuple(member for member in self._members if member in members)
+        self._told = {}
+        self._ring_list_told = self._unsent_ring_list = self._has_spoken = False
+
+    def synchronized(self, members: tuple[NodeId, ...]) -> None:
+        """The ring has formed; its quorum is known."""
+        self._members = members
+        if not set(members).isdisjoint(self._kept_out_by):
+            self._kept_out_by = ()
+            self._look_whether_agreed()
+        if self._managed:
+            self._confirmed.update(dict.fromkeys(members, self._own.digest))
+            self._look_whether_agreed()
+            return
+        self._ring_nodes = _stated_nodes(self.in_force.nodes)
+        if self._quorate():
+            # The ring that others had quorum in is over. Its list would prevail as soon as this one loses quorum.
+            self._forget([each for each, (said, _) in self._stated.items() if said.quorate and each not in members])
+        self._refresh_statement()
+        files = [self._files[member] for member in members if member in self._files]
+        if self._differ() or any(nodelist.nodes != self._own.nodes for nodelist in files):
+            self._tell()
+            # Without quorum other lists may be followed than before. Not now: the ring is delivering.
+            self._node.timers.set(_AGREED, self._node.now, self._choose)
+        if self._differ() or self._reported:
+            self._report_soon()
+        self._look_whether_agreed()
+
+    def unlisted_votes(self, members: tuple[NodeId, ...]) -> int:
+        """The votes of nodes that this node's file lacks, and that may make up a majority elsewhere: `members`, and
+        whom a member's file lists."""
+        own = {node.nodeid for node in self._configuration.nodes}
+        if self._managed or not own:
+            return 0
+        unlisted = dict.fromkeys(set(members) - own, 1)
+        for member in members:
+            nodelist = self._files.get(member)
+            if nodelist is not None and nodelist.nodes != self._own.nodes:
+                unlisted |= {node.nodeid: node.votes for node in nodelist.nodes if node.nodeid not in own}
+        return sum(unlisted.values())
+
+    def quorum_changed(self) -> None:
+        """There is quorum now, or none any more."""
+        self._refresh_statement()
+
+    def retry_pending(self) -> bool:
+        """Tell the ring what the file has, if it does not know yet and there is room."""
+        send = self._node.multicast_to_services
+        if self._unsent:
+            self._unsent = not send(encode_statement(self._own.stated(unconfirmed=self._must_confirm)))
+        if self._unsent_ring_list and not self._unsent:
+            self._unsent_ring_list = not send(encode_statement(self._ring_statement(self._ring_number)))
+        return not (self._unsent or self._unsent_ring_list)
+
+    def refused(self, nodeid: NodeId) -> None:
+        """The gate has kept out a node that somebody lists: let it know why, so that it rests."""
+        now = self._node.now
+        stated = self._stated.get(nodeid)
+        if stated is not None and stated[0].transport != self._own.transport:
+            # It cannot know: it does not hear this ring. Its word counts for as long as it is heard.
+            self._stated[nodeid] = stated[0], now
+            return
+        if self._node.ring.core.membership.nodelist and now - self._shown_at >= SHOW_AGAIN_S:
+            self._shown_at = now
+            address = next((where for where, known in self._node.gate.known.items() if known == nodeid), None)
+            packet = self._node.ring.shown()
+            if address is not None and packet is not None:
+                self._node.emit(SendNow(address, packet))
+
+    def can_tell(self, nodeid: NodeId) -> bool:
+        """Whether the node knows of messages that real ones lack."""
+        return nodeid not in self._unable
+
+    # --- for status
+
+    def warnings(self) -> list[RingWarning]:
+        """What keeps nodes out, or options off, though the ring works."""
+        found = [RingWarning("nodelist", (each.nodeid,), str(each)) for each in self._differences()]
+        if self._kept_out_by:
+            found.append(kept_out_warning(self._node.nodeid, self._kept_out_by))
+        own = TRANSPORT_WORDS[self._own.transport]
+        found += [transport_warning(nodeid, other, own) for nodeid, other in self.other_transports().items()]
+        waits_for = self.waits_for
+        if not waits_for:
+            return found
+        quorum, votequorum = self._configuration.quorum, self._node.votequorum
+        if self._easing:
+            found.append(options_warning(self._easing, waits_for))
+        elif quorum.breaks_ties and not quorum.wait_for_all and not self._node.has_quorum:
+            found.append(ties_warning(waits_for))
+        if votequorum is not None and votequorum.keeps_device_votes:
+            found.append(device_warning(waits_for))
+        return found
+
+    @property
+    def _easing(self) -> str:
+        """The configured option that makes quorum easier, about which all nodes have to agree; "" if there is none."""
+        quorum = self._configuration.quorum
+        if quorum.tie_breaker is not TieBreaker.NONE:
+            return "auto_tie_breaker"
+        return "two_node" if quorum.two_node else ""
+
+    def _differences(self) -> tuple[Difference, ...]:
+        in_force = [node.nodeid for node in self.in_force.nodes]
+        return tuple(differences(self._members, self._told, _ids(self._ring_nodes), in_force))
+
+    @property
+    def waits_for(self) -> tuple[NodeId, ...]:
+        """The listed nodes that have not confirmed this node's nodelist and quorum options, while that matters."""
+        return tuple(node.nodeid for node in self._configuration.nodes if self._must_confirm and not self._agrees(node))
+
+    def other_transports(self) -> dict[NodeId, str]:
+        """Nodes that speak another transport than this one, and which."""
+        return {
+            nodeid: TRANSPORT_WORDS.get(nodelist.transport, "an unknown transport")
+            for nodeid, (nodelist, _) in sorted(self._stated.items())
+            if nodelist.transport != self._own.transport
+        }
+
+    # --- inside
+
+    def _differ(self) -> bool:
+        """Whether a nodelist or transport is in play that is not this node's."""
+        return self.in_force is not self._configuration or bool(self._others)
+
+    def _is_other(self, nodelist: Nodelist) -> bool:
+        """Comparing takes long in large clusters: once for each statement."""
+        return nodelist.transport != self._own.transport or nodelist.nodes != self._own.nodes
+
+    def _tell(self) -> None:
+        """Have the members know what this node's file has; at the same place of the order it counts here, too."""
+        if len(self._members) > 1:
+            self._unsent = self._has_spoken = True
+            self.retry_pending()
+        else:
+            self._note_told(self._node.nodeid, self._own)
+
+    def _forget(self, nodes: Iterable[NodeId]) -> None:
+        """What they have stated does not count any more."""
+        for nodeid in nodes:
+            del self._stated[nodeid], self._raw[nodeid]
+            self._others.discard(nodeid)
+
+    def _note_file(self, nodeid: NodeId, nodelist: Nodelist) -> None:
+        if nodeid in self._files or len(self._files) < PROCESSOR_COUNT_MAX:
+            self._files[nodeid] = nodelist
+
+    def _answer(self) -> None:
+        """Somebody has seen a difference: who is let in depends on all files."""
+        if not self._has_spoken:
+            self._tell()
+
+    def _note_told(self, member: NodeId, nodelist: Nodelist) -> None:
+        self._told[member] = nodelist
+        self._note_file(member, nodelist)
+        if self._node.votequorum is not None:
+            self._node.votequorum.nodelists_changed()
+        speaker = next((other for other in self._members if other not in self._unable), None)
+        if not self._ring_list_told and speaker == self._node.nodeid and len(self._members) > 1:
+            # Members may have come here with different lists in force: this one's counts.
+            self._unsent_ring_list = True
+            self.retry_pending()
+        if self.in_force is not self._configuration:
+            # Another list was followed for what this member's file had before. Not now: the ring is delivering.
+            self._node.timers.set(_FOLLOWED, self._node.now, self._choose)
+        self._follow_members()
+        self._report_soon()
+        if member != self._node.nodeid:
+            self._answer()
+
+    def _adopt_ring_list(self, nodelist: Nodelist) -> None:
+        """One member's word for the list with which the ring was formed, at the same place of the order for all."""
+        if not self._ring_list_told:
+            self._ring_list_told = True
+            self._ring_nodes = nodelist.nodes
+            self._answer()
+            self._follow_members()
+            self._node.timers.set(_AGREED, self._node.now, self._use_agreed)
+
+    def _quorate(self) -> bool:
+        node = self._node
+        return bool(self._ring_nodes) and node.has_quorum
+
+    def _follow_members(self) -> None:
+        """A ring with quorum lets a node in when all members list it, and gives one up when no other member does."""
+        ring = {node.nodeid: node for node in self._ring_nodes}
+        lists = {member: self._told.get(member) for member in self._members}
+        stated = {node.nodeid: node for nodelist in lists.values() if nodelist is not None for node in nodelist.nodes}
+        for nodeid, entry in {**stated, **ring}.items():
+            others = {member: nodelist for member, nodelist in lists.items() if member != nodeid}
+            said = [nodelist.lists(nodeid) for nodelist in others.values() if nodelist is not None]
+            silent = [member for member, nodelist in others.items() if nodelist is None and member not in self._unable]
+            if nodeid not in ring and all(said) and not silent:
+                ring[nodeid] = entry
+            elif nodeid in ring and said and not any(said) and not silent and self._can_spare(nodeid, ring):
+                del ring[nodeid]
+        nodes = tuple(ring[nodeid] for nodeid in sorted(ring))
+        if _ids(nodes) != _ids(self._ring_nodes):
+            self._ring_nodes = nodes
+            # Not now: the ring is delivering.
+            self._node.timers.set(_AGREED, self._node.now, self._use_agreed)
+
+    def _can_spare(self, nodeid: NodeId, ring: Mapping[NodeId, StatedNode]) -> bool:
+        """Whether the ring is to go on without a node that no file has: a member only if the others have a majority of
+        what is left of the `ring`."""
+        left = {other: node.votes for other, node in ring.items() if other != nodeid}
+        if nodeid not in self._members:
+            return True
+        if any(member in self._unable for member in self._members if member != nodeid):
+            # Real nodes keep a member that their file lacks, until it goes.
+            return False
+        return 2 * sum(left.get(member, 0) for member in self._members) > sum(left.values())
+
+    def _use_agreed(self) -> None:
+        node = self._node
+        gone = set(self._members) - set(_ids(self._ring_nodes))
+        if node.nodeid in gone:
+            # Now, while packets still go to the others: they would wait for the grants to expire.
+            node.ring.renounce_grants(node.now)
+        self._choose()
+        if gone:
+            # It gets no token any more, or is not heard: the others need not wait for one that it has.
+            self.leave_behind_soon()
+        else:
+            # Whoever was let in learns it so.
+            node.ring.show()
+
+    def leave_behind_soon(self) -> None:
+        """Stop hearing the members that were taken out, and form a ring without them, after `TAKEN_OUT_S`."""
+        self._node.timers.set(_TAKEN_OUT, self._node.now + TAKEN_OUT_S, self._leave_behind)
+
+    def _leave_behind(self) -> None:
+        node = self._node
+        node.envelope.configure(self.in_force)
+        listed = self.in_force.votes if self._managed else _ids(self._ring_nodes)
+        gone = set(node.ring.members) - set(listed)
+        if gone or node.ring.core.detector.renounced:
+            # A node that is listed again needs a new ring to be granted leases.
+            node.ring.gather_again(Cause(CauseKind.UNLISTED, tuple(sorted(gone or {node.nodeid}))), node.now)
+
+    def _choose(self, *, at_once: bool = False) -> None:
+        """Find out anew who may be in the ring."""
+        self._refresh_statement()
+        now, me = self._node.now, self._node.nodeid
+        kept_s = KEPT_CONSENSUS_TIMEOUTS * self._configuration.totem.consensus_timeout_s
+        past = now - kept_s
+        self._forget([each for each, (_, at) in self._stated.items() if at < past and each not in self._members])
+        stated = {
+            nodeid: self._told.get(nodeid, nodelist)
+            for nodeid, (nodelist, _) in self._stated.items()
+            if nodelist.transport == self._own.transport and nodelist.lists(nodeid)
+        }
+        if self._quorate():
+            # The ring's list is theirs, too, and newer than their joins.
+            stated |= dict.fromkeys(self._members, self._ring_statement())
+        stated[me] = self._statement
+        nodes = nodes_to_follow(me, stated)
+        apart = self.other_transports()
+        wanted = [node for node in nodes if node.nodeid not in apart]
+        self._node.gate.known = {
+            node.address: node.nodeid for nodelist in (self._own, *stated.values()) for node in nodelist.nodes
+        }
+        self._put_in_force(self._with_nodes(wanted), at_once=at_once)
+        if self._stated.keys() - set(self._members):
+            self._node.timers.set(_EXPIRY, now + kept_s, self._choose)
+
+    def _with_nodes(self, nodes: Iterable[StatedNode]) -> Configuration:
+        wanted = {node.nodeid: node for node in nodes}
+        listed = [node for node in self._configuration.nodes if node.nodeid in wanted]
+        if len(listed) == len(wanted) == len(self._configuration.nodes):
+            return self._configuration
+        missing = wanted.keys() - {node.nodeid for node in listed}
+        known = {node.nodeid: node for node in self.in_force.nodes}
+        adopted = [known.get(nodeid) or _entry(wanted[nodeid]) for nodeid in sorted(missing)]
+        return replace(self._configuration, nodes=(*listed, *adopted))
+
+    def _put_in_force(self, configuration: Configuration, *, at_once: bool = False) -> None:
+        before, self.in_force = self.in_force, configuration
+        if configuration != before:
+            self._node.use_nodelist(configuration, before, at_once=at_once)
+
+    @property
+    def _ring_number(self) -> int:
+        membership = self._node.membership
+        return 0 if membership is None else membership.ring.seq & RING_MASK
+
+    def _ring_statement(self, ring: int = 0) -> Nodelist:
+        own = self._own
+        return Nodelist(own.transport, own.version, own.digest, self._ring_nodes, True, ring)
+
+    def _refresh_statement(self) -> None:
+        """What this node states after its joins."""
+        self._statement = self._own
+        if self._quorate() and self._node.nodeid in _ids(self._ring_nodes):
+            self._statement = self._ring_statement()
+        self._statement = self._statement.stated(unconfirmed=self._must_confirm)
+        data = b"" if self._managed else encode_nodelist(self._statement)
+        room = self._configuration.totem.netmtu_bytes - JOIN_ROOM - 8 * len(self._statement.nodes)
+        self._node.ring.core.membership.state_nodelist(data if len(data) <= room else b"")
+
+    def _confirm(self, nodeid: NodeId, nodelist: Nodelist) -> None:
+        digest, listed = nodelist.digest, self._configuration.node(nodeid) is not None
+        if listed or nodeid in self._confirmed or len(self._confirmed) < PROCESSOR_COUNT_MAX:
+            self._confirmed[nodeid] = digest
+        if listed and (nodelist.unconfirmed or digest != self._own.digest):
+            # Who has just started has no doubts of its own.
+            self._must_confirm = True
+        self._look_whether_agreed()
+
+    def _agrees(self, node: NodeEntry) -> bool:
+        nodeid = node.nodeid
+        if nodeid == self._node.nodeid or (nodeid in self._unable and nodeid in self._members):
+            return True
+        return self._confirmed.get(nodeid) == self._own.digest
+
+    def _look_whether_agreed(self) -> None:
+        if self._must_confirm and not self.waits_for:
+            self._must_confirm = False
+        if self._statement.unconfirmed != self._must_confirm:
+            self._refresh_statement()
+        # Each may have had this node's list at some moment, and they may go on with another one all the same.
+        self._agree(not self._must_confirm and not self._kept_out_by)
+
+    def _report_soon(self) -> None:
+        self._node.timers.set(_REPORT, self._node.now + REPORT_AFTER_S, self._report)
+
+    def _report(self) -> None:
+        """Say it once when the files differ, and when they do not any more."""
+        found = self._differences()
+        if found == self._reported:
+            return
+        for difference in found:
+            if difference not in self._reported:
+                self._node.log("warning", "CONFIG", str(difference))
+        if not found:
+            self._node.log("notice", "CONFIG", "the nodelists of all members are the same again")
+        self._reported = found
+
+
+def _stated_nodes(nodes: Iterable[NodeEntry]) -> tuple[StatedNode, ...]:
+    """With the addresses written as those are that come from the wire."""
+    return tuple(
+        stated_node(node.nodeid, node.quorum_votes, str(ip_address(node.address.partition("%")[0])))
+        for node in sorted(nodes, key=lambda node: node.nodeid)
+    )
+
+
+def _entry(node: StatedNode) -> NodeEntry:
+    """A node that this node's own file lacks."""
+    return NodeEntry(-1, node.nodeid, None, (node.address,), node.address, node.votes)
+
+
+def _ids(nodes: tuple[StatedNode, ...]) -> tuple[NodeId, ...]:
+    return tuple(node.nodeid for node in nodes)

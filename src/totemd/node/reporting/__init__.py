@@ -1,0 +1,1 @@
+"""Everything that a node reports about itself: status, metrics, statistics and history events."""

@@ -1,0 +1,148 @@
+"""What `status` says about the failure timeout, the quorum lease and quarantine (protocol/, "Native socket")."""
+
+from collections.abc import Collection, Iterator
+from math import ceil
+from typing import Final
+
+from totemd.ids import NodeId
+from totemd.node.nodelist.report import RingWarning
+from totemd.node.reporting.link_report import link_warnings
+from totemd.services.history.words import listed
+from totemd.totem.core import Core
+from totemd.totem.detector import admission
+from totemd.totem.detector.blame import Cut
+from totemd.totem.detector.quarantine import Case, Reason
+from totemd.totem.detector.timing import failover_s
+from totemd.wire.heartbeat import Condition
+
+QUARANTINE: Final = "quarantine"
+"""The kind of the warning that names a quarantined node."""
+_WHY_WITHHELD: Final = "after a restart or a change of rings, until earlier lease grants expire"
+
+
+def failure_timeout(core: Core) -> dict[str, object]:
+    """Return this node's failure timeout, its source, and what is in force in the ring."""
+    parameters, detector, members = core.parameters, core.detector, core.membership.memb
+    without_lease = [
+        nodeid
+        for nodeid in members
+        if (not parameters.silence_s if nodeid == core.me else nodeid in core.membership.without_lease)
+    ]
+    # Before its first ring with others a node has only its own timeout.
+    alone_s = parameters.silence_s if len(members) < 2 else 0.0
+    in_force_s = detector.timing.timeout_s if detector.timeouts else alone_s
+    return {
+        "seconds": parameters.silence_s,
+        "source": parameters.silence_source.value,
+        "ring_seconds": in_force_s or None,
+        "failover_seconds": round(failover_s(parameters, in_force_s, len(members)), 3),
+        "without_lease": without_lease,
+    }
+
+
+def lease(core: Core, now: float, blocks_quorum: str | None) -> dict[str, object] | None:
+    """Return whose votes count for this node; None in a ring without a lease."""
+    detector = core.detector
+    members = detector.lease.members
+    if not members:
+        return None
+    return {
+        "granted_by": list(members) if detector.counted is None else sorted(detector.counted),
+        "withheld_by": sorted(detector.lease.withheld),
+        "own_vote_in_s": round(max(0.0, detector.lease.owes(members) - now), 1),
+        "blocks_quorum": blocks_quorum,
+    }
+
+
+def missing_grants(core: Core, now: float) -> str | None:
+    """Say which members' votes do not count, and why; None if all count."""
+    held, counted = core.detector.lease, core.detector.counted
+    if counted is None or not held.members:
+        return None
+    if held.forfeited:
+        return "the quorum lease has lapsed, and a new ring is forming"
+    parts = []
+    if core.me in held.withheld:
+        wait_s = ceil(max(0.0, held.owes(held.members) - now))
+        parts.append(f"this node withholds its vote for another {wait_s} s {_WHY_WITHHELD}")
+    if others := tuple(sorted(held.withheld - {core.me})):
+        withhold = "withholds its vote" if len(others) == 1 else "withhold their votes"
+        parts.append(f"{listed(others)} {withhold} {_WHY_WITHHELD}")
+    if lapsed := tuple(sorted(set(held.members) - counted - held.withheld)):
+        parts.append(f"the quorum lease has lapsed: no recent grant from {listed(lapsed)}")
+    return "; ".join(parts) or None
+
+
+def quarantined(core: Core, now: float) -> list[dict[str, object]]:
+    """Return the nodes that this ring keeps out, with the evidence and the next attempt."""
+    found: list[dict[str, object]] = []
+    for nodeid, case in _kept_out(core, now):
+        wait_s = max(0.0, case.not_before - now)
+        found.append(
+            {
+                "nodeid": nodeid,
+                "reason": case.reason.value,
+                "evidence": _evidence_text(nodeid, case),
+                "strikes": case.strikes,
+                "since_s": round(now - case.since, 1),
+                "state": "waiting" if wait_s else "probation",
+                "next_attempt_in_s": round(wait_s, 1),
+                "probation_s": round(case.probation_s(core.detector.timing), 1),
+            }
+        )
+    return found
+
+
+def excluded_by(core: Core, now: float) -> list[NodeId]:
+    """Return the nodes of another ring that keep this node in quarantine."""
+    if admission.is_strict(core):
+        # The minority objects to broken links too, but it is the side that is excluded.
+        return []
+    return [nodeid for nodeid in sorted(core.detector.quarantine.cases) if admission.is_refused_by(core, nodeid, now)]
+
+
+def _kept_out(core: Core, now: float) -> list[tuple[NodeId, Case]]:
+    """Leave out nodes that are simply down: they are admitted as soon as they start."""
+    if not admission.is_strict(core):
+        return []
+    return [
+        (nodeid, case)
+        for nodeid, case in sorted(core.detector.quarantine.cases.items())
+        if case.is_present(now) or (now < case.not_before and case.reason is not Reason.SILENT)
+    ]
+
+
+def _evidence_text(nodeid: NodeId, case: Case) -> str:
+    paths = case.evidence.values()
+    peers = ", ".join(map(str, sorted({end for cut in case.evidence for end in cut} - {nodeid})))
+    between = f" between it and node {peers}" if peers else ""
+    if case.reason is Reason.LOSS:
+        loss = max((path.loss for path in paths if path.condition is Condition.LOSSY), default=0.0)
+        return f"{loss:.0%} of the packets{between} are lost"
+    if case.reason is Reason.DELAY:
+        round_trip_s = max((path.round_trip_s for path in paths), default=0.0)
+        return f"a round trip{between} takes {round_trip_s:.1f} s"
+    return {
+        Reason.MTU: f"small packets{between} arrive and full-size ones do not: check the MTU on the path",
+        Reason.UNICAST: f"multicast{between} works and unicast does not: check for a duplicate address or a firewall",
+        Reason.CUT: f"no packets get through{between}, in at least one direction",
+        Reason.FLAPPING: "it fell silent and came back again and again",
+        Reason.SILENT: "it was silent for longer than the failure timeout",
+    }[case.reason]
+
+
+def cuts_of(core: Core, nodes: Collection[NodeId]) -> set[Cut]:
+    """Return the broken links that keep these running nodes out of the ring."""
+    return {cut for nodeid, case in core.detector.quarantine.cases.items() if nodeid in nodes for cut in case.cuts}
+
+
+def warnings(core: Core, now: float) -> Iterator[RingWarning]:
+    """Warn of broken links that keep nodes out, and of other reasons for a quarantine."""
+    members, cases = core.membership.memb, core.detector.quarantine.cases
+    present = [nodeid for nodeid, case in cases.items() if case.is_present(now)]
+    here = (len(members), -min(members, default=0)) >= (len(present), -min(present, default=0))
+    yield from link_warnings(core.me, members, cuts_of(core, present), here=here or admission.is_strict(core))
+    for nodeid, case in _kept_out(core, now):
+        if case.reason not in (Reason.CUT, Reason.SILENT):
+            text = f"node {nodeid} is quarantined: {_evidence_text(nodeid, case)}"
+            yield RingWarning(QUARANTINE, (nodeid,), f"{text}; it returns by itself when its links are clean")

@@ -1,0 +1,47 @@
+"""What status says of links that keep nodes apart (protocol/, chapter "Partial connectivity")."""
+
+from collections.abc import Collection, Iterator
+
+from totemd.ids import NodeId
+from totemd.node.nodelist.report import RingWarning
+from totemd.totem.detector.blame import Cut
+
+DEAF = "deaf"
+"""The first node of such a warning does not hear the others."""
+UNHEARD = "unheard"
+"""The first node of such a warning is not heard by the others."""
+LATENT = "link"
+"""The first node of such a warning does not hear the others, and all of them are members."""
+
+LOOK_AT = "look at cables, switches and packet filters between"
+
+
+def link_warnings(
+    me: NodeId, members: Collection[NodeId], cuts: Collection[Cut], *, here: bool
+) -> Iterator[RingWarning]:
+    """For each node that cuts keep out of a ring: whom it does not hear, and who does not hear it. `here`: this
+    node's ring is the main one."""
+    apart = [cut for cut in cuts if (cut[0] in members) != (cut[1] in members)]
+    outside = {nodeid for cut in apart for nodeid in cut if (nodeid in members) != here}
+    for nodeid in sorted(outside):
+        who = "this node" if nodeid == me else "it"
+        stays = f"{who} stays out of the ring until the link works: {LOOK_AT}"
+        if unheard := sorted(speaker for speaker, listener in apart if listener == nodeid):
+            text = f"node {nodeid} does not hear node {_listed(unheard)}"
+            yield RingWarning(DEAF, (nodeid, *unheard), f"{text}; {stays}")
+        if deaf := sorted(listener for speaker, listener in apart if speaker == nodeid):
+            text = f"node {_listed(deaf)} {'does' if len(deaf) == 1 else 'do'} not hear node {nodeid}"
+            yield RingWarning(UNHEARD, (nodeid, *deaf), f"{text}; {stays}")
+
+
+def latent_warnings(cuts: Collection[Cut]) -> Iterator[RingWarning]:
+    """For each member that does not hear others, though their ring works."""
+    for nodeid in sorted({listener for _, listener in cuts}):
+        unheard = sorted(speaker for speaker, listener in cuts if listener == nodeid)
+        text = f"node {nodeid} does not hear node {_listed(unheard)}"
+        later = "the ring works, but one of them may have to stay out when its members change"
+        yield RingWarning(LATENT, (nodeid, *unheard), f"{text}: {later}; {LOOK_AT}")
+
+
+def _listed(nodes: Collection[NodeId]) -> str:
+    return ", ".join(map(str, nodes))

@@ -1,0 +1,325 @@
+"""What happens to a node, as events for the history (protocol/, chapter "History").
+
+Of what all members of a ring see alike one of them notes it: the one with the lowest id of those who come from the
+largest of the former rings.
+"""
+
+from collections.abc import Collection, Iterator, Mapping
+from typing import TYPE_CHECKING, Final
+
+from totemd import __version__
+from totemd.ids import NodeId
+from totemd.node.host import ServiceHost
+from totemd.node.links.link_messages import LINK_DOWN
+from totemd.node.nodelist.report import RingWarning
+from totemd.node.reporting import status
+from totemd.node.reporting.detector_report import cuts_of
+from totemd.services.history.event import EventKind, HistoryEvent
+from totemd.services.history.repetitions import Repetitions
+from totemd.services.history.service import History
+from totemd.services.history.words import listed, membership_text, quorum_text
+from totemd.totem.api import MembershipKind, RingMembership
+from totemd.totem.causes import Cause, Departure
+from totemd.totem.core import State
+from totemd.wire.packets import FEATURE_HISTORY
+
+if TYPE_CHECKING:
+    from totemd.knet.link import Link
+    from totemd.node.node import Node
+
+LINKS_S: Final = 1.0
+"""Links that fail or come back within this are one event: a cable has several nodes behind it."""
+
+LOOK_S: Final = 5.0
+"""How often warnings are looked at."""
+TURN_S: Final = 0.25
+"""How much later each member does it than the one before: what that one has noted is told by then."""
+
+WARNINGS_MAX: Final = 1000
+"""Of others that are remembered."""
+
+_LINKS: Final = "history links"
+_WARNINGS: Final = "history warnings"
+
+
+class Reporter:
+    """Of one node."""
+
+    def __init__(self, node: "Node", boot: str) -> None:
+        """`boot` is a word that is new whenever the machine has started."""
+        self._node = node
+        self._boot = boot
+        host = ServiceHost(node, "HISTORY")
+        self.history = History(host, lambda: node.now + node.clock_ahead_s(), self._takes_part)
+        self.history.on_stored = lambda error: self.disk("write", error)
+        self._repetitions = Repetitions(host)
+        node.ring.core.membership.announce(FEATURE_HISTORY)
+        # Since the last ring that has synchronized
+        self._cause: Cause | None = None
+        self._left: dict[NodeId, Departure] = {}
+        self._joined: set[NodeId] = set()
+        self._cuts: list[tuple[NodeId, NodeId]] = []
+        self._quorate = False
+        """The verdict that the history has, or need not have."""
+        self._links: dict[tuple[NodeId, int], tuple[Link, bool]] = {}
+        """Links that have changed, and whether another one to that node works."""
+        self._down: set[tuple[NodeId, int]] = set()
+        """Those that were noted as down."""
+        self._file_is_refused = False
+        """Whether that is the last that was noted of the file."""
+        self._disk: dict[str, str] = {}
+        """What keeps the disk from taking anything, by how it was noticed."""
+        self._warned: dict[object, RingWarning] = {}
+        """The warnings that this node has noted, and that are not over."""
+        self._known_warnings: dict[object, NodeId] = {}
+        """Who has noted a warning of which it is not said that it is over."""
+        self.history.watch(self)
+
+    def _takes_part(self, nodeid: NodeId) -> bool:
+        return bool(self._node.ring.core.membership.features.get(nodeid, 0) & FEATURE_HISTORY)
+
+    def _note(
+        self, what: str, kind: EventKind, text: str, nodes: Collection[NodeId], details: Mapping[str, object]
+    ) -> None:
+        """`what` comes and goes: if it does so too often, only its latest state is noted."""
+        at = self.history.unix_time()
+
+        def note(times: int) -> None:
+            found = {**details, "times": times} if times > 1 else details
+            self.history.note(kind, text, nodes, found, at=at)
+
+        self._repetitions.happens((what, tuple(nodes)), note)
+
+    # The daemon's life
+
+    def started(self) -> None:
+        """This life begins; the last one may have ended without a word."""
+        me, last = self._node.nodeid, self.history.last_own()
+        before = self.history.last_own(EventKind.STARTED)
+        machine = "unknown"
+        if before is not None and self._boot and before.details.get("boot"):
+            machine = "same" if before.details["boot"] == self._boot else "restarted"
+        if last is not None and last.kind != EventKind.STOPPED:
+            text = f"the daemon of node {me} ended without a goodbye: it crashed, or was killed"
+            if machine == "restarted":
+                text = f"the machine of node {me} was switched off, or started anew, while the daemon ran"
+            self.history.note(EventKind.CRASHED, text, (me,), {"machine": machine, "last_event": last.time})
+        details = {"version": __version__, "machine": machine, "boot": self._boot, "first": last is None}
+        self.history.note(EventKind.STARTED, f"the daemon of node {me} started (totemd {__version__})", (me,), details)
+        # By then most know their place in the ring.
+        self._node.timers.set(_WARNINGS, self._node.now + LOOK_S, self._look_later)
+
+    def stops(self, reason: str, exit_status: int) -> None:
+        """This life ends in order, or at least with a word."""
+        me = self._node.nodeid
+        text = f"the daemon of node {me} stopped: {reason}"
+        self.history.note(EventKind.STOPPED, text, (me,), {"reason": reason, "status": exit_status})
+        self.history.store_others()
+
+    # The ring
+
+    def membership_changed(self, change: RingMembership) -> None:
+        """A transitional or regular membership; it is noted when the ring has synchronized."""
+        self.history.membership_changed(change)
+        if self._cause is None:
+            self._cause = change.cause
+        self._left.update(zip(change.left, change.departures, strict=False))
+        if change.kind is MembershipKind.REGULAR:
+            self._joined.update(change.joined)
+        elif change.left:
+            self._cuts = sorted(cuts_of(self._node.ring.core, change.left))
+
+    def synchronized(self) -> None:
+        """The members agree on everything: the ring is worth a word."""
+        membership, cause = self._node.membership, self._cause
+        assert membership is not None
+        joined, left, cuts = self._joined, self._left, self._cuts
+        self._cause, self._joined, self._left, self._cuts = None, set(), {}, []
+        quorate, self._quorate = self._quorate, self._node.has_quorum
+        if self._speaks() and cause is not None:
+            members = membership.members
+            joined = joined.intersection(members)
+            text = membership_text(members, joined, left, cuts, str(cause))
+            ways = {way.value: [nodeid for nodeid in left if left[nodeid] is way] for way in Departure}
+            details = {
+                "ring": str(membership.ring),
+                "members": members,
+                "joined": sorted(joined),
+                "left": {way: nodes for way, nodes in ways.items() if nodes},
+                "cuts": cuts,
+                "cause": {"kind": cause.kind.value, "nodes": cause.nodes, "text": str(cause)},
+            }
+            self._note("membership", EventKind.MEMBERSHIP, text, sorted({*joined, *left}), details)
+            if quorate != self._quorate:
+                self._note_quorum()
+        self.history.synchronized()
+
+    def _speaks(self) -> bool:
+        """Whether this member notes what all see."""
+        membership = self._node.membership
+        if membership is None:
+            return False
+        known = [nodeid for nodeid in membership.members if nodeid == self._node.nodeid or self._takes_part(nodeid)]
+        return self._node.nodeid == min([each for each in known if each in membership.largest_part] or known)
+
+    def quorum_changed(self) -> None:
+        """There may be another verdict, while the ring goes on."""
+        node = self._node
+        if node.synchronizing or node.has_quorum == self._quorate:
+            return
+        self._quorate = node.has_quorum
+        votequorum = node.votequorum
+        if votequorum is not None and votequorum.electorate.quorate and not self._quorate:
+            text = f"node {node.nodeid} has no quorum any more: it hears too few others, which may go on without it"
+            self._note("quorum", EventKind.QUORUM_LOST, text, (node.nodeid,), {"alone": True})
+        elif self._speaks():
+            self._note_quorum()
+
+    def _note_quorum(self) -> None:
+        if self._node.votequorum is None:
+            return
+        votes = self._node.votequorum.get_info()
+        details = {"votes": votes.total_votes, "expected": votes.expected_votes, "quorum": votes.quorum}
+        text = quorum_text(self._quorate, votes.total_votes, votes.expected_votes, votes.quorum)
+        self._note("quorum", EventKind.QUORUM_GAINED if self._quorate else EventKind.QUORUM_LOST, text, (), details)
+
+    def pauses(self, nodeid: NodeId, seconds: int) -> None:
+        """A node has announced that it may be silent."""
+        if nodeid == self._node.nodeid:
+            text = f"node {nodeid} announced a pause of up to {seconds} s"
+            self._note("pause", EventKind.PAUSE, text, (nodeid,), {"seconds": seconds})
+
+    # The configuration
+
+    def configured(self, keys: Collection[str]) -> None:
+        """Another configuration is in force; these keys have changed, and what is derived from them."""
+        node = self._node
+        keys = [key for key in keys if not key.startswith("runtime.")]
+        details: dict[str, object] = {"keys": sorted(keys), "version": node.configuration.config_version}
+        was_refused, self._file_is_refused = self._file_is_refused, False
+        if was_refused and (node.changes is not None or not keys):
+            text = f"node {node.nodeid} takes its configuration again"
+            self._note("configuration", EventKind.CONFIGURATION, text, (node.nodeid,), details)
+        elif node.changes is None:
+            if keys:
+                text = f"node {node.nodeid} has read its configuration again: {', '.join(sorted(keys)[:10])} changed"
+                self._note("configuration", EventKind.CONFIGURATION, text, (node.nodeid,), details)
+        elif self._speaks():
+            change = node.changes.active()
+            text = f"version {change.version} of the configuration is in force: {change.what or change.kind}"
+            details |= {"who": change.who, "kind": change.kind}
+            self._note("configuration", EventKind.CONFIGURATION, text, (), details)
+
+    def not_configured(self, why: str) -> None:
+        """The file cannot be used."""
+        me = self._node.nodeid
+        self._file_is_refused = True
+        text = f"node {me} did not take its configuration, and goes on as before: {why}"
+        self._note("configuration", EventKind.CONFIGURATION_REFUSED, text, (me,), {"why": why})
+
+    # Links
+
+    def link_changed(self, link: "Link", links: "Collection[Link]") -> None:
+        """A link has failed or come back; `links` are all to that node."""
+        goes_on = any(other.up for other in links if other is not link)
+        self._links[link.nodeid, link.number] = link, goes_on
+        if len(self._links) == 1:
+            self._node.timers.set(_LINKS, self._node.now + LINKS_S, self._note_links)
+
+    def _note_links(self) -> None:
+        """Of a node that is silent on all links the membership tells."""
+        changed, self._links = self._links, {}
+        events: dict[tuple[EventKind, int, str], list[NodeId]] = {}
+        for place, (link, goes_on) in changed.items():
+            if link.up and place in self._down:
+                self._down.remove(place)
+                events.setdefault((EventKind.LINK_UP, link.number, ""), []).append(link.nodeid)
+            elif not link.up and goes_on and place not in self._down:
+                self._down.add(place)
+                events.setdefault((EventKind.LINK_DOWN, link.number, link.reason), []).append(link.nodeid)
+        for (kind, number, reason), nodes in events.items():
+            text = f"link {number} from node {self._node.nodeid} to {listed(nodes)}"
+            text += " works again" if kind is EventKind.LINK_UP else f" does not work: {reason}"
+            details = {"link": number, "to": nodes, "reason": reason}
+            self._note(f"link {number}", kind, text, sorted({self._node.nodeid, *nodes}), details)
+
+    # The machine
+
+    def stalled(self, seconds: float, what: str, pressure: Mapping[str, float]) -> None:
+        """The daemon stood still; `what` completes "the daemon", and `pressure` is what the machine was short of
+        meanwhile, per cent of the time."""
+        me = self._node.nodeid
+        text = f"the daemon of node {me} {what} for {seconds:.1f} s"
+        details = {"seconds": round(seconds, 3), "what": what, "pressure": pressure}
+        self._note("stalled", EventKind.STALLED, text, (me,), details)
+
+    def disk(self, how: str, problem: str | None) -> None:
+        """Whether the disk takes something, noticed in this way."""
+        before = bool(self._disk)
+        if problem is None:
+            self._disk.pop(how, None)
+        else:
+            self._disk[how] = problem
+        me = self._node.nodeid
+        if problem is not None and not before:
+            text = f"the disk of node {me} takes nothing: {problem}"
+            self._note("disk", EventKind.DISK_FAILED, text, (me,), {"problem": problem})
+        elif before and not self._disk:
+            self._note("disk", EventKind.DISK_WORKS, f"the disk of node {me} takes something again", (me,), {})
+        elif how == "room" and problem is None and self._disk:
+            # Nothing may be written for days.
+            self.history.store_own()
+
+    # Warnings
+
+    def push(self, event: object) -> None:
+        """Remember who has noted which warning."""
+        if isinstance(event, HistoryEvent) and event.kind in (EventKind.WARNING, EventKind.WARNING_OVER):
+            key = _key(str(event.details.get("warning")), event.nodes, str(event.details.get("text")))
+            if event.kind == EventKind.WARNING and len(self._known_warnings) < WARNINGS_MAX:
+                self._known_warnings[key] = event.node
+            elif event.kind == EventKind.WARNING_OVER:
+                self._known_warnings.pop(key, None)
+
+    def _look_later(self) -> None:
+        node = self._node
+        members = () if node.membership is None else node.membership.members
+        turn = members.index(node.nodeid) if node.nodeid in members else 0
+        node.timers.set(_WARNINGS, node.now + LOOK_S + TURN_S * turn, self._look_at_warnings)
+
+    def _look_at_warnings(self) -> None:
+        """Note those that are new, and those that are over."""
+        node = self._node
+        if node.ring.state is State.OPERATIONAL and not node.synchronizing:
+            found = {_key(warning.kind, warning.nodes, warning.text): warning for warning in _all_warnings(node)}
+            for key in [key for key in self._warned if key not in found]:
+                warning = self._warned.pop(key)
+                self._note_warning(EventKind.WARNING_OVER, f"no longer so: {warning.text}", warning)
+            for key, warning in found.items():
+                teller = self._known_warnings.get(key)
+                if key not in self._warned and (teller is None or teller == node.nodeid or not node.in_ring(teller)):
+                    self._warned[key] = warning
+                    self._note_warning(EventKind.WARNING, warning.text, warning)
+        self._look_later()
+
+    def _note_warning(self, kind: EventKind, text: str, warning: RingWarning) -> None:
+        details = {"warning": warning.kind, "text": warning.text}
+        self._note(f"warning {warning.kind}", kind, text, warning.nodes, details)
+
+
+def _all_warnings(node: "Node") -> Iterator[RingWarning]:
+    """Those of `status`, but for links, which are events of their own; and who keeps this node out."""
+    yield from (warning for warning in status.warnings(node) if warning.kind != LINK_DOWN)
+    members = () if node.membership is None else node.membership.members
+    for refusal in status.refusals(node, members):
+        text = f"node {refusal['nodeid']} refuses node {node.nodeid}: it {refusal['text']}; to do: {refusal['remedy']}"
+        yield RingWarning("refused", (node.nodeid,), text)
+    kept_out = node.kept_out.status()
+    if kept_out is not None:
+        text = f"node {node.nodeid} stays out of the others' ring: {kept_out['text']}; to do: {kept_out['remedy']}"
+        yield RingWarning("kept out", (node.nodeid,), text)
+
+
+def _key(kind: str, nodes: tuple[NodeId, ...], text: str) -> object:
+    """What makes a warning the same, whoever tells it: who words it may speak of itself."""
+    return (kind, tuple(sorted(nodes))) if nodes else (kind, text)

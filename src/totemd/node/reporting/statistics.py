@@ -1,0 +1,103 @@
+"""The node's part of the statistics map: stats.srp (the ring), stats.pg (its send queue) and stats.schedmiss.
+
+Keys and types are corosync's (cmap_keys(7)). What totemd does not measure stays 0, as it does there most of the time.
+"""
+
+from collections import deque
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING, Final
+
+from totemd.config.model import CmapEntry, CmapType
+from totemd.node.reporting.metrics import METRICS, Metric, MetricKind
+from totemd.services.cmap import Statistics
+
+if TYPE_CHECKING:
+    from totemd.node.node import Node
+
+RING_PREFIX: Final = "stats.srp."
+QUEUE_PREFIX: Final = "stats.pg."
+PAUSES_PREFIX: Final = "stats.schedmiss."
+
+PAUSES_MAX: Final = 10
+"""Pauses that are remembered."""
+
+_UNMEASURED: Final = (
+    *("stats.srp.mtt_rx_token", "stats.srp.avg_token_workload", "stats.srp.avg_backlog_calc"),
+    *("stats.srp.continuous_sendmsg_failures", "stats.pg.msg_reserved"),
+)
+
+
+class MetricsSource:
+    """The metrics that have a key with the prefix."""
+
+    def __init__(self, node: "Node", prefix: str) -> None:
+        self._node = node
+        self._metrics = {metric.key: metric for metric in METRICS if metric.key.startswith(prefix)}
+        self._names = sorted([*self._metrics, *(key for key in _UNMEASURED if key.startswith(prefix))])
+        self._before: dict[str, int] = {}
+        """The counters when they were cleared; `totemctl stats` goes on counting."""
+
+    def names(self) -> Iterable[str]:
+        return self._names
+
+    def find(self, key: str) -> CmapEntry | None:
+        metric = self._metrics.get(key)
+        if metric is None:
+            return CmapEntry(CmapType.U32, 0) if key in self._names else None
+        return CmapEntry(metric.key_type, self._read(metric) - self._before.get(key, 0))
+
+    def clear(self) -> None:
+        counters = (metric for metric in self._metrics.values() if metric.kind is MetricKind.COUNTER)
+        self._before = {metric.key: self._read(metric) for metric in counters}
+
+    def _read(self, metric: Metric) -> int:
+        value = metric.read(self._node)
+        if isinstance(value, Mapping):
+            return sum(value.values())
+        assert isinstance(value, int), "others have no key"
+        return value
+
+
+class PausesSource:
+    """stats.schedmiss: when this process was last kept from running, the newest first."""
+
+    def __init__(self, statistics: Statistics) -> None:
+        self._statistics = statistics
+        self._pauses: deque[tuple[int, float]] = deque(maxlen=PAUSES_MAX)
+
+    def add(self, at_ms: int, late_ms: float) -> None:
+        """Remember a pause that ended at `at_ms` by the time of day, where that is known."""
+        known = set(self.names())
+        self._pauses.appendleft((at_ms, late_ms))
+        self._statistics.came([name for name in self.names() if name not in known])
+
+    def names(self) -> Iterable[str]:
+        return sorted(self._read())
+
+    def find(self, key: str) -> CmapEntry | None:
+        return self._read().get(key)
+
+    def clear(self) -> None:
+        self._pauses.clear()
+
+    def _read(self) -> Mapping[str, CmapEntry]:
+        values = {}
+        for number, (at_ms, late_ms) in enumerate(self._pauses):
+            values[f"{PAUSES_PREFIX}{number}.timestamp"] = CmapEntry(CmapType.U64, at_ms)
+            values[f"{PAUSES_PREFIX}{number}.delay"] = CmapEntry(CmapType.FLOAT, late_ms)
+        return values
+
+
+def add_sources(node: "Node") -> PausesSource:
+    """Have all of it answered for the node; gives what pauses are to be told."""
+    statistics = node.cmap.statistics
+    pauses = PausesSource(statistics)
+    statistics.add_source(RING_PREFIX, MetricsSource(node, RING_PREFIX), cleared_by="totem")
+    statistics.add_source(QUEUE_PREFIX, MetricsSource(node, QUEUE_PREFIX), cleared_by="totem")
+    statistics.add_source(PAUSES_PREFIX, pauses, cleared_by="schedmiss")
+    if node.knet is not None:
+        # Imported here, as all of knet.
+        from totemd.node.links.knet_statistics import KnetSource
+
+        node.knet.links_changed = KnetSource(node.knet.knet, statistics).links_changed
+    return pauses

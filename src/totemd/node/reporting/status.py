@@ -1,0 +1,217 @@
+"""What `status` and `nodes` answer (protocol/, chapter "Native socket")."""
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from totemd.config.model import Configuration, NodeEntry
+from totemd.ipc.native.events import cause_map, ring_map
+from totemd.node.nodelist.report import RingWarning
+from totemd.node.reporting import detector_report
+from totemd.node.reporting.link_report import latent_warnings
+from totemd.node.reporting.timeout_report import silence_warnings
+from totemd.services.votequorum.forced import Forced
+
+if TYPE_CHECKING:
+    from totemd.node.node import Node
+
+
+def status(node: "Node") -> dict[str, object]:
+    """The answer to `status`: quorate or not, votes, members, and why the membership is what it is."""
+    membership = node.membership
+    votequorum = node.votequorum
+    members = membership.members if membership is not None else ()
+    own = votequorum.get_info() if votequorum is not None else None
+    return {
+        "cluster_name": node.cluster_name,
+        "nodeid": node.nodeid,
+        "name": node.configuration.local.name,
+        "version": node.version,
+        "incarnation": node.incarnation,
+        "ring": None if membership is None else ring_map(membership.ring),
+        "ring_state": node.ring.state.value,
+        "syncing": node.synchronizing,
+        "sync_phase": node.sync.phase,
+        "sync_waits_for": list(node.sync.missing),
+        "configuration": _configuration(node.configuration),
+        "refused_by": refusals(node, members),
+        "warnings": [
+            {"kind": warning.kind, "nodes": list(warning.nodes), "text": warning.text} for warning in warnings(node)
+        ],
+        "kept_out": node.kept_out.status(),
+        "failure_timeout": detector_report.failure_timeout(node.ring.core),
+        "lease": detector_report.lease(node.ring.core, node.now, _lease_blocks_quorum(node)),
+        "quarantined": detector_report.quarantined(node.ring.core, node.now),
+        "excluded_by": detector_report.excluded_by(node.ring.core, node.now),
+        "provider": node.configuration.quorum.provider,
+        "quorate": node.quorum.get_quorate(),
+        "votes": {
+            # Without a quorum provider nobody counts them.
+            "expected": 0 if own is None else own.expected_votes,
+            "highest": 0 if own is None else own.highest_expected,
+            "total": 0 if own is None else own.total_votes,
+            "quorum": 0 if own is None else own.quorum,
+        },
+        "forced": None if votequorum is None else _forced(votequorum.forced.reported),
+        "flags": list(votequorum.flags()) if votequorum is not None else [],
+        "members": [_member(node, nodeid) for nodeid in members],
+        "last_change": None
+        if membership is None
+        else {
+            "reason": membership.reason,
+            "cause": cause_map(membership.cause),
+            "ring": ring_map(membership.ring),
+            "time_ago_s": round(node.now - node.membership_at, 3),
+        },
+        "uptime_s": round(node.now - node.started_at, 3),
+    }
+
+
+def _lease_blocks_quorum(node: "Node") -> str | None:
+    """Say why there is no quorum if the members' votes would suffice without the lease."""
+    if node.votequorum is None or node.quorum.get_quorate() or not node.votequorum.electorate.quorate:
+        return None
+    return detector_report.missing_grants(node.ring.core, node.now)
+
+
+def warnings(node: "Node") -> Iterator[RingWarning]:
+    """What is not as it should be though the ring works."""
+    yield from node.nodelists.warnings()
+    yield from node.unlisted_peers.warnings()
+    yield from _links(node)
+    yield from _silences(node)
+    if node.links is not None:
+        yield from node.links.warnings()
+    yield from node.beats.warnings()
+    yield from node.processor.warnings(node.nodeid)
+
+
+def _links(node: "Node") -> Iterator[RingWarning]:
+    """Links that keep nodes apart."""
+    core = node.ring.core
+    yield from detector_report.warnings(core, node.now)
+    yield from latent_warnings(core.detector.roll_call.cuts(node.now))
+
+
+def _silences(node: "Node") -> Iterator[RingWarning]:
+    """Members that differ in how long they are waited for."""
+    return silence_warnings(node.ring.core.detector.timeouts)
+
+
+def refusals(node: "Node", members: tuple[int, ...]) -> list[dict[str, object]]:
+    """Why others do not let this node in, as they said; members of its ring do no more."""
+    if node.sealing is None:
+        return []
+    return [
+        {
+            "nodeid": nodeid,
+            "reason": None if verdict.reason is None else verdict.reason.value,
+            "text": verdict.text,
+            "remedy": verdict.remedy,
+        }
+        for nodeid, verdict in sorted(node.sealing.refusals.items())
+        if nodeid not in members
+    ]
+
+
+def _configuration(configuration: Configuration) -> dict[str, object]:
+    """What is in force; `cluster_id` is None unless the cluster is managed, `sealed` unless its packets are."""
+    transport = configuration.transport
+    return {
+        "file": configuration.file,
+        "version": configuration.config_version,
+        "cluster_id": None if configuration.cluster_id is None else configuration.cluster_id.hex(),
+        "transport": transport.kind.value,
+        "address": transport.mcast_address,
+        "port": transport.port,
+        "sealed": _protection(configuration),
+        "after_restart": list(configuration.after_restart),
+        "all_at_once": list(configuration.all_at_once),
+        "joining": [entry.nodeid for entry in configuration.nodes if _is_joining(configuration, entry)],
+        "removed": [
+            {"nodeid": removed.nodeid, "name": removed.name, "version": removed.version}
+            for removed in configuration.removed
+        ],
+    }
+
+
+def _protection(configuration: Configuration) -> str | None:
+    """What keeps others from forging packets, and from reading them unless it is a hash alone."""
+    if configuration.seal is not None:
+        return configuration.seal.suite
+    knet = configuration.transport.knet
+    if knet is None or knet.hash == "none":
+        return None
+    return f"{knet.hash} alone" if knet.cipher == "none" else f"{knet.cipher} {knet.hash}"
+
+
+def _is_joining(configuration: Configuration, entry: NodeEntry) -> bool:
+    return f"nodelist.node.{entry.position}.joining_votes" in configuration.entries
+
+
+def _forced(forced: Forced | None) -> dict[str, object] | None:
+    if forced is None:
+        return None
+    return {
+        "votes": forced.votes,
+        "configured": forced.configured,
+        "seconds_left": round(forced.seconds_left, 1),
+        "timed": forced.timed,
+    }
+
+
+def _member(node: "Node", nodeid: int) -> dict[str, object]:
+    entry = node.configuration.node(nodeid)
+    votes = entry.quorum_votes if entry is not None else 1
+    if node.votequorum is not None:
+        voter = next((voter for voter in node.votequorum.nodes() if voter.nodeid == nodeid), None)
+        votes = voter.votes if voter is not None else votes
+    return {
+        "nodeid": nodeid,
+        "name": entry.name if entry is not None else None,
+        "address": entry.address if entry is not None else None,
+        "votes": votes,
+        "local": nodeid == node.nodeid,
+        "links": [] if node.links is None else node.links.report(nodeid),
+        "hearing": node.beats.report(nodeid),
+        "version": node.versions.of(nodeid),
+    }
+
+
+def summary(node: "Node") -> str:
+    """The state in a line, for people: quorum, who is there and who is not."""
+    membership = node.membership
+    if membership is None:
+        return "looking for other nodes"
+    present = len(membership.members)
+    if node.synchronizing:
+        waits_for = f", waiting for node {', '.join(map(str, node.sync.missing))}" if node.sync.missing else ""
+        return f"agreeing with the other members of ring {membership.ring}{waits_for}"
+    who = f"{present} of {len(node.configuration.nodes)} nodes in ring {membership.ring}"
+    own = node.votequorum.get_info() if node.votequorum is not None else None
+    if own is None:
+        return who
+    if node.quorum.get_quorate():
+        return f"quorate: {who}"
+    if lease := _lease_blocks_quorum(node):
+        return f"no quorum: {who}; {lease}"
+    refused = refusals(node, membership.members)
+    why = "".join(f"; node {each['nodeid']} refuses this node ({each['reason']})" for each in refused)
+    kept_out = node.kept_out.status()
+    why += "" if kept_out is None else f"; it stays out of the others' ring: {kept_out['text']}"
+    if excluded_by := detector_report.excluded_by(node.ring.core, node.now):
+        why += f"; kept in quarantine by node {', '.join(map(str, excluded_by))}"
+    return f"no quorum: {who}; votes: {own.total_votes}, needed: {own.quorum}{why}"
+
+
+def nodes(node: "Node") -> list[dict[str, object]]:
+    """The answer to `nodes`: the nodelist and every node ever seen, ascending; of a managed cluster only who belongs to
+    it, for a node that did not complete its join leaves no trace."""
+    members = node.membership.members if node.membership is not None else ()
+    states = dict.fromkeys(members, "member")
+    if node.votequorum is not None:
+        for voter in node.votequorum.nodes():
+            states[voter.nodeid] = voter.state.name.lower()
+    configuration = node.configuration
+    gone = {entry.nodeid for entry in configuration.removed} if configuration.cluster_id is None else states.keys()
+    known = {entry.nodeid for entry in configuration.nodes} | states.keys() - (gone - set(members))
+    return [{**_member(node, nodeid), "state": states.get(nodeid, "never")} for nodeid in sorted(known) if nodeid]

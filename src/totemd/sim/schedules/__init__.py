@@ -1,0 +1,1 @@
+"""Fault schedules: their format, the fault sets, generation from a seed, and shrinking."""

@@ -1,0 +1,116 @@
+"""What healthy nodes live through, as common and as long as published measurements say. The benchmark does the same to
+real daemons."""
+
+import math
+from collections.abc import Iterable, Iterator
+from random import Random
+from typing import Final
+
+from totemd.config.timing import DEFAULTS
+from totemd.ids import NodeId
+from totemd.record import record
+from totemd.sim.schedules.schedule import Action, NetworkPath, Schedule
+
+SILENCE_S: Final = 1.0
+"""`totem.silence` of these runs."""
+
+FORMED_S: Final = 10.0
+LASTS_S: Final = 300.0
+"""When a simulated ring has formed, and how long it is disturbed."""
+
+HEALTHY: Final = 0.9
+"""The part of a limit up to which a node is disturbed: what stops and wakes it is late itself."""
+
+CONSENSUS: Final = 1.2
+"""Of the token timeout, by default."""
+
+TOKEN_REST_S: Final = 0.1
+"""The age of a resting token, as a part of the number of nodes: so much less of the timeout is left."""
+
+LOSS_PERCENT: Final = 1
+"""At every node, all the time."""
+
+LONG_S: Final = 0.6
+LONG_ONES_MAX: Final = 2
+FLAPPING_S: Final = 16.0
+"""A node with more long disturbances within this time is flapping, and may be quarantined."""
+
+REST_S: Final = (1.0, 4.0)
+"""From the end of one to the next."""
+
+
+@record
+class Disturbance:
+    """Something that healthy nodes live through."""
+
+    kind: str
+    """daemon: it stands still, and its kernel answers; machine: all of it does; link: nothing passes; much lost, all
+    lost: on the way to the node."""
+    lasts_s: float
+
+
+def _log_normal(median: float, p99: float, chance: Random) -> float:
+    return median * math.exp(chance.gauss(0, 1) * math.log(p99 / median) / 2.326)
+
+
+def draw(chance: Random, *, silence_s: float, token_timeout_s: float, nodes: int) -> Disturbance:
+    """One of those that are common; but never as long as it takes to be given up: a machine for `totem.silence`, a
+    daemon on a machine that answers for the token and consensus timeouts."""
+    # Of two nodes neither has quorum without the other's grants.
+    daemon_s = (1 + CONSENSUS) * token_timeout_s - TOKEN_REST_S * nodes if nodes > 2 else silence_s
+    kind, lasts_s, most_s = chance.choice(
+        (
+            ("daemon", _log_normal(0.3, 15.0, chance), daemon_s),
+            ("machine", _log_normal(0.05, 0.3, chance), silence_s),
+            ("machine", chance.uniform(0.1, silence_s), silence_s),
+            ("link", chance.uniform(0.1, silence_s), silence_s),
+            ("much lost", 0.5, silence_s),
+            ("all lost", 0.2, silence_s),
+        )
+    )
+    return Disturbance(kind, min(lasts_s, HEALTHY * most_s))
+
+
+def disturbed(seed: int, nodes: int) -> Schedule:
+    """Minutes in which one node after the other is disturbed, in a ring as it is by default."""
+    chance = Random(f"disturbed {seed}")
+    token_ms = DEFAULTS["token"] + DEFAULTS["token_coefficient"] * max(0, nodes - 2)
+    everyone = range(1, nodes + 1)
+    actions = [Action(0.0, "start", nodeid) for nodeid in everyone]
+    begin_s = at_s = FORMED_S
+    long_ones: dict[NodeId, list[float]] = {nodeid: [] for nodeid in everyone}
+    while at_s < begin_s + LASTS_S:
+        at_s = round(at_s + chance.uniform(*REST_S), 6)
+        drawn = draw(chance, silence_s=SILENCE_S, token_timeout_s=token_ms / 1000, nodes=nodes)
+        nodeid = chance.choice(everyone)
+        if drawn.lasts_s > LONG_S:
+            long_ones[nodeid] = [end_s for end_s in long_ones[nodeid] if at_s - end_s < FLAPPING_S]
+            if len(long_ones[nodeid]) >= LONG_ONES_MAX:
+                continue
+            long_ones[nodeid].append(at_s + drawn.lasts_s)
+        actions += _actions(drawn, at_s, nodeid, everyone)
+        actions.append(Action(at_s, "send", chance.choice(everyone), ("1", "30", "0")))
+        at_s += drawn.lasts_s
+    actions.append(Action(begin_s, "watch", 0, (repr(round(at_s - begin_s, 6)),)))
+    return Schedule(
+        seed=seed,
+        nodes=nodes,
+        votes=(1,) * nodes,
+        path=NetworkPath(delay_s=0.0003, jitter=0.4, loss=LOSS_PERCENT / 100),
+        totem=(("token", str(token_ms)), ("token_coefficient", "0"), ("silence", str(round(SILENCE_S * 1000)))),
+        quorum=(),
+        actions=tuple(sorted(actions, key=lambda action: action.at_s)),
+        calm_s=round(at_s + REST_S[1], 6),
+    )
+
+
+def _actions(drawn: Disturbance, at_s: float, nodeid: NodeId, everyone: Iterable[NodeId]) -> Iterator[Action]:
+    lasts = repr(round(drawn.lasts_s, 6))
+    if drawn.kind in ("daemon", "machine"):
+        yield Action(at_s, "pause", nodeid, (lasts,))
+    if drawn.kind in ("machine", "link", "all lost"):
+        others = ",".join(str(other) for other in everyone if other != nodeid)
+        yield Action(at_s, "split", 0, (f"{nodeid}|{others}",))
+        yield Action(round(at_s + drawn.lasts_s, 6), "heal")
+    if drawn.kind == "much lost":
+        yield Action(at_s, "choke", nodeid, ("0.8", lasts))

@@ -1,0 +1,18 @@
+"""The schedule of a seed: picks the generator that fits the fault set."""
+
+from totemd.sim.schedules.disturbances import disturbed
+from totemd.sim.schedules.faults import PRESETS, Faults
+from totemd.sim.schedules.generator import Generator
+from totemd.sim.schedules.lock_runs import LockRun
+from totemd.sim.schedules.long_runs import LongRunGenerator
+from totemd.sim.schedules.schedule import Schedule
+
+
+def generate(seed: int, nodes: tuple[int, int], faults: Faults) -> Schedule:
+    """The schedule of `seed` for a cluster of `nodes[0]` to `nodes[1]` nodes."""
+    if faults.long_run:
+        return LongRunGenerator(seed, nodes, faults).schedule()
+    generator = Generator(seed, nodes, faults)
+    if faults.locks or (faults == PRESETS["files"] and seed % 4 == 3 and generator.count > 2):
+        return LockRun(seed, generator.count).schedule()
+    return disturbed(seed, generator.count) if faults.disturbed else generator.schedule()

@@ -1,0 +1,153 @@
+"""Schedules for locks. Node by node, the bystanders of a lock holder suffer faults that the cluster tolerates, and the
+holder has to survive them. Then the holder fails, and the lock has to pass on in time while bystanders' stores keep
+restarting. In some runs older stores take part, or the ring has no lease: then the holder need not survive."""
+
+from random import Random
+from typing import Final
+
+from totemd.ids import NodeId
+from totemd.sim.schedules.schedule import Action, NetworkPath, Schedule
+from totemd.sim.schedules.timeouts import CONSENSUS_TOKENS, LEASE_MARGIN_S
+
+LEASES_S: Final = (1.0, 1.0, 2.0, 4.0)
+TOKENS_MS: Final = (400, 1000, 2000)
+
+SLACK_S: Final = 1.0
+"""For the grace of a countdown, a round and the operation."""
+
+TURN_S: Final = 1.0
+"""Each further store submits an expiry this much later."""
+
+
+class LockRun:
+    """Generates the schedule of one seed."""
+
+    def __init__(self, seed: int, nodes: int) -> None:
+        random = self._random = Random(f"locks {seed}")
+        self._seed = seed
+        self._nodes = range(1, max(3, nodes) + 1)
+        self._holder = random.choice(self._nodes)
+        self._bystanders = [nodeid for nodeid in self._nodes if nodeid != self._holder]
+        self._lease_s = random.choice(LEASES_S)
+        self._token_ms = random.choice(TOKENS_MS)
+        self._kind = random.choice(("current", "current", "current", "current", "mixed", "no lease"))
+        self._stalled_s = (1 + CONSENSUS_TOKENS) * self._token_ms / 1000
+        self._quorum_lease_s = self._token_ms / 1000 + LEASE_MARGIN_S
+        self._actions: list[Action] = []
+        self._now = 0.0
+
+    def _add(self, verb: str, nodeid: NodeId, *arguments: float, after_s: float = 0.0) -> None:
+        words = tuple(repr(round(float(argument), 6)) for argument in arguments)
+        self._actions.append(Action(round(self._now + after_s, 6), verb, nodeid, words))
+
+    def schedule(self) -> Schedule:
+        """Return the whole run."""
+        random = self._random
+        for nodeid in self._nodes:
+            self._add("start", nodeid)
+        self._now = begin_s = 2.0 + self._stalled_s
+        self._now += 1.0
+        for _ in range(random.randint(1, 3)):
+            self._disturb(random.choice(self._bystanders))
+        if self._kind == "mixed":
+            self._add("respawn", random.choice(self._bystanders), 0.05, 1)
+            self._now += random.uniform(0.0, self._lease_s)
+            self._disturb(random.choice(self._bystanders))
+        failed_s = self._now
+        is_killed = self._fail()
+        end_s, self._now = self._now, begin_s
+        survives_s = failed_s - begin_s if self._kind == "current" else 0.0
+        self._add("hold", self._holder, self._lease_s, (failed_s if is_killed else end_s) - begin_s, survives_s)
+        for nodeid in self._bystanders:
+            self._add("hold", nodeid, self._lease_s, end_s - begin_s - 1.0, 0.0, after_s=1.0)
+        totem = [("token", str(self._token_ms)), ("token_coefficient", "0")]
+        return Schedule(
+            seed=self._seed,
+            nodes=len(self._nodes),
+            votes=(1,) * len(self._nodes),
+            path=NetworkPath(delay_s=random.choice((0.0003, 0.003)), loss=random.choice((0.0, 0.0, 0.002))),
+            totem=(*totem, *([("silence", "0")] if self._kind == "no lease" else [])),
+            quorum=(),
+            actions=tuple(sorted(self._actions, key=lambda action: action.at_s)),
+            calm_s=round(end_s, 6),
+            locks=1,
+        )
+
+    def _disturb(self, nodeid: NodeId) -> None:
+        """Give a bystander one fault, and wait until it is back."""
+        random = self._random
+        seconds = random.uniform(0.5, 2.0) * self._lease_s
+        self._add("work", random.choice(self._nodes), random.choice((1, 10)), after_s=random.uniform(0.0, 0.2))
+        match random.choice(("off", "cut", "pause", "announce", "freeze", "respawn")):
+            case "off":
+                seconds += self._quorum_lease_s
+                self._add("off", nodeid, 0)
+                self._add("start", nodeid, after_s=seconds)
+            case "cut":
+                seconds = random.uniform(0.3, 1.5) * self._quorum_lease_s
+                self._cut(nodeid, seconds)
+            case "pause":
+                seconds = random.uniform(0.5, 1.2) * self._stalled_s
+                self._add("pause", nodeid, seconds)
+            case "announce":
+                seconds = random.randint(2, 8)
+                self._add("announce", nodeid, seconds, seconds - 1)
+            case "freeze":
+                # Another store that restarts meanwhile begins a round, which waits for the frozen one.
+                self._add("freeze", nodeid, seconds + 2)
+                other = random.choice([one for one in self._bystanders if one != nodeid])
+                self._add("respawn", other, 0.05, 0, after_s=random.uniform(0.0, seconds))
+                seconds += 2
+            case _:
+                self._add("respawn", nodeid, seconds, 0)
+        self._now += seconds + self._quorum_lease_s + random.uniform(0.5, 1.5)
+
+    def _cut(self, nodeid: NodeId, seconds: float) -> None:
+        others = ",".join(str(other) for other in self._nodes if other != nodeid)
+        self._actions.append(Action(round(self._now, 6), "split", 0, (f"{nodeid}|{others}",)))
+        self._add("heal", 0, after_s=seconds)
+
+    def _fail(self) -> bool:
+        """Let the holder fail, for good or for a moment. Return whether the client itself is killed."""
+        random, holder, lease_s = self._random, self._holder, self._lease_s
+        how = random.choice(("killed", "off", "off", "freeze", "cut", "pause", "respawn"))
+        if self._kind == "no lease" and random.random() < 0.5:
+            # With a longer token timeout it keeps its quorum after the others have formed a ring without it.
+            how = "cut"
+            self._add("reload", holder, 3 * self._token_ms)
+            self._now += 0.2
+        within_s = lease_s + SLACK_S + TURN_S * (len(self._nodes) - 1)
+        if how in ("cut", "pause", "respawn"):
+            # It may be back before or after the others have given it up, and may or may not keep the lock.
+            seconds = random.uniform(0.0, 0.5) * lease_s
+            if how == "cut":
+                seconds += 3 * self._stalled_s if self._kind == "no lease" else self._quorum_lease_s
+                self._cut(holder, seconds)
+            elif how == "pause":
+                seconds += self._stalled_s
+                self._add("pause", holder, seconds)
+            else:
+                self._add("respawn", holder, seconds, 0)
+            self._now += seconds + within_s
+            return False
+        if how == "off":
+            within_s += self._stalled_s if self._kind == "no lease" else self._quorum_lease_s
+            self._add("off", holder, 0)
+        elif how == "freeze":
+            within_s += max(2.0, lease_s / 2)
+            self._add("freeze", holder, within_s + 0.5)
+        if self._kind != "mixed":
+            self._add("failover", 0, within_s)
+        if how != "freeze":
+            self._keep_restarting(within_s)
+        self._now += within_s + 1.0
+        return how != "freeze"
+
+    def _keep_restarting(self, seconds: float) -> None:
+        """Restart the store of one bystander, or of all in turn, more often than once per lease."""
+        random = self._random
+        victims = self._bystanders if random.random() < 0.5 else [random.choice(self._bystanders)]
+        after_s, turn = random.uniform(0.0, 0.5), 0
+        while after_s < seconds:
+            self._add("respawn", victims[turn % len(victims)], random.uniform(0.01, 0.1), 0, after_s=after_s)
+            after_s, turn = after_s + max(0.5, random.uniform(0.15, 0.3) * self._lease_s), turn + 1

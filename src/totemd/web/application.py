@@ -1,0 +1,186 @@
+"""What the page's process answers by HTTP.
+
+The documents that anybody gets are empty: /page.js fills them with /view/..., and shows the session's secret there.
+"""
+
+import json
+import time
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from hashlib import sha256
+from hmac import compare_digest
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+from jinja2 import Environment, FileSystemLoader, StrictUndefined
+from starlette.applications import Starlette
+from starlette.middleware import Middleware
+from starlette.requests import ClientDisconnect, Request
+from starlette.responses import JSONResponse, PlainTextResponse, Response
+from starlette.routing import Route
+
+from totemd.cli.monitoring.history import moment, with_names
+from totemd.cli.monitoring.top_page import ago
+from totemd.cli.monitoring.why import sentence
+from totemd.cli.render import latency_text, loss_text
+from totemd.client import prometheus
+from totemd.client.errors import TotemdClientError
+from totemd.errors import printable
+from totemd.web.guard import Guard
+from totemd.web.logins import Logins
+from totemd.web.source import Source
+from totemd.web.views import Views, colour
+
+PAGES: Final = Path(__file__).parent / "pages"
+
+FILES: Final = {"page.css": "text/css", "page.js": "text/javascript", "icon.svg": "image/svg+xml"}
+
+BODY_BYTES_MAX: Final = 1000
+"""Of a link's secret, or of what is to be run."""
+
+SENDING_S: Final = 5.0
+"""How long a browser may take to send it."""
+
+LOG_IN: Final = "Log in first: totemctl web login\n"
+
+WRONG_S: Final = 1.0
+"""Whoever sends a wrong one waits for so long."""
+
+
+class Application:
+    """The page. `token` gives the hash of what /metrics is read with, or nothing."""
+
+    def __init__(
+        self,
+        source: Source,
+        views: Views,
+        logins: Logins,
+        token: Callable[[], str],
+        log: Callable[[str], None],
+        names: Collection[str],
+    ) -> None:
+        self._source = source
+        self._views = views
+        self._logins = logins
+        self._token = token
+        self._log = log
+        self._templates = _templates()
+        self.asgi: Any = Starlette(
+            routes=[
+                *(Route(f"/{name}", _giving(name, kind)) for name, kind in FILES.items()),
+                *(Route(path, _giving("page.html", "text/html")) for path in views.by_path),
+                *(Route(f"/view{path}", self._view) for path in views.by_path),
+                Route("/login", self._login, methods=["POST"]),
+                Route("/run", self._run, methods=["POST"]),
+                Route("/logout", self._logout, methods=["POST"]),
+                Route("/metrics", self._metrics),
+            ],
+            middleware=[Middleware(Guard, names=names)],
+        )
+
+    async def _login(self, request: Request) -> Response:
+        link = (await _body(request)).decode("ascii", "replace")
+        session = self._logins.redeem(link, trio.current_time())
+        if session is None:
+            await trio.sleep(WRONG_S)
+            return PlainTextResponse("This link was used before, or is too old.\n", 403)
+        given = self._logins.find(session, trio.current_time())
+        self._log(f"{given.user if given else 'nobody'} has logged in")
+        return JSONResponse({"session": session})
+
+    async def _run(self, request: Request) -> Response:
+        """Have the agent of this session do something."""
+        given = self._logins.find(_shown(request), trio.current_time())
+        if given is None:
+            return PlainTextResponse(LOG_IN, 401)
+        try:
+            wanted = json.loads(await _body(request))
+            command, nodeid = str(wanted["command"]), wanted["nodeid"]
+        except (ValueError, KeyError, TypeError):
+            return PlainTextResponse("What is to be run cannot be read.\n", 400)
+        if given.agent is None:
+            return PlainTextResponse("This session only looks: totemctl web login --act\n", 403)
+        self._log(f"{given.user} runs: {printable(command)}" + (f" ({nodeid})" if isinstance(nodeid, int) else ""))
+        try:
+            return PlainTextResponse(await given.agent.run(command, nodeid))
+        except TotemdClientError as error:
+            return PlainTextResponse(f"{error}\n", 503)
+
+    async def _logout(self, request: Request) -> Response:
+        self._logins.end(_shown(request))
+        return Response(status_code=204)
+
+    async def _view(self, request: Request) -> Response:
+        given = self._logins.find(_shown(request), trio.current_time())
+        if given is None:
+            return PlainTextResponse(LOG_IN, 401)
+        view = self._views.by_path[request.url.path.removeprefix("/view")]
+        try:
+            name, content = await view(dict(request.query_params))
+        except TotemdClientError as error:
+            name, content = "away.html", {"problem": str(error)}
+        acts = given.agent is not None and given.agent.is_there
+        return Response(self._templates.get_template(name).render(content, acts=acts), media_type="text/html")
+
+    async def _metrics(self, request: Request) -> Response:
+        expected = self._token()
+        if not expected or not compare_digest(sha256(_shown(request).encode()).hexdigest(), expected):
+            text = "This needs a token, which totemctl web token makes.\n"
+            return PlainTextResponse(text, 401, {"WWW-Authenticate": "Bearer"})
+        try:
+            seen = await self._source.seen()
+            found = prometheus.text(seen.status, await self._source.metrics(), seen.nodes)
+        except TotemdClientError:
+            found = prometheus.text(None)
+        return Response(found, headers={"Content-Type": prometheus.CONTENT_TYPE})
+
+
+async def _body(request: Request) -> bytes:
+    """What comes with it, as far as anything may."""
+    body = b""
+    with trio.move_on_after(SENDING_S), suppress(ClientDisconnect):
+        async for piece in request.stream():
+            body += piece
+            if len(body) > BODY_BYTES_MAX:
+                break
+    return body[:BODY_BYTES_MAX]
+
+
+def _giving(name: str, kind: str) -> Callable[[Request], Any]:
+    """What answers with a file of ours."""
+    data = (PAGES / name).read_bytes()
+
+    async def give(request: Request) -> Response:
+        return Response(data, media_type=kind)
+
+    return give
+
+
+def _shown(request: Request) -> str:
+    """The secret that comes with a request."""
+    kind, _, secret = str(request.headers.get("authorization", "")).partition(" ")
+    return secret if kind.lower() == "bearer" else ""
+
+
+def _templates() -> Environment:
+    """Whatever is put into a template is text there, on one line: names and messages are other people's."""
+    environment = Environment(
+        loader=FileSystemLoader(PAGES),
+        autoescape=True,
+        undefined=StrictUndefined,
+        trim_blocks=True,
+        lstrip_blocks=True,
+        finalize=lambda value: printable(value) if type(value) is str else value,
+    )
+    environment.globals |= {
+        "now": time.time,
+        "moment": moment,
+        "ago": ago,
+        "with_names": with_names,
+        "sentence": sentence,
+        "latency_text": latency_text,
+        "loss_text": loss_text,
+        "colour": colour,
+    }
+    return environment

@@ -1,0 +1,77 @@
+"""The view of the configuration: the text in force, how the file differs, and what was changed when."""
+
+import trio
+
+from totemd.cli import render
+from totemd.cli.cluster.config import read_text
+from totemd.cli.cluster.status import change_lines
+from totemd.cli.command import CommandError, names_of
+from totemd.cli.secret_words import without_secrets
+from totemd.client.config_records import ConfigurationVersion
+from totemd.client.errors import Refused
+from totemd.client.records import Status
+from totemd.errors import ConfigError
+from totemd.managed.text import difference
+from totemd.web.source import Source
+from totemd.web.view import Filled, Query, nothing, number
+
+
+async def configuration(source: Source, file: str, query: Query) -> Filled:
+    """`file` is where a daemon has it that does not say so."""
+    seen = await source.seen()
+    status = seen.status
+    wanted = number(query.get("version")) or None
+    try:
+        shown = await source.ask(lambda client: client.config_show(wanted))
+        entries = await source.ask(lambda client: client.config_history())
+    except Refused as refusal:
+        if refusal.code == "not_supported":
+            return await _by_hand(status, file)
+        return nothing(refusal.message, "/configuration")
+    before = await _before(source, shown)
+    edited = ""
+    if wanted is None and shown.edited and shown.text is not None:
+        text, _ = await trio.to_thread.run_sync(_text_of, shown.file)
+        edited = difference(without_secrets(shown.text), text, f"version {shown.version}", shown.file)
+    return "configuration.html", {
+        "shown": shown,
+        "notes": [text for _, text in change_lines(shown, quorate=status.quorate)] if wanted is None else [],
+        "text": None if shown.text is None else without_secrets(shown.text),
+        "change": "" if before is None else _change(before, shown),
+        "edited": edited,
+        "entries": entries[::-1],
+        "names": names_of(seen.nodes),
+    }
+
+
+async def _by_hand(status: Status, file: str) -> Filled:
+    """There is a file, and nobody keeps earlier ones."""
+    file = status.configuration.file if status.configuration else file
+    text, reason = await trio.to_thread.run_sync(_text_of, file)
+    waiting = list(render.waiting_lines(status.configuration))
+    return "file.html", {"file": file, "text": text, "reason": reason, "waiting": waiting}
+
+
+async def _before(source: Source, shown: ConfigurationVersion) -> ConfigurationVersion | None:
+    """The version from which this one was made."""
+    if shown.version < 2:
+        return None
+    try:
+        return await source.ask(lambda client: client.config_show(shown.version - 1))
+    except Refused:
+        return None
+
+
+def _text_of(file: str) -> tuple[str, str]:
+    """A configuration file without its secrets, or why it cannot be read."""
+    try:
+        return without_secrets(read_text(file)), ""
+    except (CommandError, ConfigError) as error:
+        return "", str(error)
+
+
+def _change(before: ConfigurationVersion, shown: ConfigurationVersion) -> str:
+    if before.text is None or shown.text is None:
+        return ""
+    texts = without_secrets(before.text), without_secrets(shown.text)
+    return difference(*texts, f"version {before.version}", f"version {shown.version}")

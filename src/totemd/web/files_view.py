@@ -1,0 +1,67 @@
+"""The view of the cluster's files: what lies in a directory, or in a file, as far as everybody may read it."""
+
+from stat import S_IROTH, S_IXOTH
+from typing import Final
+
+from totemd.client import AsyncFiles, open_files_async
+from totemd.client.errors import CannotConnect, Refused, TotemdClientError
+from totemd.web.view import Filled, Query, nothing
+
+FILE_BYTES_SHOWN: Final = 65536
+
+ENTRIES_SHOWN: Final = 1000
+
+
+async def files(query: Query) -> Filled:
+    """Whatever cannot be shown, the daemon itself may be well."""
+    path = query.get("path") or "/"
+    try:
+        async with open_files_async(None, name="totemctl web") as store:
+            return await _shown(store, path)
+    except CannotConnect as error:
+        return nothing(f"{error}. Where a node is to have the files: systemctl enable --now totemd-files")
+    except Refused as refusal:
+        return nothing(f"{path}: {refusal.message}", "/files")
+    except TotemdClientError as error:
+        return nothing(str(error), "/files")
+
+
+async def _shown(store: AsyncFiles, path: str) -> Filled:
+    status = await store.status()
+    if not await _is_for_all(store, path):
+        return nothing(f"{path} is not for everybody.", "/files")
+    entry = await store.stat(path) if path != "/" else None
+    is_directory = entry is None or entry.kind == "directory"
+    listed = await store.list(path) if is_directory else ()
+    data = b""
+    if entry is not None and entry.kind == "file" and entry.size <= FILE_BYTES_SHOWN:
+        data = (await store.get(path)).data or b""
+    return "files.html", {
+        "status": status,
+        "path": path,
+        "above": path.rpartition("/")[0] or "/",
+        "entry": entry,
+        "entries": listed[:ENTRIES_SHOWN],
+        "more": len(listed) - ENTRIES_SHOWN,
+        "text": _as_text(data),
+        "limit": FILE_BYTES_SHOWN,
+    }
+
+
+async def _is_for_all(store: AsyncFiles, path: str) -> bool:
+    """Whether everybody may read what lies there. Nothing is refused to whoever runs the page as root."""
+    names = [name for name in path.split("/") if name]
+    for count in range(1, len(names) + 1):
+        entry = await store.stat(f"/{'/'.join(names[:count])}")
+        if not entry.mode & (S_IROTH if count == len(names) else S_IXOTH):
+            return False
+    return True
+
+
+def _as_text(data: bytes) -> str | None:
+    """None: it is none."""
+    try:
+        text = data.decode()
+    except UnicodeDecodeError:
+        return None
+    return None if "\0" in text else text

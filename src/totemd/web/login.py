@@ -1,0 +1,123 @@
+"""`totemctl web login` and `token`: ask the page's process for what lets one in."""
+
+import json
+import os
+import socket
+import sys
+from argparse import Namespace
+from collections.abc import Mapping
+from typing import Any, Final, Self
+
+from totemd.cli.command import CommandError, print_json, progress
+from totemd.cli.secret_words import secret_word
+from totemd.web.paths import GROUP, LOGIN_SOCKET, SOCKET_VARIABLE
+
+PATIENCE_S: Final = 10.0
+
+ANSWER_BYTES_MAX: Final = 65536
+
+
+def login(arguments: Namespace) -> int:
+    """`totemctl web login`."""
+    with _Service(arguments) as service:
+        told = service.ask(do="login", acts=arguments.act)
+        if arguments.json:
+            print_json(told)
+        else:
+            _tell(told)
+            # With --act this command keeps running, and a pipe would get the link only when it ends.
+            sys.stdout.flush()
+        if arguments.act:
+            _act(service, arguments)
+    return 0
+
+
+def _tell(told: dict[str, Any]) -> None:
+    print(told["link"])
+    print(f"Open it in a browser: it logs you in once, within {told['seconds'] // 60} minutes.")
+    if told["fingerprint"]:
+        print(f"If it does not know the certificate, compare the SHA-256 fingerprint:\n  {told['fingerprint']}")
+    else:
+        port, host = told["port"], socket.gethostname()
+        print(f"From another machine, run this there before:\n  ssh -N -L {port}:127.0.0.1:{port} root@{host}")
+
+
+def _act(service: "_Service", arguments: Namespace) -> None:
+    """Run what is chosen on the page, until Ctrl-C or the end of the page's service."""
+    from totemd.web.agent import carry_out
+
+    progress(arguments, "what is chosen on the page is run here, with your rights, until Ctrl-C")
+    while request := service.hear():
+        service.say(carry_out(request))
+    raise CommandError("the page's service has ended")
+
+
+def token(arguments: Namespace) -> int:
+    """`totemctl web token`."""
+    given = None if arguments.token is None else secret_word(arguments.token, "Token", 1000).strip()
+    with _Service(arguments) as service:
+        told = service.ask(do="token", token=given)
+    if arguments.json:
+        print_json(told)
+    elif given is None:
+        print(told["token"])
+    else:
+        print("This token is valid here from now on.")
+    return 0
+
+
+class _Service:
+    """The page's process."""
+
+    def __init__(self, arguments: Namespace) -> None:
+        """CommandError: nobody is there, or not for this user."""
+        self._path = arguments.socket or os.environ.get(SOCKET_VARIABLE) or LOGIN_SOCKET
+        self._connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        self._connection.settimeout(PATIENCE_S)
+        try:
+            self._connection.connect(self._path)
+        except OSError as error:
+            self._connection.close()
+            raise self._failure(error) from None
+        self._answers = self._connection.makefile("rb")
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self._answers.close()
+        self._connection.close()
+
+    def _failure(self, error: Exception) -> CommandError:
+        if isinstance(error, FileNotFoundError | ConnectionRefusedError):
+            return CommandError("the page is not served on this machine: systemctl enable --now totemd-web")
+        if isinstance(error, PermissionError):
+            return CommandError(
+                f"only root and the group {GROUP} may log in: usermod --append --groups {GROUP} YOU, as root, then log "
+                "in to this machine anew"
+            )
+        return CommandError(f"the page's service does not answer at {self._path}: {error}")
+
+    def ask(self, **request: object) -> dict[str, Any]:
+        """Its answer; CommandError: there is none, or it refuses."""
+        self.say(request)
+        told = self.hear()
+        self._connection.settimeout(None)
+        if not told or "error" in told:
+            raise CommandError(str(told.get("error") or f"the page's service has given no answer at {self._path}"))
+        return told
+
+    def say(self, what: Mapping[str, object]) -> None:
+        """Send something. CommandError."""
+        try:
+            self._connection.sendall(json.dumps(what).encode() + b"\n")
+        except OSError as error:
+            raise self._failure(error) from None
+
+    def hear(self) -> dict[str, Any]:
+        """What comes next; empty: nothing any more. CommandError."""
+        try:
+            told = json.loads(self._answers.readline(ANSWER_BYTES_MAX) or b"{}")
+        except (OSError, ValueError) as error:
+            raise self._failure(error) from None
+        return told if isinstance(told, dict) else {}

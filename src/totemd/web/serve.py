@@ -1,0 +1,215 @@
+"""`totemctl web serve`: the process that serves the page."""
+
+import ipaddress
+import logging
+import os
+import resource
+import signal
+import socket
+import sys
+from argparse import Namespace
+from collections.abc import Mapping
+from functools import partial
+from hashlib import sha256
+from pathlib import Path
+from secrets import token_urlsafe
+from typing import Any, Final
+
+from totemd.cli.command import CommandError
+from totemd.errors import MachineError
+from totemd.record import record
+
+FILES_MAX: Final = 256
+"""Files and connections that the process has open at most. What waits for a page waits then."""
+
+CONNECTIONS_MAX: Final = 128
+"""Of browsers: beyond it there is room for new ones within a second."""
+
+IDLE_S: Final = 5
+
+SILENT_S: Final = 120
+"""How long a browser may send nothing while its request is answered."""
+
+TOKEN_FILE: Final = "metrics_token.sha256"
+TOKEN_LENGTH_MIN: Final = 32
+
+
+@record
+class Place:
+    """Where browsers find the page."""
+
+    link: str
+    fingerprint: str
+    """Of the certificate; empty: there is none."""
+    port: int
+
+
+def serve(arguments: Namespace) -> int:
+    """`totemctl web serve`."""
+    try:
+        import hypercorn
+        import jinja2
+        import starlette
+    except ModuleNotFoundError as error:
+        raise CommandError(
+            f"the page needs libraries that are missing ({error.name}): pip install 'totemd[web]'"
+        ) from None
+    del hypercorn, jinja2, starlette
+    import trio
+
+    from totemd.host.core_files import keep_memory_secret
+
+    names = ["localhost", socket.gethostname(), *arguments.name]
+    listening = _listen(arguments.listen, arguments.port)
+    keep_memory_secret()
+    os.umask(0o077)
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(FILES_MAX, most), most))
+    certificate = None
+    fingerprint = b""
+    if not ipaddress.ip_address(arguments.listen).is_loopback:
+        certificate, fingerprint = _certificate(arguments, names)
+    place = _place(listening, names, fingerprint)
+    trio.run(partial(_run, arguments, listening, certificate, names, place))
+    return 0
+
+
+def _listen(address: str, port: int) -> socket.socket:
+    try:
+        family = socket.AF_INET6 if ipaddress.ip_address(address).version == 6 else socket.AF_INET
+    except ValueError:
+        raise CommandError(
+            f"--listen {address}: that is no address; 127.0.0.1 is, or 0.0.0.0 for all of this machine"
+        ) from None
+    listening = socket.socket(family, socket.SOCK_STREAM)
+    listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    try:
+        listening.bind((address, port))
+    except OSError as error:
+        listening.close()
+        raise CommandError(
+            f"cannot listen on {address}, port {port}: {error.strerror}; --port chooses another"
+        ) from None
+    return listening
+
+
+def _certificate(arguments: Namespace, names: list[str]) -> tuple[Path, bytes]:
+    """The file with certificate and key, and the fingerprint."""
+    from totemd.host.certificates import fingerprint, own_certificate
+
+    if arguments.certificate is None:
+        file = arguments.state_dir / "certificate.pem"
+        arguments.state_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
+        address = ipaddress.ip_address(arguments.listen)
+        return file, own_certificate(file, names if address.is_unspecified else [*names, str(address)])
+    try:
+        return arguments.certificate, fingerprint(arguments.certificate.read_bytes())
+    except (OSError, ValueError) as error:
+        raise CommandError(f"--certificate {arguments.certificate}: {error}") from None
+
+
+def _place(listening: socket.socket, names: list[str], fingerprint: bytes) -> Place:
+    address, port = listening.getsockname()[:2]
+    if not fingerprint:
+        # Not localhost: somebody else may listen on that name's other address.
+        return Place(f"http://{_in_url(address)}:{port}/", "", port)
+    host = names[-1] if ipaddress.ip_address(address).is_unspecified or len(names) > 2 else _in_url(address)
+    return Place(f"https://{host}:{port}/", fingerprint.hex(":").upper(), port)
+
+
+def _in_url(address: str) -> str:
+    return f"[{address}]" if ":" in address else address
+
+
+async def _run(
+    arguments: Namespace, listening: socket.socket, certificate: Path | None, names: list[str], place: Place
+) -> None:
+    import trio
+    from hypercorn.config import Config
+    from hypercorn.trio import serve as serve_http
+
+    from totemd.host.service_manager import keep_informed, notify_service_manager
+    from totemd.web.agent import Agent
+    from totemd.web.application import Application
+    from totemd.web.connection_quota import LOOK_S, Room
+    from totemd.web.login_socket import LoginSocket
+    from totemd.web.logins import LINK_S, Logins
+    from totemd.web.source import Source
+    from totemd.web.views import Views
+
+    logins, tokens = Logins(), Tokens(arguments.state_dir)
+    source = Source(arguments.socket)
+
+    def answer(user: str, request: Mapping[str, Any], agent: Agent | None) -> Mapping[str, object]:
+        if request.get("do") == "token":
+            _log(f"{user} has changed the token for metrics")
+            return {"token": tokens.change(request.get("token"))}
+        if request.get("do") != "login":
+            raise CommandError("this request is unknown here: restart totemd-web, so that it has the same version")
+        link = f"{place.link}#login={logins.link(user, trio.current_time(), agent)}"
+        return {"link": link, "seconds": int(LINK_S), "fingerprint": place.fingerprint, "port": place.port}
+
+    application = Application(source, Views(source, arguments.socket), logins, lambda: tokens.hashed, _log, names)
+    doors = LoginSocket(arguments.run_dir, answer)
+    config = Config()
+    config.bind = [f"fd://{listening.detach()}"]
+    config.alpn_protocols = ["http/1.1"]
+    config.keep_alive_timeout = config.ssl_handshake_timeout = IDLE_S
+    config.read_timeout = SILENT_S
+    config.include_server_header = False
+    config.loglevel = "WARNING"
+    if certificate is not None:
+        config.certfile = config.keyfile = str(certificate)
+    # Else whoever opens more connections than there can be fills the journal.
+    logging.getLogger("trio.serve_listeners").disabled = True
+
+    async def make_room() -> None:
+        room = Room(place.port, FILES_MAX, CONNECTIONS_MAX)
+        while True:
+            await trio.sleep(LOOK_S)
+            room.make()
+
+    with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(make_room)
+            nursery.start_soon(source.run)
+            nursery.start_soon(doors.run)
+            await nursery.start(partial(serve_http, application.asgi, config))
+            _log(f"the page is at {place.link}")
+            nursery.start_soon(keep_informed, lambda: f"the page is at {place.link}")
+            notify_service_manager("READY=1")
+            async for _ in signals:
+                break
+            notify_service_manager("STOPPING=1")
+            nursery.cancel_scope.cancel()
+
+
+class Tokens:
+    """What /metrics is read with: one token, of which the hash is kept."""
+
+    def __init__(self, state_dir: Path) -> None:
+        """MachineError."""
+        from totemd.host.state import read_file
+
+        self._file = state_dir / TOKEN_FILE
+        self.hashed = (read_file(self._file, 1000) or b"").decode("ascii", "replace").strip()
+
+    def change(self, given: object) -> str:
+        """Have another one, which may be `given`. CommandError, MachineError."""
+        from totemd.host.state import replace_file
+
+        if given is not None and (not isinstance(given, str) or len(given) < TOKEN_LENGTH_MIN or not given.isascii()):
+            raise CommandError(f"a token has {TOKEN_LENGTH_MIN} characters or more, as totemctl web token makes them")
+        token = given or token_urlsafe(32)
+        try:
+            self._file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+        except OSError as error:
+            raise MachineError(f"cannot make {self._file.parent}: {error.strerror}") from error
+        hashed = sha256(token.encode()).hexdigest()
+        replace_file(self._file, hashed.encode(), 0o600)
+        self.hashed = hashed
+        return token
+
+
+def _log(text: str) -> None:
+    print(f"totemctl web: {text}", file=sys.stderr, flush=True)

@@ -1,0 +1,140 @@
+"""What the pages show: the daemon's answers, asked for once, however many pages are open."""
+
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from math import inf
+from typing import Final, Generic, TypeVar
+
+import trio
+
+from totemd.client import Client, open_client
+from totemd.client.errors import ConnectionLost, TotemdClientError
+from totemd.client.metrics import Metric
+from totemd.client.records import DaemonRestarted, HistoryEvent, Node, Status
+from totemd.diagnosis.explanation import Explanation, explain
+from totemd.record import record
+
+T = TypeVar("T")
+
+EVENTS_MAX: Final = 1000
+"""Of the history, the latest; the daemon gives no more at once."""
+
+KEPT_S: Final = 2.0
+"""So old an answer may be."""
+
+PATIENCE_S: Final = 5.0
+"""How long the daemon may take for one."""
+
+AGAIN_S: Final = 2.0
+"""After so long a daemon that is away is looked for again."""
+
+
+@record
+class Seen:
+    """The cluster at one moment."""
+
+    time: float
+    """Of day."""
+    status: Status
+    nodes: tuple[Node, ...]
+    events: tuple[HistoryEvent, ...]
+    """The oldest first."""
+    found: tuple[Explanation, ...]
+    """What is wrong or has changed, as `totemctl why` has it."""
+
+
+class Shared(Generic[T]):
+    """An answer, or that there is none, that all who want it at about the same time have together."""
+
+    def __init__(self, ask: Callable[[], Awaitable[T]], kept_s: float) -> None:
+        self._ask = ask
+        self._kept_s = kept_s
+        self._asking = trio.Lock()
+        self._answers: list[T] = []
+        """None or one."""
+        self._failure: TotemdClientError | None = None
+        self._old_at = -inf
+
+    async def get(self) -> T:
+        """The present one. TotemdClientError."""
+        async with self._asking:
+            if trio.current_time() >= self._old_at:
+                self._failure = None
+                try:
+                    self._answers = [await self._ask()]
+                except TotemdClientError as error:
+                    self._failure = error
+                self._old_at = trio.current_time() + self._kept_s
+            if self._failure is not None:
+                raise self._failure.with_traceback(None)
+            return self._answers[0]
+
+
+class Source:
+    """The daemon, as long as there is one."""
+
+    def __init__(self, socket: str | None) -> None:
+        self._socket = socket
+        self._client: Client | None = None
+        self._problem = "it has not been asked yet"
+        self._events: dict[tuple[int, int], HistoryEvent] = {}
+        self._seen = Shared(self._look, KEPT_S)
+        self._metrics = Shared(self._count, KEPT_S)
+        self.last: Seen | None = None
+        """As it was when the daemon answered last."""
+
+    async def run(self) -> None:
+        """Stay connected, and follow the history, until cancelled."""
+        while True:
+            try:
+                async with (
+                    open_client(self._socket, name="totemctl web") as client,
+                    client.history_track() as happening,
+                ):
+                    self._events.clear()
+                    self._note(await client.history(limit=EVENTS_MAX))
+                    self._client = client
+                    async for event in happening:
+                        if not isinstance(event, DaemonRestarted):
+                            self._note([event])
+            except TotemdClientError as error:
+                self._problem = str(error)
+            finally:
+                self._client = None
+            await trio.sleep(AGAIN_S)
+
+    def _note(self, events: Iterable[HistoryEvent]) -> None:
+        self._events |= {(event.node, event.number): event for event in events}
+        if len(self._events) > 2 * EVENTS_MAX:
+            self._events = {(event.node, event.number): event for event in self._latest()}
+
+    def _latest(self) -> tuple[HistoryEvent, ...]:
+        """A node that is back brings older ones."""
+        return tuple(
+            sorted(self._events.values(), key=lambda event: (event.time, event.node, event.number))[-EVENTS_MAX:]
+        )
+
+    async def seen(self) -> Seen:
+        """The cluster now. TotemdClientError: why the daemon says nothing."""
+        return await self._seen.get()
+
+    async def metrics(self) -> tuple[Metric, ...]:
+        """The daemon's counters. TotemdClientError."""
+        return await self._metrics.get()
+
+    async def ask(self, question: Callable[[Client], Awaitable[T]]) -> T:
+        """The answer to something else. TotemdClientError."""
+        if self._client is None:
+            raise ConnectionLost(self._problem)
+        with trio.move_on_after(PATIENCE_S):
+            return await question(self._client)
+        raise ConnectionLost(f"the daemon has not answered within {PATIENCE_S:g} s")
+
+    async def _look(self) -> Seen:
+        now, status = time.time(), await self.ask(lambda client: client.status())
+        nodes, events = await self.ask(lambda client: client.nodes()), self._latest()
+        self.last = Seen(now, status, nodes, events, explain(status, nodes, events, now))
+        return self.last
+
+    async def _count(self) -> tuple[Metric, ...]:
+        return await self.ask(lambda client: client.metrics())

@@ -1,0 +1,212 @@
+"""What is on each view of the page: a template's name, and what it is given. Commands show all of it as well."""
+
+import time
+from argparse import Namespace
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
+from copy import copy
+from functools import partial
+from typing import Any, Final
+
+import trio
+
+from totemd.cli import render
+from totemd.cli.cluster.status import change_lines, cluster_lines, detector_lines, quorum_lines
+from totemd.cli.command import counted, names_of
+from totemd.cli.ctl import build_parser
+from totemd.cli.doctor.checks import may_fail
+from totemd.cli.doctor.command import ask_daemon, examine
+from totemd.cli.monitoring.top_page import LOSS_PERCENT, ago, figures
+from totemd.client.errors import TotemdClientError
+from totemd.client.records import HistoryEvent, Node, Status
+from totemd.diagnosis.doctor.report import PROBLEM, Finding, summary
+from totemd.web import actions
+from totemd.web.configuration_view import configuration
+from totemd.web.files_view import files
+from totemd.web.picture import draw
+from totemd.web.source import Seen, Shared, Source
+from totemd.web.view import Filled, Query, nothing, number
+
+EVENTS_SHOWN: Final = 100
+"""On one page of the history."""
+
+OF_NODE_SHOWN: Final = 20
+
+DIAGNOSIS_KEPT_S: Final = 30.0
+
+_BAD: Final = frozenset(
+    {"quorum_lost", "crashed", "configuration_refused", "link_down", "disk_failed", "stalled", "warning"}
+)
+_GOOD: Final = frozenset({"quorum_gained", "link_up", "disk_works", "warning_over"})
+"""Kinds of events."""
+
+
+class Views:
+    """All of them, by their paths."""
+
+    def __init__(self, source: Source, daemon_socket: str | None) -> None:
+        self._source = source
+        self._parser = build_parser()
+        words = ["cluster", "doctor", *(("--socket", daemon_socket) if daemon_socket else ())]
+        self._doctor_arguments = self._parser.parse_args(words)
+        self._diagnosis = Shared(self._examine, DIAGNOSIS_KEPT_S)
+        self.by_path: Final[Mapping[str, Callable[[Query], Awaitable[Filled]]]] = {
+            "/": self.cluster,
+            "/node": self.node,
+            "/history": self.history,
+            "/configuration": partial(configuration, source, self._doctor_arguments.config),
+            "/files": files,
+            "/doctor": self.doctor,
+            "/commands": self.commands,
+        }
+
+    async def cluster(self, query: Query) -> Filled:
+        """The whole at a glance."""
+        seen, problem = await self._last_seen()
+        if seen is None:
+            return "away.html", {"problem": problem}
+        status, names = seen.status, names_of(seen.nodes)
+        return "cluster.html", {
+            "seen": seen,
+            "problem": problem,
+            "state": _state(seen),
+            "names": names,
+            "picture": draw(seen.nodes, names),
+            "facts": [
+                *_grouped(cluster_lines(status, change_lines(None, quorate=status.quorate))),
+                *_grouped(detector_lines(status)),
+            ],
+            "quorum": [*_grouped(quorum_lines(status)), *(("If nodes fail", text) for text in _loss(status))],
+            "nodes": [_row(node) for node in seen.nodes],
+            "linked": any(node.links for node in seen.nodes),
+        }
+
+    async def _last_seen(self) -> tuple[Seen | None, str]:
+        """How it is or, with the reason, how it was before the daemon went away."""
+        try:
+            return await self._source.seen(), ""
+        except TotemdClientError as error:
+            return self._source.last, str(error)
+
+    async def node(self, query: Query) -> Filled:
+        """One node, with its links and what can be done about it."""
+        seen, problem = await self._last_seen()
+        if seen is None:
+            return "away.html", {"problem": problem}
+        node = next((node for node in seen.nodes if str(node.nodeid) == query.get("id")), None)
+        if node is None:
+            return nothing("There is no such node.")
+        about = [event for event in reversed(seen.events) if node.nodeid in (event.node, *event.nodes)]
+        return "node.html", {
+            "problem": problem,
+            "names": names_of(seen.nodes),
+            "row": _row(node),
+            "found": [one for one in seen.found if node.nodeid in one.nodes],
+            "events": about[:OF_NODE_SHOWN],
+            "actions": actions.about_node(self._parser, node, seen.status),
+        }
+
+    async def history(self, query: Query) -> Filled:
+        """What has happened, the latest first."""
+        seen, problem = await self._last_seen()
+        if seen is None:
+            return "away.html", {"problem": problem}
+        kind, nodeid, first = query.get("kind", ""), query.get("node", ""), number(query.get("from"))
+        wanted = [event for event in reversed(seen.events) if _is_wanted(event, kind, nodeid)]
+        return "history.html", {
+            "problem": problem,
+            "names": names_of(seen.nodes),
+            "nodes": seen.nodes,
+            "kinds": sorted({event.kind for event in seen.events}),
+            "kind": kind,
+            "nodeid": nodeid,
+            "events": wanted[first : first + EVENTS_SHOWN],
+            "older": first + EVENTS_SHOWN if len(wanted) > first + EVENTS_SHOWN else None,
+            "newer": max(0, first - EVENTS_SHOWN) if first else None,
+        }
+
+    async def doctor(self, query: Query) -> Filled:
+        """What `totemctl cluster doctor` says here, but for what needs packets to other nodes."""
+        when, findings = await self._diagnosis.get()
+        return "doctor.html", {
+            "when": when,
+            "findings": sorted(findings, key=lambda one: one.verdict != PROBLEM),
+            "summary": summary(findings),
+        }
+
+    async def _examine(self) -> tuple[float, list[Finding]]:
+        arguments = copy(self._doctor_arguments)
+        with suppress(TotemdClientError):
+            status = (await self._source.seen()).status
+            arguments.node = str(status.nodeid)
+            arguments.config = status.configuration.file if status.configuration else arguments.config
+        return time.time(), await trio.to_thread.run_sync(_diagnose, arguments)
+
+    async def commands(self, query: Query) -> Filled:
+        """What can be done, with what it risks."""
+        return "commands.html", {"actions": actions.about_all(self._parser)}
+
+
+def colour(event: HistoryEvent) -> str:
+    """Whether it was a good one: good, bad or neither."""
+    if event.kind in _BAD or (event.kind == "membership" and event.details.get("left")):
+        return "bad"
+    return "good" if event.kind in _GOOD else ""
+
+
+def _state(seen: Seen) -> str:
+    """How bad it is: good, care or bad."""
+    status = seen.status
+    if not status.quorate and status.provider is not None:
+        return "bad"
+    troubled = status.warnings or status.kept_out or status.refused_by
+    return "care" if troubled or any(node.state != "member" for node in seen.nodes) else "good"
+
+
+def _grouped(lines: Iterable[tuple[str, str]]) -> Iterable[tuple[str, str]]:
+    """Further lines of a fact have no name of their own."""
+    found: list[tuple[str, str]] = []
+    for name, text in lines:
+        if name or not found:
+            found.append((name, text))
+        else:
+            found[-1] = (found[-1][0], f"{found[-1][1]}; {text}")
+    return found
+
+
+def _loss(status: Status) -> Iterable[str]:
+    """What it would take."""
+    if status.provider is None or not status.quorate:
+        return
+    if "2Node" in status.flags:
+        yield "one of the two goes on without the other"
+        return
+    count = may_fail((member.votes for member in status.members), status.votes.total - status.votes.quorum)
+    if count:
+        yield f"any {counted(count, 'node')} may fail; one more may cost quorum"
+    else:
+        yield "the next one that fails may cost quorum"
+
+
+def _row(node: Node) -> dict[str, Any]:
+    """A node as `totemctl top` has it."""
+    latency_ms, loss_percent, heard_ago_s = figures(node)
+    return {
+        "node": node,
+        "state": "absent" if node.state in ("dead", "never") else node.state,
+        "latency": "" if latency_ms is None else render.latency_text(latency_ms),
+        "loss": "" if loss_percent is None else render.loss_text(loss_percent),
+        "loses": (loss_percent or 0.0) >= LOSS_PERCENT,
+        "heard": "" if heard_ago_s is None else ago(heard_ago_s),
+        "up": sum(link.up for link in node.links),
+    }
+
+
+def _is_wanted(event: HistoryEvent, kind: str, nodeid: str) -> bool:
+    return (not kind or event.kind == kind) and (not nodeid or nodeid in map(str, (event.node, *event.nodes)))
+
+
+def _diagnose(arguments: Namespace) -> list[Finding]:
+    told = ask_daemon(arguments)
+    networks = render.by_network((node, link) for node in told.nodes for link in node.links)
+    return list(examine(arguments, told, networks, sends=False))

@@ -1,0 +1,280 @@
+"""`totemctl alerts`: which programs are told, how they are run, and what they get."""
+
+import http.server
+import json
+import os
+import stat
+import subprocess
+import sys
+import threading
+import time
+from email import message_from_bytes
+from email.policy import default
+from pathlib import Path
+
+import pytest
+import trio
+
+from fake_daemon import FakeDaemon
+from totemd.alerts import following, handing, judging, programs
+from totemd.cli import ctl
+from totemd.errors import MachineError, OperatorError
+
+EXAMPLES = Path(__file__).parents[2] / "packaging" / "alerts"
+OWN = os.geteuid()
+WENT = {"node": 1, "number": 7, "time": 1e9, "kind": "membership", "nodes": [4], "text": "node 4 is silent",
+        "details": {"left": {"machine_silent": [4]}}}  # fmt: skip
+
+
+@pytest.fixture
+def directory(tmp_path, monkeypatch):
+    """Whose programs are ours is as good as root here."""
+    check = programs.programs
+    monkeypatch.setattr(handing, "programs", lambda directory: check(directory, OWN))
+    path = tmp_path / "alerts.d"
+    path.mkdir(mode=0o755)
+    return path
+
+
+def add(directory, name, text, mode=0o755):
+    path = directory / name
+    path.write_text(text)
+    path.chmod(mode)
+    return path
+
+
+def shell(directory, name, script):
+    return add(directory, name, f"#!/bin/sh\n{script}\n")
+
+
+def told(directory, alert=None):
+    outcomes = trio.run(handing.run_here, alert or {"sentence": "x"}, None, directory)
+    return {outcome.program: outcome for outcome in outcomes}
+
+
+def test_only_what_is_roots_alone_is_run(directory):
+    shell(directory, "good", "true")
+    shell(directory, "shared", "true").chmod(0o775)
+    add(directory, "README", "read me", 0o644)
+    shell(directory, "mail.dpkg-old", "true")
+    (directory / "elsewhere").symlink_to(shell(directory.parent, "real", "true"))
+    (directory / "nowhere").symlink_to("none")
+    (directory / "loop").symlink_to("loop")
+    (directory / "under").mkdir(mode=0o755)
+    found = {program.name: program.problem for program in programs.programs(directory, OWN)}
+    assert {name for name, problem in found.items() if not problem} == {"good", "elsewhere"}
+    assert found["shared"] == f"others than root may write {directory}/shared: chmod go-w {directory}/shared"
+    assert "chmod +x" in found["README"]
+    assert "No such file" in found["nowhere"]
+    directory.parent.chmod(0o777)
+    with pytest.raises(OperatorError, match=f"others than root may write {directory.parent}: chmod go-w"):
+        programs.programs(directory, OWN)
+    with pytest.raises(OperatorError, match="install -d"):
+        programs.programs(directory / "none", OWN)
+    if OWN:
+        with pytest.raises(OperatorError, match="is not root's: chown root"):
+            programs.programs(directory)
+
+
+def test_each_program_is_told_whatever_the_others_do(directory, monkeypatch):
+    monkeypatch.setattr(programs, "TIME_MAX_S", 1.0)
+    secret = "'; touch /tmp/x; '"
+    shell(directory, "deaf", "exec <&-; sleep 0.1; echo done")
+    shell(directory, "endless", "yes")
+    shell(directory, "fails", "echo; echo 'no such\x1b[31m host' >&2; exit 7")
+    shell(directory, "hangs", "sleep 100 & wait")
+    shell(directory, "killed", "kill -9 $$")
+    shell(directory, "leaves", "sleep 100 & echo $!")
+    add(directory, "unknown", "no program")
+    shell(directory, "works", "cat; env | cut -d= -f1 | sort; pwd; echo $#")
+    monkeypatch.setenv("SECRET", "1")
+    begun = time.monotonic()
+    found = told(directory, {"sentence": secret})
+    assert time.monotonic() - begun < 60
+    os.kill(int(found["leaves"].output), 9)
+    assert {name: outcome.problem for name, outcome in found.items()} == {
+        "deaf": "",
+        "endless": "was ended: it printed more than 64 KiB",
+        "fails": "failed with exit status 7",
+        "hangs": "was ended: it took longer than 1 s",
+        "killed": "was ended by signal 9",
+        "leaves": "",
+        "unknown": "cannot be run: Exec format error",
+        "works": "",
+    }
+    first, *rest = found["works"].output.splitlines()
+    assert json.loads(first) == {"sentence": secret}
+    assert rest == ["LANG", "PATH", "PWD", "/", "0"]
+    (line,) = [line for line in programs.told(found.values()) if line.startswith("fails")]
+    assert line.endswith(": no such\\x1b[31m host")
+
+
+def run(*words):
+    return ctl.main(["alerts", *map(str, words)])
+
+
+@pytest.mark.skipif(OWN != 0, reason="programs have to be root's")
+def test_the_command_lists_and_tries_them(directory, tmp_path, capsys):
+    given = ("--socket", tmp_path / "none", "--directory", directory)
+    assert run(*given) == 0
+    assert "No programs are in" in capsys.readouterr().out
+    assert run("test", "--here", *given) == 1
+    assert "there is no program" in capsys.readouterr().err
+    shell(directory, "good", "cat")
+    assert run(*given) == 0
+    assert capsys.readouterr().out.split() == ["good", "is", "told"]
+    shell(directory, "bad", "exit 1")
+    assert run("test", "--here", "good", *given, "--json") == 0
+    (outcome,) = json.loads(capsys.readouterr().out)["outcomes"]
+    assert json.loads(outcome["output"])["state"] == "test"
+    assert run("test", "--here", *given) == 1
+    assert "bad failed with exit status 1" in capsys.readouterr().out
+    assert run("test", "--here", "none", *given) == 1
+    assert run("test", "--programs-socket", tmp_path / "none", *given) == 1
+    assert "systemctl enable --now totemd-alerts" in capsys.readouterr().err
+
+
+def test_a_service_of_their_own_runs_them(directory, tmp_path):
+    """As behind a socket of systemd's: one process for each connection."""
+    shell(directory, "good", "cat")
+
+    async def main():
+        async def serve(stream):
+            order = b"".join([data async for data in stream])
+            await stream.send_all(await handing.run(order, directory))
+            await stream.aclose()
+
+        path = str(tmp_path / "socket")
+        with trio.socket.socket(trio.socket.AF_UNIX) as listener:
+            await listener.bind(path)
+            listener.listen()
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(trio.serve_listeners, serve, [trio.SocketListener(listener)])
+                (outcome,) = await handing.hand_over({"sentence": "é"}, None, path)
+                assert json.loads(outcome.output) == {"sentence": "é"}
+                with pytest.raises(OperatorError, match="there is no bad"):
+                    await handing.hand_over({}, "bad", path)
+                nursery.cancel_scope.cancel()
+        with pytest.raises(MachineError, match="systemctl enable"):
+            await handing.hand_over({}, None, path)
+
+    trio.run(main)
+    assert b"error" in trio.run(handing.run, b"[1", directory)
+
+
+def test_it_follows_a_daemon_and_remembers_what_it_told(tmp_path, monkeypatch):
+    monkeypatch.setattr(judging, "SETTLE_S", 0.2)
+    monkeypatch.setattr(judging, "JOIN_S", 0.1)
+    monkeypatch.setattr(following, "AGAIN_S", 0.1)
+    alerts, logged = [], []
+
+    def join(connection, ident, arguments):
+        assert arguments["group"] == b"totemd.alerts"
+        members = {"group": b"totemd.alerts", "members": [{"nodeid": 1, "pid": 1}], "joined": [], "left": []}
+        connection.event(ident, "members", members)
+        return {}
+
+    async def hand_over(alert):
+        alerts.append(alert)
+        if len(alerts) == 1:
+            raise MachineError("not now")
+        return (programs.Outcome("mail", "failed", 0.1, ""),)
+
+    async def follow(seconds, enough):
+        follower = following.Follower(tmp_path / "state", hand_over, logged.append)
+        with trio.move_on_after(seconds):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(follower.run, str(tmp_path / "socket"))
+                while not enough(follower):
+                    await trio.sleep(0.05)
+                nursery.cancel_scope.cancel()
+        return follower.summary()
+
+    with FakeDaemon(tmp_path / "socket") as daemon:
+        daemon.on("history", {"events": [WENT]})
+        daemon.on("history_track", {})
+        daemon.handlers["cpg_join"] = join
+        summary = trio.run(follow, 30, lambda follower: "told 1 alert" in follower.summary())
+        assert summary == "follows the cluster; told 1 alert, 2 runs of programs failed"
+        assert alerts[0] == alerts[1]
+        (alert, _) = alerts
+        assert (alert["id"], alert["state"], alert["since"]) == ("silence-4-1.7", "firing", 1e9)
+        assert alert["sentence"] == "n4 (4) is silent, and so is its machine."
+        assert alert["nodes"] == [{"nodeid": 4, "name": "n4"}]
+        assert "\nEvidence:\n" in alert["text"]
+        assert "mail failed (0.1 s)" in logged
+        # The next life knows that.
+        trio.run(follow, 1, lambda follower: False)
+        assert len(alerts) == 2
+
+
+@pytest.fixture
+def server():
+    """Takes what is posted."""
+    posted = []
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_POST(self):
+            posted.append(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
+            self.send_response(200 if self.path == "/good" else 500)
+            self.end_headers()
+
+        def log_message(self, *args):
+            pass
+
+    with http.server.HTTPServer(("127.0.0.1", 0), Handler) as server:
+        server.posted = posted
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield server
+        server.shutdown()
+
+
+ALERT = {
+    "id": "silence-4-1.7",
+    "state": "firing",
+    "cluster": "sea",
+    "teller": {"nodeid": 1, "name": ""},
+    "sentence": "Zoë (4) is silent.",
+    "text": "Zoë (4) is silent.\n\nTo do: look.",
+}
+
+
+def example(tmp_path, name, **written):
+    """The example, with what its user writes into it."""
+    text = (EXAMPLES / name).read_text()
+    for word, value in written.items():
+        (line,) = [line for line in text.splitlines() if line.startswith(f"{word} = ")]
+        text = text.replace(line, f"{word} = {value!r}")
+    return add(tmp_path, name, text)
+
+
+def ran(path):
+    told = json.dumps(ALERT).encode()
+    return subprocess.run([sys.executable, path], input=told, capture_output=True, check=False, timeout=60)
+
+
+def test_the_example_that_mails(tmp_path):
+    sent = tmp_path / "sent"
+    sendmail = shell(tmp_path, "sendmail", f'echo "$@" >{sent}; cat >>{sent}')
+    assert ran(example(tmp_path, "mail", TO="ops@example.org", SENDMAIL=str(sendmail))).returncode == 0
+    arguments, _, data = sent.read_bytes().partition(b"\n")
+    assert arguments == b"-t -i"
+    mail = message_from_bytes(data, policy=default)
+    assert (mail["To"], mail["Subject"]) == ("ops@example.org", "[sea] firing: Zoë (4) is silent.")
+    assert "To do: look." in mail.get_content()
+    sendmail.write_text("#!/bin/sh\nexit 75\n")
+    assert ran(tmp_path / "mail").returncode == 75
+
+
+def test_the_example_that_posts(tmp_path, server):
+    url = f"http://127.0.0.1:{server.server_port}"
+    assert ran(example(tmp_path, "webhook", URL=f"{url}/good")).returncode == 0
+    assert server.posted == [ALERT]
+    done = ran(example(tmp_path, "webhook", URL=f"{url}/bad"))
+    assert done.returncode == 1
+    assert b"500" in done.stderr
+    assert b"Traceback" not in done.stderr
+
+
+def test_examples_can_be_run():
+    assert all(path.stat().st_mode & stat.S_IXUSR for path in EXAMPLES.iterdir())

@@ -1,0 +1,203 @@
+"""Which alerts there are, and who tells them: judges beside whole nodes in the virtual world."""
+
+import json
+from dataclasses import replace
+
+import pytest
+
+from totemd.alerts.judging import JOIN_S, LEFT_S, START_S, STEADY_S, Judge
+from totemd.client.records import ClusterWarning, decode_events
+from totemd.ipc.native.events import history_map
+from totemd.sim.verbs import HOST_ACTIONS, NETWORK_ACTIONS
+from worlds.noting import Cluster
+
+
+class Watched(Cluster):
+    """Each node has a judge, which looks every second, as long as its daemon runs."""
+
+    def __init__(self, *watching):
+        super().__init__()
+        self.run(START_S - JOIN_S)
+        self.judges = {nodeid: Judge(nodeid) for nodeid in watching or (1, 2, 3)}
+        self.tellers = set()
+        self.told = []
+        """By whom, state, sentence."""
+        self.watch(2 * JOIN_S)
+
+    def watch(self, duration_s):
+        end = self.now + duration_s
+        while self.now < end:
+            self.run(1.0)
+            runs = {nodeid for nodeid, life in self.lives.items() if life.alive}
+            for nodeid, judge in self.judges.items():
+                if nodeid in runs:
+                    self.tell(nodeid, self.look(nodeid))
+                if nodeid in runs and nodeid not in self.tellers and judge.may_tell(self.now):
+                    self.tellers.add(nodeid)
+                    self.group_changed()
+            self.tellers &= runs & self.judges.keys()
+            self.group_changed()
+
+    def group_changed(self):
+        for nodeid, judge in self.judges.items():
+            together = {member.nodeid for member in self.seen(nodeid)[0].members} if nodeid in self.tellers else set()
+            self.tell(nodeid, judge.hear_tellers(self.tellers & together, self.now))
+
+    def tell(self, nodeid, alerts):
+        self.told += [(nodeid, alert.state, alert.found[0].sentence) for alert in alerts]
+
+    def look(self, nodeid):
+        return self.judges[nodeid].look(*self.facts(nodeid), self.lives[nodeid].node.now)
+
+    def facts(self, nodeid):
+        events = decode_events({"events": [history_map(event) for event in self.events(nodeid)]})
+        return *self.seen(nodeid), events
+
+    def take(self):
+        told, self.told = self.told, []
+        return told
+
+
+@pytest.fixture
+def cluster():
+    return Watched()
+
+
+def test_a_partition_is_one_alert_on_each_side(cluster):
+    NETWORK_ACTIONS["split"](cluster.network, "1,2|3")
+    cluster.watch(30.0)
+    alone = "node 3 hears nobody any more: most likely its own network is cut, and not that of nodes 1, 2"
+    assert sorted(cluster.take()) == [
+        (1, "firing", "node 3 is silent, and so is its machine"),
+        (3, "firing", f"there is no quorum (1 of 3 votes are here, 2 are needed): {alone}"),
+    ]
+    NETWORK_ACTIONS["heal"](cluster.network)
+    cluster.watch(STEADY_S + 20.0)
+    back = "node 3 is back; its network had been cut: its daemon went on alone meanwhile"
+    assert sorted(cluster.take()) == [(1, "resolved", back), (3, "resolved", f"there is quorum again; {back}")]
+
+
+@pytest.mark.parametrize("away_s", [0.0, 40.0])
+def test_a_rescued_file_is_told_once_also_after_a_partition(cluster, away_s, monkeypatch):
+    monkeypatch.setattr("totemd.diagnosis.incidents.RECENT_S", 30.0)
+    text = "node 3 could not commit /f (no quorum); its content is saved in /rescued/f"
+    if away_s:
+        NETWORK_ACTIONS["split"](cluster.network, "1,2|3")
+        cluster.watch(20.0)
+    cluster.lives[3].node.reporter.history.note("file_rescued", text, (3,))
+    if away_s:
+        cluster.watch(20.0)
+        cluster.run(away_s)
+        NETWORK_ACTIONS["heal"](cluster.network)
+    cluster.watch(40.0)
+    tellers = [teller for teller, state, sentence in cluster.take() if (state, sentence) == ("passed", text)]
+    assert tellers == ([3, 1] if away_s else [1])
+
+
+def test_who_is_back_at_once_is_told_of_once(cluster):
+    cluster.crash(3)
+    cluster.watch(1.0)
+    cluster.start(3)
+    cluster.watch(20.0)
+    assert cluster.take() == [(1, "passed", "node 3 is back; its daemon had crashed, or was killed")]
+    cluster.watch(60.0)
+    assert cluster.take() == []
+
+
+def test_another_one_tells_for_who_is_gone(cluster):
+    cluster.crash(1)
+    cluster.watch(10.0)
+    assert [(teller, state) for teller, state, _ in cluster.take()] == [(2, "firing")]
+    # What had just been told, too: nobody knows whether it was.
+    cluster.crash(2)
+    cluster.watch(10.0)
+    sentences = [sentence for teller, _, sentence in cluster.take() if teller == 3]
+    assert len(sentences) == 2
+    assert any("there is no quorum" in sentence for sentence in sentences)
+    cluster.start(1)
+    cluster.start(2)
+    cluster.watch(START_S + STEADY_S + 20.0)
+    assert {state for _, state, _ in cluster.take()} == {"resolved"}
+
+
+def test_who_left_in_order_has_time_to_come_back(cluster):
+    cluster.leave(3)
+    cluster.watch(60.0)
+    assert cluster.take() == []
+    cluster.leave(2)
+    cluster.watch(10.0)
+    ((teller, _, sentence),) = cluster.take()
+    assert teller == 1
+    assert sentence.startswith("there is no quorum (1 of 3 votes are here, 2 are needed): node 2 left in order")
+    assert LEFT_S > 70.0
+
+
+def test_an_announced_pause_is_no_news(cluster):
+    for announced in (True, False):
+        if announced:
+            cluster.lives[3].node.pauses.announce(10, lambda: None)
+            cluster.run(0.5)
+        HOST_ACTIONS["stall"](cluster, cluster.hosts[3], 4.0)
+        cluster.watch(4.5)
+        cluster.lives[3].node.stood_still(4.0, "was not scheduled", {}, cluster.hosts[3].clock(cluster.now))
+        cluster.watch(15.0)
+        assert bool(cluster.take()) is not announced
+
+
+def test_what_comes_and_goes_is_told_less_and_less(cluster):
+    status, nodes, events = cluster.facts(1)
+    warnings = (ClusterWarning("link down", (1, 2), "link 1 to node 2 is down"),)
+    alerts = []
+    for second in range(1600):
+        # For 40 s each.
+        shown = () if second // 40 % 2 else warnings
+        alerts += cluster.judges[1].look(replace(status, warnings=shown), nodes, events, cluster.now + second)
+    assert [(alert.state, alert.found[0].cause) for alert in alerts] == [
+        *(("firing", "link_down"), ("resolved", "link_down"), ("firing", "link_down")),
+    ]
+
+
+def test_a_restart_repeats_nothing_and_loses_nothing(cluster):
+    cluster.crash(3)
+    cluster.watch(10.0)
+    assert len(cluster.take()) == 1
+    state = json.loads(json.dumps(cluster.judges[1].state()))
+
+    def restart():
+        cluster.judges = {1: Judge(1)}
+        cluster.judges[1].restore(state)
+
+    restart()
+    cluster.watch(20.0)
+    assert cluster.take() == []
+    cluster.start(3)
+    cluster.run(60.0)
+    restart()
+    cluster.watch(STEADY_S + 5.0)
+    assert [(teller, state) for teller, state, _ in cluster.take()] == [(1, "resolved")]
+
+
+def test_who_comes_later_leaves_what_is_old_to_the_others():
+    cluster = Watched(2)
+    cluster.crash(3)
+    cluster.watch(10.0)
+    assert len(cluster.take()) == 1
+    cluster.judges[1] = Judge(1)
+    cluster.watch(30.0)
+    assert cluster.tellers == {1, 2}
+    assert cluster.take() == []
+    cluster.start(3)
+    cluster.watch(STEADY_S + 20.0)
+    assert [(teller, state) for teller, state, _ in cluster.take()] == [(2, "resolved")]
+
+
+def test_a_stall_is_told_again_only_if_there_is_another_one(cluster):
+    def stall():
+        cluster.lives[2].node.stood_still(2.5, "was not scheduled", {"cpu": 97.0}, cluster.now)
+
+    stall()
+    cluster.watch(120.0)
+    assert [(state, "was overloaded" in sentence) for _, state, sentence in cluster.take()] == [("passed", True)]
+    stall()
+    cluster.watch(10.0)
+    assert len(cluster.take()) == 1

@@ -1,0 +1,40 @@
+"""What `totemctl cluster adopt` keeps on the disk: whatever interrupts it, the next command does what it says."""
+
+import os
+
+import pytest
+
+from totemd.cli.cluster.adoption_files import AdoptionFiles
+from totemd.managed.identity import new_identity
+
+
+@pytest.fixture
+def node(tmp_path):
+    """A machine with a key in a file of its owner's alone, ready to change over."""
+    config, key = tmp_path / "corosync.conf", tmp_path / "authkey"
+    config.write_text("totem {\n key: secret\n}\n")
+    config.chmod(0o600)
+    files = AdoptionFiles(tmp_path / "state")
+    files.prepare(config, key, 2, "new", b"ring", new_identity(os.urandom))
+    return files, config, key
+
+
+def test_the_way_back_restores_what_was_and_who_may_read_it(node):
+    files, config, key = node
+    files.agree()
+    files.install()
+    assert (config.read_text(), key.read_bytes()) == ("new", b"ring")
+    files.restore()
+    assert config.read_text() == "totem {\n key: secret\n}\n"
+    assert config.stat().st_mode & 0o777 == 0o600
+    assert not key.exists()
+
+
+def test_after_an_interrupted_way_back_nothing_changes_over_by_itself(node):
+    files, _, _ = node
+    files.agree()
+    files.install()
+    files.restore()
+    assert (files.agreed, files.prepared) == (False, False)
+    assert files.before is not None, "the way back can be gone again"
+    files.restore()

@@ -1,0 +1,263 @@
+"""`totemctl cluster join`: what it writes where, what it keeps of a try that failed, and what it refuses to ask for."""
+
+import json
+import signal
+from dataclasses import replace
+from math import inf
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from fake_daemon import STATUS, FakeDaemon
+from totemd.cli import ctl
+from totemd.cli.cluster import join as cluster_join
+from totemd.cli.cluster.files import NodeFiles
+from totemd.cli.cluster.join import JoinFailed
+from totemd.cli.command import CommandError
+from totemd.managed.join_messages import Report, Reservation
+from totemd.managed.joining import Finish, Joiner, Send, Store
+from totemd.seal.keys import KeyRing
+from worlds.joining_world import World, identity, loaded, new_text
+
+
+def files_in(directory: Path, keyfile: str | None = None) -> NodeFiles:
+    return NodeFiles(directory / "corosync.conf", directory / "state", keyfile)
+
+
+def configuration(totem: str = "", more: str = "") -> Any:
+    return loaded(new_text().replace("totem {", f"totem {{\n{totem}", 1) + more)
+
+
+@pytest.mark.parametrize(
+    ("totem", "more", "told"),
+    [
+        ("  keyfile: /root/.ssh/authorized_keys", "", "say --keyfile /root/.ssh/authorized_keys"),
+        ("", "system {\n  state_dir: /etc/cron.d\n}\n", "say --state-dir /etc/cron.d"),
+        ("", "logging {\n  to_logfile: yes\n  logfile: /etc/cron.d/x\n}\n", "its log in /etc/cron.d/x"),
+        ("", "logging {\n  to_logfile: yes\n  logfile: /var/log/../../etc/x\n}\n", "its log in"),
+    ],
+)
+def test_a_given_configuration_chooses_no_place_to_write_to(tmp_path: Path, totem: str, more: str, told: str) -> None:
+    with pytest.raises(CommandError, match="nothing is written") as caught:
+        files_in(tmp_path).check_paths(configuration(totem, more), state_dir_given=False)
+    assert told in str(caught.value)
+
+
+def test_the_operator_may_say_so(tmp_path: Path) -> None:
+    logging = "logging {\n  to_logfile: yes\n  logfile: /var/log/a/b\n}\n"
+    given = configuration("  keyfile: /srv/key", "system {\n  state_dir: /srv/s\n}\n" + logging)
+    files_in(tmp_path, str(tmp_path / "key")).check_paths(given, state_dir_given=True)
+
+
+def test_keys_are_written_as_we_write_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Not the bytes that came: whatever has 32 bytes or more is a key."""
+    raw = b"* * * * * root touch /tmp/owned #" + b"x" * 95
+    world = World()
+    files = files_in(tmp_path, str(tmp_path / "key"))
+    monkeypatch.setattr(files, "check_text", lambda text, node: configuration())
+    arguments: Any = SimpleNamespace(state_dir=str(tmp_path / "state"))
+    attempt = cluster_join._Attempt(arguments, world.issue(), identity(2), "n2", files)
+    attempt._store(Store(Reservation(1, world.record(), raw, 300)))
+    assert raw not in (tmp_path / "key").read_bytes()
+    assert KeyRing.parse((tmp_path / "key").read_bytes()).sending == KeyRing.parse(raw).sending
+
+
+def test_a_join_goes_on_for_its_cluster_and_its_files_alone(tmp_path: Path) -> None:
+    key = str(tmp_path / "key")
+    files = files_in(tmp_path, key)
+    assert not files.has_begun("sea")
+    files.begin_joining(identity(2), "sea")
+    assert files.has_begun("sea")
+    assert not files.has_begun("lake")
+    # Another key file, in which nobody looked for what is there already.
+    other = files_in(tmp_path, str(tmp_path / "other"))
+    assert other.has_begun("sea")
+    other.key.write_bytes(b"mine")
+    assert not other.has_begun("sea")
+
+
+class _FailingAttempt:
+    def __init__(self, files: NodeFiles, *, reported: bool) -> None:
+        self.files = files
+        self.reported = reported
+
+    def run(self) -> None:
+        raise JoinFailed("cannot reach the member")
+
+
+@pytest.mark.parametrize("reported", [False, True])
+def test_who_may_be_listed_stays_who_it_is(tmp_path: Path, reported: bool) -> None:
+    files = files_in(tmp_path)
+    files.begin_joining(identity(2), "sea")
+    attempt: Any = _FailingAttempt(files, reported=reported)
+    with pytest.raises(JoinFailed), cluster_join._undone_unless_listed(attempt, begun=False):
+        cluster_join._join_in_time(attempt, 0.0)
+    assert files.identity.exists() == reported
+
+
+def test_from_the_good_report_on_it_may_be_listed(tmp_path: Path) -> None:
+    world = World()
+    ticket = world.issue()
+    arguments: Any = SimpleNamespace()
+    attempt = cluster_join._Attempt(arguments, ticket, identity(2), "n2", files_in(tmp_path))
+    connection: Any = SimpleNamespace(sendall=lambda data: None)
+    joiner = Joiner(ticket, identity(2), name="n2", address="192.0.2.2", votes=1, nodeid=None)
+    for message, reported in ((Report(("problem",)), False), (Report(()), True)):
+        attempt._perform(connection, joiner, Send(message), "192.0.2.2", [])
+        assert attempt.reported == reported
+
+
+@pytest.mark.parametrize(
+    ("words", "told"),
+    [(("--address", "ling.example"), "is no IP address"), (("--votes", "3000000000"), "1 vote at most")],
+)
+def test_wishes_that_nobody_can_have(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], words: tuple[str, ...], told: str
+) -> None:
+    where = ["--config", f"{tmp_path}/c", "--state-dir", f"{tmp_path}/s", "--keyfile", f"{tmp_path}/k"]
+    text = World().issue().to_text()
+    assert ctl.main(["--socket", f"{tmp_path}/socket", "cluster", "join", text, *words, *where]) == 64
+    assert told in capsys.readouterr().err
+    assert not (tmp_path / "s").exists()
+
+
+def test_a_daemon_of_another_cluster_is_not_what_was_joined(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    ticket = World().issue()
+    files_in(tmp_path, str(tmp_path / "k")).begin_joining(identity(2), ticket.cluster)
+    monkeypatch.setattr(cluster_join, "_running_node", lambda arguments: (2, "lake"))
+    where = ["--config", f"{tmp_path}/corosync.conf", "--state-dir", f"{tmp_path}/state", "--keyfile", f"{tmp_path}/k"]
+    assert ctl.main(["--socket", f"{tmp_path}/socket", "cluster", "join", ticket.to_text(), *where]) == 1
+    assert 'a daemon of the cluster "lake" runs' in capsys.readouterr().err
+
+
+def interrupt(*_):
+    raise KeyboardInterrupt
+
+
+@pytest.mark.parametrize(
+    ("number", "reported", "told"),
+    [
+        (signal.SIGINT, False, "the cluster has nothing of this machine"),
+        (signal.SIGTERM, False, "the cluster has nothing of this machine"),
+        (signal.SIGHUP, True, "join with the same ticket (without --replace) goes on"),
+    ],
+)
+def test_an_interrupted_join_says_what_is_left_of_it(tmp_path, monkeypatch, capsys, number, reported, told):
+    def run(attempt):
+        attempt.reported = reported
+        signal.raise_signal(number)
+
+    monkeypatch.setattr(cluster_join._Attempt, "run", run)
+    where = ["--config", f"{tmp_path}/corosync.conf", "--state-dir", f"{tmp_path}/state", "--keyfile", f"{tmp_path}/k"]
+    ticket = World().issue().to_text()
+    assert ctl.main(["--socket", f"{tmp_path}/socket", "cluster", "join", ticket, *where]) == 128 + number
+    said = capsys.readouterr().err
+    assert "totemctl: interrupted; " in said
+    assert told in said
+    # With it this machine would pass for a node, and nobody could create a cluster here, or join another one.
+    assert (tmp_path / "state" / "identity").exists() == reported
+    assert ctl.main(["--json", "cluster", "join", ticket, "--socket", f"{tmp_path}/socket", *where]) == 128 + number
+    error = json.loads(capsys.readouterr().err)
+    assert error["code"] == 128 + number
+    assert told in error["error"]
+
+
+def test_a_join_that_was_killed_early_makes_no_node(tmp_path, capsys):
+    """Nothing could be cleaned up: the power may have failed."""
+    files = files_in(tmp_path, str(tmp_path / "k"))
+    where = ["--config", f"{tmp_path}/corosync.conf", "--state-dir", f"{tmp_path}/state", "--keyfile", f"{tmp_path}/k"]
+    files.begin_joining(identity(2), "lake")
+    ticket = replace(World().issue(), contacts=(("127.0.0.1", 1),), expires=1_000_000)
+    assert ctl.main(["--socket", f"{tmp_path}/socket", "cluster", "join", ticket.to_text(), *where]) == 1
+    assert "this ticket has expired" in capsys.readouterr().err
+    files.begin_joining(identity(2), "sea")
+    assert ctl.main(["cluster", "create", "sea", "--address", "127.9.8.1", "--transport", "udpu", *where]) == 0
+    # What was created is not written anew by going on.
+    assert not files.has_begun("sea")
+
+
+def test_a_machine_whose_daemon_runs_becomes_a_member_all_the_same(tmp_path, monkeypatch, capsys):
+    ticket = World().issue()
+    files_in(tmp_path, str(tmp_path / "k")).begin_joining(identity(2), ticket.cluster)
+    monkeypatch.setattr(cluster_join, "_running_node", lambda arguments: (2, ticket.cluster))
+    monkeypatch.setattr(cluster_join, "_wait_until_counted", interrupt)
+    where = ["--config", f"{tmp_path}/corosync.conf", "--state-dir", f"{tmp_path}/state", "--keyfile", f"{tmp_path}/k"]
+    assert ctl.main(["--socket", f"{tmp_path}/socket", "cluster", "join", ticket.to_text(), *where]) == 130
+    assert "becomes a member all the same. To take that back: totemctl cluster leave" in capsys.readouterr().err
+
+
+def test_a_place_that_was_given_up_is_not_waited_for(tmp_path, monkeypatch, capsys):
+    ticket = World().issue()
+    files_in(tmp_path, str(tmp_path / "k")).begin_joining(identity(2), ticket.cluster)
+    monkeypatch.setattr(cluster_join, "_running_node", lambda arguments: (2, ticket.cluster))
+    where = ["--config", f"{tmp_path}/corosync.conf", "--state-dir", f"{tmp_path}/state", "--keyfile", f"{tmp_path}/k"]
+    refusal = {"nodeid": 1, "reason": "unlisted", "text": "node 2 is not in the nodelist", "remedy": "let it join"}
+    with FakeDaemon(tmp_path / "socket") as daemon:
+        daemon.on("status", {**STATUS, "refused_by": [refusal]})
+        assert ctl.main(["--socket", str(daemon.path), "cluster", "join", ticket.to_text(), *where]) == 1
+    assert "has given up the place of this machine" in capsys.readouterr().err
+
+
+def test_a_member_is_told_what_a_ticket_is_for(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(cluster_join, "_running_node", lambda arguments: (2, "sea"))
+    where = ["--config", f"{tmp_path}/corosync.conf", "--state-dir", f"{tmp_path}/state", "--keyfile", f"{tmp_path}/k"]
+    assert ctl.main(["--socket", f"{tmp_path}/socket", "cluster", "join", World().issue().to_text(), *where]) == 1
+    said = capsys.readouterr().err
+    assert 'this machine is node 2 of the cluster "sea" already' in said
+    assert "To have this one join anew: totemctl cluster leave" in said
+    assert "then totemctl cluster join --replace" in said
+
+
+def test_an_expired_ticket_is_told_of_at_once(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """Its member does not listen any more; without a word of it that would be tried again for two minutes."""
+    ticket = replace(World().issue(), contacts=(("127.0.0.1", 1),), expires=1_000_000)
+    where = ["--config", f"{tmp_path}/corosync.conf", "--state-dir", f"{tmp_path}/state", "--keyfile", f"{tmp_path}/k"]
+    assert ctl.main(["--socket", f"{tmp_path}/socket", "cluster", "join", ticket.to_text(), *where]) == 1
+    said = capsys.readouterr().err
+    assert "this ticket has expired: it was valid until 1970-01-12" in said
+    assert "trying again" not in said
+    assert not (tmp_path / "state" / "identity").exists()
+
+
+def test_another_try_is_told_of_with_its_cause(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Once, however often it is tried."""
+    arguments: Any = SimpleNamespace(json=False)
+    attempt = cluster_join._Attempt(arguments, World().issue(), identity(2), "n2", files_in(tmp_path))
+    outcomes: list[JoinFailed | Finish] = [JoinFailed("no way", again=True) for _ in range(3)]
+    outcomes += [JoinFailed("nearly", again=True), Finish(2, 300)]
+
+    def run() -> Finish:
+        outcome = outcomes.pop(0)
+        if isinstance(outcome, JoinFailed):
+            raise outcome
+        return outcome
+
+    monkeypatch.setattr(attempt, "run", run)
+    monkeypatch.setattr(cluster_join, "AGAIN_S", 0.001)
+    assert cluster_join._join_in_time(attempt, inf) == Finish(2, 300)
+    said = capsys.readouterr().err
+    assert said.count("no way\ntrying again") == said.count("nearly\ntrying again") == 1
+
+
+def test_who_replaces_files_has_them_back_if_nothing_comes_of_it(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The machine may be a member whose daemon is stopped."""
+    (tmp_path / "corosync.conf").write_text("totem {\n version: 2\n cluster_name: lake\n transport: udpu\n}\n")
+    (tmp_path / "k").write_text("key")
+    (tmp_path / "state" / "changes").mkdir(parents=True)
+    files_in(tmp_path).begin_joining(identity(1), "lake")
+    before = {path: path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()}
+    ticket = replace(World().issue(), contacts=(("127.0.0.1", 1),), expires=1_000_000)
+    where = ["--config", f"{tmp_path}/corosync.conf", "--state-dir", f"{tmp_path}/state", "--keyfile", f"{tmp_path}/k"]
+    words = ["--socket", f"{tmp_path}/socket", "cluster", "join", ticket.to_text(), *where, "--replace"]
+    assert ctl.main(words) == 1
+    assert f"keeping the earlier cluster's files in {tmp_path}/state/separated-" in capsys.readouterr().err
+    assert {path: path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()} == before
+    assert {path.name for path in (tmp_path / "state").iterdir()} == {"changes", "identity", "joining"}

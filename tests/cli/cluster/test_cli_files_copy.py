@@ -1,0 +1,204 @@
+"""This node's copy of the cluster's files: how it comes with `create` and `join`, what `remove` says of the secrets in
+it, and what the doctor finds."""
+
+import json
+from subprocess import CompletedProcess
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from fake_daemon import SILENCE, FakeDaemon
+from totemd.cli.cluster import files_copy
+from totemd.cli.command_line import DEFAULT_FILE
+from totemd.cli.ctl import main
+from totemd.cli.doctor import files as doctor
+from totemd.cli.service_units import FILES_UNIT, OWN_UNIT, REPLACING_UNIT
+from totemd.client.files import SOCKET_VARIABLE
+from totemd.diagnosis.doctor.report import OK, PROBLEM
+
+
+class Machine:
+    """One on which systemd runs."""
+
+    def __init__(self, monkeypatch):
+        self.unit = OWN_UNIT
+        self.enabled = set()
+        self.started = set()
+        monkeypatch.setattr(files_copy, "has_systemd", lambda: True)
+        monkeypatch.setattr(files_copy, "is_installed", lambda unit: True)
+        monkeypatch.setattr(files_copy, "daemon_unit", lambda: self.unit)
+        monkeypatch.setattr(files_copy, "is_enabled", self.enabled.__contains__)
+        monkeypatch.setattr(files_copy, "systemctl", self.systemctl)
+
+    def systemctl(self, word, *others):
+        change = {
+            "enable": self.enabled.add,
+            "start": self.started.add,
+            "stop": self.started.discard,
+        }[word]
+        change(others[-1])
+        return CompletedProcess([word], 0, "", "")
+
+
+@pytest.fixture
+def machine(monkeypatch):
+    return Machine(monkeypatch)
+
+
+@pytest.fixture
+def store(tmp_path, monkeypatch):
+    with FakeDaemon(tmp_path / "files.sock") as store:
+        monkeypatch.setenv(SOCKET_VARIABLE, str(store.path))
+        yield store
+
+
+def test_it_is_switched_on_once_and_stays_off_where_somebody_wants_that(machine, tmp_path):
+    state = tmp_path / "files"
+    assert files_copy.begin(DEFAULT_FILE, state) == ""
+    assert machine.enabled == {FILES_UNIT}
+    assert machine.started == set(), "it comes with the daemon"
+    machine.enabled.clear()
+    assert files_copy.begin(DEFAULT_FILE, state) == ""
+    assert files_copy.switch_on(DEFAULT_FILE, state) == ""
+    assert machine.enabled == set()
+
+
+def test_a_daemon_in_corosyncs_place_does_not_bring_it_along(machine, tmp_path):
+    machine.unit = REPLACING_UNIT
+    files_copy.begin(DEFAULT_FILE, tmp_path / "files")
+    assert machine.started == {FILES_UNIT}
+
+
+def test_the_files_of_an_earlier_cluster_are_kept_and_out_of_the_way(machine, tmp_path):
+    names = ("files.sqlite", "files.sqlite-wal", "files.sqlite-shm")
+    for name in names:
+        (tmp_path / name).write_text(name)
+    machine.started.add(FILES_UNIT)
+    files_copy.begin(DEFAULT_FILE, tmp_path)
+    assert machine.started == set(), "it would go on writing"
+    (aside,) = tmp_path.iterdir()
+    assert {path.name: path.read_text() for path in aside.iterdir()} == {name: name for name in names}
+
+
+def test_a_node_of_other_files_is_none_of_the_service(machine, tmp_path):
+    (tmp_path / "files.sqlite").touch()
+    files_copy.begin(tmp_path / "corosync.conf", tmp_path)
+    assert (tmp_path / "files.sqlite").exists()
+    assert machine.enabled == set()
+    assert files_copy.start_hint(tmp_path / "corosync.conf") == "totemd-files serve"
+    assert files_copy.start_hint(DEFAULT_FILE) == ""
+
+
+def test_a_service_that_cannot_be_switched_on_is_told_of_and_tried_again(machine, tmp_path, monkeypatch):
+    state = tmp_path / "files"
+    with monkeypatch.context() as broken:
+        broken.setattr(
+            files_copy, "systemctl", lambda *words: CompletedProcess(words, 1, "", "Read-only file system\n")
+        )
+        assert files_copy.begin(DEFAULT_FILE, state).endswith("failed: Read-only file system")
+    assert files_copy.begin(DEFAULT_FILE, state) == ""
+    assert machine.enabled == {FILES_UNIT}
+
+
+def test_one_that_is_masked_is_left_alone(machine, tmp_path, monkeypatch):
+    monkeypatch.setattr(files_copy, "is_masked", lambda unit: True)
+    assert files_copy.begin(DEFAULT_FILE, tmp_path / "files") == ""
+    assert machine.enabled == set()
+
+
+def entry(path, kind="file"):
+    names = {"owner": "root", "group": "root"}
+    return {"path": path, "kind": kind, **names, **dict.fromkeys(("version", "size", "mode", "mtime_ns", "ident"), 1)}
+
+
+def listed(entries):
+    return {"entries": entries, "version": 1, "more": False}
+
+
+def removed(tmp_path, *options):
+    """The exit status of a removal that works."""
+    with FakeDaemon(tmp_path / "totemd.sock") as daemon:
+        daemon.on("cluster_remove", {"nodeid": 4, "name": "pike", "version": 7, "sealed": True, "advice": ""})
+        return main(["--socket", str(daemon.path), *options, "cluster", "remove", "pike"])
+
+
+def test_a_removal_names_the_secrets_that_the_node_has_seen(store, tmp_path, capsys):
+    store.on("files_list", listed([entry("/private/tls", "directory"), entry("/private/tls/key\n.pem")]))
+    assert removed(tmp_path) == 0
+    assert capsys.readouterr().out.endswith("replace them.\n  /private/tls/key\\n.pem\n")
+    assert removed(tmp_path, "--json") == 0
+    assert json.loads(capsys.readouterr().out)["secrets"] == ["/private/tls/key\n.pem"]
+    store.on("files_list", listed([entry(f"/private/{number}") for number in range(1000)]))
+    assert removed(tmp_path) == 0
+    assert capsys.readouterr().out.endswith("\n  and 980 more\n")
+
+
+@pytest.mark.parametrize("answer", [SILENCE, {}, None, [1], {"entries": [1]}, {"entries": 7}])
+def test_a_removal_does_without_a_store(store, tmp_path, monkeypatch, capsys, answer):
+    monkeypatch.setattr(files_copy, "PATIENCE_S", 0.1)
+    store.on("files_list", answer)
+    assert removed(tmp_path) == 0
+    store.stop()
+    assert removed(tmp_path) == 0
+    assert "secrets" not in capsys.readouterr().out
+
+
+def status(**changed):
+    """Of a store with three copies, all well."""
+    return {
+        "writable": True,
+        "reason": "",
+        "text": "",
+        "behind": False,
+        "copies": [{"nodeid": nodeid, "name": f"n{nodeid}", "here": True} for nodeid in (1, 2, 3)],
+        "entries": 10,
+        "bytes": 1000,
+        "limits": {"file_bytes": 2**20, "total_bytes": 2**27, "entries": 2**18},
+        "disk_error": "",
+        **changed,
+    }
+
+
+def findings(**changed):
+    return list(doctor.examine(status(**changed)))
+
+
+@given(st.lists(st.booleans(), min_size=1, max_size=9))
+def test_the_doctor_knows_whether_one_more_may_fail(here):
+    copies = [{"nodeid": nodeid, "name": f"n{nodeid}", "here": there} for nodeid, there in enumerate(here, 1)]
+    if 2 * sum(here) <= len(here):
+        # Then the store says why nothing can be changed.
+        return
+    (finding,) = findings(copies=copies)
+    assert (finding.verdict == OK) == (2 * (sum(here) - 1) > len(here))
+    if finding.verdict != OK and not all(here):
+        assert all((copy["name"] in finding.remedy) != copy["here"] for copy in copies)
+
+
+@pytest.mark.parametrize(
+    ("changed", "verdict", "said"),
+    [
+        ({"reason": "no_quorum", "text": "the cluster has no quorum"}, PROBLEM, "the cluster has no quorum"),
+        ({"disk_error": "/x: database or disk is full"}, PROBLEM, "database or disk is full"),
+        ({"behind": True}, "advice", "what it has missed"),
+        ({"bytes": 2**27 * 9 // 10}, "advice", "bytes of 134217728"),
+        ({"entries": 2**18}, "advice", "entries of 262144"),
+    ],
+)
+def test_the_doctor_names_what_is_wrong(changed, verdict, said):
+    assert any(finding.verdict == verdict and said in finding.text for finding in findings(**changed))
+    assert {finding.verdict for finding in findings(**changed)} <= {verdict, OK}
+
+
+def test_the_doctor_asks_the_store_if_there_is_one(store, monkeypatch):
+    monkeypatch.setattr(files_copy, "PATIENCE_S", 0.1)
+    store.on("files_status", status())
+    assert [finding.verdict for finding in doctor.check_files()] == [OK]
+    for answer in ({}, {**status(), "copies": 3}):
+        store.on("files_status", answer)
+        assert [finding.verdict for finding in doctor.check_files()] == ["unknown"]
+    store.on("files_status", SILENCE)
+    assert [finding.verdict for finding in doctor.check_files()] == [PROBLEM]
+    store.stop()
+    assert list(doctor.check_files()) == []

@@ -1,0 +1,371 @@
+"""`totemctl files` as its user meets it, on a real store."""
+
+import io
+import json
+import os
+import sqlite3
+import tarfile
+import time
+from argparse import Namespace
+
+import pytest
+
+from fake_daemon import FakeDaemon
+from lonely_files import LonelyFiles
+from totemd.cli.command import CommandError
+from totemd.cli.ctl import main
+from totemd.cli.files import restoring, uploading
+from totemd.cli.files.sources import open_source
+from totemd.cli.files.times import moment, moment_from
+from totemd.client import open_files
+from totemd.client.errors import Refused
+from totemd.client.files import SOCKET_VARIABLE
+from totemd.files.core.rights import Caller
+from totemd.files.store import server
+
+
+@pytest.fixture
+def lonely(tmp_path, monkeypatch):
+    with LonelyFiles(tmp_path / "one", sealed=True) as lonely:
+        monkeypatch.setenv(SOCKET_VARIABLE, str(lonely.socket))
+        yield lonely
+
+
+@pytest.fixture
+def files(lonely):
+    with open_files() as files:
+        yield files
+
+
+@pytest.fixture
+def told(lonely, capsys):
+    """Runs a command that must succeed, and gives what it says to programs."""
+
+    def told(*words):
+        status = main(["--json", "files", *map(str, words)])
+        out, err = capsys.readouterr()
+        assert (status, err) == (0, "")
+        return json.loads(out)
+
+    return told
+
+
+def failed(capsys, *words):
+    """The exit status of a command that does not succeed, and what it says to people."""
+    status = main(["files", *map(str, words)])
+    return status, capsys.readouterr().err
+
+
+def everything(files):
+    """What is there, without what belongs to the store."""
+    return {
+        (entry.path, entry.kind, entry.mode, entry.owner, entry.group, entry.mtime_ns // 1000, entry.to, entry.data)
+        for entry in files.copy()
+        if entry.path not in ("/", "/private")
+    }
+
+
+def fill(files):
+    files.change(
+        [
+            {"do": "directory", "path": "/web", "mode": 0o750, "owner": "www-data"},
+            {"do": "put", "path": "/web/é nginx.conf", "data": b"x\xff" * 1000, "group": "www-data", "mode": 0o640},
+            {"do": "put", "path": "/web/empty", "data": b""},
+            {"do": "link", "path": "/web/link", "to": "../top"},
+            {"do": "put", "path": "/top", "data": b"y"},
+            {"do": "directory", "path": "/private", "may_exist": True},
+            {"do": "put", "path": "/private/key", "data": b"secret"},
+            {"do": "rights", "path": "/web/empty", "mtime_ns": 1_000_000_000_123_456_000},
+        ]
+    )
+
+
+def test_a_file_goes_in_and_comes_out(told, tmp_path, capsys):
+    (tmp_path / "in").write_bytes(b"\0\xff")
+    (tmp_path / "in").chmod(0o600)
+    version = told("put", "/a", tmp_path / "in")["version"]
+    assert told("get", "/a")["base64"] == "AP8="
+    assert main(["files", "get", "/a", str(tmp_path / "out")]) == 0
+    assert (tmp_path / "out").read_bytes() == b"\0\xff"
+    assert (tmp_path / "out").stat().st_mode & 0o777 == 0o600
+    (tmp_path / "in").write_bytes(b"text")
+    with (tmp_path / "in").open() as given, pytest.MonkeyPatch.context() as patch:
+        patch.setattr("sys.stdin", given)
+        assert told("put", "--if-version", version, "--mode", "640", "/a")["size"] == 4
+    assert told("ls", "/")["entries"][0]["mode"] == 0o640
+    assert failed(capsys, "put", "--if-version", version, "/a", tmp_path / "in")[0] == 3
+    assert told("get", "/a")["data"] == "text"
+    assert told("get", "--version", version, "/a")["base64"] == "AP8="
+
+
+def test_copies_are_taken_for_lost_only_with_a_yes(tmp_path, monkeypatch, capsys):
+    copies = [{"nodeid": 1, "name": "n1", "here": True}, {"nodeid": 2, "name": "n2", "here": False}]
+    asked = []
+    with FakeDaemon(tmp_path / "files.sock") as store:
+        monkeypatch.setenv(SOCKET_VARIABLE, str(store.path))
+        store.on("files_status", {"reason": "no_majority", "copies": copies})
+        store.handlers["files_go_on"] = lambda *_: asked.append("go on") or {"version": 7}
+        for words, done in (((), []), (("--yes",), ["go on"])):
+            assert main(["files", "forget", "--lost", *words]) == 0
+            assert "n2" in capsys.readouterr().out
+            assert asked == done
+
+
+def test_mistakes_are_told_in_a_line(lonely, files, capsys):
+    files.make_directory("/web")
+    for words, status, said in (
+        (("get", "/no"), 1, "totemctl: there is no /no\n"),
+        (("get", "/web"), 1, "totemctl: /web is a directory\n"),
+        (("rm", "/web", "/no"), 1, "totemctl: there is no /no\n"),
+        (("put", "web", "x"), 64, "those begin with /"),
+        (("ln", "/etc/passwd", "/l"), 1, "would lead out of these files"),
+        (("restore", "--at", "noon", "/web"), 64, "'noon' is no time: write"),
+        (("restore", "--at", "20d", "/web"), 1, "older versions are kept for 14 days"),
+        (("put", "/a", "/no/such"), 1, "/no/such: No such file or directory"),
+        (("import", "/etc/hostname"), 1, "/etc/hostname is neither a directory nor an archive"),
+        (("backup", "/no/such.tar"), 1, "totemctl: /no/such.tar: No such file or directory\n"),
+        (("restore", "--at", "1h", "/web"), 1, "there is nothing to bring back"),
+        (("forget", "n9"), 1, "there are: n1 (1)"),
+        (("forget",), 64, "one of NODE and --lost is needed"),
+        (("forget", "--lost", "--yes"), 1, "they can be changed"),
+    ):
+        found, text = failed(capsys, *words)
+        assert (found, said in text) == (status, True), text
+    assert [entry.path for entry in files.list()] == ["/private", "/web"]
+    lonely.set_quorate(False)
+    while files.status()["writable"]:
+        pass
+    assert failed(capsys, "mkdir", "/x") == (2, "totemctl: the cluster has no quorum\n")
+    assert main(["files", "status"]) == 2
+    lonely.stop()
+    status, text = failed(capsys, "ls")
+    assert (status, "no totemd-files at" in text) == (1, True)
+
+
+def test_a_directory_goes_in_and_comes_out(told, files, tmp_path, monkeypatch):
+    monkeypatch.setattr(uploading, "BATCH_BYTES", 500)
+    top = tmp_path / "top"
+    (top / "sub").mkdir(parents=True)
+    for number in range(20):
+        (top / "sub" / f"{number}").write_bytes(b"%d" % number * 100)
+    (top / "link").symlink_to("sub/1")
+    told("put", "-r", "/new", top)
+    told("put", "-r", "/new", top)
+    told("get", "-r", "/new", tmp_path / "back")
+    assert not os.system(f"diff -r --no-dereference {top} {tmp_path / 'back'}")
+    assert [entry.path for entry in files.list()] == ["/new", "/private"]
+
+
+def test_a_backup_is_put_back_on_a_new_cluster(lonely, files, told, tmp_path, monkeypatch, capsys):
+    fill(files)
+    before = everything(files)
+    archive = tmp_path / "files.tar.gz"
+    told("backup", archive)
+    assert archive.stat().st_mode & 0o777 == 0o600
+    with tarfile.open(archive) as found:
+        member = found.getmember("web/é nginx.conf")
+        assert (member.uname, member.gname, member.mode, member.size) == ("root", "www-data", 0o640, 2000)
+    with LonelyFiles(tmp_path / "two", sealed=True) as other, open_files(other.socket) as new:
+        monkeypatch.setenv(SOCKET_VARIABLE, str(other.socket))
+        with new.watch() as changes:
+            told("import", archive)
+            # Nobody sees a part of it.
+            seen = [changes.next_change(30).what]
+            while seen[-1] != "renamed":
+                seen.append(changes.next_change(30).what)
+        assert everything(new) == before
+        status, text = failed(capsys, "import", archive)
+        assert (status, "there is already /private/key, /top, /web" in text) == (1, True)
+        new.put("/web/more", b"")
+        told("import", "--replace", archive)
+        assert everything(new) == before
+    with LonelyFiles(tmp_path / "open") as other, open_files(other.socket) as new:
+        monkeypatch.setenv(SOCKET_VARIABLE, str(other.socket))
+        assert "this cluster's packets are open" in failed(capsys, "import", archive)[1]
+        told("import", "--without-private", archive)
+        assert everything(new) == {one for one in before if not one[0].startswith("/private")}
+
+
+def test_ordinary_users_back_up_what_they_may_read(lonely, files, tmp_path, monkeypatch, capsys):
+    fill(files)
+    monkeypatch.setattr(server, "numbers_of", lambda _: (1000, 1000))
+    monkeypatch.setattr(server, "caller_with", lambda *_: Caller("alice", ("alice",)))
+    assert main(["files", "backup", str(tmp_path / "a.tar")]) == 0
+    with tarfile.open(tmp_path / "a.tar") as found:
+        assert found.getnames() == [".", "private", "top", "web"]
+    assert failed(capsys, "old", "/top")[0] == 1
+
+
+def test_nothing_is_imported_unless_all_of_it_can_be(told, files, tmp_path, capsys):
+    top = tmp_path / "top"
+    top.mkdir()
+    (top / "good").write_text("x")
+    (top / "out").symlink_to("/etc/passwd")
+    (top / "large").write_bytes(bytes(2**20 + 1))
+    os.mkfifo(top / "pipe")
+    status, text = failed(capsys, "import", top)
+    assert status == 1
+    assert all(word in text for word in ("out leads out of the files", "large has 1048577 bytes", "pipe is neither"))
+    assert [entry.path for entry in files.list()] == ["/private"]
+
+
+@pytest.mark.parametrize("end", ["", ".gz", ".bz2", ".xz"])
+def test_an_archive_that_is_damaged_is_not_taken_for_a_whole_one(tmp_path, end):
+    archive = tmp_path / f"a.tar{end}"
+    with tarfile.open(archive, f"w:{end[1:]}") as made:
+        for name in "abc":
+            member = tarfile.TarInfo(name)
+            member.size = 100_000
+            made.addfile(member, io.BytesIO(os.urandom(member.size)))
+    with open_source(archive) as items:
+        assert [len(item.read()) for item in items] == [100_000] * 3
+    whole = archive.read_bytes()
+    # Two are heads of members, where there is no compression.
+    for place in (100_864, 150_000, 201_728):
+        archive.write_bytes(whole[:place] + bytes(100) + whole[place + 100 :])
+        if end or place != 150_000:
+            with pytest.raises(CommandError, match=r"is damaged: |that can be read"), open_source(archive):
+                pass
+        archive.write_bytes(whole[:place])
+        with pytest.raises(CommandError, match=r"is damaged: |that can be read"), open_source(archive):
+            pass
+
+
+def test_the_database_of_pmxcfs_is_taken_over(told, files, tmp_path):
+    with sqlite3.connect(tmp_path / "config.db") as database:
+        database.execute("PRAGMA journal_mode = WAL")
+        database.execute(
+            "CREATE TABLE tree (inode INTEGER PRIMARY KEY, parent INTEGER, version INTEGER, writer INTEGER,"
+            " mtime INTEGER, type INTEGER, name TEXT, data BLOB)"
+        )
+        rows = [
+            (0, 0, 8, "__version__", None),
+            (2, 9, 8, "authkey.key", b"1"),
+            (3, 0, 4, "nodes", None),
+            (4, 3, 4, "hake", None),
+            (5, 4, 4, "priv", None),
+            (6, 5, 8, "ssl.key", b"2"),
+            (7, 4, 8, "config", b"3"),
+            (9, 0, 4, "priv", None),
+            (10, 9, 4, "lock", None),
+            (11, 10, 4, "file-x", None),
+            (12, 0, 8, "storage.cfg", None),
+        ]
+        for inode, parent, kind, name, data in rows:
+            database.execute("INSERT INTO tree VALUES (?, ?, 1, 1, 1000, ?, ?, ?)", (inode, parent, kind, name, data))
+    told("import", tmp_path / "config.db")
+    found = {entry.path: (entry.kind, entry.mode, entry.group, entry.data) for entry in files.copy()}
+    assert {path: (mode, data) for path, (kind, mode, _, data) in found.items() if kind == "file"} == {
+        "/nodes/hake/config": (0o640, b"3"),
+        "/storage.cfg": (0o640, b""),
+        "/private/authkey.key": (0o600, b"1"),
+        "/private/nodes/hake/ssl.key": (0o600, b"2"),
+    }
+    assert found["/storage.cfg"][2] == "www-data"
+    assert "/nodes/hake/priv" not in found
+
+
+def test_what_was_removed_comes_back(told, files, capsys):
+    fill(files)
+    files.make_directory("/web/sub", mode=0o700)
+    files.put("/web/sub/deep", b"old", mode=0o604)
+    files.put("/web/later", b"")
+    before = {entry for entry in everything(files) if entry[0] != "/web/later"}
+    files.remove("/web/later")
+    files.put("/web/later", b"after")
+    at = time.time_ns()
+    files.put("/web/sub/deep", b"new")
+    files.rename("/web/empty", "/elsewhere")
+    files.remove("/web", whole=True)
+
+    def restore(path):
+        """As the command does it, but to the nanosecond."""
+        return restoring.restore(Namespace(socket=None, json=False, path=path, at=at))
+
+    with pytest.raises(CommandError, match="/web is gone as well: restore that"):
+        restore("/web/sub")
+    assert restore("/web") == 0
+    assert {entry[:5] + entry[6:] for entry in everything(files) if entry[0] != "/elsewhere"} == {
+        *(entry[:5] + entry[6:] for entry in before),
+        ("/web/later", "file", 0o644, "root", "root", None, b"after"),
+    }
+    files.put("/web/sub/deep", b"newer")
+    assert restore("/web/sub/deep") == 0
+    assert files.get("/web/sub/deep").data == b"old"
+    assert "older versions" not in capsys.readouterr().err
+    # What lies in private/ is no other directory's, though others are told of it separately.
+    assert [one["path"] for one in told("old", "/web/sub/deep")["versions"]] == ["/web/sub/deep"] * 4
+    files.make_directory("/private/tls")
+    files.put("/private/tls/key", b"lost")
+    at = time.time_ns()
+    files.remove("/private/tls", whole=True)
+    assert restore("/private/tls") == 0
+    assert files.get("/private/tls/key").data == b"lost"
+
+
+def test_times_as_people_write_them():
+    now = time.time_ns()
+    assert abs(moment_from("2h") - (now - 7200 * 10**9)) < 60 * 10**9
+    written = moment(now - 86400 * 10**9)
+    assert moment(moment_from(written)) == written
+    assert moment_from(written.replace(" ", "T")) == moment_from(written)
+    assert moment(moment_from("00:00")) == f"{moment(now)[:10]} 00:00:00"
+
+
+def test_changes_are_followed(files, capsys):
+    since = files.put("/a", b"")
+    files.put("/b", b"")
+    files.rename("/b", "/c")
+    assert main(["files", "watch", "--since", str(since), "--count", "2"]) == 0
+    assert [line.split(maxsplit=1)[1] for line in capsys.readouterr().out.splitlines()] == [
+        "put       /b",
+        "renamed   /b -> /c",
+    ]
+
+
+def test_limits(told, files, capsys):
+    assert told("limits", "--total", "1K", "--entries", "3") == {"file_bytes": 2**20, "total_bytes": 1024, "entries": 3}
+    with pytest.raises(Refused, match="1024 bytes in all are allowed"):
+        files.put("/a", bytes(1025))
+    assert "from 1 to" in failed(capsys, "limits", "--file", "2M")[1]
+    files.put("/a", bytes(1000))
+    assert "there are 1000 bytes in 3 entries already" in failed(capsys, "limits", "--total", "999")[1]
+
+
+def test_a_backup_goes_through_a_pipe(files, tmp_path, monkeypatch):
+    files.put("/a", b"x")
+    with (tmp_path / "out").open("wb") as out:
+        monkeypatch.setattr("sys.stdout", io.TextIOWrapper(out))
+        assert main(["files", "backup", "-"]) == 0
+    with tarfile.open(tmp_path / "out") as found:
+        assert found.getnames() == [".", "private", "a"]
+
+
+def test_a_copy_that_is_damaged_is_mended(lonely, files, told, capsys):
+    fill(files)
+    assert told("verify")["equal"]
+    damage = "UPDATE contents SET data = 'z' WHERE data = CAST('y' AS BLOB)"
+    lonely.store.disk._database._connection.execute(damage)
+    lonely.store.state.tree.at("/web/empty").data = b"a bit"
+    assert [copy["mended"] for copy in told("verify")["copies"]] == [2]
+    assert files.get("/web/empty").data == b""
+    assert [copy["mended"] for copy in told("verify")["copies"]] == [0]
+    assert "1 in memory, 1 on disk" in files.log()[-1].text
+    # Where both are wrong nobody knows here what was right.
+    (wrong,) = (entry for entry in lonely.store.state.tree.entries() if entry.data == b"y")
+    lonely.store.disk._database._connection.execute(damage)
+    wrong.data = b"x"
+    assert main(["files", "verify"]) == 1
+    assert "nor is it on its disk" in (said := capsys.readouterr().out)
+    assert "move its database away" in said
+
+
+def test_the_log_needs_no_quorum(lonely, files, told, capsys):
+    lonely.set_quorate(False)
+    while files.status()["writable"]:
+        pass
+    assert main(["files", "log", "--severity", "warning", "a fan stands still"]) == 0
+    assert main(["files", "log"]) == 0
+    assert capsys.readouterr().out.endswith("n1 warning: a fan stands still\n")
+    files.set_value("load", b"3")
+    assert files.values() == {1: {"load": b"3"}}

@@ -1,0 +1,202 @@
+"""`restore --at` gives what was there at that time, or names what it cannot vouch for."""
+
+import time
+from argparse import Namespace
+from contextlib import closing, suppress
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from lonely_files import LonelyFiles
+from totemd.cli.command import CommandError
+from totemd.cli.files import restoring
+from totemd.client import open_files
+from totemd.client.errors import Refused
+from totemd.files.core.effects import Store
+from totemd.files.core.operations import Change
+from totemd.files.core.state import State
+from totemd.files.store import database, history_requests, interface
+from totemd.files.store.arguments import step_from
+from totemd.files.store.database import Database
+from totemd.files.store.unwritten import Unwritten
+from worlds.file_trees import is_in, restore_at, tree_of
+
+HOUR_NS = 3600 * 10**9
+
+paths = st.sampled_from(
+    ["/a", "/a/a", "/a/a/a", "/a/a/b", "/a/b", "/a/b/a", "/b", "/b/a", "/b/b", "/c.arriving-", "/c.arriving-/a"]
+)
+"""So few that most steps are possible."""
+
+
+def step(do, **fields):
+    return st.fixed_dictionaries({"do": st.just(do), "path": paths, **fields})
+
+
+steps = st.one_of(
+    step("put", data=st.sampled_from([b"", b"1", b"2", b"3" * 5000])),
+    step("directory"),
+    step("link", to=st.sampled_from(["a", "b/a"])),
+    step("remove", whole=st.just(True)),
+    step("rename", to=paths),
+    step("rights", mode=st.sampled_from([0o600, 0o777])),
+    step("rights", owner=st.sampled_from(["alice", "bob"]), group=st.just("web")),
+    step("rights", mtime_ns=st.sampled_from([0, 2**62])),
+)
+periods = st.lists(st.lists(steps, min_size=2, max_size=10), min_size=2, max_size=4)
+
+START = [
+    *({"do": "directory", "path": path} for path in ("/a", "/a/a", "/b")),
+    *({"do": "put", "path": path, "data": path.encode()} for path in ("/a/a/a", "/a/a/b", "/a/b", "/b/a")),
+]
+
+
+@pytest.fixture(scope="module")
+def running(tmp_path_factory):
+    with LonelyFiles(tmp_path_factory.mktemp("files")) as lonely:
+        yield lonely
+
+
+@pytest.fixture
+def lonely(tmp_path):
+    with LonelyFiles(tmp_path) as lonely:
+        yield lonely
+
+
+def apply(lonely, wanted):
+    """Make the steps that are possible; return the time after them and the tree."""
+    with open_files(lonely.socket) as files:
+        for one in wanted:
+            with suppress(Refused):
+                files.change([one])
+        return time.time_ns(), tree_of(files)
+
+
+def start(lonely):
+    return apply(
+        lonely, [*({"do": "remove", "path": f"/{x}", "whole": True} for x in ("a", "b", "c.arriving-")), *START]
+    )
+
+
+def while_away(lonely, *periods_):
+    """Stop the store, and give it the net effect of some steps. Returns the time and the tree after each period."""
+    lonely.stop()
+    moments = []
+    with closing(Database(lonely.directory / "state" / "files.sqlite")) as disk:
+        loaded, other = disk.load(bytes(16)), State()
+        other.load(loaded.state.version, loaded.state.items(), buckets_of(loaded.state))
+        for period in periods_:
+            for one in period:
+                other.apply(b"87654321", other.count + 1, time.time_ns(), Change((step_from(one, 1),)))
+            tree = {other.tree.path_of(one): facts_of(one) for one in other.tree.entries()}
+            moments.append((time.time_ns(), tree))
+        caught_up = Unwritten()
+        changes = loaded.state.load(other.version, other.items(), buckets_of(other))
+        caught_up.add(Store(changes), time.time_ns(), loaded.ctimes)
+        caught_up.digest = loaded.state.digest()
+        disk.write(caught_up, time.time_ns())
+    lonely.start()
+    return moments
+
+
+def buckets_of(state):
+    return {number: list(bucket.values()) for number, bucket in enumerate(state.tree.buckets)}
+
+
+def facts_of(entry):
+    return interface.KINDS[entry.kind], entry.mode, entry.owner, entry.group, entry.mtime_ns, entry.data
+
+
+def children(tree, directory):
+    return {path for path in tree if path != "/" and (path.rpartition("/")[0] or "/") == directory}
+
+
+def check_restore(lonely, path, time_ns, then):
+    """Restore, and compare with the model: `then` laid over the current tree. Returns the reasons by path."""
+    before = apply(lonely, [])[1]
+    above, refusal = path.rpartition("/")[0] or "/", ""
+    try:
+        status, named = restore_at(lonely.socket, path, time_ns)
+    except CommandError as error:
+        status, named, refusal = 0, {}, str(error)
+    after = apply(lonely, [])[1]
+    assert not refusal or after == before
+    if "is gone as well" in refusal:
+        assert above not in before or before[above].kind != "directory"
+        return named
+    assert not refusal or "nothing to bring back" in refusal
+    assert status == bool(named)
+    for one in before.keys() | then.keys() | after.keys():
+        if any(is_in(one, top) for top in named):
+            continue
+        is_restored = is_in(one, path) and one in then
+        wanted, found = then[one] if is_restored else before.get(one), after.get(one)
+        if found and found.kind == "directory" and not (is_restored and children(after, one) == children(then, one)):
+            # Its time is that of its last new entry.
+            wanted, found = wanted[:4], found[:4]
+        assert found == wanted, one
+    for one in (one for one, reason in named.items() if reason == "in_the_way"):
+        assert children(before, one)
+    return named
+
+
+@settings(max_examples=20)
+@given(periods, st.integers(0, 3), st.sampled_from(["/", "/", "/a", "/a/a", "/a/b"]), st.sampled_from([0, 1, -1]))
+def test_any_history_is_restored_exactly(running, periods_, when, path, hours_ahead):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(history_requests, "RECORDS_MAX", 5)
+        patch.setattr(history_requests, "PART_BYTES", 10)
+        # The clock of the node that writes.
+        patch.setattr(running.store.replica, "_wall_ns", lambda: time.time_ns() + hours_ahead * HOUR_NS)
+        moments = [start(running), *(apply(running, period) for period in periods_)]
+        named = check_restore(running, path, *moments[when % len(periods_)])
+    assert set(named.values()) <= {"in_the_way"}
+
+
+@settings(max_examples=5)
+@given(periods, st.lists(steps, max_size=5), st.integers(0, 4), st.sampled_from(["/", "/a", "/a/a"]))
+def test_a_node_that_was_away_is_exact_or_names_the_path(running, missed, later, when, path):
+    moments = [start(running), *while_away(running, *missed), apply(running, [])]
+    apply(running, later)
+    check_restore(running, path, *moments[when % len(moments)])
+
+
+def test_only_what_changed_during_an_absence_is_in_doubt(lonely, capsys):
+    earlier, first = start(lonely)
+    apply(lonely, [{"do": "put", "path": "/b/last", "data": b""}])
+    put = {"do": "put", "path": "/a/b"}
+    (during, _), _ = while_away(lonely, [{**put, "data": b"1"}], [{**put, "data": b"2"}])
+    later, last = apply(lonely, [])
+    apply(lonely, [{"do": "remove", "path": path, "whole": True} for path in ("/a", "/b")])
+    assert restore_at(lonely.socket, "/b", during) == (0, {})
+    assert restoring.restore(Namespace(socket=str(lonely.socket), json=False, path="/a", at=during)) == 1
+    assert capsys.readouterr().err.endswith("; try another node:\n  /a/b\n")
+    assert check_restore(lonely, "/", earlier, first) == {}
+    assert check_restore(lonely, "/", later, last) == {}
+
+
+def test_contents_that_were_pruned_are_named(lonely, monkeypatch):
+    monkeypatch.setattr(database, "OLD_BYTES_MAX", 200_000)
+    time_ns, then = start(lonely)
+    large = ({"do": "put", "path": "/large", "data": bytes([number]) * 100_000} for number in range(4))
+    apply(lonely, [{"do": "remove", "path": "/a/b"}, *large, {"do": "rights", "path": "/b/a", "mode": 0}])
+    assert check_restore(lonely, "/", time_ns, then) == {"/a/b": "pruned"}
+
+
+def test_history_that_was_pruned_is_named(lonely, monkeypatch):
+    monkeypatch.setattr(database, "OLD_BYTES_MAX", 10 * database.HISTORY_RECORD_BYTES)
+    time_ns, then = start(lonely)
+    later = apply(lonely, [{"do": "rights", "path": "/a/b", "mode": mode} for mode in range(20)])
+    apply(lonely, [{"do": "rights", "path": "/a/b", "mode": 0o777}])
+    assert check_restore(lonely, "/a", *later) == {}
+    assert check_restore(lonely, "/a", time_ns, then)["/a/b"] == "pruned"
+
+
+def test_a_store_that_still_runs_the_earlier_release(lonely, monkeypatch):
+    time_ns, then = start(lonely)
+    apply(lonely, [{"do": "remove", "path": "/a", "whole": True}])
+    monkeypatch.delitem(interface.REQUESTS, "files_history")
+    status, named = restore_at(lonely.socket, "/a", time_ns)
+    assert (status, named["/a"]) == (1, "unrecorded")
+    assert apply(lonely, [])[1].items() >= {path: one for path, one in then.items() if path != "/"}.items()

@@ -1,0 +1,66 @@
+"""What waits for a client's socket: in order, whatever the socket takes, and without a copy for each client."""
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from totemd.daemon.clients.output import WRITE_SIZE, Output
+from totemd.wire.groups import Buffer
+
+
+class Socket:
+    """Takes as many bytes as it has room for."""
+
+    def __init__(self) -> None:
+        self.room = 0
+        self.taken = b""
+        self.offered: list[Buffer] = []
+
+    def send(self, data: Buffer) -> int:
+        self.offered.append(data)
+        count = min(self.room, len(data))
+        if not count:
+            raise BlockingIOError
+        self.room -= count
+        self.taken += data[:count]
+        return count
+
+
+@given(st.lists(st.tuples(st.lists(st.binary(min_size=1, max_size=9), max_size=4), st.integers(0, 20))))
+def test_all_arrives_in_order(steps: list[tuple[list[bytes], int]]) -> None:
+    sock, output, put = Socket(), Output(), b""
+    for more, room in steps:
+        sock.room = room
+        put += b"".join(more)
+        before = len(sock.taken)
+        assert output.write(more, sock.send) == len(sock.taken) - before
+        assert put.startswith(sock.taken)
+        assert bool(output) == (len(sock.taken) < len(put))
+        # It stopped for want of room, and for nothing else.
+        assert not output or not sock.room
+    sock.room = len(put)
+    output.write([], sock.send)
+    assert sock.taken == put
+    assert not output
+
+
+def test_what_waits_is_no_copy() -> None:
+    sock, output = Socket(), Output()
+    chunks = [bytes([number]) * 5000 for number in range(100)]
+    for chunk in chunks:
+        output.write([chunk], sock.send)
+    assert [id(chunk) for chunk in output._chunks] == [id(chunk) for chunk in chunks]
+    # Nor is anything put together for a socket that may be full.
+    assert all(len(data) == 5000 for data in sock.offered)
+    sock.room, sock.offered = 10**6, []
+    while output:
+        output.write([], sock.send)
+    assert [len(data) for data in sock.offered] == [5000, 265_000, 230_000]
+    assert sock.taken == b"".join(chunks)
+
+
+def test_the_ring_has_its_turn_between_writes() -> None:
+    sock, output = Socket(), Output()
+    output.write([b"x" * 1000] * 1000, sock.send)
+    sock.room = 10**7
+    assert WRITE_SIZE <= output.write([], sock.send) <= 2 * WRITE_SIZE + 1000
+    assert output

@@ -1,0 +1,97 @@
+"""Changes of a managed cluster's networks while its ring is not quite what the configuration says."""
+
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from totemd.config.reload import compare
+from totemd.daemon.managed.cluster import ClusterFront
+from totemd.errors import OperatorError
+from totemd.managed.link_changes import plan_link, without_link
+from totemd.services.changes.api import Outcome
+from worlds.joining_world import cluster, loaded
+
+SECOND = (1, "198.51.100.1")
+
+
+def front(text, members, sealing):
+    """What answers the commands of a node, of which nothing else is there."""
+    made = ClusterFront.__new__(ClusterFront)
+    made._node = SimpleNamespace(
+        configuration=loaded(text),
+        nodeid=1,
+        quorum=SimpleNamespace(membership=SimpleNamespace(members=members)),
+        sealing=sealing,
+    )
+    made._random_bytes = bytes
+    return made
+
+
+def test_a_member_that_was_taken_out_and_is_still_there_is_in_no_trial():
+    tried = []
+
+    async def problems(trial, name_of):
+        tried.append(sorted(trial.addresses))
+        return []
+
+    text = cluster(nodes=2)
+    made = front(text, (1, 2, 3), SimpleNamespace(seal=SimpleNamespace(shown_by=lambda nodeid: None)))
+    made._trier = SimpleNamespace(problems=problems)
+    plan = plan_link(loaded(text), {"n1": "198.51.100.1", "n2": "198.51.100.2"})
+    assert trio.run(made._try, plan) == []
+    assert tried == [[1, 2]]
+
+
+def test_a_second_network_of_an_open_ring_can_go():
+    """It was never used, which a warning says."""
+    text = cluster(SECOND, nodes=2).replace("crypto_cipher: aes256", "crypto_cipher: none")
+    assert front(text, (1, 2), None)._not_reached_over({0}) == []
+    (warning,) = loaded(text).warnings
+    assert "uses its first network alone" in warning.text
+
+
+@pytest.mark.parametrize(
+    ("gone", "told"), [(2, "no other network reaches n2 now"), (1, "there is no link 1 any more"), (None, "")]
+)
+def test_two_who_remove_networks_at_once_leave_one_that_works(gone, told):
+    """Link 0 is out of order. When the other one's change was made first, ours is looked at anew."""
+    text = cluster(SECOND, (2, "203.0.113.1"), nodes=2)
+
+    def report(nodeid):
+        return [{"number": number, "up": number > 0 or nodeid == 1} for number in range(3)]
+
+    made = front(text, (1, 2), SimpleNamespace(networks=SimpleNamespace(report=report)))
+    made._answer = lambda work, done: done(work)
+
+    async def check_quorum():
+        pass
+
+    async def propose(kind, compose, *, who, what):
+        compose(SimpleNamespace(text=text))
+        changed = compose(SimpleNamespace(text=text if gone is None else without_link(text, gone)))
+        return Outcome(True, 7 if "ring2_addr" in changed else 0)
+
+    made._check_quorum = check_quorum
+    made._proposer = SimpleNamespace(propose=propose)
+    work = []
+    made.remove_link(1, False, "somebody", work.append)
+    if told:
+        with pytest.raises(OperatorError, match=told):
+            trio.run(work[0])
+    else:
+        assert trio.run(work[0]) == {"number": 1, "version": 7}
+
+
+def test_an_address_that_moves_is_refused_with_what_to_do():
+    before = cluster(SECOND, nodes=2)
+    after = before.replace("198.51.100.2", "198.51.100.77").replace("config_version: 1", "config_version: 2")
+    (error,) = compare(loaded(before), loaded(after)).errors
+    assert "totemctl cluster link remove 1, then totemctl cluster link add" in str(error)
+
+
+def test_a_port_that_leaves_none_for_a_new_network_is_refused():
+    before = cluster(nodes=2).replace("totem {", "totem {\n    interface {\n        mcastport: 65535\n    }", 1)
+    after = cluster(SECOND, nodes=2).replace("config_version: 1", "config_version: 2")
+    (error,) = compare(loaded(before), loaded(after)).errors
+    assert "65535 stays in force until a restart, and leaves no port for link 1" in str(error)

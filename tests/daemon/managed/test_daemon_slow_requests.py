@@ -1,0 +1,98 @@
+"""What takes time is answered whatever becomes of it."""
+
+from collections.abc import Callable
+from typing import Any, cast
+
+import pytest
+import trio
+
+from totemd.daemon.managed.proposals import Proposer
+from totemd.daemon.managed.slow_requests import answer
+from totemd.errors import Code, MachineError, OperatorError, ServiceError
+from totemd.ipc.native.cluster_requests import Answer
+from totemd.managed.change import Change
+from totemd.managed.removal import NodeRuns
+from totemd.services.changes.api import Outcome, OutcomeDone
+from totemd.services.changes.proposals import NOBODY_WAITS
+
+pytestmark = pytest.mark.trio
+
+
+class Node:
+    def set_time(self, now: float) -> None:
+        self.now = now
+
+
+@pytest.mark.parametrize(
+    ("error", "code"),
+    [
+        (ServiceError(Code.NO_RESOURCES, "no quorum"), Code.NO_RESOURCES),
+        (NodeRuns("it runs"), Code.EXIST),
+        (OperatorError("wrong"), Code.FAILED_OPERATION),
+        (MachineError("the disk is full"), Code.FAILED_OPERATION),
+    ],
+)
+async def test_a_failure_is_an_answer(error: Exception, code: Code) -> None:
+    answers: list[Any] = []
+
+    async def work() -> dict[str, object]:
+        raise error
+
+    await answer(cast("Any", Node()), lambda: answers.append("pumped"), work, answers.append)
+    assert answers[1:] == ["pumped"]
+    assert isinstance(answers[0], ServiceError)
+    assert (answers[0].code, str(answers[0])) == (code, str(error))
+
+
+async def test_success() -> None:
+    answers: list[Any] = []
+
+    async def work() -> dict[str, object]:
+        return {"version": 3}
+
+    await answer(cast("Any", Node()), lambda: None, work, answers.append)
+    assert answers == [{"version": 3}]
+
+
+async def test_a_change_that_waits_is_dropped_when_its_client_is_gone() -> None:
+    """And none is proposed after that: the work ends where it stands."""
+    answers: list[Any] = []
+    gone: list[Any] = []
+
+    class Changes:
+        proposed = 0
+
+        def current(self) -> Change:
+            return Change(bytes(16), "create", 1, 1, "text")
+
+        def propose(self, change: Change, done: OutcomeDone) -> None:
+            self.proposed += 1
+            self.done = done
+            trio.lowlevel.current_trio_token().run_sync_soon(lambda: gone[0]())
+
+        def drop(self, ident: bytes) -> None:
+            self.done(Outcome(False, why=NOBODY_WAITS))
+
+    class Waiting(Answer):
+        def __init__(self) -> None:
+            pass
+
+        def __call__(self, result: object) -> None:
+            answers.append(result)
+
+        def when_gone(self, end: Callable[[], None]) -> None:
+            gone.append(end)
+
+    changes = Changes()
+    node = cast("Any", Node())
+    node.nodeid = 1
+    proposer = Proposer(node, cast("Any", changes), lambda: None, None)
+
+    async def work() -> dict[str, object]:
+        outcomes = [await proposer.propose("leave", lambda base: base.text, who="me", what="leave") for _ in range(2)]
+        return {"why": [outcome.why for outcome in outcomes]}
+
+    with trio.fail_after(5):
+        await answer(node, lambda: None, work, Waiting())
+    assert answers == [{"why": [NOBODY_WAITS, NOBODY_WAITS]}]
+    assert changes.proposed == 1

@@ -1,0 +1,80 @@
+"""The key file as the shell reads it, and that open rings do without everything that seals."""
+
+import errno
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from totemd.daemon.net.encryption import read_keys
+from totemd.errors import ConfigError, MachineError
+from totemd.seal.keys import Key, KeyRing
+
+IMPORTS = """
+import sys
+import totemd.cli.daemon
+import totemd.daemon.main
+prefixes, suffixes = ("cryptography", "totemd.seal"), (".sealing", ".encryption")
+found = [name for name in sys.modules if name.startswith(prefixes) or name.endswith(suffixes)]
+print(" ".join(sorted(found)))
+"""
+
+
+def test_open_rings_load_nothing_that_seals() -> None:
+    done = subprocess.run([sys.executable, "-c", IMPORTS], capture_output=True, text=True, check=True)
+    assert done.stdout.split() == ["totemd.config.sealing"]
+
+
+def test_keys_are_read(tmp_path: Path) -> None:
+    path = tmp_path / "key"
+    secret = bytes(range(128))
+    path.write_bytes(secret)
+    path.chmod(0o600)
+    assert read_keys(path) == (KeyRing(Key.of(secret)), None)
+    # A key that is on its way out may be whatever it was.
+    ring = KeyRing(Key.of(secret[:32]), (Key.of(bytes(32)),), (Key.of(bytes(33)),))
+    path.write_bytes(ring.to_bytes())
+    path.chmod(0o640)
+    keys, warning = read_keys(path)
+    assert keys == ring
+    assert warning is not None
+    assert "mode 0640" in warning
+    assert f"chmod 600 {path}" in warning
+
+
+@pytest.mark.parametrize(
+    "data", [bytes(64), b"# Here comes the cluster's key.\n", KeyRing(Key.of(bytes(32))).to_bytes()]
+)
+def test_what_anybody_can_guess_is_no_key(tmp_path: Path, data: bytes) -> None:
+    path = tmp_path / "key"
+    path.write_bytes(data)
+    with pytest.raises(
+        ConfigError, match=rf"^{path}: this is no key, for it .*'totemctl cluster keygen FILE' makes one"
+    ):
+        read_keys(path)
+
+
+@pytest.mark.parametrize("size", [0, 31, 4097, 100_000])
+def test_no_key_has_that_size(tmp_path: Path, size: int) -> None:
+    path = tmp_path / "key"
+    path.write_bytes(b"x" * size)
+    with pytest.raises(ConfigError, match=rf"^{path}: a key has 32 to 4096 bytes"):
+        read_keys(path)
+
+
+def test_no_file_and_no_file_to_read(tmp_path: Path) -> None:
+    with pytest.raises(MachineError, match=rf"there is no key file {tmp_path}/key; 'totemctl cluster keygen FILE'"):
+        read_keys(tmp_path / "key")
+    with pytest.raises(MachineError, match=rf"cannot read the key file {tmp_path}: Is a directory"):
+        read_keys(tmp_path)
+
+
+def test_who_may_not_read_the_key_is_not_told_to_make_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object) -> None:
+        raise PermissionError(errno.EACCES, "Permission denied")
+
+    monkeypatch.setattr(Path, "open", refuse)
+    with pytest.raises(MachineError, match=r"Permission denied; .* try again as one of them") as caught:
+        read_keys(tmp_path / "key")
+    assert "keygen" not in str(caught.value)

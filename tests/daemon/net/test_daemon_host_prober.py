@@ -1,0 +1,102 @@
+"""Other machines are asked whether they are there, on all links."""
+
+from __future__ import annotations
+
+import select
+import socket
+from contextlib import closing
+from dataclasses import replace
+
+import pytest
+import trio
+
+from totemd.config import load
+from totemd.config.model import TransportSettings
+from totemd.daemon.net.host_prober import NOBODYS_PORT, Machines, places_of
+
+FILE = """
+totem {
+  version: 2
+  cluster_name: c
+  transport: knet
+  interface {
+    linknumber: 1
+    mcastport: 6000
+  }
+}
+nodelist {
+  node {
+    name: a
+    nodeid: 1
+    ring0_addr: 127.0.0.1
+    ring1_addr: 127.0.1.1
+  }
+  node {
+    name: b
+    nodeid: 2
+    ring0_addr: 127.0.0.2
+    ring1_addr: 127.0.1.2
+  }
+}
+"""
+CONFIGURATION = load(FILE, file="f", resolve=lambda name, version: [name], local_addresses=[], local_override="a")
+
+
+def test_a_node_has_a_place_on_each_link_of_knet() -> None:
+    transport, other = CONFIGURATION.transport, CONFIGURATION.nodes[1]
+    assert places_of(other, transport) == [("127.0.0.2", 5405), ("127.0.1.2", 6000)]
+    assert places_of(replace(other, links=()), transport) == [("127.0.0.2", 5405)]
+    assert places_of(other, replace(transport, knet=None)) == [("127.0.0.2", 5405)]
+
+
+@pytest.fixture
+def transport() -> TransportSettings:
+    """With a port such that nobody has the one that is asked at, either."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as free:
+        free.bind(("127.0.0.2", 0))
+        return replace(CONFIGURATION.transport, port=free.getsockname()[1] - NOBODYS_PORT)
+
+
+def test_an_answer_on_the_second_link_is_enough(transport: TransportSettings) -> None:
+    """On the first one somebody takes the questions and says nothing."""
+    answers: list[tuple[int, bool]] = []
+
+    async def ask(machines: Machines) -> None:
+        with trio.fail_after(5):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(machines.watch)
+                machines.ask({2: [("127.0.0.2", transport.port), ("127.0.1.2", transport.port)]}, {})
+                while not answers:
+                    await trio.sleep(0.01)
+                nursery.cancel_scope.cancel()
+
+    machines = Machines(transport, lambda nodeid, has_daemon: answers.append((nodeid, has_daemon)))
+    with closing(machines), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as silent:
+        silent.bind(("127.0.0.2", transport.port + NOBODYS_PORT))
+        trio.run(ask, machines)
+    assert answers == [(2, True)]
+
+
+def test_what_others_send_to_who_asks_is_thrown_away(transport: TransportSettings) -> None:
+    """Else the socket would be readable for ever, and the daemon busy with it."""
+
+    async def hear(machines: Machines) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(machines.watch)
+            machines.ask({2: [("127.0.0.2", transport.port)]}, {})
+            with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger:
+                for _ in range(3):
+                    stranger.sendto(b"stray", machines._socket.getsockname())
+            with trio.fail_after(5):
+                while select.select([machines._socket], [], [], 0)[0]:
+                    await trio.sleep(0.01)
+            nursery.cancel_scope.cancel()
+
+    with closing(Machines(transport, lambda nodeid, has_daemon: None)) as machines:
+        trio.run(hear, machines)
+
+
+def test_the_highest_port_leaves_one_to_ask_at() -> None:
+    with closing(Machines(replace(CONFIGURATION.transport, port=65535), lambda *_: None)) as machines:
+        machines.ask({2: [("127.0.0.2", 65535)]}, {})
+        assert select.select([machines._socket], [], [], 5)[0], "the kernel's refusal"

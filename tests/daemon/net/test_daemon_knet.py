@@ -1,0 +1,52 @@
+"""What a ring on knet needs of the machine: who lacks it is told before the ring begins, and at a reload."""
+
+import re
+import sys
+from pathlib import Path
+
+import pytest
+
+from totemd.daemon.net.knet import RandomBytes, with_key
+from totemd.errors import ConfigError, MachineError
+from totemd.knet.compression import PACKAGES
+from worlds.small_configuration import small_configuration
+
+MODULES = {"lz4": "lz4.block", "python-lzo": "lzo", "zstandard": "zstandard"}
+
+
+@pytest.mark.parametrize(("model", "package"), PACKAGES.items())
+def test_a_compression_without_its_package_is_refused_with_what_to_install(
+    model: str, package: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(sys.modules, MODULES[package], None)
+    configuration = small_configuration("127.0.0.1", transport="knet", totem=f"knet_compression_model: {model}")
+    where = re.escape(f'corosync.conf:5: totem.knet_compression_model: found "{model}"')
+    with pytest.raises(ConfigError, match=rf"^{where}, .*pip install .* {package}\)"):
+        with_key(configuration)
+
+
+@pytest.mark.parametrize("model", ["none", "zlib", "lzma", "bzip2"])
+def test_what_python_has_needs_no_package(model: str) -> None:
+    configuration = small_configuration("127.0.0.1", transport="knet", totem=f"knet_compression_model: {model}")
+    assert with_key(configuration) == configuration
+
+
+def test_the_key_is_read_and_its_size_checked(tmp_path: Path) -> None:
+    path = tmp_path / "authkey"
+    configuration = small_configuration("127.0.0.1", transport="knet", totem=f"secauth: on\nkeyfile: {path}")
+    with pytest.raises(MachineError, match=f"no key file {path}; copy it from another node"):
+        with_key(configuration)
+    path.write_bytes(bytes(127))
+    with pytest.raises(ConfigError, match="127 bytes; 128 to 4096 are allowed"):
+        with_key(configuration)
+    path.write_bytes(bytes(128))
+    knet = with_key(configuration).transport.knet
+    assert knet is not None
+    assert knet.key == bytes(128)
+
+
+def test_random_bytes_are_given_out_once():
+    random_bytes = RandomBytes()
+    drawn = [random_bytes(size) for size in (16, 4080, 16, 5000, 4000, 100, *[16] * 1000)]
+    assert [len(some) for some in drawn[:6]] == [16, 4080, 16, 5000, 4000, 100]
+    assert len(set(drawn)) == len(drawn)

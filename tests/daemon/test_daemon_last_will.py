@@ -1,0 +1,191 @@
+"""The process that keeps the last will: when it speaks, from where, and when it does not."""
+
+import os
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from totemd.daemon.crash_notifier import PORT_S, REPEATED_S
+from totemd.daemon.last_will import PROGRAM, Keeper, Words
+
+ADDRESS = f"127.{1 + os.getpid() % 200}.9.1"
+SOON_S = 5.0
+IP_FREEBIND = 15
+
+
+def bound() -> socket.socket:
+    found = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    found.bind((ADDRESS, 0))
+    found.settimeout(SOON_S)
+    return found
+
+
+@pytest.fixture
+def ring() -> Iterator[tuple[socket.socket, socket.socket]]:
+    """What the daemon sends from, and where another node listens."""
+    with bound() as own, bound() as other:
+        yield own, other
+
+
+def wait_end(keeper: Keeper) -> int:
+    """The exit status of the process."""
+    until = time.monotonic() + SOON_S
+    while not (found := os.waitpid(keeper._pid, os.WNOHANG))[0]:
+        assert time.monotonic() < until
+        time.sleep(0.005)
+    return os.waitstatus_to_exitcode(found[1])
+
+
+@pytest.mark.parametrize("repeat", [True, False])
+def test_it_speaks_from_the_daemons_port_once_that_has_ended(
+    ring: tuple[socket.socket, socket.socket], repeat: bool, capfd: pytest.CaptureFixture[str]
+) -> None:
+    own, other = ring
+    source = own.getsockname()
+    keeper = Keeper()
+    keeper.hand_over([Words(own, [other.getsockname()], [b"former"])], repeat=True)
+    keeper.hand_over([Words(own, [other.getsockname()], [b"will"])], repeat=repeat)
+    other.settimeout(0.05)
+    with pytest.raises(TimeoutError):
+        other.recv(100)
+    other.settimeout(SOON_S)
+    own.close()
+    keeper.channel.close()
+    assert [other.recvfrom(100) for _ in REPEATED_S if repeat] == [(b"will", source)] * 3 * repeat
+    assert repeat or other.recvfrom(100) == (b"will", source)
+    assert wait_end(keeper) == 0
+    other.setblocking(False)
+    with pytest.raises(BlockingIOError):
+        other.recv(100)
+    assert capfd.readouterr().err == "totemd: the daemon ended without leaving its ring; the other nodes were told\n"
+
+
+def test_a_link_whose_address_is_away_does_not_keep_it_from_speaking_on_others(
+    ring: tuple[socket.socket, socket.socket],
+) -> None:
+    own, other = ring
+    keeper = Keeper()
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as away:
+        away.setsockopt(socket.IPPROTO_IP, IP_FREEBIND, 1)
+        away.bind(("192.0.2.1", 5405))
+        words = [Words(each, [other.getsockname()], [b"will"]) for each in (away, own)]
+        keeper.hand_over(words, repeat=False)
+    own.close()
+    keeper.channel.close()
+    assert other.recv(100) == b"will"
+    assert wait_end(keeper) == 0
+
+
+def test_it_says_nothing_when_the_will_was_taken_back(ring: tuple[socket.socket, socket.socket]) -> None:
+    own, other = ring
+    keeper = Keeper()
+    keeper.hand_over([Words(own, [other.getsockname()], [b"will"])], repeat=True)
+    keeper.hand_over([], repeat=True)
+    own.close()
+    keeper.channel.close()
+    assert wait_end(keeper) == 0
+    other.setblocking(False)
+    with pytest.raises(BlockingIOError):
+        other.recv(100)
+
+
+def test_it_says_nothing_where_another_daemon_has_the_port(ring: tuple[socket.socket, socket.socket]) -> None:
+    own, other = ring
+    keeper = Keeper()
+    keeper.hand_over([Words(own, [other.getsockname()], [b"will"])], repeat=True)
+    began = time.monotonic()
+    keeper.channel.close()
+    assert wait_end(keeper) == 0
+    assert time.monotonic() - began >= PORT_S
+    other.setblocking(False)
+    with pytest.raises(BlockingIOError):
+        other.recv(100)
+
+
+def test_signals_do_not_end_it(ring: tuple[socket.socket, socket.socket]) -> None:
+    """Neither a terminal's, nor those that a service manager sends to all processes of a unit."""
+    own, other = ring
+    keeper = Keeper()
+    assert os.getpgid(keeper._pid) == keeper._pid
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGABRT, signal.SIGQUIT, signal.SIGTSTP):
+        os.kill(keeper._pid, number)
+    keeper.hand_over([Words(own, [other.getsockname()], [b"will"])], repeat=False)
+    own.close()
+    keeper.channel.close()
+    assert other.recv(100) == b"will"
+    assert wait_end(keeper) == 0
+
+
+def test_there_is_another_one_when_it_was_killed(ring: tuple[socket.socket, socket.socket]) -> None:
+    own, other = ring
+    keeper = Keeper()
+    os.kill(keeper._pid, signal.SIGKILL)
+    keeper.channel.setblocking(True)
+    assert keeper.channel.recv(1) == b""
+    keeper.hand_over([Words(own, [other.getsockname()], [b"lost"])], repeat=False)
+    keeper.begin_anew()
+    keeper.hand_over([Words(own, [other.getsockname()], [b"will"])], repeat=False)
+    own.close()
+    keeper.channel.close()
+    assert other.recv(100) == b"will"
+    assert wait_end(keeper) == 0
+
+
+def test_a_machine_that_allows_no_process_is_told_of(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "executable", "/nowhere/python")
+    keeper = Keeper()
+    assert keeper.hindrance is not None
+    assert "No such file" in keeper.hindrance
+    keeper.channel.close()
+
+
+DAEMON = """
+import os, signal, sys, time
+from totemd.daemon.last_will import Keeper
+assert os.getpid() == 1
+keeper = Keeper()
+assert os.getpid() != 1
+if not os.fork():
+    # An orphan, soon.
+    os.fork()
+    os._exit(0)
+def stop(number, frame):
+    print("told", number, flush=True)
+    sys.exit(7)
+signal.signal(signal.SIGTERM, stop)
+print("ready", flush=True)
+time.sleep(10)
+"""
+
+
+def children(process: Path) -> list[str]:
+    return (process / "task" / process.name / "children").read_text().split()
+
+
+@pytest.mark.root
+@pytest.mark.parametrize(("number", "said", "status"), [(signal.SIGTERM, ["told 15"], 7), (signal.SIGKILL, [], 137)])
+def test_as_process_1_it_hands_on_signals_and_the_exit_status(
+    tmp_path: Path, number: signal.Signals, said: list[str], status: int
+) -> None:
+    """Of a container, say. What is killed there is the daemon."""
+    command = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child", sys.executable, "-c", DAEMON]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as outer:
+        assert outer.stdout is not None
+        assert outer.stdout.readline() == "ready\n"
+        (first,) = children(Path(f"/proc/{outer.pid}"))
+        process = Path(f"/proc/{first}")
+        until = time.monotonic() + SOON_S
+        # Orphans are taken leave of.
+        while PROGRAM.encode() not in (process / "cmdline").read_bytes() or len(children(process)) != 1:
+            assert time.monotonic() < until
+            time.sleep(0.01)
+        (daemon,) = children(process)
+        os.kill(int(first if number == signal.SIGTERM else daemon), number)
+        assert outer.stdout.read().splitlines() == said
+        assert outer.wait(SOON_S) == status

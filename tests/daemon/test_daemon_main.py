@@ -1,0 +1,544 @@
+"""The loop itself, in this process: disks that fail or hang, reloads, signals, the service manager."""
+
+import errno
+import gc
+import os
+import select
+import signal
+import socket
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+import pytest
+import trio
+
+from totemd.config import Configuration
+from totemd.config.model import LoggingSettings
+from totemd.daemon import main as daemon_module
+from totemd.daemon.last_will import Keeper
+from totemd.daemon.main import Daemon
+from totemd.errors import ConfigError, MachineError
+from totemd.host.logs import Logger
+from totemd.host.state import StateDirectory
+from totemd.node import Node, held_effects
+from totemd.node.effects import ConfigureLogs, PersistFile
+from totemd_lab.ring import free_udp_port
+from worlds.small_configuration import small_configuration
+
+WAIT_S = 10.0
+ADDRESS = f"127.{1 + os.getpid() % 200}.8.1"
+QUICK = "token: 200\nconsensus: 240\njoin: 30"
+
+
+class World:
+    """A daemon that the test can start, and its environment."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        interface = f"mcastport: {free_udp_port()}"
+        self.configuration = small_configuration(
+            ADDRESS, totem=QUICK, interface=interface, quorum="expected_votes_tracking: 1"
+        )
+        self.read: Callable[[], Configuration] = lambda: self.configuration
+        self._log = path / "log"
+        self._logger = Logger(
+            LoggingSettings(to_stderr=False, to_syslog=False, to_logfile=True, logfile=str(self._log))
+        )
+        self.configuration = replace(self.configuration, logging=self._logger._settings)
+
+    def make(self, keeper: Keeper | None = None) -> Daemon:
+        return Daemon(
+            self.configuration,
+            state_dir=self.path / "state",
+            run_dir=self.path / "run",
+            logger=self._logger,
+            read_configuration=lambda: self.read(),
+            keeper=keeper,
+        )
+
+    def log(self) -> str:
+        """All that was logged; nothing can be logged after."""
+        self._logger.close()
+        return self._log.read_text()
+
+
+@pytest.fixture
+def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
+    monkeypatch.setattr(gc, "freeze", lambda: None)
+    monkeypatch.delenv("NOTIFY_SOCKET", raising=False)
+    made = World(tmp_path)
+    yield made
+    made._logger.close()
+
+
+def open_sockets() -> int:
+    """Sockets and epolls of this process, without what earlier tests have dropped."""
+    gc.collect()
+    names = [os.readlink(entry.path) for entry in os.scandir("/proc/self/fd") if os.path.lexists(entry.path)]
+    return sum(name.startswith(("socket:", "anon_inode:")) for name in names)
+
+
+async def operational(daemon: Daemon) -> None:
+    with trio.fail_after(WAIT_S):
+        while not hasattr(daemon, "_node") or daemon._node.synchronizing:
+            await trio.sleep(0.01)
+
+
+class Running:
+    """A daemon that runs beside the test; `status` is its exit status once it has ended."""
+
+    def __init__(self, daemon: Daemon) -> None:
+        self.daemon = daemon
+        self.status: int | None = None
+        self._ended = trio.Event()
+
+    async def run(self) -> None:
+        self.status = await self.daemon.run()
+        self._ended.set()
+
+    async def wait(self) -> int:
+        with trio.fail_after(WAIT_S):
+            await self._ended.wait()
+        assert self.status is not None
+        return self.status
+
+
+async def start(world: World, nursery: trio.Nursery, keeper: Keeper | None = None) -> Running:
+    running = Running(world.make(keeper))
+    nursery.start_soon(running.run)
+    await operational(running.daemon)
+    return running
+
+
+async def told_once(world: World, running: Running, text: str, enough: Callable[[], bool]) -> None:
+    """Once it was tried often `enough`, the daemon ends in order, and its log has the line once."""
+    with trio.fail_after(WAIT_S):
+        while not enough():
+            await trio.sleep(0.01)
+    signal.raise_signal(signal.SIGTERM)
+    assert await running.wait() == 0
+    assert world.log().count(text) == 1
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+async def test_signal_ends_it_and_nothing_is_left(world: World, nursery: trio.Nursery, number: signal.Signals) -> None:
+    before = open_sockets()
+    running = await start(world, nursery)
+    signal.raise_signal(number)
+    assert await running.wait() == 0
+    assert open_sockets() == before
+    assert os.listdir(world.path / "run") == []
+    assert f"stopping: received {number.name}" in world.log()
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("token_first", [True, False])
+async def test_a_token_is_read_whatever_else_is_ready(world: World, nursery: trio.Nursery, token_first: bool) -> None:
+    interface = f"mcastaddr: 239.255.8.1\nmcastport: {world.configuration.transport.port}"
+    multicast = small_configuration(ADDRESS, totem=QUICK, interface=interface, transport="udp")
+    world.configuration = replace(multicast, logging=world.configuration.logging)
+    running = await start(world, nursery)
+    daemon = running.daemon
+    transport, dropped = daemon._transport, daemon._node.gate.dropped
+    settings = world.configuration.transport
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger:
+        assert settings.mcast_address
+        stranger.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(ADDRESS))
+        stranger.sendto(b"no packet", (settings.mcast_address, settings.port))
+        stranger.sendto(b"no packet", (ADDRESS, settings.port))
+    waiting = [(transport.token_descriptor, select.EPOLLIN), (transport.data_descriptor, select.EPOLLIN)]
+    before = dropped.total()
+    assert not daemon._driver._handle(waiting if token_first else waiting[::-1], None, trio.current_time())
+    assert dropped.total() == before + 2
+    signal.raise_signal(signal.SIGTERM)
+    assert await running.wait() == 0
+
+
+@pytest.mark.trio
+async def test_ring_number_that_cannot_be_stored_ends_it(
+    world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    running = Running(world.make())
+    monkeypatch.setattr(StateDirectory, "store_ring_seq", fail)
+    nursery.start_soon(running.run)
+    assert await running.wait() == 1
+    assert "stopping: the ring number cannot be stored: disk full" in world.log()
+
+
+def fail(state: StateDirectory, seq: int) -> None:
+    raise MachineError("disk full")
+
+
+@pytest.mark.trio
+async def test_disk_fails_after_a_stop_was_asked_for(
+    world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The node has said its last word by then; it stands in the queue behind the disk."""
+    answer = threading.Event()
+    asked = trio.Event()
+    token = trio.lowlevel.current_trio_token()
+
+    def fail_late(state: StateDirectory, seq: int) -> None:
+        token.run_sync_soon(asked.set)
+        answer.wait(WAIT_S)
+        raise MachineError("disk full")
+
+    running = Running(world.make())
+    monkeypatch.setattr(StateDirectory, "store_ring_seq", fail_late)
+    nursery.start_soon(running.run)
+    with trio.fail_after(WAIT_S):
+        await asked.wait()
+    running.daemon._node.leave(trio.current_time(), "asked while the disk is slow")
+    answer.set()
+    assert await running.wait() == 0
+    assert "asked while the disk is slow" in world.log()
+
+
+@pytest.mark.trio
+async def test_no_ring_waits_for_a_disk(world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> None:
+    running = Running(world.make())
+    answer = threading.Event()
+    monkeypatch.setattr(StateDirectory, "store_ring_seq", lambda state, seq: answer.wait(WAIT_S))
+    nursery.start_soon(running.run)
+    await operational(running.daemon)
+    assert running.daemon._held.writing
+    answer.set()
+    signal.raise_signal(signal.SIGTERM)
+    assert await running.wait() == 0
+
+
+@pytest.fixture
+def nothing_ahead(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Every ring has to wait for the disk, as one that exceeds the margin does."""
+    monkeypatch.setattr(daemon_module, "Node", partial(Node, ring_seq_margin=0))
+
+
+@pytest.mark.trio
+@pytest.mark.usefixtures("nothing_ahead")
+async def test_disk_that_hangs_cannot_keep_it_from_ending(
+    world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    answer = threading.Event()
+    monkeypatch.setattr(daemon_module, "STOP_MAX_S", 0.1)
+    running = Running(world.make())
+    monkeypatch.setattr(StateDirectory, "store_ring_seq", lambda state, seq: answer.wait(WAIT_S))
+    nursery.start_soon(running.run)
+    with trio.fail_after(WAIT_S):
+        while not running.daemon._held.holding:
+            await trio.sleep(0.01)
+    signal.raise_signal(signal.SIGTERM)
+    assert await running.wait() == 1
+    answer.set()
+    assert "stopping: the disk does not answer" in world.log()
+
+
+@pytest.mark.trio
+@pytest.mark.usefixtures("nothing_ahead")
+async def test_effects_behind_a_dead_disk_are_bounded(
+    world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    answer = threading.Event()
+    monkeypatch.setattr(held_effects, "HELD_EFFECTS_MAX", 10)
+    running = Running(world.make())
+    monkeypatch.setattr(StateDirectory, "store_ring_seq", lambda state, seq: answer.wait(WAIT_S))
+    nursery.start_soon(running.run)
+    assert await running.wait() == 1
+    answer.set()
+    assert "stopping: the disk does not answer" in world.log()
+
+
+@pytest.mark.trio
+async def test_newest_content_of_a_file_wins(world: World, nursery: trio.Nursery) -> None:
+    running = await start(world, nursery)
+    for number in range(50):
+        running.daemon._emitter.emit(PersistFile("ev_tracking", number.to_bytes(4, "little")))
+        if number % 7 == 0:
+            await trio.sleep(0.001)
+    signal.raise_signal(signal.SIGTERM)
+    assert await running.wait() == 0
+    assert (world.path / "state" / "ev_tracking").read_bytes() == (49).to_bytes(4, "little")
+    assert sorted(os.listdir(world.path / "state")) == ["ev_tracking", "history_1", "lease_bound", "ringid_1"]
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize(
+    "error",
+    [ConfigError("nonsense", file="f", line=3), MachineError("cannot read the configuration"), OSError(5, "I/O error")],
+)
+async def test_file_that_cannot_be_read_again_changes_nothing(
+    world: World, nursery: trio.Nursery, error: Exception
+) -> None:
+    def broken() -> Configuration:
+        raise error
+
+    running = await start(world, nursery)
+    world.read = broken
+    answers: list[str | None] = []
+    for _ in range(2):
+        running.daemon._node.request_reload(answers.append)
+        with trio.fail_after(WAIT_S):
+            while not answers:
+                await trio.sleep(0.01)
+        assert answers.pop() == str(error)
+    world.read = lambda: world.configuration
+    running.daemon._node.request_reload(answers.append)
+    with trio.fail_after(WAIT_S):
+        while not answers:
+            await trio.sleep(0.01)
+    assert answers == [None]
+    signal.raise_signal(signal.SIGTERM)
+    assert await running.wait() == 0
+    assert f"the configuration was not reloaded: {error}" in world.log()
+
+
+@pytest.mark.trio
+async def test_second_daemon_is_refused_before_it_touches_anything(world: World, nursery: trio.Nursery) -> None:
+    running = await start(world, nursery)
+    with trio.fail_after(WAIT_S):
+        while running.daemon._held.writing:
+            await trio.sleep(0.01)
+    before = (world.path / "state" / "ringid_1").stat().st_mtime_ns, open_sockets()
+    with pytest.raises(MachineError, match="another totemd serves"):
+        world.make()
+    with pytest.raises(MachineError, match="already in use"):
+        Daemon(
+            world.configuration,
+            state_dir=world.path / "state",
+            run_dir=world.path / "other",
+            logger=world._logger,
+            read_configuration=world.read,
+        )
+    assert os.listdir(world.path / "other") == []
+    assert ((world.path / "state" / "ringid_1").stat().st_mtime_ns, open_sockets()) == before
+    signal.raise_signal(signal.SIGTERM)
+    assert await running.wait() == 0
+
+
+@pytest.fixture(params=["file", "abstract"])
+def service_manager(
+    request: pytest.FixtureRequest, world: World, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[socket.socket]:
+    abstract = request.param == "abstract"
+    name = f"totemd-test-{os.getpid()}" if abstract else str(world.path / "notify")
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind("\0" + name if abstract else name)
+        manager.setblocking(False)
+        monkeypatch.setenv("NOTIFY_SOCKET", "@" + name if abstract else name)
+        yield manager
+
+
+@pytest.mark.trio
+async def test_service_manager_is_told(
+    world: World, nursery: trio.Nursery, service_manager: socket.socket, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("WATCHDOG_USEC", "60000")
+    running = Running(world.make())
+    nursery.start_soon(running.run)
+    await trio.lowlevel.wait_readable(service_manager)
+    assert service_manager.recv(1000) == b"READY=1"
+    # corosync-notifyd, which is started next, fails if it is told to try again.
+    assert running.daemon._node.served
+    await told(service_manager, "STATUS=quorate: 1 of 1 nodes in ring 1.")
+    await told(service_manager, "WATCHDOG=1")
+    await told(service_manager, "WATCHDOG=1")
+    signal.raise_signal(signal.SIGHUP)
+    await told(service_manager, "RELOADING=1")
+    await told(service_manager, "READY=1")
+    signal.raise_signal(signal.SIGTERM)
+    assert await running.wait() == 0
+    await told(service_manager, "STOPPING=1")
+
+
+class Changes:
+    """In the place of the kernel's word that addresses have changed."""
+
+    def __init__(self) -> None:
+        self._heard, self.tell = socket.socketpair()
+
+    def fileno(self) -> int:
+        return self._heard.fileno()
+
+    def forget(self) -> None:
+        self._heard.recv(100)
+
+    def close(self) -> None:
+        self._heard.close()
+        self.tell.close()
+
+
+@pytest.mark.trio
+async def test_the_first_network_is_opened_again_however_often_that_fails(
+    world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Also while another network works, and nothing else happens to the machine's addresses."""
+    changes, is_up, tried = Changes(), True, 0
+    monkeypatch.setattr(daemon_module, "AddressMonitor", lambda: changes)
+    monkeypatch.setattr(daemon_module, "address_is_up", lambda settings: is_up)
+    monkeypatch.setattr(Daemon, "_is_up", lambda self, link: True)
+    world.configuration = replace(
+        world.configuration, totem=replace(world.configuration.totem, downcheck_timeout_s=0.05)
+    )
+    running = await start(world, nursery)
+    reopen = running.daemon._transport.reopen
+
+    def reopen_in_the_end() -> None:
+        nonlocal tried
+        tried += 1
+        if tried < 5:
+            raise MachineError("no buffer space")
+        reopen()
+
+    monkeypatch.setattr(running.daemon._transport, "reopen", reopen_in_the_end)
+    for _ in range(2):
+        is_up = not is_up
+        changes.tell.send(b"x")
+        await trio.sleep(0.2)
+    await told_once(world, running, "no buffer space", lambda: tried >= 5)
+
+
+@pytest.mark.trio
+async def test_a_machine_that_makes_no_more_processes_is_told_of_once(
+    world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Though another keeper of the last will is tried for again and again."""
+    tried = 0
+
+    def refuse(*_: object, **__: object) -> int:
+        nonlocal tried
+        tried += 1
+        raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN))
+
+    monkeypatch.setattr(os, "posix_spawn", refuse)
+    monkeypatch.setattr(daemon_module, "KEEPER_AGAIN_S", 0.01)
+    running = await start(world, nursery, keeper=Keeper())
+    await told_once(world, running, "no process can keep this daemon's last will", lambda: tried >= 5)
+
+
+@pytest.mark.trio
+async def test_a_way_that_is_closed_for_long_does_not_fill_the_log(
+    world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A firewall may refuse what goes to another node, and that is tried for ever."""
+    running = await start(world, nursery)
+    for again in range(2):
+        for address in ("192.0.2.1", "192.0.2.2"):
+            for _ in range(5):
+                running.daemon._cannot_send(address, "Operation not permitted")
+        if not again:
+            monkeypatch.setattr(running.daemon, "_told_until", 0.0)
+    signal.raise_signal(signal.SIGTERM)
+    await running.wait()
+    log = world.log()
+    assert [log.count(f"cannot send to 192.0.2.{node}: Operation not permitted") for node in (1, 2)] == [2, 2]
+
+
+@pytest.mark.trio
+async def test_a_pause_has_the_time_of_day_also_after_the_clock_was_set(
+    world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As it is after each pause of a virtual machine that was saved."""
+    running = await start(world, nursery)
+    node, day_s, clock = running.daemon._node, 86400.0, time.time
+    monkeypatch.setattr(time, "time", lambda: clock() + day_s)
+    node.next_deadline()
+    node.receive_datagrams([], trio.current_time() + 60)
+    found = node.cmap.statistics.get("stats.schedmiss.0.timestamp")
+    assert int(found.value) / 1000 == pytest.approx(clock() + day_s + 60, abs=WAIT_S)
+    signal.raise_signal(signal.SIGTERM)
+    await running.wait()
+
+
+@pytest.mark.trio
+async def test_a_link_whose_port_is_taken_is_opened_when_that_is_free(
+    world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Though nothing happens to the machine's addresses."""
+    monkeypatch.setattr(daemon_module, "LOOK_AGAIN_S", 0.05)
+    port = world.configuration.transport.port
+    more = f"{ADDRESS}\nring1_addr: {ADDRESS}"
+    one, two = (
+        small_configuration(
+            nodes,
+            local=ADDRESS,
+            totem=f"{QUICK}\ndowncheck: 50\ninterface {{\nlinknumber: 1\nmcastport: {port + 1}\n}}",
+            interface=f"mcastport: {port}",
+            transport="knet",
+        )
+        for nodes in (ADDRESS, more)
+    )
+    world.configuration = replace(one, logging=world.configuration.logging)
+    running = await start(world, nursery)
+    outlets = running.daemon._transport._outlets
+    world.read = lambda: two
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
+        other.bind((ADDRESS, port + 1))
+        signal.raise_signal(signal.SIGHUP)
+        await trio.sleep(0.3)
+        assert list(outlets) == [0]
+    with trio.fail_after(WAIT_S):
+        while list(outlets) != [0, 1]:
+            await trio.sleep(0.01)
+    signal.raise_signal(signal.SIGTERM)
+    assert await running.wait() == 0
+
+
+class NewStart:
+    """Of a managed cluster: the configuration in force is not the committed one."""
+
+    needs_new_start = True
+    busy = False
+
+
+@pytest.mark.trio
+async def test_a_new_start_in_the_same_process_is_no_stop(
+    world: World, nursery: trio.Nursery, service_manager: socket.socket, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The manager would wait for the end that was announced, and then bring it about."""
+    running = await start(world, nursery)
+    await told(service_manager, "READY=1")
+    monkeypatch.setattr(running.daemon, "_managed", NewStart())
+    signal.raise_signal(signal.SIGTERM)
+    await running.wait()
+    heard = b""
+    with suppress(BlockingIOError):
+        while True:
+            heard += service_manager.recv(1000) + b"\n"
+    assert b"RELOADING=1\n" in heard
+    assert b"STOPPING=1" not in heard
+
+
+class LogsNowhere(NewStart):
+    """Of a managed cluster: its configuration has a log file where this machine lets it write none."""
+
+    def permitted(self, settings: LoggingSettings) -> LoggingSettings:
+        return replace(settings, to_logfile=False)
+
+
+@pytest.mark.trio
+async def test_a_log_level_set_by_hand_opens_no_other_log_file(
+    world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    running = await start(world, nursery)
+    monkeypatch.setattr(running.daemon, "_managed", LogsNowhere())
+    elsewhere = world.path / "elsewhere"
+    running.daemon._perform(ConfigureLogs(replace(world.configuration.logging, logfile=str(elsewhere), level="debug")))
+    signal.raise_signal(signal.SIGTERM)
+    await running.wait()
+    world.log()
+    assert not elsewhere.exists()
+
+
+async def told(manager: socket.socket, beginning: str) -> str:
+    """The next line that the manager is told and that begins so."""
+    with trio.fail_after(WAIT_S):
+        while True:
+            await trio.lowlevel.wait_readable(manager)
+            for line in manager.recv(1000).decode().splitlines():
+                if line.startswith(beginning):
+                    return line

@@ -1,0 +1,243 @@
+"""What `totemctl why` makes of what goes wrong: most of it happens to whole nodes in the virtual world."""
+
+from dataclasses import replace
+
+import pytest
+
+from totemd.client.records import ClusterWarning, HistoryEvent, Refusal
+from totemd.diagnosis.explanation import explain
+from totemd.sim.verbs import HOST_ACTIONS, NETWORK_ACTIONS
+from worlds.node_world import lose
+from worlds.noting import Cluster
+
+
+@pytest.fixture
+def cluster():
+    return Cluster()
+
+
+def first(cluster, nodeid=1):
+    """What a node's `totemctl why` begins with."""
+    return cluster.explained(nodeid)[0]
+
+
+def event(node, number, kind, *, time=0.0, nodes=(), text="", **details):
+    return HistoryEvent(node, number, time, kind, nodes, text or kind, details)
+
+
+def test_all_is_well(cluster):
+    (found,) = cluster.explained(1)
+    assert found.cause == "quorum_gained"
+    assert found.sentence.startswith("all is well; the last change: there is quorum")
+    assert not found.remedy
+
+
+def test_a_crashed_daemon(cluster):
+    cluster.crash(3)
+    cluster.run(8.0)
+    (found,) = cluster.explained(1)
+    assert (found.cause, found.nodes, found.undecided) == ("crash", (3,), "")
+    assert found.sentence == "node 3 has crashed: its machine runs, and its daemon ended without a goodbye"
+    cluster.start(3)
+    cluster.settle()
+    found = first(cluster)
+    assert found.sentence == "all is well again: node 3 is back; its daemon had crashed, or was killed"
+    assert [each.kind for each in found.evidence] == ["membership", "crashed", "membership"]
+
+
+def test_who_left_in_order(cluster):
+    cluster.leave(3)
+    cluster.run(5.0)
+    assert first(cluster).sentence == "node 3 left in order, and was not started again"
+
+
+def test_a_cable_is_told_from_a_power_cut_only_later(cluster):
+    NETWORK_ACTIONS["split"](cluster.network, "1,2|3")
+    cluster.run(12.0)
+    found = first(cluster)
+    assert found.sentence == "node 3 is silent, and so is its machine"
+    assert found.undecided == (
+        "whether it has no power, stands still, or its network is cut: that is known when it is back"
+    )
+    alone = first(cluster, 3)
+    assert (alone.cause, alone.nodes) == ("isolated", (3,))
+    assert "most likely its own network is cut, and not that of nodes 1, 2" in alone.sentence
+    assert "expected" not in alone.remedy
+    NETWORK_ACTIONS["heal"](cluster.network)
+    cluster.settle()
+    found = first(cluster, 2)
+    assert found.sentence.endswith("node 3 is back; its network had been cut: its daemon went on alone meanwhile")
+    assert not found.undecided
+
+
+def test_a_power_cut_is_told_by_who_is_back(cluster):
+    node = cluster.lives[1].node
+    went = event(1, 5, "membership", nodes=(3,), left={"machine_silent": [3]})
+    crashed = event(3, 9, "crashed", time=50.0, nodes=(3,), machine="restarted")
+    back = event(1, 6, "membership", time=52.0, nodes=(3,), joined=[3])
+    status, nodes = cluster.seen(1)
+    (found,) = explain(status, nodes, (went, crashed, back), node.now)
+    assert found.sentence == (
+        "all is well again: node 3 is back; its machine had lost its power, or was started anew without a goodbye"
+    )
+    assert found.evidence == (went, crashed, back)
+
+
+def test_a_direction_that_is_cut(cluster):
+    NETWORK_ACTIONS["oneway"](cluster.network, "3>1")
+    cluster.run(20.0)
+    sentence = "node 3 stays out of the ring, as its link is cut in one direction: node 1 does not hear node 3"
+    for nodeid in (1, 2):
+        (found,) = cluster.explained(nodeid)
+        assert (found.cause, found.sentence) == ("cut", sentence)
+    found, excluded = cluster.explained(3)
+    assert excluded.sentence == "node 3 is kept in quarantine by nodes 1, 2"
+    assert found.sentence == f"there is no quorum (1 of 3 votes are here, 2 are needed): {sentence}"
+    assert "expected" not in found.remedy
+
+
+def test_loss_at_one_node(cluster):
+    lose(cluster, 3, 0.3)
+    cluster.run(60.0)
+    for nodeid in (1, 3):
+        found = next(found for found in cluster.explained(nodeid) if found.cause == "loss")
+        assert found.sentence.startswith("node 3 loses packets, ")
+        assert found.remedy.startswith("look at cable")
+        assert (found.nodes, found.undecided) == ((3,), "")
+        assert [event.kind for event in found.evidence] == ["warning"]
+
+
+def test_rings_that_break_without_a_reason(cluster):
+    events = [event(1, number, "membership", time=9.0, times=2) for number in (1, 2)]
+    status, nodes = cluster.seen(1)
+    assert explain(status, nodes, events, 10.0)[0].cause == "loss"
+    assert explain(status, nodes, events, 10000.0)[0].cause == "membership"
+
+
+def test_a_frozen_guest(cluster):
+    HOST_ACTIONS["stall"](cluster, cluster.hosts[3], 6.0)
+    cluster.run(5.0)
+    assert first(cluster).cause == "silence"
+    cluster.run(2.0)
+    cluster.lives[3].node.stood_still(6.0, "was not scheduled", {"cpu": 1.0}, cluster.hosts[3].clock(cluster.now))
+    cluster.settle()
+    found = first(cluster)
+    assert found.sentence == (
+        "all is well again: node 3 is back; it had stood still: the daemon of node 3 was not scheduled for 6.0 s"
+    )
+    assert "totemctl pause" in found.remedy
+
+
+def test_an_overloaded_machine(cluster):
+    pressure = {"cpu": 97.0, "io": 50.0, "memory": 0.0}
+    cluster.lives[2].node.stood_still(0.5, "was not scheduled", pressure, cluster.now)
+    cluster.run(1.0)
+    assert [found.cause for found in cluster.explained(1)] == ["quorum_gained"]
+    cluster.lives[2].node.stood_still(2.5, "was not scheduled", pressure, cluster.now)
+    cluster.run(1.0)
+    found, last = cluster.explained(1)
+    assert found.sentence == (
+        "the machine of node 2 was overloaded, programs waited for the processor: "
+        "the daemon of node 2 was not scheduled for 2.5 s"
+    )
+    assert last.cause == "quorum_gained"
+
+
+def test_who_is_back_brought_the_quorum(cluster):
+    cluster.crash(2)
+    cluster.crash(3)
+    cluster.run(8.0)
+    assert "nodes 2, 3 have crashed" in first(cluster).sentence
+    cluster.start(3)
+    cluster.run(8.0)
+    cluster.start(2)
+    cluster.settle()
+    assert first(cluster).sentence.startswith("all is well again: node 2 is back; ")
+
+
+def test_a_full_disk_and_a_wrong_file_until_they_are_mended(cluster):
+    node = cluster.lives[2].node
+    node.disk_looked_at("No space left on device", cluster.now)
+    node.configuration_read("line 3: no section totme", cluster.now)
+    cluster.run(1.0)
+    disk, file = cluster.explained(1)
+    assert (disk.cause, disk.nodes, disk.remedy) == ("disk", (2,), "make room on node 2: df -h; df -i")
+    assert (file.cause, file.nodes) == ("file", (2,))
+    assert file.sentence.endswith("line 3: no section totme")
+    node.disk_looked_at(None, cluster.now)
+    cluster.set_totem(2, "token", "1100")
+    node.configuration_read(cluster.configuration(2), cluster.now)
+    cluster.run(1.0)
+    assert first(cluster).cause == "configuration"
+
+
+def test_a_changed_key(cluster):
+    cluster.leave(3)
+    cluster.run(5.0)
+    status, nodes = cluster.seen(1)
+    warning = ClusterWarning("neighbour", (3,), "packets that cannot be opened come from 10.0.0.3; give all nodes …")
+    (found,) = explain(replace(status, warnings=(warning,)), nodes, (), 0.0)
+    assert found.sentence == "node 3 uses another key: what it sends cannot be opened here"
+    # Who cannot open anybody's packets is the one with the other key.
+    members = tuple(member for member in status.members if member.nodeid == 1)
+    warnings = (replace(warning, nodes=(2, 3)),)
+    (found,) = explain(replace(status, members=members, warnings=warnings), nodes, (), 0.0)
+    assert (found.cause, found.nodes) == ("key", (1,))
+
+
+def test_a_node_that_not_all_files_list(cluster):
+    cluster.leave(3)
+    cluster.run(5.0)
+    status, nodes = cluster.seen(1)
+    warning = ClusterWarning("nodelist", (3,), "node 3 is not in the file of node 2; add it there; and reload")
+    (found,) = explain(replace(status, warnings=(warning,)), nodes, (), 0.0)
+    assert (found.cause, found.sentence) == ("file", "node 3 is not in the file of node 2; add it there")
+    assert found.remedy == "and reload"
+
+
+def test_a_cold_start_without_quorum():
+    cluster = Cluster(started=(1,))
+    cluster.run(5.0)
+    (found,) = cluster.explained(1)
+    assert found.sentence == (
+        "there is no quorum (1 of 3 votes are here, 2 are needed): "
+        "nodes 2, 3 have not been seen since the daemon here started"
+    )
+
+
+def test_who_is_refused_is_told_why(cluster):
+    status, nodes = cluster.seen(1)
+    refusal = Refusal(2, "old", "speaks an older protocol", "update it")
+    found = explain(replace(status, refused_by=(refusal,)), nodes, (), 0.0)[0]
+    assert found.sentence == "node 2 refuses node 1: it speaks an older protocol"
+    assert found.remedy == "update it"
+
+
+def test_a_short_stall_that_cost_the_token(cluster):
+    status, nodes = cluster.seen(1)
+    stall = event(3, 4, "stalled", time=100.0, nodes=(3,), text="it stood still", seconds=0.9, pressure={"cpu": 90.0})
+    lost = event(1, 7, "membership", time=101.0, text="the token was lost")
+    assert [found.cause for found in explain(status, nodes, (stall, lost), 110.0)] == ["overload", "membership"]
+    assert [found.cause for found in explain(status, nodes, (stall,), 110.0)] == ["nothing"]
+
+
+def test_a_link_between_two_others_is_known_by_their_word(cluster):
+    status, nodes = cluster.seen(1)
+    words = [event(2, 1, "link_down", nodes=(2, 3), text="link 1 from node 2 to node 3 does not work", link=1, to=[3])]
+    words.append(event(3, 1, "link_down", nodes=(2, 3), link=1, to=[2]))
+    (found,) = explain(status, nodes, words, 0.0)
+    assert (found.cause, found.nodes, found.undecided) == ("link_down", (2, 3), "at which end")
+    assert found.sentence == "link 1 from node 2 to node 3 does not work"
+    assert found.remedy.startswith("look at cables")
+    words += [event(node, 2, "link_up", nodes=(2, 3), link=1, to=[5 - node]) for node in (2, 3)]
+    assert explain(status, nodes, words, 0.0)[0].cause == "link_up"
+
+
+def test_a_file_that_is_put_back_is_right_again(cluster):
+    node = cluster.lives[2].node
+    node.configuration_read("line 3: no section totme", cluster.now)
+    cluster.run(1.0)
+    assert first(cluster).cause == "file"
+    node.configuration_read(cluster.configuration(2), cluster.now)
+    cluster.run(1.0)
+    assert first(cluster).sentence.endswith("node 2 takes its configuration again")

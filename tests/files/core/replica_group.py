@@ -1,0 +1,202 @@
+"""Replicas in one order of messages, step by step: each has a disk, and can stand still, be cut off, or end."""
+
+from collections import deque
+from math import inf
+from random import Random
+
+from totemd.errors import BadPacket
+from totemd.files.core.effects import Answer, Promise, PutAside, Send, Store, Whisper
+from totemd.files.core.fragments import split
+from totemd.files.core.messages import decode_message, encode_message
+from totemd.files.core.operations import Change
+from totemd.files.core.replica import Identity, Replica
+from totemd.files.core.steps import Put
+from totemd.sim.stores import Disk
+
+TICK_S = 0.02
+
+
+class Member:
+    """A store's life."""
+
+    def __init__(self, group, nodeid, life, disk):
+        self.group = group
+        self.nodeid = nodeid
+        self.me = nodeid, life
+        self.disk = disk
+        self.heard = deque()
+        self.outbox = deque()
+        self.unwritten = deque()
+        self.stands = False
+        """It hears nothing, and its clock calls nobody."""
+        self.disk_stands = False
+        self.answers = {}
+        self.aside = []
+        random = Random(f"{nodeid} {life}")
+        self.replica = Replica(
+            Identity(life.to_bytes(8, "big"), disk.copy, nodeid, f"n{nodeid}"),
+            disk.state(),
+            store=disk.store,
+            promised=disk.promised,
+            emit=self.emit,
+            randbytes=random.randbytes,
+            wall_ns=lambda: round(group.now * 1e9),
+            now=group.now,
+        )
+        self.replica.set_listed(group.listed, group.now)
+        self.replica.marks.merge(group.saved_marks.get(disk, ()))
+
+    def emit(self, effect):
+        if isinstance(effect, Send):
+            self.outbox.append(effect)
+        elif isinstance(effect, Whisper):
+            self.group.whisper(self, effect)
+        elif isinstance(effect, Store | Promise):
+            self.unwritten.append(effect)
+        elif isinstance(effect, Answer):
+            self.answers[effect.number] = effect.outcome
+        elif isinstance(effect, PutAside):
+            self.aside += [path for path, _ in effect.files]
+
+    def put(self, path, data=b"x", timeout_s=10.0):
+        """A program wants it; the number of the operation."""
+        return self.replica.submit(Change((Put(path, data),)), self.group.now, timeout_s)
+
+    def step(self):
+        """Do one thing, if there is one."""
+        now, replica = self.group.now, self.replica
+        if self.unwritten and not self.disk_stands:
+            effect = self.unwritten.popleft()
+            self.disk.write([effect])
+            if isinstance(effect, Promise):
+                replica.promised(effect.epoch, now)
+            else:
+                replica.stored(effect.changes.version, now)
+        elif self.stands:
+            return False
+        elif self.outbox:
+            effect = self.outbox.popleft()
+            if replica.counts(effect):
+                self.group.multicast(self, effect.data)
+        elif self.heard:
+            name, *arguments = self.heard.popleft()
+            try:
+                getattr(replica, name)(*arguments, now)
+            except BadPacket:
+                self.group.refused += 1
+        elif replica.next_deadline() <= now:
+            replica.handle_timer(now)
+        else:
+            return False
+        return True
+
+
+class Group:
+    """Nodes 1 to `count`, all of which the configuration lists."""
+
+    def __init__(self, count=3):
+        self.now = 0.0
+        self.listed = range(1, count + 1)
+        self.members = {}
+        self.order = []
+        """All that was multicast: the sender, and the message if it came as one part."""
+        self.saved_marks = {}
+        """By disk: the high-water marks of stores that have ended."""
+        self.refused = 0
+        self.whispers = 0
+        self._lives = 0
+        self._parts = [set(self.listed)]
+        self._disks = {nodeid: Disk(nodeid.to_bytes(16, "big")) for nodeid in self.listed}
+        self.start(*self.listed)
+
+    def __getitem__(self, nodeid):
+        return self.members[nodeid]
+
+    def start(self, *nodeids, new_disks=False, disk=None):
+        """Stores begin there, on what their disks have, or this one."""
+        for nodeid in nodeids:
+            self._lives += 1
+            if new_disks:
+                self._disks[nodeid] = Disk((1000 + self._lives).to_bytes(16, "big"))
+            self._disks[nodeid] = disk or self._disks[nodeid]
+            self.members[nodeid] = Member(self, nodeid, self._lives, self._disks[nodeid])
+        self._tell_views()
+
+    def end(self, *nodeids):
+        """Stores end without a word; what was not written is lost."""
+        for nodeid in nodeids:
+            member = self.members.pop(nodeid)
+            self.saved_marks[member.disk] = member.replica.marks.items()
+        self._tell_views()
+
+    def part(self, *parts):
+        """The ring falls apart, or comes together: these nodes hear each other, and who has most of them has quorum."""
+        before, self._parts = self._parts, [set(part) for part in parts]
+        for nodeid, member in self.members.items():
+            left = next(part for part in before if nodeid in part) - self._part_of(nodeid)
+            if left:
+                member.heard.append(("ring_ends", frozenset(left)))
+        self._tell_views()
+
+    def cut(self, *parts):
+        """The same, but nobody has noticed it yet."""
+        self._parts = [set(part) for part in parts]
+
+    def _part_of(self, nodeid):
+        return next(part for part in self._parts if nodeid in part)
+
+    def _tell_views(self):
+        for nodeid, member in self.members.items():
+            part = self._part_of(nodeid)
+            there = [other.me for other in self.members.values() if other.nodeid in part]
+            member.heard.append(("view", member.me, there))
+            member.heard.append(("set_quorate", 2 * len(part) > len(self.listed)))
+
+    def multicast(self, sender, data):
+        """To all that hear the sender."""
+        if data.startswith(b"\0\0\0\0\0\0\0\1"):
+            self.order.append((sender.me, decode_message(data[8:])))
+        for nodeid in self._part_of(sender.nodeid) & self.members.keys():
+            self.members[nodeid].heard.append(("received", sender.me, data))
+
+    def whisper(self, sender, whisper):
+        """To one of them; every fifth gets lost."""
+        self.whispers += 1
+        other = self.members.get(whisper.member[0])
+        if self.whispers % 5 and other is not None and other.nodeid in self._part_of(sender.nodeid):
+            other.heard.append(("whispered", sender.me, whisper.data))
+
+    def say(self, nodeid, message):
+        """Have the store there multicast this."""
+        for part in split(encode_message(message)):
+            self.multicast(self[nodeid], part)
+
+    def said(self, kind):
+        """All messages of that kind so far."""
+        return [message for _, message in self.order if isinstance(message, kind)]
+
+    def step(self):
+        """Everybody does one thing; whether anybody did."""
+        did = [member.step() for member in list(self.members.values())]
+        return any(did)
+
+    def settle(self, seconds=0.0):
+        """Until nobody has anything to do, and that for so long."""
+        until = self.now + seconds
+        while True:
+            while self.step():
+                pass
+            if self.now >= until:
+                return
+            deadlines = (one.replica.next_deadline() for one in self.members.values() if not one.stands)
+            self.now = min(until, max(self.now + TICK_S, min(deadlines, default=inf)))
+
+    @property
+    def writable(self):
+        """The nodes on which something can be changed."""
+        return {nodeid for nodeid, one in self.members.items() if not (one.replica.reason or one.replica.behind)}
+
+    def check_alike(self, *nodeids):
+        """They have the same files, and can be written."""
+        assert self.writable >= set(nodeids)
+        assert len({self[nodeid].replica.state.digest() for nodeid in nodeids}) == 1

@@ -1,0 +1,196 @@
+"""Replicas that have lost writes, and the features that stores agree on."""
+
+from copy import deepcopy
+
+import msgpack
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from replica_group import Group
+
+from totemd.files.core import replica as replica_module
+from totemd.files.core.errors import FileError
+from totemd.files.core.messages import Hello, decode_message, encode_message
+from totemd.files.core.operation_bytes import checked_operation
+from totemd.files.core.operations import Change
+from totemd.files.core.steps import Put, SetRights
+from totemd.files.store.marks_file import MarksFile
+
+
+def formed(count):
+    group = Group(count)
+    group.settle(1)
+    return group
+
+
+def write(group, nodeid, path):
+    number = group[nodeid].put(path)
+    group.settle(1)
+    assert group[nodeid].answers[number].code == ""
+
+
+def has(group, nodeid, path):
+    return group[nodeid].replica.state.tree.find(path) is not None
+
+
+def reasons(group):
+    return {member.replica.reason for member in group.members.values()}
+
+
+@settings(max_examples=40)
+@given(data=st.data(), count=st.integers(1, 5))
+def test_the_files_are_writable_only_with_every_acknowledged_write(data, count):
+    """Some replicas miss a write, some lose it and know that from their journal, and some are absent."""
+    nodes = set(range(1, count + 1))
+    some = st.sets(st.sampled_from(sorted(nodes)))
+    missed = data.draw(some.filter(lambda chosen: 2 * len(chosen) < count))
+    damaged, absent = data.draw(some) - missed, data.draw(some.filter(lambda chosen: chosen != nodes))
+    group = formed(count)
+    group.end(*missed)
+    group.settle(1)
+    earlier = {nodeid: deepcopy(group[nodeid].disk) for nodeid in damaged}
+    write(group, min(nodes - missed), "acknowledged")
+    for nodeid, disk in earlier.items():
+        group.saved_marks[disk] = [(disk.copy, group[nodeid].replica.state.version)]
+    group.end(*nodes - missed)
+
+    for nodeid in nodes - absent:
+        group.start(nodeid, disk=earlier.get(nodeid))
+    group.settle(3)
+    is_safe = 2 * len(absent) < count and 2 * len(absent | damaged) <= count
+    assert group.writable == (nodes - absent if is_safe else set())
+    assert all(has(group, nodeid, "acknowledged") for nodeid in group.writable)
+
+    for nodeid in absent:
+        group.start(nodeid, disk=earlier.get(nodeid))
+    group.settle(3)
+    if is_safe or 2 * len(damaged) <= count:
+        group.check_alike(*nodes)
+        assert has(group, 1, "acknowledged")
+        assert not any(one.replica.is_damaged or one.replica.damaged for one in group.members.values())
+    else:
+        assert reasons(group) == {"damaged"}
+
+
+def rolled_back():
+    """Node 1's disk is put back to a snapshot from before node 3 left. Node 2, which has everything, is absent."""
+    group = formed(3)
+    snapshot = deepcopy(group[1].disk)
+    write(group, 1, "seen by 3")
+    group.end(3)
+    write(group, 1, "not seen by 3")
+    group.end(1, 2)
+    group.start(1, disk=snapshot)
+    group.start(3)
+    group.settle(3)
+    return group
+
+
+def test_a_rolled_back_disk_is_noticed_by_a_replica_that_has_seen_more_of_it():
+    group = rolled_back()
+    assert reasons(group) == {"damaged"}
+    assert [group[nodeid].replica.is_damaged for nodeid in (1, 3)] == [True, False]
+    assert "rolled back" in group[3].replica.notes.log[-1].text
+    with pytest.raises(FileError, match="has lost writes"):
+        group[3].put("refused")
+    group.start(2)
+    group.settle(3)
+    group.check_alike(1, 2, 3)
+    assert has(group, 1, "not seen by 3")
+
+
+def test_a_replica_remembers_that_it_is_damaged():
+    group = rolled_back()
+    group.end(1, 3)
+    group.start(1)
+    assert group[1].replica.is_damaged
+
+
+def test_an_operator_can_accept_the_loss():
+    group = rolled_back()
+    group[1].replica.go_on(group.now)
+    group.settle(3)
+    group.check_alike(1, 3)
+    assert has(group, 1, "seen by 3")
+    assert not group[1].replica.is_damaged
+    write(group, 1, "afterwards")
+
+
+def test_the_loss_cannot_be_accepted_beside_a_store_that_knows_no_marks(monkeypatch):
+    group = rolled_back()
+    monkeypatch.setattr(replica_module, "FEATURES", 0)
+    group[1].replica.go_on(group.now)
+    group.settle(3)
+    assert reasons(group) == {"upgrade"}
+
+
+def test_a_hello_has_as_many_fields_as_older_stores_expect():
+    hello = formed(2).said(Hello)[-1]
+    fields = msgpack.unpackb(encode_message(hello))
+    assert len(fields) == 15
+    assert decode_message(encode_message(hello)) == hello
+    fields[8].pop()
+    assert decode_message(msgpack.packb(fields)).features == 0
+
+
+@given(
+    marks=st.lists(st.tuples(st.binary(min_size=16, max_size=16), st.integers(0, 2**63 - 1)), max_size=5),
+    at=st.integers(0),
+)
+@settings(max_examples=20)
+def test_the_marks_file_is_read_whole_or_not_at_all(tmp_path_factory, marks, at):
+    database = tmp_path_factory.mktemp("marks") / "files.sqlite"
+    MarksFile(database).save(tuple(marks))
+    assert MarksFile(database).saved == tuple(marks)
+    for file in database.parent.iterdir():
+        data = bytearray(file.read_bytes())
+        data[at % len(data)] ^= 1
+        file.write_bytes(data)
+    assert MarksFile(database).saved == ()
+
+
+# /private
+
+
+def with_private():
+    group = Group(3)
+    for member in group.members.values():
+        member.replica.wants_private = True
+    group.settle(1)
+    return group
+
+
+def change(group, *steps):
+    number = group[1].replica.submit(Change(steps), group.now, 10)
+    group.settle(1)
+    return group[1].answers[number].code
+
+
+def test_private_exists_from_the_start_and_only_its_own_rights_are_fixed():
+    group = with_private()
+    assert change(group, Put("/private/key", b"k"), SetRights("/private/key", 0o440, "nginx", in_private=True)) == ""
+    assert change(group, SetRights("/private", 0o755, in_private=True)) == "access"
+    assert change(group, SetRights("/private/key", 0o644)) == "access", "as older stores do"
+    group.check_alike(1, 2, 3)
+    tree = group[3].replica.state.tree
+    assert [(tree.at(path).mode, tree.at(path).owner) for path in ("/private", "/private/key")] == [
+        (0o700, "root"),
+        (0o440, "nginx"),
+    ]
+
+
+def test_a_step_that_older_stores_lack_is_not_sent_in_a_round_with_one(monkeypatch):
+    group = with_private()
+    assert change(group, Put("/private/key", b"k")) == ""
+    monkeypatch.setattr(replica_module, "FEATURES", 0)
+    group.end(3)
+    group.step()
+    assert change(group, SetRights("/private/key", 0o400, in_private=True)) == "not_supported"
+    with pytest.raises(FileError, match="too old"):
+        change(group, SetRights("/private/key", 0o400, in_private=True))
+    assert change(group, Put("/other", b"")) == ""
+
+
+def test_other_changes_of_rights_keep_their_encoding():
+    encoded, _ = checked_operation(Change((SetRights("/a", 0o600),)))
+    assert msgpack.unpackb(encoded)[-1] == [5, "/a", 0o600, None, None, None]

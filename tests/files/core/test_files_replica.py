@@ -1,0 +1,367 @@
+"""What copies promise each other, in cases that chance brings about too rarely."""
+
+import pytest
+from replica_group import Group
+
+from totemd.files.core.errors import FileError
+from totemd.files.core.messages import Begin, CaughtUp, Piece, Progress, Submitted
+from totemd.files.core.operations import Acquire, Dismiss, Release
+from totemd.files.core.replica import SILENT_S
+from totemd.files.core.state import EPOCH_BITS
+
+
+@pytest.fixture
+def group():
+    group = Group()
+    group.settle(1)
+    group.check_alike(1, 2, 3)
+    return group
+
+
+def content(group, nodeid, path):
+    found = group[nodeid].replica.state.tree.find(path)
+    return None if found is None else found.data
+
+
+def test_what_is_answered_is_everywhere(group):
+    number = group[2].put("a", b"1")
+    while number not in group[2].answers:
+        assert group.step()
+    assert group[2].answers[number].code == ""
+    assert [content(group, nodeid, "a") for nodeid in (1, 2, 3)] == [b"1"] * 3
+
+
+@pytest.mark.parametrize(("standing", "is_answered"), [((3,), True), ((2, 3), False), ((1,), True)])
+def test_most_disks_are_enough(group, standing, is_answered):
+    for nodeid in standing:
+        group[nodeid].disk_stands = True
+    number = group[1].put("a", timeout_s=5.0)
+    group.settle(4)
+    assert (number in group[1].answers) == is_answered
+    group.settle(2)
+    assert group[1].answers[number].code == ("" if is_answered else "open")
+
+
+def test_a_disk_that_takes_long_costs_no_place_in_the_order(group):
+    group[3].disk_stands = True
+    group.whispers = 0
+    before = len(group.said(Progress))
+    number = group[1].put("a")
+    group.settle(0.1)
+    assert group[1].answers[number].code == ""
+    assert len(group.said(Progress)) == before
+
+
+def test_who_stands_still_is_not_waited_for_long(group):
+    group[3].stands = True
+    number = group[2].put("a")
+    group.settle(0.5)
+    assert number not in group[2].answers
+    group.settle(1)
+    assert group[2].answers[number].code == ""
+    group[3].stands = False
+    group.settle(1)
+    group.check_alike(1, 2, 3)
+
+
+def test_the_first_member_may_stand_still_when_others_come_and_go(group):
+    group[1].stands = True
+    group.end(3)
+    group.start(3)
+    group.settle(5 * SILENT_S)
+    assert group.writable >= {2, 3}
+    number = group[3].put("a")
+    group.settle(2)
+    assert group[3].answers[number].code == ""
+    group[1].stands = False
+    group.settle(1)
+    group.check_alike(1, 2, 3)
+
+
+def test_who_stood_still_accuses_nobody(group):
+    group[2].put("a")
+    group.step()
+    group[2].stands = True
+    group.settle(5)
+    rounds = len(group.said(Begin))
+    group[2].stands = False
+    group.settle(1)
+    group.check_alike(1, 2, 3)
+    assert len(group.said(Begin)) == rounds
+
+
+def test_a_beginning_that_a_power_cut_interrupts_is_made_again():
+    group = Group()
+    group[2].disk_stands = group[3].disk_stands = True
+    group.settle(1)
+    assert group.writable == set()
+    group.end(1, 2, 3)
+    group.start(1, 2, 3)
+    group.settle(1)
+    group.check_alike(1, 2, 3)
+
+
+def test_files_begin_when_the_last_node_that_is_awaited_is_not_listed_any_more():
+    group = Group()
+    group.end(3)
+    group.settle(3)
+    assert {one.replica.reason for one in group.members.values()} == {"no_store"}
+    for member in group.members.values():
+        member.replica.set_listed((1, 2), group.now)
+    group.settle(1)
+    group.check_alike(1, 2)
+
+
+def behind(group):
+    """Node 3 was away while much was changed, and is back."""
+    group.part({1, 2}, {3})
+    group.settle(1)
+    for number in range(30):
+        group[1].put(f"f{number}", bytes([number]) * 50_000)
+    group.settle(2)
+    group.part({1, 2, 3})
+
+
+def test_whoever_catches_up_has_each_operation_done_once(group):
+    behind(group)
+    numbers = []
+    while not group.said(CaughtUp) or group[3].replica.behind:
+        assert group.step()
+        if group[3].replica.reason == "" and len(numbers) < 200:
+            numbers.append(group[3].put(f"n{len(numbers)}"))
+    group.settle(2)
+    group.check_alike(1, 2, 3)
+    assert {group[3].answers[number].code for number in numbers} == {""}
+    sent = [(message.round, number) for sender, message in group.order if sender == group[3].me
+            and isinstance(message, Submitted) for number, _ in message.operations]  # fmt: skip
+    assert len(sent) == len(set(sent)) == len(numbers)
+
+
+def test_catching_up_goes_on_where_it_was_interrupted(group):
+    behind(group)
+    while len(group.said(Piece)) < 6:
+        assert group.step()
+    group.end(1)
+    group.start(1)
+    group.settle(2)
+    group.check_alike(1, 2, 3)
+    sent = [bucket for piece in group.said(Piece) for bucket, entries in piece.buckets if entries]
+    assert len(sent) <= len(set(sent)) + 4
+
+
+def test_nonsense_reaches_nobody_also_not_who_is_behind(group):
+    behind(group)
+    while not group.said(Piece):
+        assert group.step()
+    round_ = group.said(Begin)[-1].round
+    group.say(2, Submitted(round_, 0, ((10**6, b"nonsense"),)))
+    number = group[2].put("a")
+    group.settle(2)
+    assert group.refused == 3
+    assert group[2].answers[number].code == ""
+    group.check_alike(1, 2, 3)
+
+
+def test_what_is_wanted_at_once_goes_together(group):
+    group.settle(1)
+    before = len(group.said(Submitted))
+    numbers = [group[1].put(f"n{number}") for number in range(150)]
+    group.settle(1)
+    assert {group[1].answers[number].code for number in numbers} == {""}
+    assert [len(message.operations) for message in group.said(Submitted)[before:]] == [1, 64, 64, 21]
+
+
+def test_a_program_that_asks_for_the_impossible_holds_up_no_other(group):
+    with pytest.raises(FileError, match="no valid operation"):
+        group[1].put("a\0b")
+    number = group[1].put("a")
+    group.settle(0.1)
+    assert group[1].answers[number].code == ""
+
+
+def test_what_is_said_after_the_rings_end_does_not_count(group):
+    """Node 3 has a message that the others lack, so that theirs would get the same version."""
+    group.cut({1, 2}, {3})
+    lonely, other = group[3].put("a", b"3"), group[1].put("b", b"1")
+    group[3].step()
+    group.part({1, 2}, {3})
+    group.settle(1)
+    assert group[3].answers[lonely].code == "open"
+    assert group[1].answers[other].code == ""
+    group.part({1, 2, 3})
+    group.settle(1)
+    group.check_alike(1, 2, 3)
+    assert content(group, 3, "a") is None
+    assert group[3].aside == ["/a"]
+
+
+def test_an_older_change_is_answered_when_most_copies_have_the_rounds_beginning():
+    """Else node 5, which is away and has a later version, could prevail over it."""
+    group = Group(5)
+    group.settle(1)
+    # Nodes 1 and 2 have a change that the others, who go on without them, have not.
+    group.cut({1, 2}, {3, 4, 5})
+    number = group[2].put("a", b"1", timeout_s=100)
+    while group[1].step() or group[2].step():
+        pass
+    for nodeid in (1, 2):
+        group[nodeid].heard.clear()
+        group[nodeid].stands = True
+    group.part({1, 2}, {3, 4, 5})
+    while not group.writable >= {3, 4, 5}:
+        assert group.step()
+    # Of what they do only node 5 has anything on its disk.
+    group[3].disk_stands = group[4].disk_stands = True
+    group[5].put("b", b"3")
+    group.settle(0.5)
+    group.end(3, 4)
+    group.start(3, 4)
+    for nodeid in (1, 2):
+        group[nodeid].stands = False
+        group[nodeid].heard.clear()
+    group.cut({1, 2, 3, 4}, {5})
+    group.part({1, 2, 3, 4}, {5})
+    epoch = group[5].replica.state.version >> EPOCH_BITS
+    while group[1].replica.state.version >> EPOCH_BITS <= epoch:
+        assert group.step()
+    # What nodes 1 and 2 had on their disks counts for nothing until they have the new round there.
+    group[1].disk_stands = group[2].disk_stands = True
+    group[3].put("c")
+    group.settle(0.5)
+    assert content(group, 3, "a") == b"1"
+    assert number not in group[2].answers
+    group[1].disk_stands = False
+    group.settle(0.5)
+    assert group[2].answers[number].code == ""
+
+
+def test_a_node_with_a_new_disk_has_one_copy(group):
+    group.end(3)
+    group.start(3, new_disks=True)
+    group.settle(2)
+    group.check_alike(1, 2, 3)
+    copies = group[1].replica.state.copies
+    assert sorted(copy.nodeid for copy in copies.values()) == [1, 2, 3]
+    assert group[3].disk.copy in copies
+
+
+def test_copies_change_one_at_a_time(group):
+    """What begins with another one under way is refused, whoever sends it."""
+    state = group[1].replica.state
+    copies = sorted(state.copies)
+    since = state.copies_since
+    assert state.apply(b"x" * 8, 1, 0, Dismiss(copies[2], since))[0].code == ""
+    assert state.apply(b"x" * 8, 2, 0, Dismiss(copies[1], since))[0].code == "busy"
+    assert len(state.copies) == 2
+
+
+def test_a_lock_passes_on_though_the_first_member_stands_still(group):
+    group[1].replica.submit(Acquire("l", 1, 500), group.now, 5.0)
+    group.settle()
+    group[2].replica.submit(Acquire("l", 2, 500, waits=True), group.now, 5.0)
+    group.settle(0.1)
+    holder = group[3].replica.state.locks.get("l")
+    group[1].stands = True
+    group.settle(0.5)
+    assert group[3].replica.state.locks.get("l") == holder
+    group.settle(1.5)
+    after = group[3].replica.state.locks.get("l")
+    assert after.holder.number == 2
+    assert after.token > holder.token
+
+
+def test_without_quorum_all_is_refused_at_once_and_reading_goes_on(group):
+    waiting = group[1].put("a")
+    group.part({1}, {2}, {3})
+    group.settle(0.1)
+    assert group[1].answers[waiting].code in ("open", "no_quorum")
+    with pytest.raises(FileError, match="quorum"):
+        group[1].put("b")
+    with pytest.raises(FileError, match="quorum"):
+        group[1].replica.submit(Release("l", 1), group.now, 1.0)
+    assert content(group, 1, "/") == b""
+
+
+def test_notes_need_no_quorum(group):
+    group.part({1}, {2}, {3})
+    group.settle(0.1)
+    for nodeid in (1, 2, 3):
+        group[nodeid].replica.notes.say("error", f"node {nodeid} is alone")
+        group[nodeid].replica.notes.set("load", bytes([nodeid]))
+    group.settle(0.1)
+    assert len(group[1].replica.notes.log) == 1
+    group.part({1, 2, 3})
+    group.settle(1)
+    logs = {group[nodeid].replica.notes.log for nodeid in (1, 2, 3)}
+    assert [sorted(entry.text for entry in log) for log in logs] == [[f"node {n} is alone" for n in (1, 2, 3)]]
+    known = {1: {"load": b"\1"}, 2: {"load": b"\2"}, 3: {"load": b"\3"}}
+    assert all(group[nodeid].replica.notes.values() == known for nodeid in (1, 2, 3))
+    group.end(2)
+    group.settle(0.1)
+    assert group[3].replica.notes.values().keys() == {1, 3}
+
+
+def test_files_outlive_the_loss_of_half_of_their_copies():
+    group = Group(2)
+    group.settle(1)
+    number = group[2].put("a", b"1")
+    group.settle(1)
+    assert group[2].answers[number].code == ""
+    with pytest.raises(FileError, match="more than half of the copies are here"):
+        group[1].replica.go_on(group.now)
+    group.end(2)
+    group.start(2, new_disks=True)
+    group.settle(2)
+    assert {one.replica.reason for one in group.members.values()} == {"no_majority"}
+    group[1].replica.go_on(group.now)
+    group.settle(2)
+    group.check_alike(1, 2)
+    assert content(group, 2, "a") == b"1"
+    assert group[1].replica.state.copies.keys() == {group[1].disk.copy, group[2].disk.copy}
+
+
+def test_a_copy_that_was_taken_for_lost_prevails_over_nothing(group):
+    """What it has done alone is put aside, and in no version of another's."""
+    group.part({1}, {2, 3})
+    group.settle(1)
+    group[2].put("a", b"2")
+    group.settle(1)
+    disks = {nodeid: group[nodeid].disk for nodeid in (2, 3)}
+    group.end(2, 3)
+    group.part({1, 2, 3})
+    group.start(2, 3, new_disks=True)
+    group.settle(1)
+    group[1].replica.go_on(group.now)
+    group.settle(2)
+    group[1].put("a", b"1")
+    group.settle(1)
+    group.end(2)
+    group.start(2, disk=disks[2])
+    group.settle(2)
+    group.check_alike(1, 2, 3)
+    assert content(group, 2, "a") == b"1"
+    assert group[2].aside == ["/a"]
+
+
+def test_that_copies_are_lost_counts_for_the_moment_in_which_it_is_said():
+    group = Group(4)
+    group.settle(1)
+    group.end(2, 3, 4)
+    group.start(2, 3, 4, new_disks=True)
+    group.settle(1)
+    group[1].replica.go_on(group.now)
+    group.part({1}, {2, 3, 4})
+    group.settle(1)
+    group.part({1, 2, 3, 4})
+    group.settle(2)
+    assert group.writable == set()
+
+
+def test_what_a_member_has_said_of_itself_holds_up_none_of_its_answers(group):
+    group[1].put("a")
+    group.settle()
+    group.now = group[1].replica.next_deadline()
+    number = group[1].put("a")
+    group[1].replica.handle_timer(group.now)
+    group.settle()
+    assert group[1].answers[number].code == ""

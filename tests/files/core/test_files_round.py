@@ -1,0 +1,104 @@
+"""What follows from what the members of a round have said."""
+
+from dataclasses import replace
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from totemd.files.core.messages import PROTOCOL, Hello
+from totemd.files.core.round import REASONS, Peer, decide
+from totemd.files.core.state import COPIES_MAX, first_version
+
+COPIES = tuple(bytes([number]) * 16 for number in range(1, 6))
+
+FIRST = first_version(1)
+
+
+def hello(number, version=FIRST, *, store=b"S", promised=1, copies=COPIES[:3], digest=b"d", **more):
+    fields = {"quorate": True, "listed": 3, "founds": False, "goes_on": False, "protocol": PROTOCOL, **more}
+    return Hello(
+        b"round...", life=bytes(8), copy=COPIES[number - 1], name=f"n{number}", store=store, copies=copies,
+        version=version, digest=digest, promised=promised, **fields,
+    )  # fmt: skip
+
+
+def outcome(*hellos):
+    return decide({(COPIES.index(one.copy) + 1, 1): Peer(one) for one in hellos}, b"round...")
+
+
+def none(number, **more):
+    return hello(number, 0, store=b"", promised=0, copies=(), **more)
+
+
+@pytest.mark.parametrize(
+    ("hellos", "reason"),
+    [
+        ([hello(1), hello(2, quorate=False)], "no_quorum"),
+        ([hello(1), hello(2, protocol=PROTOCOL + 1)], "upgrade"),
+        ([hello(1), hello(2, protocol=PROTOCOL - 1)], "upgrade"),
+        ([hello(1), none(2)], "no_majority"),
+        ([hello(1), hello(4), hello(5)], "no_majority"),
+        ([none(1), none(2)], "no_store"),
+        ([hello(1, 0), none(2)], "no_store"),
+    ],
+    ids=["quorum", "newer", "older", "a new disk", "strangers", "one is away", "a beginning that came to nothing"],
+)
+def test_why_it_does_not_go_on(hellos, reason):
+    assert outcome(*hellos) == reason
+    assert reason in REASONS
+
+
+def test_the_newest_state_prevails_and_the_epoch_is_a_new_one():
+    old, new = first_version(2) + 900, first_version(3) + 1
+    found = outcome(hello(1, old, promised=5), hello(2, new, promised=3), hello(4, new, promised=3))
+    assert (found.synced, found.source, found.epoch) == ({(2, 1), (4, 1)}, (2, 1), 6)
+    assert found.members == {(1, 1), (2, 1), (4, 1)}
+
+
+def test_a_digest_that_few_have_does_not_prevail():
+    found = outcome(hello(1, digest=b"a"), hello(2, digest=b"b"), hello(3, digest=b"b"))
+    assert found.synced == {(2, 1), (3, 1)}
+
+
+def test_other_files_take_no_part():
+    found = outcome(hello(1, store=b"T"), hello(2), hello(3))
+    assert found.store == b"S"
+    assert found.members == {(2, 1), (3, 1)}
+    # Where as many have the one as the other those count with which more was done.
+    assert outcome(hello(1, first_version(9), store=b"A", copies=COPIES[:1]), hello(2)).store == b"A"
+
+
+def test_new_files_begin_with_all_or_where_an_operator_says_so():
+    found = outcome(none(1), none(2), none(3))
+    assert sorted(copy.nodeid for copy in found.founded.values()) == [1, 2, 3]
+    found = outcome(none(1), none(2, founds=True))
+    assert [copy.name for copy in found.founded.values()] == ["n2"]
+
+
+@given(st.data())
+def test_of_two_decisions_one_majority_of_copies_knows_the_other(data):
+    """Promises that are kept make epochs unique."""
+    promised = dict.fromkeys(range(1, 6), 0)
+    epochs = []
+    for _ in range(data.draw(st.integers(1, 6))):
+        here = data.draw(st.sets(st.integers(1, 5), min_size=1))
+        found = outcome(*(hello(one, copies=COPIES, promised=promised[one]) for one in sorted(here)))
+        if isinstance(found, str):
+            assert len(here) < 3
+            continue
+        keeps = data.draw(st.sets(st.sampled_from(sorted(here))))
+        peers = {(one, 1): Peer(replace(hello(one), copies=())) for one in here}
+        for one in keeps:
+            promised[one] = found.epoch
+            peers[one, 1].promised = True
+        if found.is_promised(peers):
+            epochs.append(found.epoch)
+    assert epochs == sorted(set(epochs))
+
+
+def test_so_many_copies_begin_as_there_may_be():
+    many = [replace(none(1, listed=COPIES_MAX + 6), copy=bytes([number]) * 16) for number in range(1, COPIES_MAX + 7)]
+    found = decide({(number, 1): Peer(one) for number, one in enumerate(many, 1)}, b"round...")
+    assert len(found.founded) == len(found.copies) == COPIES_MAX
+    assert len(found.members) == len(many)

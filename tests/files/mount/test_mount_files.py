@@ -1,0 +1,657 @@
+"""What programs find who open, write and read files of the mount: as with a local file, and with others. No kernel."""
+
+import errno
+import grp
+import os
+import pwd
+import shutil
+import threading
+import time
+from contextlib import contextmanager
+
+import pytest
+from hypothesis import HealthCheck, example, given, settings
+from hypothesis import strategies as st
+
+from lonely_files import LonelyFiles
+from totemd.client import open_files
+from totemd.files.core.tree import Limits
+from totemd.files.mount import calls as mount_calls
+from totemd.files.mount import entries as mount_entries
+from totemd.files.mount import requests as mount_requests
+from totemd.files.mount import rescue as mount_rescue
+from totemd.files.mount import wire as mount_wire
+from totemd.files.mount.calls import StoreCalls
+from totemd.files.mount.inodes import TOP
+from totemd.files.mount.operations import RENAME_NOREPLACE, Operations
+from totemd.files.mount.snapshots import Budget
+from totemd_lab.ring import wait_until
+
+
+@pytest.fixture(scope="module")
+def lonely(tmp_path_factory):
+    with LonelyFiles(tmp_path_factory.mktemp("files")) as lonely:
+        yield lonely
+
+
+@pytest.fixture
+def files(lonely):
+    with open_files(lonely.socket) as files:
+        for entry in files.list():
+            files.remove(entry.path, whole=True)
+        yield files
+
+
+class LossyCalls(StoreCalls):
+    """Of a store that ends while it is asked for a change: nobody knows then whether that was `done`, or `lost`."""
+
+    fate = "told"
+
+    def change(self, *steps, caller=()):
+        version = super().change(*steps, caller=caller) if self.fate != "lost" else 0
+        if self.fate != "told":
+            raise TimeoutError(errno.ETIMEDOUT, "not known")
+        return version
+
+
+class Program:
+    """A process that uses the mount, together with the kernel's part: it resolves paths and remembers open flags."""
+
+    uid = gid = 0
+    pid = 1
+
+    def __init__(self, lonely, budget=None):
+        self.said = []
+        self.calls = LossyCalls(str(lonely.socket))
+        self.mount = Operations(
+            self.calls, lambda: (self.uid, self.gid, self.pid), lambda *words: self.said.append(words)
+        )
+        self.mount.backend.budget = budget or Budget()
+        self.top = self.mount.inodes.get(TOP)
+        self.flags = {}
+
+    def at(self, path):
+        inode = self.top
+        for name in filter(None, path.split("/")):
+            inode = self.mount.look_up(inode, name)
+        return inode
+
+    def place(self, path):
+        above, _, name = path.rpartition("/")
+        return self.at(above), name
+
+    def stat(self, path):
+        return self.mount.attributes(self.at(path))
+
+    def names(self, path):
+        return [name for name, *_ in self.mount.readdir(self.at(path))]
+
+    def begin(self, flags, path="/f"):
+        try:
+            number = self.mount.open(self.at(path), flags)
+        except FileNotFoundError:
+            _, number = self.mount.create(*self.place(path), 0o644, flags)
+        self.flags[number] = flags
+        return number
+
+    def close(self, number):
+        try:
+            self.mount.flush(number)
+        finally:
+            self.mount.release(number)
+
+    @contextmanager
+    def open(self, flags, path="/f"):
+        number = self.begin(flags, path)
+        try:
+            yield number
+        finally:
+            self.close(number)
+
+    def pwrite(self, number, data, offset):
+        self.mount.write(number, data, offset, self.flags[number])
+        return len(data)
+
+    def write(self, data, flags=os.O_WRONLY | os.O_TRUNC):
+        with self.open(flags) as number:
+            self.pwrite(number, data, 0)
+
+    def read(self):
+        with self.open(os.O_RDONLY) as number:
+            return self.mount.read(number, 1 << 20, 0)
+
+
+def refused(call):
+    """The error number that a program gets; None: none."""
+    try:
+        call()
+    except OSError as error:
+        return error.errno
+    return None
+
+
+@pytest.fixture
+def program(lonely, files):
+    return Program(lonely)
+
+
+OFFSETS = st.integers(0, 40)
+STEPS = st.one_of(
+    st.tuples(st.just("write"), st.binary(min_size=1, max_size=20), OFFSETS),
+    st.tuples(st.just("read"), OFFSETS, OFFSETS),
+    st.tuples(st.just("truncate"), OFFSETS),
+    st.tuples(st.just("fsync")),
+)
+LIVES = st.lists(st.tuples(st.sampled_from([0, os.O_APPEND, os.O_TRUNC]), st.lists(STEPS, max_size=6)), max_size=4)
+
+
+@given(lives=LIVES)
+@settings(max_examples=40, suppress_health_check=[HealthCheck.function_scoped_fixture])
+def test_a_file_is_as_a_local_one(lives, program, files, tmp_path):
+    local = tmp_path / "f"
+    local.write_bytes(b"")
+    program.write(b"")
+    files.put("/f", b"")
+    for flags, steps in lives:
+        beside = os.open(local, os.O_RDWR | flags)
+        with program.open(os.O_RDWR | flags) as number:
+            for name, *arguments in steps:
+                if name == "write":
+                    assert program.pwrite(number, *arguments) == os.pwrite(beside, *arguments)
+                elif name == "read":
+                    assert program.mount.read(number, *arguments) == os.pread(beside, *arguments)
+                elif name == "truncate":
+                    program.mount.truncate(program.at("/f"), *arguments, number)
+                    os.ftruncate(beside, *arguments)
+                else:
+                    program.mount.fsync(number)
+                    assert files.get("/f").data == local.read_bytes()
+                assert program.stat("/f").size == os.fstat(beside).st_size
+        os.close(beside)
+        assert files.get("/f").data == program.read() == local.read_bytes()
+
+
+FATES = st.sampled_from(["", "told", "done", "lost"])
+
+
+@given(turns=st.lists(st.tuples(st.integers(0, 2), FATES), max_size=12))
+@example(turns=[(0, "done"), (0, "told")])
+@example(turns=[(0, "done"), (1, "told"), (0, "lost"), (0, "done"), (1, "told"), (0, "")])
+@settings(max_examples=20, suppress_health_check=[HealthCheck.function_scoped_fixture])
+def test_what_is_appended_is_there_once(turns, lonely, files):
+    files.put("/f", b"")
+    programs = [Program(lonely) for _ in range(3)]
+    numbers = [program.begin(os.O_WRONLY | os.O_APPEND) for program in programs]
+    said = [[], [], []]
+    for turn, (who, fate) in enumerate(turns):
+        programs[who].pwrite(numbers[who], f"{who} {turn}\n".encode(), 0)
+        said[who].append(f"{who} {turn}")
+        if fate:
+            programs[who].calls.fate = fate
+            told = refused(lambda who=who: programs[who].mount.fsync(numbers[who]))
+            assert told == (None if fate == "told" else errno.ETIMEDOUT)
+            programs[who].calls.fate = "told"
+    for program, number in zip(programs, numbers, strict=True):
+        program.close(number)
+    lines = files.get("/f").data.decode().splitlines()
+    assert [[line for line in lines if line.startswith(str(who))] for who in range(3)] == said
+
+
+def test_who_reads_gets_one_version_and_then_the_next(program, files):
+    files.put("/f", b"old old")
+    with program.open(os.O_RDONLY) as number:
+        assert program.mount.read(number, 3, 0) == b"old"
+        files.put("/f", b"new and longer")
+        assert program.mount.read(number, 4, 3) == b" old"
+        for _ in range(2):
+            assert program.mount.read(number, 100, 7) == b"", "this does not go on with another content"
+        assert program.mount.read(number, 100, 0) == b"new and longer"
+        files.put("/f", b"new and longer, and more")
+        assert program.mount.read(number, 100, 14) == b", and more"
+        files.remove("/f")
+        assert program.mount.read(number, 100, 0) == b"new and longer, and more", "what is open lives on"
+
+
+def test_who_reads_gets_no_mix_where_there_is_no_room(lonely, files):
+    program = Program(lonely, Budget(0))
+    files.put("/f", b"old")
+    with program.open(os.O_RDONLY) as number:
+        assert program.mount.read(number, 2, 0) == b"ol"
+        files.put("/f", b"old and more")
+        assert program.mount.read(number, 100, 2) + program.mount.read(number, 100, 3) == b"d and more"
+        files.put("/f", b"another one, and longer")
+        assert refused(lambda: program.mount.read(number, 100, 12)) == errno.ESTALE
+        assert program.mount.read(number, 100, 0) == b"another one, and longer"
+
+
+def test_a_file_that_was_renamed_is_still_the_one_that_is_written(program, files):
+    files.put("/f", b"")
+    with program.open(os.O_WRONLY) as number:
+        program.pwrite(number, b"mine", 0)
+        files.rename("/f", "/g")
+        files.put("/f", b"another one")
+    assert (files.get("/f").data, files.get("/g").data) == (b"another one", b"mine")
+
+
+def test_who_changes_what_others_have_changed_is_told(program, files):
+    files.put("/f", b"abc")
+    with program.open(os.O_RDONLY), program.open(os.O_RDWR) as number:
+        program.pwrite(number, b"B", 1)
+        files.set_rights("/f", mode=0o600)
+        program.mount.fsync(number)
+        program.pwrite(number, b"C", 2)
+        files.put("/f", b"xyz")
+        for _ in range(2):
+            assert refused(lambda: program.mount.fsync(number)) == errno.ESTALE
+        assert files.get("/f").data == b"xyz"
+        program.mount.truncate(program.at("/f"), 0, number)
+        program.pwrite(number, b"new", 0)
+    assert files.get("/f").data == b"new"
+
+
+def test_what_a_program_has_changed_itself_is_no_change_of_others(program, files):
+    files.put("/f", b"abc")
+    with program.open(os.O_RDWR) as number:
+        program.pwrite(number, b"B", 1)
+        program.calls.fate = "done"
+        assert refused(lambda: program.mount.fsync(number)) == errno.ETIMEDOUT
+        program.calls.fate = "told"
+        program.pwrite(number, b"C", 2)
+    assert files.get("/f").data == b"aBC"
+
+
+def test_nobody_sees_an_empty_file_before_the_first_byte(program, files):
+    files.put("/f", b"old")
+    with program.open(os.O_WRONLY | os.O_TRUNC) as number:
+        # As a shell does: it closes one descriptor, and writes to another one of the same file.
+        program.mount.flush(number)
+        assert files.get("/f").data == b"old"
+        program.pwrite(number, b"new", 0)
+    assert files.get("/f").data == b"new"
+
+
+def test_an_emptied_file_is_empty_when_it_is_closed(program, files):
+    files.put("/f", b"old")
+    with program.open(os.O_WRONLY | os.O_TRUNC):
+        pass
+    assert program.read() == files.get("/f").data == b""
+
+
+def test_a_time_that_is_set_while_a_file_is_written_stays(program, files):
+    with program.open(os.O_WRONLY) as number:
+        program.pwrite(number, b"copied", 0)
+        program.mount.set_mtime(program.at("/f"), 7)
+    assert (files.get("/f").data, files.stat("/f").mtime_ns) == (b"copied", 7)
+
+
+def test_the_limits_of_the_files_hold(program, files):
+    files.put("/f", b"x")
+    with program.open(os.O_WRONLY) as number:
+        program.pwrite(number, b"x", (1 << 20) - 1)
+        assert refused(lambda: program.pwrite(number, b"x", 1 << 20)) == errno.EFBIG
+        assert refused(lambda: program.mount.truncate(program.at("/f"), 1 << 40, number)) == errno.EFBIG
+    assert files.stat("/f").size == 1 << 20
+
+
+def test_who_opens_many_files_keeps_nobody_from_writing(lonely, files):
+    budget = Budget(100)
+    program = Program(lonely, budget)
+    opened = []
+    for number in range(10):
+        files.put(f"/{number}", b"x" * 20)
+        opened.append(program.begin(os.O_RDONLY, f"/{number}"))
+    program.write(b"y" * 30)
+    assert {program.mount.read(number, 100, 0) for number in opened} == {b"x" * 20}
+    with program.open(os.O_WRONLY) as number:
+        assert refused(lambda: program.pwrite(number, b"z" * 90, 0)) == errno.ENOMEM
+    assert program.read() == b"y" * 30
+    for number in opened:
+        program.close(number)
+    assert (budget.free_bytes, program.mount.backend.reserved_bytes) == (100, 0)
+
+
+def test_a_file_that_is_there_is_not_replaced_if_it_must_not_be(program, files):
+    files.put("/f", b"f")
+    files.put("/g", b"g")
+    assert refused(lambda: program.mount.rename(program.top, "f", program.top, "g", RENAME_NOREPLACE)) == errno.EEXIST
+    assert refused(lambda: program.mount.rename(program.top, "f", program.top, "g", 2)) == errno.EINVAL
+    assert files.get("/g").data == b"g"
+
+
+def test_what_lies_there_is_judged_whatever_the_kernel_has_seen_before(program, files):
+    files.make_directory("/d", mode=0o700)
+    files.make_directory("/shared", mode=0o777)
+    files.put("/d/f", b"secret", mode=0o600)
+    files.put("/shared/f", b"", mode=0o640)
+    mount = program.mount
+    program.uid, program.gid = pwd.getpwnam("nobody")[2:4]
+    program.pid = 0
+    closed, shared, at = program.at("/d"), program.at("/shared"), program.at
+    calls = {
+        "read": lambda: mount.open(at("/d/f"), os.O_RDONLY),
+        "write": lambda: mount.open(at("/shared/f"), os.O_WRONLY),
+        "truncate": lambda: mount.truncate(at("/shared/f"), 0),
+        "create": lambda: mount.create(closed, "g", 0o644, os.O_WRONLY),
+        "create what is there": lambda: mount.create(shared, "f", 0o644, os.O_WRONLY),
+        "list": lambda: mount.opendir(closed),
+        "unlink": lambda: mount.remove(closed, "f", is_directory=False),
+        "rename from there": lambda: mount.rename(closed, "f", shared, "g", 0),
+        "rename to there": lambda: mount.rename(shared, "f", closed, "g", 0),
+        "mkdir": lambda: mount.mkdir(closed, "g", 0o755),
+        "symlink": lambda: mount.symlink(closed, "g", "f"),
+        "utimens": lambda: mount.set_mtime(at("/shared/f"), 1),
+    }
+    for name, call in calls.items():
+        assert (name, refused(call)) == (name, errno.EACCES)
+    assert refused(lambda: mount.set_rights(at("/shared/f"), 0o666, None, None)) == errno.EPERM
+    assert refused(lambda: mount.set_rights(at("/shared/f"), None, None, program.gid)) == errno.EPERM
+    assert [entry.path for entry in files.list(whole=True)] == ["/d", "/d/f", "/shared", "/shared/f"]
+
+    files.set_rights("/shared/f", group=grp.getgrgid(program.gid).gr_name)
+    assert mount.read(mount.open(at("/shared/f"), os.O_RDONLY), 9, 0) == b""
+    inode, number = mount.create(shared, "g", 0o600, os.O_WRONLY)
+    mount.release(number)
+    mount.set_rights(inode, 0o400, None, None)
+    mount.set_mtime(inode, 7)
+    assert (files.stat("/shared/g").mode, files.stat("/shared/g").mtime_ns) == (0o400, 7)
+    mount.remove(shared, "f", is_directory=False)
+
+
+def test_names_that_are_not_known_here_are_roots_and_give_nobody_rights(program, files):
+    files.put("/f", b"", mode=0o664)
+    files.set_rights("/f", owner="nobody-knows-them")
+    assert (program.stat("/f").uid, program.stat("/f").mode & 0o777) == (0, 0o660)
+    files.set_rights("/f", group="nobody-knows-them")
+    assert (program.stat("/f").gid, program.stat("/f").mode & 0o777) == (0, 0o600)
+
+
+def test_without_quorum_changes_are_refused_at_once_and_reading_goes_on(program, lonely, files, monkeypatch):
+    monkeypatch.setattr(mount_calls, "CONFIRMED_MAX_S", 0.0)
+    files.put("/f", b"there")
+    mount = program.mount
+    number = program.begin(os.O_RDWR)
+    program.pwrite(number, b"t", 0)
+    lonely.set_quorate(False)
+    while files.status()["reason"] != "no_quorum":
+        pass
+    changes = {
+        "fsync": lambda: mount.fsync(number),
+        "open": lambda: program.begin(os.O_WRONLY),
+        "create": lambda: mount.create(program.top, "g", 0o644, os.O_WRONLY),
+        "truncate": lambda: mount.truncate(program.at("/f"), 0),
+        "rename": lambda: mount.rename(program.top, "f", program.top, "g", 0),
+        "unlink": lambda: mount.remove(program.top, "f", is_directory=False),
+        "mkdir": lambda: mount.mkdir(program.top, "d", 0o755),
+        "symlink": lambda: mount.symlink(program.top, "l", "f"),
+        "chmod": lambda: mount.set_rights(program.at("/f"), 0o600, None, None),
+        "utimens": lambda: mount.set_mtime(program.top, 1),
+    }
+    try:
+        for name, change in changes.items():
+            assert (name, refused(change)) == (name, errno.EROFS)
+        assert program.read() == b"there"
+        assert program.names("/") == [".", "..", "f"]
+    finally:
+        lonely.set_quorate(True)
+        while not files.status()["writable"]:
+            pass
+    mount.flush(number)
+
+
+def test_who_reads_is_served_while_others_wait_to_write(lonely, files, monkeypatch):
+    files.put("/f", b"there")
+    held = []
+    monkeypatch.setattr(mount_calls, "CHANGES_MAX", 2)
+    program = Program(lonely)
+    with monkeypatch.context() as patch:
+        patch.setitem(lonely.daemon.handlers, "cpg_multicast", lambda *said: held.append(said) or {})
+        names = ["first", "second"]
+        writers = [threading.Thread(target=program.mount.mkdir, args=(program.top, name, 0o755)) for name in names]
+        for writer in writers:
+            writer.start()
+        # One of them is on its way, and the other one waits for that.
+        while not held or len(list(lonely.store.replica._pending)) < 2:
+            pass
+        assert refused(lambda: program.mount.mkdir(program.top, "third", 0o755)) == errno.EAGAIN
+        assert program.read() == b"there"
+    for said in held:
+        lonely.daemon.handlers["cpg_multicast"](*said)
+    for writer in writers:
+        writer.join()
+    assert [entry.path for entry in files.list()] == ["/f", "/first", "/second"]
+
+
+def test_a_store_that_was_restarted_is_found_again(program, lonely, files):
+    program.write(b"before")
+    lonely.stop()
+    # No store process starts faster.
+    time.sleep(mount_entries.ALIVE_S)
+    lonely.start()
+    assert program.read() == b"before"
+    program.write(b"after")
+    assert program.read() == b"after"
+
+
+def test_a_directory_may_have_thousands_of_files(program, files):
+    names = [f"{'n' * 100}{number:04}" for number in range(7000)]
+    files.make_directory("/many")
+    for begin in range(0, len(names), 1000):
+        files.change([{"do": "put", "path": f"/many/{name}", "data": b""} for name in names[begin : begin + 1000]])
+    assert program.names("/many") == [".", "..", *names]
+
+
+def test_of_many_open_directories_the_oldest_are_listed_anew(program, files, monkeypatch):
+    monkeypatch.setattr(mount_requests, "LISTED_MAX", 7)
+    requests = mount_requests.Requests(program.mount, lambda: None)
+
+    def read(number, place):
+        request = bytes(mount_wire.REQUEST.size) + mount_wire.TRANSFER_IN.pack(number, place, 4096, 0, 0)
+        return requests.answer(mount_wire.READDIR, TOP, request)
+
+    files.put("/before", b"")
+    numbers = [mount_wire.OPEN_OUT.unpack(requests.answer(mount_wire.OPENDIR, TOP, b""))[0] for _ in range(3)]
+    assert all(b"before" in read(number, 0) for number in numbers)
+    files.rename("/before", "/after")
+    assert [b"before" in read(number, 2) for number in reversed(numbers)] == [True, True, False]
+
+
+# Races with other nodes, at the points where the kernel can be overtaken
+
+
+def replace_elsewhere(files, data):
+    files.change([{"do": "put", "path": "/new", "data": data}, {"do": "rename", "path": "/new", "to": "/f"}])
+
+
+@given(steps=st.lists(st.tuples(st.integers(0, 2), st.sampled_from(["", "rewrite", "replace", "chmod"])), max_size=24))
+@example(steps=[(0, ""), (0, "replace"), (0, "replace"), (0, "replace"), (0, "replace"), (0, "")])
+@example(steps=[(0, ""), (0, ""), (1, "rewrite"), (1, ""), (0, ""), (1, ""), (0, ""), (1, "")])
+@settings(max_examples=40, suppress_health_check=[HealthCheck.function_scoped_fixture])
+def test_open_fstat_and_read_agree_however_the_file_is_replaced(steps, lonely, files):
+    program, contents = Program(lonely), [b"first"]
+    files.put("/f", contents[0])
+
+    def serve():
+        """As a web server does it, on a kernel that repeats a stale open once. Pauses between requests."""
+        while True:
+            for is_retry in (False, True):
+                oldest = len(contents) - 1
+                inode = program.at("/f")
+                looked_up = program.mount.attributes(inode).size
+                yield
+                program.mount.getattr(inode)
+                try:
+                    number = program.mount.open(inode, os.O_RDONLY)
+                    break
+                except OSError as error:
+                    assert (error.errno, is_retry) == (errno.ESTALE, False)  # noqa: PT017
+                    yield
+            yield
+            size = program.mount.getattr(inode).size
+            assert size == looked_up, "sendfile(2) goes by the size that the kernel got first"
+            yield
+            data = program.mount.read(number, 2, 0)
+            yield
+            assert data + program.mount.read(number, size - 2, 2) in contents[oldest:]
+            program.close(number)
+
+    servers = [serve() for _ in range(3)]
+    for turn, (who, change) in enumerate([*steps, *((who, "") for who in range(3) for _ in range(6))]):
+        if change == "chmod":
+            files.set_rights("/f", mode=0o600 + turn)
+        elif change:
+            contents.append(bytes([turn]) * (3 + turn % 4))
+            files.put("/f", contents[-1]) if change == "rewrite" else replace_elsewhere(files, contents[-1])
+        program.pid = 100 + who
+        next(servers[who])
+
+
+def test_a_writer_goes_back_to_the_name_if_its_file_was_replaced_before_the_open(program, files):
+    files.put("/f", b"old")
+    inode = program.at("/f")
+    replace_elsewhere(files, b"other")
+    assert refused(lambda: program.mount.open(inode, os.O_WRONLY | os.O_TRUNC)) == errno.ESTALE
+    program.write(b"mine")
+    assert files.get("/f").data == b"mine"
+
+
+def test_unlink_does_not_follow_a_path_into_another_directory(program, files, monkeypatch):
+    files.make_directory("/d")
+    files.put("/d/conf", b"old")
+    directory, change = program.at("/d"), program.calls.change
+
+    def overtaken(*steps, caller):
+        monkeypatch.undo()
+        files.rename("/d", "/e")
+        files.make_directory("/d")
+        files.put("/d/conf", b"new")
+        return change(*steps, caller=caller)
+
+    monkeypatch.setattr(program.calls, "change", overtaken)
+    program.mount.remove(directory, "conf", is_directory=False)
+    assert [entry.path for entry in files.list(whole=True)] == ["/d", "/d/conf", "/e"]
+
+
+def test_a_listing_answers_the_lookups_until_an_entry_changes(program, files, monkeypatch):
+    monkeypatch.setattr(mount_entries, "ALIVE_S", 60.0)
+    files.change([{"do": "put", "path": f"/{name}", "data": b""} for name in "abc"])
+    program.mount.getattr(program.top)
+    program.names("/")
+    asked, ask = [], program.calls.ask
+    monkeypatch.setattr(program.calls, "ask", lambda request: asked.append(request) or ask(request))
+    files.put("/b", b"changed")
+    assert ([program.stat(f"/{name}").size for name in "abc"], len(asked)) == ([0, 7, 0], 1)
+    files.rename("/c", "/d")
+    assert refused(lambda: program.stat("/c")) == errno.ENOENT
+
+
+# Errors
+
+
+@pytest.fixture
+def rescued(lonely, monkeypatch):
+    """The directory of rescued files, and the notes that reach the daemon."""
+    monkeypatch.setattr(mount_rescue, "REPORT_S", 0.02)
+    directory, notes = lonely.directory / "state" / "rescued", []
+    shutil.rmtree(directory, ignore_errors=True)
+    lonely.daemon.handlers["history_note"] = lambda connection, ident, arguments: notes.append(arguments) or {}
+    return directory, notes
+
+
+@pytest.fixture
+def small(files):
+    """All files together may have 100 bytes."""
+    files.set_limits(total_bytes=100)
+    yield
+    files.set_limits(total_bytes=Limits().total_bytes)
+
+
+@given(old=st.integers(0, 50), new=st.integers(1, 120), flags=st.sampled_from([os.O_TRUNC, os.O_APPEND, 0]))
+@settings(max_examples=30, suppress_health_check=[HealthCheck.function_scoped_fixture])
+def test_write_fails_exactly_if_the_quota_would_be_exceeded(old, new, flags, program, files, small):
+    files.put("/f", b"o" * old)
+    files.put("/other", bytes(50))
+    wanted = {os.O_TRUNC: b"n" * new, os.O_APPEND: b"o" * old + b"n" * new, 0: b"n" * new + b"o" * (old - new)}[flags]
+    number = program.begin(os.O_WRONLY | flags)
+    error = refused(lambda: program.pwrite(number, b"n" * new, 0))
+    assert refused(lambda: program.close(number)) == (error if flags == os.O_TRUNC else None)
+    assert (error, files.get("/f").data) == ((None, wanted) if len(wanted) <= 50 else (errno.ENOSPC, b"o" * old))
+    assert (program.read(), program.said) == (files.get("/f").data, [])
+
+
+def test_drafts_share_the_quota_and_an_incomplete_one_is_not_committed(program, files, small, rescued):
+    first, second = (program.begin(os.O_WRONLY | os.O_EXCL, path) for path in ("/f", "/g"))
+    program.pwrite(first, bytes(60), 0)
+    program.pwrite(second, b"beginning", 0)
+    assert refused(lambda: program.pwrite(second, bytes(40), 9)) == errno.ENOSPC
+    assert refused(lambda: program.close(second)) == errno.ENOSPC
+    program.close(first)
+    assert [entry.size for entry in files.list()] == [60, 0]
+    assert not rescued[0].exists(), "the writer was told, and fragments would push out other rescued files"
+
+
+@pytest.mark.parametrize("closer", ["opener", "child", "mount"])
+def test_content_that_cannot_be_committed_is_saved_and_reported(closer, program, files, small, rescued):
+    directory, notes = rescued
+    files.put("/f", b"old")
+    number = program.begin(os.O_WRONLY | os.O_TRUNC)
+    program.pwrite(number, b"precious", 0)
+    files.put("/filled-meanwhile", bytes(97))
+    if closer == "opener":
+        assert refused(lambda: program.mount.flush(number)) == errno.ENOSPC
+        assert refused(lambda: program.pwrite(number, b"x", 8)) == errno.ENOSPC, "it would follow a gap"
+        assert program.read() == b"old"
+        program.mount.release(number)
+    elif closer == "child":
+        program.pid = os.getpid()
+        program.close(number)
+    else:
+        program.mount.end()
+    (place,) = directory.iterdir()
+    assert (files.get("/f").data, place.read_bytes(), place.stat().st_mode & 0o777) == (b"old", b"precious", 0o600)
+    assert wait_until(lambda: any(str(place) in line.text for line in files.log()), 10)
+    ((severity, logged),), (note,) = program.said, notes
+    assert (severity, note["kind"]) == ("error", "file_rescued")
+    assert all("commit /f " in text and str(place) in text for text in (logged, note["text"]))
+
+
+def test_rescued_files_are_bounded_and_reported_when_the_store_is_back(program, lonely, rescued, monkeypatch):
+    directory, notes = rescued
+    monkeypatch.setattr(mount_rescue, "FILES_MAX", 3)
+    monkeypatch.setattr(mount_rescue, "BYTES_MAX", 10)
+    rescue = program.mount.backend.rescue
+    rescue.prepare()
+    lonely.stop()
+    try:
+        for number in range(5):
+            rescue.save("/private/secret", b"%d" % number, "why")
+        assert [place.read_bytes() for place in sorted(directory.iterdir())] == [b"2", b"3", b"4"]
+        rescue.save("/f", b"123456789", "why")
+        assert [place.read_bytes() for place in sorted(directory.iterdir())] == [b"4", b"123456789"]
+    finally:
+        lonely.start()
+    assert wait_until(lambda: any(" more failed" in note["text"] for note in notes), 20)
+    assert not any("secret" in note["text"] for note in notes)
+
+
+def test_opening_for_writing_needs_an_answer_of_the_cluster(lonely, files, monkeypatch):
+    files.put("/f", b"old")
+    program, held = Program(lonely), []
+    monkeypatch.setattr(mount_calls, "CHANGE_S", 0.2)
+    with monkeypatch.context() as patch:
+        # As after a cable is pulled: nothing comes back, and nobody has noticed yet.
+        patch.setitem(lonely.daemon.handlers, "cpg_multicast", lambda *said: held.append(said) or {})
+        assert refused(lambda: program.begin(os.O_WRONLY | os.O_TRUNC)) == errno.EROFS
+        assert (files.status()["writable"], program.read()) == (True, b"old")
+    for said in held:
+        lonely.daemon.handlers["cpg_multicast"](*said)
+
+
+def test_a_move_into_or_out_of_private_asks_for_a_copy(tmp_path):
+    with LonelyFiles(tmp_path, sealed=True) as lonely, open_files(lonely.socket) as files:
+        files.make_directory("/private", may_exist=True)
+        files.change([{"do": "put", "path": path, "data": b""} for path in ("/f", "/private/g")])
+        program = Program(lonely)
+        for old, new in (("/f", "/private/f"), ("/private/g", "/g")):
+            with pytest.raises(OSError, match="private") as raised:
+                program.mount.rename(*program.place(old), *program.place(new), 0)
+            assert raised.value.errno == errno.EXDEV

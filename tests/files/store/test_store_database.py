@@ -1,0 +1,228 @@
+"""A copy on the disk: what was written is there again, whole or not at all, and damage is told and not served."""
+
+import shutil
+import sqlite3
+from pathlib import Path
+
+import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+
+from totemd.errors import MachineError
+from totemd.files.core.effects import Promise, Store
+from totemd.files.core.operations import Change
+from totemd.files.core.state import State, Stored
+from totemd.files.core.steps import Put, Remove
+from totemd.files.store import database as module
+from totemd.files.store.database import OLD_S, Database
+from totemd.files.store.unwritten import Unwritten
+from worlds.file_steps import facts, operations
+
+COPY = b"0123456789abcdef"
+DAY_NS = 86400 * 10**9
+
+
+def together(effects, digest=b"", now_ns=0):
+    """Several effects as one."""
+    found = Unwritten()
+    for effect in effects:
+        found.add(effect, now_ns)
+    found.digest = digest
+    return found
+
+
+def begin(database):
+    """A state whose beginning is stored."""
+    state = State()
+    database.write(together([Store(state.found({}))], state.digest()), 0)
+    database.write(together([Promise(1, b"S"), Store(state.begin_epoch(1, ()))], state.digest()), 0)
+    return state
+
+
+def write(database, state, *steps, now_ns=0):
+    outcome, stored = state.apply(b"12345678", state.count + 1, 0, Change(steps))
+    assert outcome.code == ""
+    database.write(together([Store(stored)], state.digest(), now_ns), now_ns)
+    return outcome.version
+
+
+def reload(path):
+    database = Database(path)
+    try:
+        return database.load(bytes(16))
+    finally:
+        database.close()
+
+
+@settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=20)
+@given(st.lists(operations, max_size=15), st.booleans())
+def test_what_was_written_is_there_again(tmp_path_factory, wanted, at_once):
+    path = tmp_path_factory.mktemp("files") / "files.sqlite"
+    database = Database(path)
+    database.load(COPY)
+    state = begin(database)
+    batch = [Store(state.apply(b"12345678", number, 0, one)[1]) for number, one in enumerate(wanted, 1)]
+    for some in [batch] if at_once else [[one] for one in batch]:
+        database.write(together(some, state.digest()), 0)
+    database.close()
+    loaded = reload(path)
+    assert facts(loaded.state) == facts(state)
+    assert (loaded.copy, loaded.store, loaded.promised) == (COPY, b"S", 1)
+
+
+def test_a_store_that_is_killed_loses_nothing(tmp_path):
+    """What its files are at each moment after a write is enough."""
+    database = Database(tmp_path / "files.sqlite")
+    database.load(COPY)
+    state = begin(database)
+    for number in range(3):
+        write(database, state, Put("a", b"%d" % number))
+        image = tmp_path / f"killed{number}"
+        shutil.copytree(tmp_path, image, ignore=shutil.ignore_patterns("killed*"))
+        loaded = reload(image / "files.sqlite")
+        assert (loaded.state.digest(), loaded.copy) == (state.digest(), COPY)
+    database.close()
+
+
+def test_a_write_that_fails_leaves_what_was_there(tmp_path):
+    database = Database(tmp_path / "files.sqlite")
+    database.load(COPY)
+    state = begin(database)
+    write(database, state, Put("a", b"1"))
+    before = state.digest()
+    impossible = Stored(9**30, {}, {"copies": object()})
+    good = state.apply(b"12345678", 9, 0, Change((Put("a", b"2"),)))[1]
+    with pytest.raises(OSError, match="files"):
+        database.write(together([Store(good), Store(impossible)], state.digest()), 0)
+    # And it can be written again.
+    database.write(together([Promise(4, b"S")]), 0)
+    database.close()
+    loaded = reload(tmp_path / "files.sqlite")
+    assert loaded.state.digest() == before
+    assert loaded.promised == 4
+
+
+def test_a_full_disk_is_an_error_that_ends(tmp_path):
+    database = Database(tmp_path / "files.sqlite")
+    database.load(COPY)
+    state = begin(database)
+    pages = database._connection.execute("PRAGMA page_count").fetchone()[0]
+    database._connection.execute(f"PRAGMA max_page_count = {pages + 2}")
+    before = state.digest()
+    stored = state.apply(b"12345678", 9, 0, Change((Put("a", bytes(500_000)),)))[1]
+    with pytest.raises(OSError, match="full"):
+        database.write(together([Store(stored)], state.digest()), 0)
+    database._connection.execute("PRAGMA max_page_count = 1000000")
+    assert before != state.digest()
+    database.write(together([Store(stored)], state.digest()), 0)
+    database.close()
+    assert reload(tmp_path / "files.sqlite").state.digest() == state.digest()
+
+
+@settings(max_examples=25, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@given(st.integers(0, 10**6), st.binary(min_size=1, max_size=40))
+def test_a_damaged_file_is_told_and_never_served(tmp_path, place, damage):
+    path = tmp_path / "whole.sqlite"
+    if not path.exists():
+        database = Database(path)
+        database.load(COPY)
+        state = begin(database)
+        for number in range(20):
+            write(database, state, Put(f"f{number}", bytes([number]) * 300))
+        (tmp_path / "digest").write_bytes(state.digest())
+        database.close()
+    image = bytearray(path.read_bytes())
+    place %= len(image)
+    image[place : place + len(damage)] = damage[: len(image) - place]
+    other = tmp_path / "damaged.sqlite"
+    for suffix in ("", "-wal", "-shm"):
+        Path(f"{other}{suffix}").unlink(missing_ok=True)
+    other.write_bytes(image)
+    try:
+        found = reload(other).state.digest()
+    except MachineError:
+        return
+    # What was hit is not the state's: free room, or an index.
+    assert found == (tmp_path / "digest").read_bytes()
+
+
+def test_no_second_store_uses_it(tmp_path):
+    first = Database(tmp_path / "files.sqlite")
+    with pytest.raises(MachineError, match="another store is using it"):
+        Database(tmp_path / "files.sqlite")
+    first.close()
+
+
+def test_a_later_format_is_not_touched(tmp_path):
+    Database(tmp_path / "files.sqlite").close()
+    with sqlite3.connect(tmp_path / "files.sqlite") as connection:
+        connection.execute("UPDATE facts SET value = CAST('99' AS BLOB) WHERE name = 'format'")
+    connection.close()
+    with pytest.raises(MachineError, match="format 99"):
+        Database(tmp_path / "files.sqlite")
+
+
+def test_older_versions_are_kept_for_a_time(tmp_path, monkeypatch):
+    database = Database(tmp_path / "files.sqlite")
+    database.load(COPY)
+    state = begin(database)
+    first = write(database, state, Put("a", b"1"), now_ns=DAY_NS)
+    second = write(database, state, Put("a", b"2"), now_ns=2 * DAY_NS)
+    write(database, state, Remove("a"), now_ns=3 * DAY_NS)
+    assert [one.version for one in database.old_versions("/a", 10)] == [second, first]
+    assert database.old_content("/a", first) == b"1"
+    database.tidy(2 * DAY_NS + OLD_S * 10**9 + 1)
+    assert [one.version for one in database.old_versions("/a", 10)] == [second]
+    assert database.old_content("/a", first) is None
+    # With too much of them the oldest go first.
+    monkeypatch.setattr(module, "OLD_BYTES_MAX", 300_000)
+    changes = (Change((Put("b", b"%d" % number),)) for number in range(3000))
+    stored = [Store(state.apply(b"12345678", state.count + 1, 0, change)[1]) for change in changes]
+    database.write(together(stored, state.digest(), 4 * DAY_NS), 4 * DAY_NS)
+    kept = database.old_versions("/b", 10_000)
+    assert 0 < len(kept) < 3000
+    assert database.old_content("/b", kept[0].version) == b"2998"
+    assert database.old_content("/a", second) is None
+    database.close()
+
+
+def test_older_versions_do_not_fill_a_small_disk(tmp_path, monkeypatch):
+    small = module.shutil.disk_usage(tmp_path)._replace(total=2_000_000)
+    monkeypatch.setattr(module.shutil, "disk_usage", lambda _: small)
+    database = Database(tmp_path / "files.sqlite")
+    database.load(COPY)
+    state = begin(database)
+    for number in range(1, 41):
+        _, stored = state.apply(b"12345678", number, 0, Change((Put("a", bytes([number]) * 100_000),)))
+        database.write(together([Store(stored)], state.digest()), 0)
+    assert database.path.stat().st_size < small.total / 2
+    assert len(database.old_versions("/a", 100)) >= 3
+    database.close()
+
+
+def test_a_version_in_between_is_kept_though_the_disk_was_slow(tmp_path):
+    database = Database(tmp_path / "files.sqlite")
+    database.load(COPY)
+    state = begin(database)
+    made = [state.apply(b"12345678", number, 0, Change((Put("a", b"%d" % number),))) for number in (1, 2, 3)]
+    database.write(together([Store(stored) for _, stored in made], state.digest()), 0)
+    assert [database.old_content("/a", outcome.version) for outcome, _ in made] == [b"1", b"2", None]
+    database.close()
+
+
+def test_what_is_too_old_is_counted_once(tmp_path, monkeypatch):
+    """All copies do it at the same time, and changes wait for it."""
+    database = Database(tmp_path / "files.sqlite")
+    database.load(COPY)
+    state = begin(database)
+    changes = (Change((Put("b", b"%d" % number),)) for number in range(3000))
+    stored = [Store(state.apply(b"12345678", state.count + 1, 0, change)[1]) for change in changes]
+    database.write(together(stored, state.digest()), 0)
+    monkeypatch.setattr(module, "OLD_BYTES_MAX", 100_000)
+    asked = []
+    database._connection.set_trace_callback(asked.append)
+    database.tidy(0)
+    database._connection.set_trace_callback(None)
+    assert sum("sum(" in statement for statement in asked) == 1
+    assert 0 < len(database.old_versions("/b", 10_000)) <= 100_000 * 3 // 4 // 200
+    database.close()

@@ -1,0 +1,396 @@
+"""Journal and database together: whatever was written is there again, whenever the process or the machine ends."""
+
+import errno
+import os
+import shutil
+import threading
+import time
+from contextlib import asynccontextmanager
+from zlib import crc32
+
+import msgpack
+import pytest
+import trio
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+
+from totemd.errors import MachineError
+from totemd.files.core.effects import Cause, Promise, Store
+from totemd.files.core.entry import Entry
+from totemd.files.core.operation_bytes import checked_operation
+from totemd.files.core.operations import Change
+from totemd.files.core.steps import Put
+from totemd.files.store import database, journal
+from totemd.files.store import disk as disk_module
+from totemd.files.store.database import Database
+from totemd.files.store.disk import Disk
+from totemd.files.store.disk_worker import AGAIN_AFTER, SLEEPS_MAX, Helper
+from totemd.files.store.kernel_writes import KernelWrites
+from totemd.files.store.readiness import Readiness
+from worlds.file_steps import facts, operations
+
+COPY = b"0123456789abcdef"
+LIFE = b"12345678"
+
+
+class Writer:
+    """What a replica does with its disk."""
+
+    def __init__(self, disk):
+        self.disk = disk
+        self.state = disk.loaded.state
+        self.said = []
+        self._written = trio.Event()
+
+    def written(self, batch):
+        if batch.version == self.state.version:
+            self._written.set()
+
+    async def wait(self):
+        """Until all is on the disk."""
+        self._written = trio.Event()
+        with trio.fail_after(10):
+            await self._written.wait()
+
+    async def begin(self):
+        self.disk.put(Store(self.state.found({})))
+        self.disk.put(Promise(1, b"S"))
+        self.disk.put(Store(self.state.begin_epoch(1, ())))
+        self.disk.begin()
+        await self.wait()
+
+    def do(self, operation):
+        cause = Cause(LIFE, self.state.count + 1, 0, checked_operation(operation)[0])
+        self.disk.announce([cause])
+        _, changes = self.state.apply(LIFE, cause.number, 0, operation)
+        self.disk.put(Store(changes, cause))
+        self.disk.begin()
+
+    async def put(self, path, data):
+        self.do(Change((Put(path, data),)))
+        await self.wait()
+
+
+@asynccontextmanager
+async def writing(directory):
+    disk = Disk(directory / "files.sqlite", COPY)
+    writer, readiness = Writer(disk), Readiness()
+    try:
+        async with trio.open_nursery() as nursery:
+            await nursery.start(readiness.run)
+            nursery.start_soon(disk.run, readiness, writer.written, lambda *words: writer.said.append(words))
+            yield writer
+            nursery.cancel_scope.cancel()
+    finally:
+        disk.close()
+
+
+async def images(writer, directory, number):
+    """What a machine finds that ends now."""
+    async with writer.disk._turn:
+        return shutil.copytree(directory, directory.parent / f"{directory.name}-{number}")
+
+
+def loaded(directory):
+    disk = Disk(directory / "files.sqlite", bytes(16))
+    disk.close()
+    assert not disk.lost_up_to, "a crash is taken for damage"
+    return disk.loaded
+
+
+@pytest.fixture
+def small(monkeypatch):
+    """Files that are full after a few changes."""
+    monkeypatch.setattr(journal, "PART_BYTES", 5 * journal.BLOCK_BYTES)
+    monkeypatch.setattr(journal, "GROWS_BYTES", journal.BLOCK_BYTES)
+
+
+@pytest.mark.parametrize("is_roomy", [True, False])
+def test_the_journal_takes_its_room_where_there_is_much_and_keeps_what_it_has(tmp_path, monkeypatch, is_roomy):
+    async def write():
+        async with writing(tmp_path / "a") as writer:
+            await writer.begin()
+            await writer.put("f", b"x" * 100_000)
+            return await images(writer, tmp_path / "a", 0), facts(writer.state)
+
+    image, written = trio.run(write)
+    monkeypatch.setattr(journal, "ROOMY_BYTES", 0 if is_roomy else 1 << 62)
+    (path,) = image.glob("*-operations1")
+    helper = Helper()
+    opened = journal.Journal(str(path).removesuffix("-operations1"), COPY, helper)
+    opened.lengthen()
+    helper.close()
+    opened.close()
+    assert [one.stat().st_size == journal.PART_BYTES for one in image.glob("*-operations?")] == [is_roomy] * 2
+    assert facts(loaded(image).state) == written
+
+
+def test_what_was_written_is_there_whenever_it_ends(tmp_path, small):
+    async def write():
+        async with writing(tmp_path / "a") as writer:
+            await writer.begin()
+            for number in range(40):
+                await writer.put(f"f{number % 7}", bytes([number]) * 30 * (number % 9))
+                image = await images(writer, tmp_path / "a", number)
+                found = loaded(image)
+                assert (facts(found.state), found.copy, found.promised) == (facts(writer.state), COPY, 1)
+                shutil.rmtree(image)
+
+    trio.run(write)
+
+
+@settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=8)
+@given(wanted=st.lists(operations, min_size=1, max_size=15), lost=st.integers(0, 10**6))
+def test_a_write_that_the_machines_end_cuts_short_is_there_or_not(tmp_path_factory, wanted, lost):
+    directory = tmp_path_factory.mktemp("files") / "a"
+
+    async def write():
+        async with writing(directory) as writer:
+            await writer.begin()
+            for operation in wanted:
+                writer.do(operation)
+            await writer.wait()
+            before = facts(writer.state)
+            await writer.put("last", b"x")
+            image = await images(writer, directory, 0)
+            file = image / "files.sqlite-operations1"
+            data = file.read_bytes()
+            end = len(data.rstrip(b"\0"))
+            last = data.rfind(COPY)
+            file.write_bytes(data[: last + lost % (end - last)])
+            assert facts(loaded(image).state) in (before, facts(writer.state))
+
+    trio.run(write)
+
+
+def test_older_versions_are_those_of_all_changes(tmp_path):
+    async def write():
+        async with writing(tmp_path / "a") as writer:
+            await writer.begin()
+            for number in range(3):
+                await writer.put("a", b"%d" % number)
+            assert len(await writer.disk.ask(Database.old_versions, "/a", 10)) == 2
+            await writer.put("a", b"3")
+            image = await images(writer, tmp_path / "a", 0)
+        disk = Disk(image / "files.sqlite", COPY)
+        assert len(disk._database.old_versions("/a", 10)) == 3
+        disk.close()
+
+    trio.run(write)
+
+
+def test_a_disk_that_refuses_is_told_and_tried_again(tmp_path, monkeypatch):
+    """The journal has no room, and then the database neither."""
+    full = OSError(errno.ENOSPC, "No space left on device")
+    refusing = []
+
+    def write(database, *arguments):
+        if refusing:
+            raise refusing.pop()
+        write_well(database, *arguments)
+
+    def end(helper):
+        end_well(helper)
+        raise full
+
+    end_well = Helper.end
+    write_well = Database.write
+    monkeypatch.setattr(Database, "write", write)
+    monkeypatch.setattr(disk_module, "AGAIN_S", 0)
+
+    async def work():
+        async with writing(tmp_path / "a") as writer:
+            await writer.begin()
+            monkeypatch.setattr(Helper, "end", end)
+            await writer.put("a", b"1")
+            assert writer.said == []
+            refusing.extend([full, full])
+            await writer.put("a", b"2")
+            assert [severity for severity, _ in writer.said] == ["error", "notice"]
+            assert "No space" in writer.said[0][1]
+            assert writer.disk.error == ""
+            image = await images(writer, tmp_path / "a", 0)
+            assert facts(loaded(image).state) == facts(writer.state)
+
+    trio.run(work)
+
+
+def test_a_store_begins_while_its_database_takes_nothing(tmp_path, small, monkeypatch):
+    """And whenever it ends then, what the journal has is enough."""
+
+    def refuse(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    async def write():
+        async with writing(tmp_path / "a") as writer:
+            await writer.begin()
+            await writer.put("a", b"1")
+            image = await images(writer, tmp_path / "a", 0)
+        monkeypatch.setattr(disk_module, "AGAIN_S", 0)
+        with monkeypatch.context() as full:
+            full.setattr(Database, "write", refuse)
+            async with writing(image) as writer:
+                for number in range(4):
+                    await writer.put("b", b"%d" % number)
+                    further = await images(writer, image, number)
+                    assert facts(loaded(further).state) == facts(writer.state)
+        async with writing(image) as again:
+            assert facts(again.state) == facts(writer.state)
+            for number in range(20):
+                await again.put("b", b"%d" % number)
+        assert facts(loaded(image).state) == facts(again.state)
+
+    trio.run(write)
+
+
+def test_a_new_database_takes_nothing_of_another_ones_journal(tmp_path):
+    async def write():
+        async with writing(tmp_path / "a") as writer:
+            await writer.begin()
+            await writer.put("a", b"1")
+            return await images(writer, tmp_path / "a", 0)
+
+    image = trio.run(write)
+    (image / "files.sqlite").unlink()
+    found = loaded(image)
+    assert (found.state.version, found.copy) == (0, bytes(16))
+
+
+def test_a_journal_of_earlier_versions_is_read(tmp_path):
+    """Its batches were written when all was done, and say what that led to."""
+
+    async def write():
+        async with writing(tmp_path / "a") as writer:
+            await writer.begin()
+            before = writer.state.version
+            await writer.put("a", b"1")
+            return await images(writer, tmp_path / "a", 0), before, facts(writer.state), writer.state.digest()
+
+    image, before, wanted, digest = trio.run(write)
+    file = image / "files.sqlite-operations1"
+    data = file.read_bytes()
+    _, size, _ = journal._HEAD.unpack_from(data)
+    _, time_ns, _, causes = msgpack.unpackb(data[journal._HEAD.size :][:size])
+    old = msgpack.packb([before, before + 1, time_ns, digest, causes])
+    file.write_bytes(journal._HEAD.pack(COPY, len(old), crc32(old)) + old)
+    assert facts(loaded(image).state) == wanted
+
+
+def test_a_copy_with_the_digests_of_format_2_is_taken_over(tmp_path, monkeypatch):
+    async def write(directory):
+        async with writing(directory) as writer:
+            if not writer.state.version:
+                await writer.begin()
+            await writer.put("a", bytes(5000))
+            await writer.disk.ask(Database.tidy, 0)
+            await writer.put("b", os.urandom(9))
+            return await images(writer, directory, 0), set(writer.state.tree.entries())
+
+    with monkeypatch.context() as before:
+        before.setattr(database, "FORMAT", 2)
+        before.setattr(database, "_TABLES", database._TABLES.replace("'3'", "'2'"))
+        before.setattr(Entry, "digest", lambda entry: entry.version)
+        image, wanted = trio.run(write, tmp_path / "a")
+    assert set(loaded(image).state.tree.entries()) == wanted
+    image, wanted = trio.run(write, image)
+    assert set(loaded(image).state.tree.entries()) == wanted
+    # From then on they are checked again.
+    monkeypatch.setattr(Entry, "digest", lambda entry: entry.version)
+    with pytest.raises(MachineError, match="not what was written"):
+        loaded(image)
+
+
+def test_a_journal_that_lacks_something_is_told(tmp_path):
+    async def write():
+        async with writing(tmp_path / "a") as writer:
+            await writer.begin()
+            early = await images(writer, tmp_path / "a", 0)
+            await writer.put("a", b"1")
+            await writer.disk.ask(Database.tidy, 0)
+            await writer.put("a", b"2")
+            # Somebody has brought back an older database.
+            late = await images(writer, tmp_path / "a", 1)
+            data = (late / "files.sqlite-operations1").read_bytes()
+            (early / "files.sqlite-operations1").write_bytes(data[data.rfind(COPY) :])
+            return early
+
+    disk = Disk(trio.run(write) / "files.sqlite", COPY)
+    disk.close()
+    assert disk.lost_up_to > disk.loaded.state.version
+
+
+@pytest.fixture(scope="module")
+def crashed(tmp_path_factory):
+    """A disk after a crash: eight batches of several sizes, three of them in the database; the state after each."""
+    directory = tmp_path_factory.mktemp("crashed") / "a"
+
+    async def write():
+        async with writing(directory) as writer:
+            await writer.begin()
+            states = []
+            for number in range(8):
+                await writer.put(f"f{number % 3}", bytes([number + 1]) * 1500 * number)
+                states.append((writer.state.version, facts(writer.state)))
+                if number == 2:
+                    await writer.disk.ask(Database.tidy, 0)
+            return await images(writer, directory, 0), states
+
+    return trio.run(write)
+
+
+@settings(max_examples=40)
+@given(number=st.integers(0, 7), offset=st.integers(0, 23) | st.integers(0, 10**5), bit=st.integers(0, 7))
+def test_a_damaged_byte_loses_nothing_silently_but_the_last_batch(tmp_path_factory, crashed, number, offset, bit):
+    original, states = crashed
+    image = shutil.copytree(original, tmp_path_factory.mktemp("damaged") / "a")
+    file = image / "files.sqlite-operations1"
+    data = bytearray(file.read_bytes())
+    place = [at for at in range(0, len(data), journal.BLOCK_BYTES) if data[at : at + 16] == COPY][number]
+    data[place + offset % (journal._HEAD.size + journal._HEAD.unpack_from(data, place)[1])] ^= 1 << bit
+    file.write_bytes(data)
+    # A second start finds the same.
+    for _ in range(2):
+        disk = Disk(image / "files.sqlite", COPY)
+        disk.close()
+        assert facts(disk.loaded.state) == states[-1 if number <= 2 else number - 1][1]
+        assert disk.lost_up_to == (states[-1][0] if 2 < number < 7 else 0)
+    shutil.rmtree(image)
+
+
+def test_a_file_system_that_writes_first_keeps_a_thread_waiting_and_not_the_store(tmp_path, monkeypatch):
+    begin, begun = KernelWrites.begin, []
+
+    def slowly(self, *arguments):
+        begun.append(threading.current_thread())
+        time.sleep(0.001)
+        return begin(self, *arguments)
+
+    monkeypatch.setattr(KernelWrites, "begin", slowly)
+
+    async def write():
+        async with writing(tmp_path / "a") as writer:
+            await writer.begin()
+            for number in range(SLEEPS_MAX + 2 * AGAIN_AFTER):
+                await writer.put("a", b"%d" % number)
+            return facts(writer.state)
+
+    wanted = trio.run(write)
+    assert len(begun) == SLEEPS_MAX + 1, "it is tried again, seldom"
+    assert facts(loaded(tmp_path / "a").state) == wanted
+
+
+def test_a_start_leaves_the_processor_to_others(tmp_path, monkeypatch):
+    load, priorities = Database.load, []
+
+    def watched(self, new_copy):
+        priorities.append(os.getpriority(os.PRIO_PROCESS, 0))
+        return load(self, new_copy)
+
+    monkeypatch.setattr(Database, "load", watched)
+    before = os.getpriority(os.PRIO_PROCESS, 0)
+    disk = Disk(tmp_path / "files.sqlite", COPY)
+    assert priorities == [min(19, before + disk_module.BEGINS_NICER)]
+    # Nobody else is slower for it, nor the thread that writes from then on.
+    threads = {os.getpriority(os.PRIO_PROCESS, thread.native_id) for thread in threading.enumerate()}
+    disk.close()
+    assert threads == {before}

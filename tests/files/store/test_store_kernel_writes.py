@@ -1,0 +1,19 @@
+"""The numbers of system calls, also those of machines that the tests do not run on."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from totemd.files.store.kernel_writes import _CALLS
+
+HEADERS = {"x86_64": "x86_64-linux-gnu/asm/unistd_64.h", "aarch64": "asm-generic/unistd.h"}
+
+
+@pytest.mark.parametrize("machine", _CALLS)
+def test_they_are_those_of_the_kernels_headers(machine):
+    header = Path("/usr/include") / HEADERS[machine]
+    if not header.exists():
+        pytest.skip(f"there is no {header}")
+    numbers = dict(re.findall(r"#define __NR_io_(\w+) (\d+)", header.read_text()))
+    assert _CALLS[machine] == tuple(int(numbers[name]) for name in ("setup", "destroy", "getevents", "submit"))

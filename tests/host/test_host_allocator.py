@@ -1,0 +1,48 @@
+"""Memory that stays with the daemon: counted by the pages that the machine has to bring anew."""
+
+import os
+import subprocess
+import sys
+
+PROGRAM = """
+import resource
+from totemd.host.allocator import keep_memory
+
+def pages():
+    return resource.getrusage(resource.RUSAGE_SELF).ru_minflt
+
+keep_memory()
+for turn in range(30):
+    if turn == 3:
+        before = pages()
+    buffers = [bytes(size) for size in (1 << 20, 1 << 20, 1 << 20, 1 << 20)]
+    del buffers
+print(pages() - before)
+"""
+
+
+def test_large_buffers_lie_where_others_lay() -> None:
+    done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=True)
+    assert int(done.stdout) < 1000
+
+
+HUGE = """
+import ctypes
+from totemd.host.allocator import keep_memory, reserve_huge_pages
+
+keep_memory(48 << 20)
+reserve_huge_pages(40 << 20)
+buffers = [bytearray(500_000) for _ in range(40)]
+address = ctypes.addressof(ctypes.c_char.from_buffer(buffers[-1]))
+for line in open("/proc/self/smaps"):
+    first = line.split()[0]
+    if not first.endswith(":"):
+        begin, end = (int(number, 16) for number in first.split("-"))
+    elif first == "VmFlags:" and begin <= address < end:
+        print(line)
+"""
+
+
+def test_buffers_lie_where_huge_pages_were_asked_for() -> None:
+    done = subprocess.run([sys.executable, "-c", HUGE], capture_output=True, text=True, check=True)
+    assert ("hg" in done.stdout.split()) == os.path.exists("/sys/kernel/mm/transparent_hugepage")

@@ -1,0 +1,59 @@
+"""No core file of a process that holds keys; what it was doing is said instead."""
+
+import os
+import resource
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+from totemd_lab.ring import free_udp_port
+from worlds.small_configuration import small_text
+
+ABORT = "import os; os.abort()"
+
+
+def ended(directory: Path, *words: str, wait_for: str = "") -> tuple[bool, str]:
+    """Run Python, aborted by a signal once it has said `wait_for`: whether the kernel made a core file, and stderr."""
+
+    def allow() -> None:
+        hard = resource.getrlimit(resource.RLIMIT_CORE)[1]
+        resource.setrlimit(resource.RLIMIT_CORE, (hard, hard))
+
+    said = directory / "stderr"
+    with said.open("wb") as stderr:
+        process = subprocess.Popen([sys.executable, *words], cwd=directory, stderr=stderr, preexec_fn=allow)
+    end = time.monotonic() + 30
+    while wait_for and wait_for not in said.read_text():
+        assert time.monotonic() < end, said.read_text()
+        time.sleep(0.05)
+    if wait_for:
+        process.send_signal(signal.SIGABRT)
+    _, status = os.waitpid(process.pid, 0)
+    process.returncode = 0
+    assert os.WTERMSIG(status) == signal.SIGABRT
+    return os.WCOREDUMP(status), said.read_text()
+
+
+@pytest.fixture
+def directory(tmp_path: Path) -> Path:
+    if not ended(tmp_path, "-c", ABORT)[0]:
+        pytest.skip("this machine makes no core files")
+    return tmp_path
+
+
+def test_none_of_a_process_that_asked_for_it(directory: Path) -> None:
+    words = f"from totemd.host.core_files import *; keep_memory_secret(); {ABORT}"
+    assert ended(directory, "-c", words) == (False, "")
+
+
+def test_none_of_the_daemon_when_the_watchdog_ends_it(directory: Path) -> None:
+    (directory / "conf").write_text(small_text("127.0.0.1", interface=f"mcastport: {free_udp_port()}"))
+    words = ["-m", "totemd.cli.daemon", "-c", "conf", "--state-dir", "state", "--run-dir", "run"]
+    dumped, said = ended(directory, *words, wait_for="ready to provide service")
+    assert not dumped
+    assert "Fatal Python error: Aborted" in said
+    assert "in run" in said

@@ -1,0 +1,1 @@
+"""In-memory stand-ins for networks, rings and clusters, for tests that start no daemon."""

@@ -1,0 +1,92 @@
+"""Steps and operations for tests, drawn by hypothesis; and what is known of a tree, counted anew."""
+
+from hypothesis import strategies as st
+
+from totemd.files.core.operations import (
+    COPY_BYTES,
+    Acquire,
+    Admit,
+    Change,
+    Dismiss,
+    Expire,
+    Release,
+    Renew,
+    SetLimits,
+    Withdraw,
+)
+from totemd.files.core.rights import ROOT_CALLER, Caller
+from totemd.files.core.state import State
+from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights
+from totemd.files.core.tree import BUCKETS, Rights, bucket_of, digest_of
+
+names = st.sampled_from("abc")
+paths = st.lists(names, max_size=3).map("/".join)
+"""So few that they meet."""
+
+contents = st.sampled_from((b"", b"x", b"12345"))
+aims = st.sampled_from(("a", "../a", "../../b", "a/b"))
+modes = st.sampled_from((0o600, 0o644, 0o755, 0o777))
+rights = st.builds(Rights, modes, st.sampled_from(("root", "alice")), st.sampled_from(("root", "web")))
+
+steps = st.one_of(
+    st.builds(Put, paths, contents, rights=rights),
+    st.builds(MakeDirectory, paths, st.booleans(), rights),
+    st.builds(MakeLink, paths, aims),
+    st.builds(Remove, paths, st.booleans()),
+    st.builds(Rename, paths, paths, st.booleans()),
+    st.builds(SetRights, paths, modes, mtime_ns=st.sampled_from((None, 5))),
+)
+
+callers = st.sampled_from((ROOT_CALLER, ROOT_CALLER, Caller("alice", ("alice", "web"))))
+changes = st.builds(Change, st.lists(steps, min_size=1, max_size=4).map(tuple), callers)
+
+locks = st.sampled_from("lm")
+sessions = st.integers(1, 3)
+tokens = st.integers(0, 30)
+copies = st.binary(min_size=COPY_BYTES, max_size=COPY_BYTES)
+others = st.one_of(
+    st.builds(Acquire, locks, sessions, st.sampled_from((1, 500, 3000)), st.booleans()),
+    st.builds(Renew, locks, tokens),
+    st.builds(Release, locks, tokens),
+    st.builds(Withdraw, sessions, st.sampled_from(("", "l"))),
+    st.builds(Expire, locks, tokens, st.integers(0, 2)),
+    st.builds(Admit, copies, st.integers(1, 5), names, st.sampled_from((0, 7))),
+    st.builds(Dismiss, copies, st.sampled_from((0, 7))),
+    st.builds(SetLimits, st.integers(0, 6), st.integers(1, 2**40), st.integers(1, 9)),
+)
+operations = changes | others
+
+
+def new_state() -> State:
+    """Without any files, in its first epoch."""
+    state = State()
+    state.begin_epoch(1, ())
+    return state
+
+
+def facts(state: State) -> dict[str, object]:
+    """Everything that can be seen of a state."""
+    tree = state.tree
+    return {
+        "entries": sorted((entry.ident, entry.encode()) for entry in tree.entries()),
+        "paths": {tree.path_of(entry): entry.ident for entry in tree.below(tree.at("/"))},
+        "counts": (tree.count, tree.bytes, tree.digest, tuple(tree.digests)),
+        "items": state.items(),
+        "locks": dict(state.locks.all()),
+        "copies": (state.copies, state.copies_since),
+        "limits": tree.limits,
+        "version": state.version,
+        "digest": state.digest(),
+    }
+
+
+def check_counts(state: State) -> None:
+    """What a state has counted along the way is what there is."""
+    tree = state.tree
+    entries = list(tree.entries())
+    assert tree.count == len(entries) == len(list(tree.below(tree.at("/"))))
+    assert tree.bytes == sum(len(entry.data) for entry in entries)
+    assert tree.digests == [digest_of(bucket.values()) for bucket in tree.buckets]
+    assert tree.digest == digest_of(entries)
+    assert all(entry in tree.buckets[bucket_of(entry.ident)].values() for entry in entries)
+    assert len(tree.buckets) == BUCKETS

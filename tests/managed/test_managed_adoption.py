@@ -1,0 +1,118 @@
+"""What the commands say to each other when a ring's nodes become those of a managed cluster."""
+
+from collections.abc import Mapping
+from random import Random
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from totemd.errors import BadPacket, OperatorError
+from totemd.ids import NodeId
+from totemd.managed.adoption import (
+    Card,
+    Go,
+    Here,
+    Leader,
+    Message,
+    Offer,
+    Ready,
+    Unfit,
+    WrongCode,
+    code_of,
+    decode,
+    encode,
+    keys_in,
+    parse_code,
+)
+from worlds.joining_world import identity
+
+SECRET, OTHER = bytes(range(16)), bytes(16)
+KEYS = b"a key ring"
+
+
+def card(number: int) -> Card:
+    owner = identity(number)
+    return Card(f"n{number}", owner.uuid, owner.public_key, "1.0", bytes(16))
+
+
+def leader() -> Leader:
+    def compose(cards: Mapping[NodeId, Card]) -> str:
+        return " ".join(sorted(card.name for card in cards.values()))
+
+    return Leader(frozenset((1, 2, 3)), 1, card(1), identity(1), KEYS, compose, Random(1).randbytes)
+
+
+def test_a_code_is_read_as_it_was_printed() -> None:
+    assert parse_code(f" {code_of(SECRET)}\n") == SECRET
+    assert parse_code(f"On each other node:\n  totemctl cluster adopt {code_of(SECRET)}\nNothing changes") == SECRET
+    assert parse_code(f'{{"code": "{code_of(SECRET)}", "nodes": []}}') == SECRET
+    for text in ("", "totemd1-abc", code_of(SECRET)[:-1], code_of(SECRET) + "1"):
+        with pytest.raises(OperatorError, match="this is no code"):
+            parse_code(text)
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        Here(bytes(16)),
+        card(2),
+        Offer(OTHER, identity(1).public_key, "text", {1: bytes(60)}),
+        Ready(OTHER),
+        Unfit(OTHER, "why"),
+        Go(OTHER),
+    ],
+)
+def test_only_who_has_the_code_is_heard(message: Message) -> None:
+    data = encode(SECRET, 7, message)
+    assert decode(SECRET, 7, data) == message
+    if isinstance(message, Here):
+        with pytest.raises(WrongCode):
+            decode(OTHER, 7, data)
+    else:
+        assert decode(OTHER, 7, data) is None
+        assert decode(SECRET, 8, data) is None, "it was said by node 7"
+
+
+@given(st.binary(max_size=200))
+def test_whatever_comes_is_refused_in_one_way(data: bytes) -> None:
+    with pytest.raises((BadPacket, WrongCode)):
+        decode(SECRET, 1, data)
+
+
+def test_the_key_is_for_each_node_alone() -> None:
+    one = leader()
+    one.receive(2, card(2))
+    assert one.next_offer() is None
+    assert one.missing == {3}
+    one.receive(3, card(3))
+    offer = one.next_offer()
+    assert offer is not None
+    assert offer.text == "n1 n2 n3"
+    assert [keys_in(offer, number, identity(number)) for number in (1, 2, 3)] == [KEYS] * 3
+    with pytest.raises(BadPacket):
+        keys_in(offer, 2, identity(3))
+    assert KEYS not in encode(SECRET, 1, offer)
+
+
+def test_only_what_all_have_now_counts() -> None:
+    one = leader()
+    for number in (2, 3):
+        one.receive(number, card(number))
+    first = one.next_offer()
+    assert first is not None
+    for number in (1, 2, 3):
+        assert not one.complete
+        one.receive(number, Ready(first.ident))
+    assert one.complete
+    # Who comes again has nothing any more.
+    one.gone(3)
+    assert not one.complete
+    one.receive(3, card(3))
+    second = one.next_offer()
+    assert second is not None
+    for number in (1, 2, 3):
+        one.receive(number, Ready(first.ident))
+    assert not one.complete
+    one.receive(2, Unfit(second.ident, "the disk is full"))
+    assert one.unfit == {2: "the disk is full"}

@@ -1,0 +1,233 @@
+"""Clusters with several networks: who joins has an address on each, and a running cluster gets and loses one."""
+
+from dataclasses import replace
+
+import pytest
+
+from totemd.errors import OperatorError
+from totemd.managed.join_messages import Hello, Refused, decode, encode
+from totemd.managed.joining import PATIENCE_S, Fail, Finish, Joiner, Send
+from totemd.managed.link_changes import check_removable, plan_link, without_link
+from totemd.managed.link_trial import Heard, Participant, Trial, TriedLink, trial_problems
+from totemd.managed.own_links import choose_links
+from worlds.joining_world import (
+    CLUSTER_ID,
+    Conversation,
+    Disk,
+    World,
+    cluster,
+    hello_of,
+    identity,
+    introduce,
+    listed,
+    loaded,
+)
+
+FIRST, SECOND = (1, "198.51.100.1"), (1, "198.51.100.2")
+
+
+def conversation(world, *links):
+    node = listed(2)
+    ticket = world.issue()
+    joiner = Joiner(ticket, identity(2), name=node.name, address=node.address, votes=1, nodeid=None)
+    return Conversation(world, joiner, Disk(), links=links)
+
+
+def test_a_newcomer_is_listed_with_its_address_on_each_network():
+    world = World(cluster(FIRST, (3, "203.0.113.1")))
+    assert conversation(world, SECOND, (3, "203.0.113.2")).run() == Finish(2, PATIENCE_S)
+    assert world.configuration.node(2).links == ((0, "192.0.2.2"), SECOND, (3, "203.0.113.2"))
+
+
+@pytest.mark.parametrize(
+    ("links", "told"),
+    [
+        ((), "an address on each of the cluster's networks"),
+        (((2, "198.51.100.2"),), "an address on each"),
+        ((FIRST,), "the address 198.51.100.1 on link 1 is that of node 1 (n1)"),
+    ],
+)
+def test_a_newcomer_that_lacks_an_address_is_refused(links, told):
+    world = World(cluster(FIRST))
+    before = world.text
+    outcome = conversation(world, *links).run()
+    assert isinstance(outcome, Fail)
+    assert told in outcome.reasons[0]
+    assert world.text == before
+
+
+def test_what_members_answered_on_the_second_network_is_asked_for_too():
+    world = World(cluster(FIRST))
+    talk = conversation(world, SECOND)
+    talk._links = ()
+    talk.joiner.probed, probed = (
+        (lambda problems, proofs, links: probed(problems, proofs, (SECOND,))),
+        talk.joiner.probed,
+    )
+    outcome = talk.run()
+    assert outcome == Fail("unreachable", ("the report lacks what node 1 answered to the probes",))
+
+
+def test_a_network_that_comes_meanwhile_ends_the_join():
+    world = World()
+    talk = conversation(world)
+    carry = world.carry
+
+    def carry_later(sponsor, kind):
+        world.text = cluster(FIRST)
+        return carry(sponsor, kind)
+
+    world.carry = carry_later
+    outcome = talk.run()
+    assert outcome.code == "rejected"
+    assert "got or lost a network meanwhile" in outcome.reasons[0]
+
+
+@pytest.mark.parametrize(("text", "accepted"), [(cluster(), True), (cluster(FIRST), False)])
+def test_a_joiner_of_an_earlier_version_joins_where_there_is_one_network(text, accepted):
+    world = World(text)
+    hello = hello_of(2, world.issue())
+    assert hello.newest == 2
+    [action, *_] = introduce(world.sponsor(), hello, identity(2))
+    assert isinstance(action, Send)
+    if accepted:
+        assert not isinstance(action.message, Refused)
+    else:
+        assert action.message.code == "version"
+        assert "this cluster has 2 networks" in action.message.reasons[0]
+        assert "install the member's version here, then join with the same ticket" in action.message.reasons[0]
+
+
+def test_what_is_said_of_networks_survives_the_way():
+    world = World(cluster(FIRST))
+    order, _ = world.probe_order()
+    assert [further.link for further in order.further] == [1]
+    assert decode(encode(order)[4:]) == order
+    assert isinstance(decode(encode(hello_of(2, world.issue()))[4:]), Hello)
+
+
+MACHINE = [("127.0.0.1", 8), ("192.0.2.9", 24), ("198.51.100.9", 24), ("203.0.113.9", 32)]
+
+
+def test_the_only_address_in_the_members_subnet_is_taken():
+    order, _ = World(cluster(FIRST)).probe_order()
+    assert choose_links(order, (), MACHINE) == ((1, "198.51.100.9"),)
+    assert choose_links(order, ("203.0.113.9",), MACHINE) == ((1, "203.0.113.9"),)
+
+
+@pytest.mark.parametrize(
+    ("given", "machine", "told"),
+    [
+        ((), [*MACHINE, ("198.51.100.10", 24)], "several addresses in the members' subnet of link 1"),
+        ((), MACHINE[:2], "no address in the members' subnet of link 1"),
+        (("198.51.100.9", "203.0.113.9"), MACHINE, "3 addresses are given"),
+    ],
+)
+def test_where_it_is_not_plain_the_networks_and_own_addresses_are_told(given, machine, told):
+    order, _ = World(cluster(FIRST)).probe_order()
+    with pytest.raises(OperatorError) as caught:
+        choose_links(order, given, machine)
+    text = str(caught.value)
+    assert told in text
+    assert "link 0: n1 192.0.2.1\n  link 1: n1 198.51.100.1\n" in text
+    assert f"this machine has {', '.join(address for address, _ in machine)}" in text
+
+
+# a running cluster
+
+
+def test_a_network_is_added_and_removed():
+    text = cluster(nodes=3)
+    plan = plan_link(loaded(text), {"n1": "198.51.100.1", "2": "198.51.100.2", "n3": "198.51.100.3"})
+    changed = plan.edit(text)
+    assert [dict(node.links)[1] for node in loaded(changed).nodes] == ["198.51.100.1", "198.51.100.2", "198.51.100.3"]
+    assert [link.port for link in loaded(changed).transport.links] == [5405, 5407]
+    check_removable(loaded(changed), 1)
+    assert loaded(without_link(changed, 1)).nodes == loaded(text).nodes
+    with pytest.raises(OperatorError, match="changed meanwhile"):
+        plan.edit(changed)
+    with pytest.raises(OperatorError, match="changed meanwhile"):
+        plan.edit(cluster(nodes=2))
+
+
+@pytest.mark.parametrize(
+    ("given", "told"),
+    [
+        ({"n1": "198.51.100.1"}, "missing: n2=ADDRESS, n3=ADDRESS"),
+        ({"n9": "198.51.100.1"}, '"n9" is no node of this cluster'),
+        ({"n1": "198.51.100.1", "1": "198.51.100.2"}, "n1 is named twice"),
+        ({"n1": "198.51.100.1", "n2": "198.51.100.1"}, "given to two nodes"),
+        ({"n1": "192.0.2.3"}, "the address of n3 on link 0 already"),
+        ({"n1": "hake.example"}, "is no IP address"),
+        ({"n1": "239.1.1.1"}, "is no IP address of a machine"),
+        ({"n1": "2001:db8::1"}, "different IP versions"),
+        ({"n1": "127.0.0.1"}, "loopback address"),
+    ],
+)
+def test_what_no_network_can_be_made_of(given, told):
+    with pytest.raises(OperatorError) as caught:
+        plan_link(loaded(cluster(nodes=3)), given)
+    assert told in str(caught.value)
+
+
+def test_a_cluster_has_up_to_eight_networks():
+    text = cluster(*((number, f"198.51.{number}.1") for number in range(1, 8)))
+    with pytest.raises(OperatorError, match="8 networks already"):
+        plan_link(loaded(text), {"n1": "203.0.113.1"})
+
+
+@pytest.mark.parametrize(
+    ("links", "number", "told"),
+    [((), 0, "is the only one"), ((FIRST,), 0, "link 0 cannot go"), ((FIRST,), 4, "there is no link 4")],
+)
+def test_networks_that_stay(links, number, told):
+    with pytest.raises(OperatorError, match=told):
+        check_removable(loaded(cluster(*links)), number)
+
+
+NETWORK = TriedLink(5407, "239.192.1.1", 1472)
+TRIAL = Trial(b"t" * 16, 1, {nodeid: f"198.51.100.{nodeid}" for nodeid in (1, 2, 3)})
+
+
+def tried(lost=(), network=NETWORK, secrets=None):
+    """What is wrong with a network on which datagrams from one node to another are `lost`: (from, to, to all)."""
+    members = {
+        nodeid: Participant(
+            nodeid, TRIAL, network, CLUSTER_ID, lambda nodeid=nodeid: [(secrets or {}).get(nodeid, b"s")]
+        )
+        for nodeid in TRIAL.addresses
+    }
+    for sender, member in members.items():
+        for target, data in member.due():
+            assert len(data) == network.size_bytes
+            for receiver, address in TRIAL.addresses.items():
+                if target in (None, address) and (sender, receiver, target is None) not in lost:
+                    members[receiver].receive(data)
+    assert all(member.complete for member in members.values()) == (not lost and not secrets)
+    heard = {nodeid: member.heard for nodeid, member in members.items()}
+    return trial_problems(TRIAL, heard, network, lambda nodeid: f"n{nodeid}")
+
+
+def test_a_network_that_works_has_no_problems():
+    assert tried() == []
+    assert tried(network=replace(NETWORK, group=None)) == []
+
+
+def test_each_pair_that_does_not_work_is_named_with_its_direction():
+    [one_way] = tried([(1, 2, False)])
+    assert one_way.startswith(
+        "n1 (198.51.100.1) does not reach n2 (198.51.100.2), the other way works: let UDP ports 5406"
+    )
+    [both] = tried([(1, 2, False), (2, 1, False), (2, 1, True)])
+    assert both.startswith("n1 (198.51.100.1) and n2 (198.51.100.2) do not reach each other")
+    [to_all] = tried([(3, 2, True)])
+    assert to_all.startswith("multicasts from n3 (198.51.100.3) to 239.192.1.1 port 5407 do not reach n2")
+
+
+def test_who_has_another_key_is_not_heard():
+    assert len(tried(secrets={3: b"other"})) == 2
+
+
+def test_members_that_could_not_take_part_are_named():
+    heard = {1: Heard(frozenset({2}), frozenset({2})), 2: Heard(problem="the address is not up")}
+    assert trial_problems(TRIAL, heard, NETWORK, str) == ["2: the address is not up", "3 has not answered"]

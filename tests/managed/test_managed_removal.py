@@ -1,0 +1,45 @@
+"""When a node cannot be taken out, and what its administrator is told then."""
+
+from dataclasses import replace
+
+import pytest
+
+from totemd.errors import OperatorError
+from totemd.limits import REMOVED_NODES_MAX
+from totemd.managed.nodelist_text import add_node, mark_leaving, remove_node
+from totemd.managed.removal import plan_leaving, plan_removal
+from worlds.joining_world import listed, loaded, new_text
+
+
+def test_the_last_node_with_a_vote_does_not_leave() -> None:
+    """Another may still be listed, that joins or leaves."""
+    text = add_node(new_text(), listed(2))
+    assert plan_leaving(loaded(text)).nodeid == 1
+    for alone in (new_text(), mark_leaving(text, 2), add_node(new_text(), listed(2, votes=0, joining=1))):
+        with pytest.raises(OperatorError, match="only node with a vote"):
+            plan_leaving(loaded(alone))
+
+
+def test_a_cluster_from_which_a_thousand_nodes_went_lets_more_go() -> None:
+    text = add_node(new_text(), replace(listed(2), nodeid=5000))
+    tombstones = "".join(
+        f"    node {{\n        nodeid: {number}\n        uuid: {number:032x}\n        version: {number}\n    }}\n"
+        for number in range(2, 2 + REMOVED_NODES_MAX)
+    )
+    removed = loaded(remove_node(f"{text}removed {{\n{tombstones}}}\n", 5000, 5000)).removed
+    assert [tomb.nodeid for tomb in removed] == [*range(3, 2 + REMOVED_NODES_MAX), 5000]
+
+
+def test_two_nodes_of_one_name_are_told_apart() -> None:
+    """Whoever edits the configuration may give them one."""
+    text = add_node(add_node(new_text(), listed(2)), replace(listed(3), name="n2"))
+    with pytest.raises(OperatorError, match=r'"n2" could be n2 \(2\), n2 \(3\); give an id that only one has'):
+        plan_removal(loaded(text), {1}, 1, "n2", force=False)
+    assert plan_removal(loaded(text), {1}, 1, "3", force=False).nodeid == 3
+
+
+def test_of_two_who_remove_a_node_one_is_told_of_the_other() -> None:
+    text = add_node(new_text(), listed(2))
+    removal = plan_removal(loaded(text), {1}, 1, "n2", force=False)
+    with pytest.raises(OperatorError, match="another change has taken it out"):
+        removal.edit(remove_node(text, 2, 5), 6)

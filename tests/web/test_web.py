@@ -1,0 +1,298 @@
+"""The page: who gets in, what is on it, and what a real browser makes of it."""
+
+import json
+import os
+import re
+import shutil
+import socket
+import subprocess
+import sys
+from contextlib import ExitStack, closing, contextmanager
+from hashlib import sha256
+from http.client import HTTPConnection, HTTPResponse
+from types import SimpleNamespace
+
+import pytest
+import trio
+import trio.testing
+
+from fake_daemon import NODES, STATUS, FakeDaemon
+from totemd.cli import ctl
+from totemd.client.errors import ConnectionLost
+from totemd.client.records import Node, decode_nodes, decode_status
+from totemd.web import agent
+from totemd.web.actions import about_node
+from totemd.web.connection_quota import Room
+from totemd.web.logins import LINK_S, OF_USER_MAX, SESSION_S, Logins
+from totemd.web.picture import LEVEL_MAX, draw
+from totemd_lab.ring import wait_until
+
+HOSTILE = "</title><script>alert(1)</script>\u202e"
+EVENT = {"node": 1, "number": 1, "time": 1e9, "kind": "started", "nodes": [1], "text": HOSTILE, "details": {}}
+TIMEOUT = {"seconds": 1, "source": "managed", "ring_seconds": 1, "failover_seconds": 1.6}
+CASE = {"nodeid": 4, "reason": "loss", "evidence": HOSTILE, "strikes": 1, "since_s": 1, "state": "waiting",
+        "next_attempt_in_s": 4, "probation_s": 1}  # fmt: skip
+VIEWS = ("/", "/node?id=1", "/history", "/configuration", "/files", "/doctor", "/commands")
+
+
+@contextmanager
+def ending(process):
+    """Whatever goes wrong meanwhile."""
+    try:
+        yield
+    finally:
+        process.terminate()
+
+
+@pytest.fixture(scope="module")
+def place(tmp_path_factory):
+    return tmp_path_factory.mktemp("web")
+
+
+@pytest.fixture(scope="module")
+def daemon(place):
+    with FakeDaemon(place / "daemon") as daemon:
+        daemon.on("status", {**STATUS, "cluster_name": HOSTILE, "failure_timeout": TIMEOUT, "quarantined": [CASE]})
+        daemon.on("nodes", {"nodes": [node | {"name": HOSTILE} for node in NODES["nodes"]]})
+        daemon.on("history", {"events": [EVENT]})
+        daemon.on("history_track", {})
+        daemon.on("metrics", {"metrics": []})
+        yield daemon
+
+
+@pytest.fixture(scope="module")
+def page(place, daemon):
+    """The process, where it listens, and a way to ask it."""
+    command = [sys.executable, "-m", "totemd.cli.ctl", "--socket", str(daemon.path), "web", "serve", "--port", "0"]
+    directories = ["--run-dir", str(place), "--state-dir", str(place / "state")]
+    with subprocess.Popen([*command, *directories], stderr=subprocess.PIPE, text=True) as process:
+        assert process.stderr is not None
+        said = process.stderr.readline()
+        found = re.search(r"http://127\.0\.0\.1:(\d+)/", said)
+        assert found, said + process.stderr.read()
+        port = int(found[1])
+
+        def ask(path, method="GET", body=None, **headers) -> HTTPResponse:
+            with closing(HTTPConnection("127.0.0.1", port, timeout=20)) as connection:
+                connection.request(
+                    method, path, body, {name.replace("_", "-"): value for name, value in headers.items()}
+                )
+                answer = connection.getresponse()
+                answer.text = answer.read().decode()
+                return answer
+
+        with ending(process):
+            yield SimpleNamespace(ask=ask, port=port, origin=f"http://127.0.0.1:{port}", socket=place / "login.sock")
+    assert process.returncode == 0
+
+
+def told(page, capsys, *words):
+    """What a command of `totemctl web` says to programs."""
+    assert ctl.main(["web", *words, "--socket", str(page.socket), "--json"]) == 0
+    return json.loads(capsys.readouterr().out)
+
+
+@pytest.fixture
+def session(page, capsys):
+    link = told(page, capsys, "login")["link"].partition("#login=")[2]
+    return json.loads(page.ask("/login", "POST", link, Origin=page.origin).text)["session"]
+
+
+def test_a_link_is_good_once_and_for_a_while():
+    logins = Logins()
+    link = logins.link("root", 0.0)
+    session = logins.redeem(link, 1.0)
+    assert logins.find(session, SESSION_S).user == "root"
+    assert logins.find(session, SESSION_S + 2) is None
+    assert logins.redeem(link, 1.0) is None
+    assert logins.redeem(logins.link("root", 0.0), LINK_S) is None
+    logins.end(session)
+    assert logins.find(session, 2.0) is None
+
+
+def test_nobody_ends_the_sessions_of_others():
+    logins = Logins()
+    session = logins.redeem(logins.link("root", 0.0), 0.0)
+    of_other = [logins.redeem(logins.link("ling", 0.0), 0.0) for _ in range(OF_USER_MAX + 1)]
+    assert [logins.find(one, 1.0) is not None for one in (session, *of_other[:2])] == [True, False, True]
+
+
+def test_who_holds_many_connections_keeps_nobody_else_out():
+    """The oldest of its connections ends, nobody else's does."""
+    with ExitStack() as opened:
+        listening = opened.enter_context(socket.create_server(("127.0.0.1", 0)))
+        port = listening.getsockname()[1]
+        room = Room(port, files_max=1024, connections_max=4)
+        held = []
+        for address in ("127.0.0.3", "127.0.0.2", "127.0.0.2", "127.0.0.2", "127.0.0.3", "127.0.0.2"):
+            held.append(opened.enter_context(socket.create_connection(("127.0.0.1", port), 10, (address, 0))))
+            opened.enter_context(listening.accept()[0])
+            if len(held) <= 4:
+                room.make()
+        room.make()
+        for number, connection in enumerate(held):
+            connection.setblocking(False)
+            if number in (1, 2):
+                assert connection.recv(1) == b""
+            else:
+                with pytest.raises(BlockingIOError):
+                    connection.recv(1)
+
+
+def test_who_is_not_logged_in_sees_nothing(page):
+    for path in VIEWS:
+        assert HOSTILE[:8] not in page.ask(path).text.partition("</title>")[2]
+        assert page.ask(f"/view{path}").status == 401
+    assert page.ask("/metrics").status == 401
+    assert page.ask("/login", "POST", "x" * 43, Origin=page.origin).status == 403
+
+
+def test_other_pages_of_the_browser_get_nothing(page, capsys):
+    for host, status in (("evil.example", 403), ("localhost:1", 200), ("[::1]", 200), ("127.0.0.1.evil.example", 403)):
+        assert page.ask("/", Host=host).status == status, host
+    link = told(page, capsys, "login")["link"].partition("#login=")[2]
+    for headers in ({}, {"Origin": "http://evil.example"}, {"Origin": f"http://127.0.0.1:{page.port + 1}"}):
+        assert page.ask("/login", "POST", link, **headers).status == 403
+    answer = page.ask("/login", "POST", link, Origin=page.origin)
+    assert answer.status == 200
+    assert "access-control-allow-origin" not in answer.headers
+    assert "set-cookie" not in answer.headers
+    assert "default-src 'none'" in answer.headers["content-security-policy"]
+
+
+def test_each_view_shows_other_peoples_text_as_text(page, session):
+    for path in VIEWS:
+        answer = page.ask(f"/view{path}", Authorization=f"Bearer {session}")
+        assert answer.status == 200, answer.text
+        assert "<section" in answer.text
+        assert "<script" not in answer.text
+        assert "\u202e" not in answer.text
+    assert "&lt;script&gt;" in page.ask("/view/", Authorization=f"Bearer {session}").text
+
+
+def test_the_overview_shows_a_quarantine_and_the_failover_time(page, session):
+    text = page.ask("/view/", Authorization=f"Bearer {session}").text
+    assert "(4) is quarantined: " in text
+    assert "next attempt in 4 s" in text
+    assert "failover: about 1.6 s" in text
+
+
+def test_many_pages_ask_the_daemon_once(page, session, daemon):
+    daemon.seen.clear()
+    for _ in range(20):
+        page.ask("/view/", Authorization=f"Bearer {session}")
+    # One each two seconds.
+    assert len([do for do, _ in daemon.seen if do == "status"]) <= 10
+
+
+def test_metrics_have_a_token_of_their_own(page, session, place, capsys):
+    token = told(page, capsys, "token")["token"]
+    answer = page.ask("/metrics", Authorization=f"Bearer {token}")
+    assert "\ntotemd_up 1.0\n" in answer.text
+    assert answer.headers["content-type"].startswith("text/plain; version=0.0.4")
+    assert page.ask("/view/", Authorization=f"Bearer {token}").status == 401
+    assert page.ask("/metrics", Authorization=f"Bearer {session}").status == 401
+    assert (place / "state/metrics_token.sha256").read_text() == sha256(token.encode()).hexdigest()
+    other = "0123456789" * 4
+    assert told(page, capsys, "token", other)["token"] == other
+    assert page.ask("/metrics", Authorization=f"Bearer {other}").status == 200
+    assert ctl.main(["web", "token", "short", "--socket", str(page.socket)]) == 1
+    assert "32 characters or more" in capsys.readouterr().err
+
+
+def test_what_is_chosen_is_run_with_the_rights_of_who_logged_in(page, session, daemon):
+    def run(session, command, nodeid=None):
+        body = json.dumps({"command": command, "nodeid": nodeid})
+        return page.ask("/run", "POST", body, Authorization=f"Bearer {session}", Origin=page.origin)
+
+    daemon.on("reload", {})
+    assert run("", "totemctl reload").status == 401
+    assert run(session, "totemctl reload").status == 403, "it was made to look"
+    command = [sys.executable, "-m", "totemd.cli.ctl", "web", "login", "--act", "--socket", str(page.socket)]
+    environment = {**os.environ, "TOTEMD_SOCKET": str(daemon.path), "PYTHONUNBUFFERED": ""}
+    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as acts, ending(acts):
+        # The link reaches a pipe while the command is still waiting.
+        link = acts.stdout.readline().strip().partition("#login=")[2]
+        acting = json.loads(page.ask("/login", "POST", link, Origin=page.origin).text)["session"]
+        assert 'data-run="totemctl reload"' in page.ask("/view/commands", Authorization=f"Bearer {acting}").text
+        assert run(acting, "totemctl reload").status == 200
+        assert ("reload", {}) in daemon.seen
+        for words in ("totemctl files rm -r /", "totemctl cluster expected N", "totemctl kill NODE", "sh"):
+            assert "not on the list" in run(acting, words, "2; sh").text
+    assert run(acting, "totemctl reload").status == 503
+    assert "data-run" not in page.ask("/view/commands", Authorization=f"Bearer {acting}").text
+
+
+def test_nobody_waits_forever_for_a_command_that_stands_still(monkeypatch):
+    monkeypatch.setattr(agent, "ANSWER_S", 0.01)
+
+    async def run():
+        here, _there = trio.testing.memory_stream_pair()
+        with pytest.raises(ConnectionLost, match="does it stand still"):
+            await agent.Agent(here, agent.Lines(here)).run("totemctl reload", None)
+
+    trio.run(run)
+
+
+def test_a_session_ends(page, session):
+    assert page.ask("/logout", "POST", Authorization=f"Bearer {session}", Origin=page.origin).status == 204
+    assert page.ask("/view/", Authorization=f"Bearer {session}").status == 401
+
+
+def test_a_daemon_that_is_away_is_told_of(page, session, daemon):
+    def shows(text):
+        return text in page.ask("/view/", Authorization=f"Bearer {session}").text
+
+    assert not shows("The daemon does not answer")
+    daemon.stop()
+    assert wait_until(lambda: shows("The daemon does not answer"), 20)
+    assert "&lt;script&gt;" in page.ask("/view/", Authorization=f"Bearer {session}").text, "how it was"
+    daemon.__enter__()
+    assert wait_until(lambda: not shows("The daemon does not answer"), 20)
+
+
+@pytest.mark.skipif(shutil.which("chromium") is None, reason="chromium is not installed")
+def test_a_browser_logs_in_by_the_link(page, capsys, tmp_path):
+    link = told(page, capsys, "login")["link"]
+    options = [
+        "--headless=new",
+        "--no-sandbox",
+        "--disable-gpu",
+        f"--user-data-dir={tmp_path}",
+        "--virtual-time-budget=3000",
+    ]
+    done = subprocess.run(["chromium", *options, "--dump-dom", link], capture_output=True, text=True, timeout=100)
+    assert '<polygon class="token' in done.stdout, done.stdout + done.stderr
+    assert "&lt;script&gt;" in done.stdout
+
+
+def test_without_the_service_it_says_what_to_do(tmp_path, capsys):
+    assert ctl.main(["web", "login", "--socket", str(tmp_path / "none")]) == 1
+    assert "systemctl enable --now totemd-web" in capsys.readouterr().err
+
+
+def test_without_its_libraries_it_names_them(monkeypatch, capsys):
+    monkeypatch.setitem(sys.modules, "hypercorn", None)
+    assert ctl.main(["web", "serve"]) == 1
+    assert "(hypercorn): pip install 'totemd[web]'" in capsys.readouterr().err
+
+
+def test_where_it_may_listen(tmp_path, capsys):
+    command = ["web", "serve", "--run-dir", str(tmp_path), "--state-dir", str(tmp_path), "--listen"]
+    assert ctl.main([*command, "hake"]) == 1
+    assert "that is no address" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("count", [1, 2, LEVEL_MAX, 32])
+def test_names_in_the_picture_are_apart(count):
+    nodes = [Node(i, f"node-{i}", "", 1, i == 1, "member") for i in range(1, count + 1)]
+    dots = draw(nodes, {node.nodeid: node.name for node in nodes}).dots
+    assert len({(round(dot.label_x), round(dot.label_y), round(dot.turn)) for dot in dots}) == count
+
+
+def test_commands_about_a_node_say_what_becomes_of_quorum():
+    status, (_, other, *_) = decode_status(STATUS), decode_nodes(NODES)
+    (kill, remove) = about_node(ctl.build_parser(), other, status)
+    assert kill.command == "totemctl kill n2"
+    assert "2 votes of the 2 needed are here: quorum is kept" in kill.risk
+    assert "never accepted again" in remove.what
