@@ -1,4 +1,4 @@
-"""Colour in a terminal that has it, unless its user wants none (NO_COLOR, see no-color.org)."""
+"""Coloured terminal output, unless the user has disabled it (NO_COLOR, see no-color.org)."""
 
 import os
 from enum import Enum
@@ -6,7 +6,7 @@ from typing import TextIO
 
 
 class Colour(Enum):
-    """What a colour says; the values are those of the terminal's attributes (ECMA-48)."""
+    """The meaning of a colour. The values are terminal attributes (ECMA-48)."""
 
     PLAIN = ""
     BAD = "1;31"
@@ -16,12 +16,12 @@ class Colour(Enum):
 
 
 def are_wanted() -> bool:
-    """Whether the user has not said no."""
+    """Return whether the environment allows colour: NO_COLOR is empty or unset, and TERM is not "dumb"."""
     return not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
 
 
 class Painter:
-    """Paints what goes to a stream, if that is such a terminal."""
+    """A callable that colours text if the output stream is a terminal and colour is allowed."""
 
     def __init__(self, stream: TextIO) -> None:
         self._paints = are_wanted() and stream.isatty()

@@ -1,4 +1,4 @@
-"""What the commands of `totemctl` share: the way to the daemon, and how they tell people and programs what happened."""
+"""Helpers shared by `totemctl` commands: connecting to the daemon, and printing results as text or JSON."""
 
 import json
 import sys
@@ -17,33 +17,33 @@ QUORATE: Final = 0
 NOT_QUORATE: Final = 2
 
 REMIND_S: Final = 60.0
-"""How often a waiting command repeats what it waits for."""
+"""The interval at which a waiting command repeats its status message."""
 
 
 class CommandError(TotemdClientError):
-    """The command cannot do what was asked; the text is for the person at the terminal."""
+    """A failure of a command, with a message for the user."""
 
     exit_status = 1
 
 
 class NoQuorumError(CommandError):
-    """It cannot because there is no quorum."""
+    """A failure of a command because the node has no quorum."""
 
     exit_status = NOT_QUORATE
 
 
 def connect(arguments: Namespace) -> BlockingClient:
-    """The daemon that the arguments, or the environment, name."""
+    """Connect to the daemon at the socket given by the arguments or the environment."""
     return blocking.connect(arguments.socket, name="totemctl")
 
 
 def print_json(value: object) -> None:
-    """One object on one line, at once."""
+    """Print `value` as one line of JSON and flush the output."""
     print(json.dumps(render.jsonable(value)), flush=True)
 
 
 def say(arguments: Namespace, text: str, **facts: object) -> None:
-    """What happened: `text` for people, `facts` for programs."""
+    """Print a command's result: `text` normally, `facts` with --json."""
     if arguments.json:
         print_json(facts)
     else:
@@ -51,13 +51,13 @@ def say(arguments: Namespace, text: str, **facts: object) -> None:
 
 
 def progress(arguments: Namespace, text: str) -> None:
-    """A step of something that takes long, for who waits at a terminal or reads a log; not for programs."""
+    """Report a step of a long operation on standard error, except with --json."""
     if not arguments.json:
         print(f"totemctl: {text} ...", file=sys.stderr, flush=True)
 
 
 class Reminder:
-    """Prints a text on standard error when it is new, and again every REMIND_S."""
+    """A callable that prints a message on standard error when it changes, and repeats it every REMIND_S."""
 
     def __init__(self) -> None:
         self._last = ""
@@ -71,13 +71,13 @@ class Reminder:
 
 
 def asked(question: str, *, default: bool = False) -> bool:
-    """What the person answers; without a terminal nobody can, and it is no."""
+    """Ask a yes/no question and return the answer. Return False if standard input is not a terminal."""
     if not sys.stdin.isatty():
         return False
     print(question, end="", file=sys.stderr, flush=True)
     answer = sys.stdin.readline()
     if not answer:
-        # Ctrl-D: nobody answers any more.
+        # End of input (Ctrl-D) counts as "no".
         print(file=sys.stderr)
         return False
     answer = answer.strip().lower()
@@ -85,28 +85,31 @@ def asked(question: str, *, default: bool = False) -> bool:
 
 
 def counted(number: int, noun: str, many: str = "") -> str:
-    """`1 vote`, `2 votes`; `many`: where that is no s more."""
+    """Format a count such as `1 vote` or `2 votes`. Pass `many` for an irregular plural."""
     return f"{number} {noun if number == 1 else many or noun + 's'}"
 
 
 def forced_text(forced: ForcedVotes) -> str:
-    """Describe forced expected votes, and how they end."""
+    """Describe an override of the expected votes, and when it expires."""
     left = f"for {forced.seconds_left:.0f} s more at most" if forced.timed else "without a time limit"
     return f"by force: {counted(forced.votes, 'vote')} expected instead of {forced.configured}, {left}"
 
 
 def configured_votes(status: Status) -> int:
-    """Return the votes that are expected without force."""
+    """Return the expected votes, ignoring any forced override."""
     return status.forced.configured if status.forced is not None else status.votes.expected
 
 
 def names_of(nodes: Iterable[Node | Member]) -> dict[int, str]:
-    """What to call each node."""
+    """Map node ids to display names, falling back to the address."""
     return {node.nodeid: node.name or node.address for node in nodes}
 
 
 def find_node(nodes: Iterable[Node], wanted: str) -> Node:
-    """The node with the name or the id `wanted`; CommandError that lists all when there is none, or two."""
+    """Return the node whose name or id is `wanted`.
+
+    Raise CommandError, listing all nodes, if no node or more than one matches.
+    """
     known = list(nodes)
     try:
         nodeid = int(wanted, 0)

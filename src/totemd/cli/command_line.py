@@ -1,7 +1,7 @@
-"""The words that all of totemctl's parsers are made of: commands, options, numbers, exit statuses.
+"""Building blocks for totemctl's argument parsers: commands, options, number converters and exit statuses.
 
-`Commands` adds commands whose function is named `module:function` and imported when it runs, because monitoring calls
-`totemctl status` often.
+`Commands` refers to each handler as `module:function` and imports it only when it runs. This keeps startup fast,
+because monitoring calls `totemctl status` often.
 """
 
 import argparse
@@ -20,12 +20,12 @@ from totemd.errors import TotemdError, printable
 EXIT_OK: Final = 0
 EXIT_ERROR: Final = 1
 EXIT_USAGE: Final = 64
-"""EX_USAGE of sysexits.h: argparse's own 2 would read as "not quorate"."""
+"""EX_USAGE from sysexits.h. argparse's usual status 2 would be mistaken for "not quorate"."""
 EXIT_INTERRUPTED: Final = 130
 EXIT_PIPE_CLOSED: Final = 141
 
 DEFAULT_FILE: Final = "/etc/corosync/corosync.conf"
-"""Where a node's configuration is unless --config names another place."""
+"""The default path of the configuration file, overridden by --config."""
 
 EXIT_HELP: Final = "Exit status: 0 done, 1 error (no daemon, refused ...), 64 wrong usage, 130 ended with Ctrl-C."
 
@@ -36,12 +36,12 @@ yet whether it was done, 64 wrong usage, 130 ended with Ctrl-C."""
 
 
 def version_line(program: str) -> str:
-    """What --version prints. Programs read its first two words."""
+    """Return the output of --version. Scripts parse its first two words."""
     directory, module = os.path.split(errors.__file__)
     if module.endswith(".so"):
         return f"{program} {__version__} (compiled)"
     try:
-        # hatch_build.py leaves it where compiling was tried.
+        # hatch_build.py writes this file if it tried to compile and failed.
         with open(os.path.join(directory, "why_plain.txt"), encoding="utf-8", errors="replace") as file:
             why = f": {file.read().strip()}"
     except OSError:
@@ -50,7 +50,7 @@ def version_line(program: str) -> str:
 
 
 class Version(argparse.Action):
-    """--version, on one line however long it is; `const` is the program's name."""
+    """The --version action, which never wraps its line. `const` is the program name."""
 
     def __init__(self, option_strings: Sequence[str], dest: str, const: str) -> None:
         words = "show program's version number and exit"
@@ -62,10 +62,10 @@ class Version(argparse.Action):
 
 
 class Help(argparse.RawDescriptionHelpFormatter):
-    """Prose as wide as the terminal; lines that are indented, as examples and tables are, stay as they are."""
+    """A help formatter that wraps prose to the terminal width and preserves indented examples and tables."""
 
     def _fill_text(self, text: str, width: int, indent: str) -> str:
-        # Here, as in argparse: a command that shows no help does without.
+        # Imported lazily, as in argparse, because only help output needs it.
         import textwrap
 
         lines: list[str] = []
@@ -83,11 +83,11 @@ class Help(argparse.RawDescriptionHelpFormatter):
 
 
 _PARAGRAPHS: Final = ("Exit status:", "example:", "examples:")
-"""What begins a paragraph of its own."""
+"""Line prefixes that start a new paragraph."""
 
 
 class WrongUsage(TotemdError):
-    """A line that cannot be understood; `usage` shows how such a line is written."""
+    """An invalid command line. `usage` holds the usage summary to print."""
 
     exit_status = EXIT_USAGE
 
@@ -97,19 +97,21 @@ class WrongUsage(TotemdError):
 
 
 class Parser(argparse.ArgumentParser):
-    """argparse that raises WrongUsage, with a pointer to the help."""
+    """An argument parser that raises WrongUsage with a pointer to --help instead of exiting."""
 
     def error(self, message: str) -> NoReturn:
         raise WrongUsage(f"{message} (see {self.prog} --help)", self.format_usage())
 
 
 def tell_failure(text: str, status: int, *, as_json: bool, also_as_result: bool = False) -> None:
-    """Why the command ends with `status`, on standard error: a line for people, or an object for programs, which
-    `also_as_result` puts on standard output as well."""
+    """Print an error on standard error, as a line of text or as a JSON object that includes `status`.
+
+    With `also_as_result`, the JSON object also goes to standard output.
+    """
     if not as_json:
         print(f"totemctl: {text}", file=sys.stderr)
         return
-    # Here, as in Help: most commands end well.
+    # Imported lazily because most commands succeed and never get here.
     import json
 
     told = json.dumps({"error": text, "code": status})
@@ -120,12 +122,12 @@ def tell_failure(text: str, status: int, *, as_json: bool, also_as_result: bool 
 
 
 def interrupted_status(interrupt: KeyboardInterrupt) -> int:
-    """The exit status of a command that was interrupted: by Ctrl-C, or by the signal that the exception knows."""
+    """Return the exit status for an interrupt: the one that the exception carries, or else that of Ctrl-C."""
     return int(getattr(interrupt, "status", EXIT_INTERRUPTED))
 
 
 def trouble(error: OSError) -> str:
-    """What the machine refused, in one line, with the way out where the rights do not suffice."""
+    """Format an OSError as one line, suggesting root if permission was denied."""
     text = error.strerror or str(error)
     if error.filename is not None:
         text = f"{printable(str(error.filename))}: {text}"
@@ -133,21 +135,26 @@ def trouble(error: OSError) -> str:
 
 
 def prepare_streams() -> None:
-    """Have standard streams that our parent has closed (`>&-`) be empty ones: Python leaves None in their place. Have
-    letters that the terminal's encoding lacks, and bytes that are no letters, spelt out."""
-    # In the order of their numbers, so that each gets its own.
+    """Make the standard streams safe to use.
+
+    Python sets a stream to None if the parent closed it (`>&-`), so replace those with /dev/null. Escape characters
+    that the terminal cannot encode and bytes that cannot be decoded.
+    """
+    # Open them in descriptor order, so that each stream gets its usual number.
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
             setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115 - open for life
     for stream in (sys.stdin, sys.stdout):
         if isinstance(stream, io.TextIOWrapper):
-            # As Python has it for standard error.
+            # Python uses the same error handler for standard error.
             stream.reconfigure(errors="backslashreplace")
 
 
 def settle_output() -> None:
-    """Have what standard output still holds written or, if nobody takes it, go nowhere: Python would complain when it
-    flushes at exit."""
+    """Flush standard output, or redirect it to /dev/null if that fails.
+
+    Otherwise Python would print an error when it flushes the stream at exit.
+    """
     try:
         sys.stdout.flush()
     except OSError:
@@ -155,7 +162,7 @@ def settle_output() -> None:
 
 
 def number(least: int, what: str, most: int = 0xFFFFFFFF) -> Callable[[str], int]:
-    """A converter for a decimal number from `least` to `most`."""
+    """Return an argparse converter for a decimal integer from `least` to `most`."""
 
     def convert(text: str) -> int:
         try:
@@ -174,7 +181,7 @@ _UNITS_S: Final = {"": 1, "s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
 
 
 def time_up_to(most_s: int, least_s: float = 0) -> Callable[[str], float]:
-    """A converter for a time in seconds."""
+    """Return an argparse converter that parses a duration such as `90`, `15m` or `1h` into seconds."""
 
     def convert(text: str) -> float:
         found = _TIME.fullmatch(text)
@@ -188,16 +195,16 @@ def time_up_to(most_s: int, least_s: float = 0) -> Callable[[str], float]:
 
 
 seconds: Final = time_up_to(86400)
-"""A converter for a time of up to a day."""
+"""An argparse converter for a duration of up to one day."""
 
 
 class Commands:
-    """Adds commands whose function is `module:name`, imported when it runs."""
+    """A set of subcommands whose handlers are given as `module:name` and imported when they run."""
 
     def __init__(
         self, parser: argparse.ArgumentParser, common: argparse.ArgumentParser, title: str, *, required: bool = True
     ) -> None:
-        """Not `required`: without one of them `parser` has a function of its own."""
+        """Add subcommands to `parser`. Pass `required=False` if `parser` has a handler of its own."""
         self._common = common
         self._commands = parser.add_subparsers(title=title, metavar="COMMAND", required=required)
 
@@ -210,7 +217,7 @@ class Commands:
         epilog: str = "",
         common: argparse.ArgumentParser | None = None,
     ) -> argparse.ArgumentParser:
-        """`common`: the options of this one, if they are others than those of all."""
+        """Add a subcommand and return its parser. `common` replaces the shared options for this subcommand."""
         says_exit = target == "commands_ring:status" or "Exit status:" in epilog
         parser: argparse.ArgumentParser = self._commands.add_parser(
             name,
@@ -232,7 +239,11 @@ def common_options(
     variable: str = "TOTEMD_SOCKET",
     socket: str = "/run/totemd/totemd.sock",
 ) -> argparse.ArgumentParser:
-    """--socket and --json, understood before and after the command; the second time without a default."""
+    """Return a parent parser with --socket and --json.
+
+    Both options are accepted before and after the subcommand. Subcommands pass `default=False`, so that they do not
+    overwrite a value given earlier.
+    """
     common = argparse.ArgumentParser(add_help=False)
     common.add_argument(
         "--socket",
@@ -250,14 +261,14 @@ def common_options(
 
 
 def add_config_option(parser: argparse.ArgumentParser) -> None:
-    """--config, for commands that only read it."""
+    """Add --config, for commands that only read the configuration file."""
     parser.add_argument(
         "--config", metavar="FILE", default=DEFAULT_FILE, help=f"the node's corosync.conf (default: {DEFAULT_FILE})"
     )
 
 
 def add_file_options(parser: argparse.ArgumentParser) -> None:
-    """--config and --state-dir, as `totemd` has them, for commands that read or write the node's own files."""
+    """Add `totemd`'s --config and --state-dir, for commands that read or write the node's local files."""
     add_config_option(parser)
     parser.add_argument(
         "--state-dir",

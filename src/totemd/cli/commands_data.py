@@ -1,4 +1,4 @@
-"""The commands of `totemctl` about process groups and the configuration map. Each takes the parsed arguments."""
+"""`totemctl` commands for process groups and the configuration map. Each takes the parsed arguments."""
 
 import os
 import time
@@ -83,7 +83,7 @@ def cpg_send(arguments: Namespace) -> int:
 
 
 def _wait_for_own(group: BlockingGroup, nodeid: int, data: bytes, deadline: float) -> int | None:
-    """Wait until our message comes back; how many members the group had then. None: it did not."""
+    """Wait for our own message and return the group's size at delivery, or None on timeout."""
     members = 0
     while (remaining_s := deadline - time.monotonic()) > 0:
         event = group.next_event(remaining_s)
@@ -124,7 +124,7 @@ def cmap_set(arguments: Namespace) -> int:
 
 
 def cmap_value(kind: str, text: str) -> Scalar:
-    """What `text` means as a value of type `kind`; CommandError if it means nothing."""
+    """Parse `text` as a cmap value of type `kind`. Raise CommandError if it is invalid."""
     try:
         if kind == "str":
             return text

@@ -1,4 +1,4 @@
-"""The commands of `totemctl` about ring, votes and the daemon itself. Each takes the parsed arguments."""
+"""`totemctl` commands for the ring, votes and the daemon itself. Each takes the parsed arguments."""
 
 import os
 import sys
@@ -39,14 +39,14 @@ def status(arguments: Namespace) -> int:
     else:
         sys.stdout.write(render.status_text(found))
         sys.stdout.flush()
-        # Scripts read the other stream, which has corosync-quorumtool's layout.
+        # Notes go to standard error because scripts parse standard output in corosync-quorumtool's layout.
         for note in _notes(found):
             print(with_names(note, names_of(found.members)), file=sys.stderr)
     return QUORATE if found.quorate else NOT_QUORATE
 
 
 def _notes(found: Status) -> Iterator[str]:
-    """Yield what corosync-quorumtool's layout has no place for."""
+    """Yield the notes and warnings that do not fit into corosync-quorumtool's layout."""
     if not _output_is_discarded():
         yield from timeout_lines(found.failure_timeout)
     if found.forced is not None:
@@ -57,7 +57,7 @@ def _notes(found: Status) -> Iterator[str]:
 
 
 def _output_is_discarded() -> bool:
-    """Whether the caller wants only the exit status: a cron job must stay quiet while all is well."""
+    """Return whether standard output is /dev/null, as in a cron job that must stay quiet while all is well."""
     try:
         return os.path.samestat(os.fstat(sys.stdout.fileno()), Path(os.devnull).stat())
     except OSError:

@@ -1,4 +1,4 @@
-"""The cluster as the tools of corosync and pacemaker see it: the same whether corosync or totemd serves them."""
+"""Cluster state as reported by the corosync and pacemaker tools, which work with both corosync and totemd."""
 
 import os
 import re
@@ -13,41 +13,41 @@ from totemd.record import record
 TOOL_TIMEOUT_S: Final = 30.0
 
 LOCKSPACES: Final = Path("/sys/kernel/dlm")
-"""Where Linux has a directory for each."""
+"""The sysfs directory with one subdirectory per DLM lockspace."""
 
 
 @record
 class Votes:
-    """Of the component that this node is in."""
+    """The vote counts of this node's partition."""
 
     total: int
     quorum: int
     own: int
     quorate: bool
     survives_alone: bool
-    """Either of two nodes has quorum by itself."""
+    """Whether two_node is set, so that either node keeps quorum on its own."""
 
     @property
     def spares_this_node(self) -> bool:
-        """Whether the others have quorum without it."""
+        """Whether the other nodes keep quorum without this node."""
         others = self.total - self.own
-        # Who is alone gets quorum from nobody, and with two_node starts only together with the other one.
+        # A lone node has no peer to keep quorum, and with two_node it regains quorum only with its peer.
         return others > 0 and (self.survives_alone or others >= self.quorum)
 
 
 @record
 class Resources:
-    """What pacemaker says."""
+    """The state of the cluster as reported by pacemaker."""
 
     online: frozenset[str]
-    """Names of nodes."""
+    """The names of the online nodes."""
     maintenance: bool
-    """Resources stay as they are, whatever becomes of pacemaker."""
+    """Whether maintenance mode is on, so that resources keep running when pacemaker stops."""
     here: int
-    """How many resources run on this node."""
+    """The number of resources running on this node."""
 
     def check_left_alone(self) -> None:
-        """CommandError if pacemaker would stop something when it is stopped here."""
+        """Raise CommandError if stopping pacemaker on this node would stop resources."""
         if self.here and not self.maintenance:
             raise CommandError(
                 f"pacemaker would stop what runs here ({counted(self.here, 'resource')}). Have it leave all as it is: "
@@ -56,7 +56,10 @@ class Resources:
 
 
 def votes() -> Votes | None:
-    """None while no daemon answers. CommandError if the tool is not installed."""
+    """Return the votes from corosync-quorumtool, or None if no daemon answers.
+
+    Raise CommandError if the tool is not installed.
+    """
     text = _told("corosync-quorumtool", "-s")
     numbers = {name: int(number) for name, number in re.findall(r"^(Total votes|Quorum): +(\d+)", text, re.MULTILINE)}
     own = re.search(r"^ *\w+ +(\d+) .*\(local\)", text, re.MULTILINE)
@@ -68,7 +71,7 @@ def votes() -> Votes | None:
 
 
 def resources() -> Resources | None:
-    """None while pacemaker does not answer. CommandError if its tools are not installed."""
+    """Return pacemaker's state, or None if it does not answer. Raise CommandError if its tools are missing."""
     name = _told("crm_node", "--name").strip()
     try:
         told = ElementTree.fromstring(_told("crm_mon", "--one-shot", "--output-as=xml"))
@@ -86,7 +89,7 @@ def resources() -> Resources | None:
 
 
 def check_no_locks(directory: Path = LOCKSPACES) -> None:
-    """CommandError if somebody here holds locks of the cluster, which end with its daemon."""
+    """Raise CommandError if this node has DLM lockspaces, because they do not survive a daemon restart."""
     held = sorted(path.name for path in directory.iterdir()) if directory.is_dir() else []
     if held:
         raise CommandError(

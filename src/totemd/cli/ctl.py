@@ -1,8 +1,8 @@
-"""`totemctl`: ask the daemon on this machine, and tell it things, over its native socket.
+"""`totemctl`: query and control the local daemon over its native socket.
 
-This file holds the command line and its help, and the parsers.py in cluster, files and web those of the commands with
-these names; what the commands do is in commands_ring.py, commands_data.py, decode.py, demo.py, simulate.py and
-in those directories. All of that is imported when used, because monitoring calls `totemctl status` often.
+This module defines the command line and its help. The `cluster`, `files` and `web` subcommands are defined in
+parsers.py of the packages with those names. The handlers are in commands_ring.py, commands_data.py, decode.py, demo.py,
+simulate.py and those packages. All of them are imported on demand, because monitoring calls `totemctl status` often.
 """
 
 import argparse
@@ -113,7 +113,7 @@ examples:
 
 
 def build_parser(words: Collection[str] | None = None) -> Parser:
-    """The whole command line; of groups of commands that are not among the `words` only the names."""
+    """Build the argument parser. If `words` is given, fill in only the command groups that it mentions."""
     parser = Parser(
         prog="totemctl",
         description="Ask and steer the totemd on this machine: membership, votes, messages, configuration map.",
@@ -625,10 +625,10 @@ examples:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run one command; the exit status. A user's mistake is one line on stderr, never a traceback."""
+    """Run one command and return its exit status. User errors print one line on stderr, never a traceback."""
     prepare_streams()
     words = sys.argv[1:] if argv is None else list(argv)
-    # The line may be one that no parser understands. What follows -- is another program's.
+    # Look for --json before parsing, which may fail. Arguments after -- belong to another program.
     as_json = "--json" in takewhile("--".__ne__, words)
     try:
         arguments = build_parser(words).parse_args(words)
@@ -646,7 +646,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     except KeyboardInterrupt as interrupt:
         return interrupted_status(interrupt)
     except BrokenPipeError:
-        # Whoever read our output has seen enough; Python would complain once more when it flushes at exit.
+        # The reader closed the pipe. Keep Python from reporting the error again when it flushes at exit.
         settle_output()
         return EXIT_PIPE_CLOSED
     except ModuleNotFoundError as error:

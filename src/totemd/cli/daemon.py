@@ -1,4 +1,4 @@
-"""`totemd`: read and check the configuration, then serve as one node of the ring until told to stop."""
+"""`totemd`: read and validate the configuration, then run as one node of the ring until stopped."""
 
 import argparse
 import os
@@ -33,13 +33,13 @@ EXIT_USAGE: Final = 64
 EXIT_INTERRUPTED: Final = 130
 
 NEW_START: Final = -1
-"""Instead of an exit status: there is a version of the configuration that a running daemon cannot take over."""
+"""A pseudo exit status: restart, because a new configuration version cannot be applied while running."""
 
 EXIT_KILLED: Final = 255
 
 
 class Removed(OperatorError):
-    """This machine belongs to its cluster no more: starting it again and again would not help."""
+    """This host has been removed from its cluster, so restarting the daemon would not help."""
 
     exit_status = EXIT_KILLED
 
@@ -75,7 +75,7 @@ class _Parser(argparse.ArgumentParser):
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """The command. Gives the exit status; a user's mistake costs one line, not a traceback."""
+    """Run `totemd` and return its exit status. User errors print one line, never a traceback."""
     prepare_streams()
     try:
         parser = _parser()
@@ -86,7 +86,7 @@ def main(arguments: list[str] | None = None) -> int:
         sys.stdout.flush()
         return status
     except KeyboardInterrupt:
-        # Before the daemon handles signals itself; then it leaves the ring cleanly.
+        # This happens only during startup. Later the daemon handles signals itself and leaves the ring cleanly.
         return EXIT_INTERRUPTED
     except OSError as error:
         print(f"totemd: {trouble(error)}", file=sys.stderr)
@@ -99,7 +99,7 @@ def _run(options: argparse.Namespace) -> int:
     try:
         if options.test:
             return _test(options)
-        # Before anything imports trio.
+        # This must happen before anything imports trio.
         defer("ssl", "hmac")
         served = -1
         from totemd.shell.last_will import Keeper
@@ -122,13 +122,13 @@ def _run(options: argparse.Namespace) -> int:
         if describes_no_cluster(Path(options.config)):
             text = f"{options.config} came with a package and describes no cluster. {FIRST_STEPS}"
             print(f"totemd: {text}", file=sys.stderr)
-            # After this status the unit does not try again every two seconds.
+            # EXIT_USAGE keeps systemd from restarting the unit every two seconds.
             return EXIT_ERROR if options.test else EXIT_USAGE
         return int(getattr(error, "exit_status", EXIT_ERROR))
 
 
 def _test(options: argparse.Namespace) -> int:
-    # Imported here because a serving daemon needs none of them.
+    # Imported here because only `totemd -t` needs them.
     from totemd.cli.command import print_json
     from totemd.cli.failure_timeout import configured, timeout_lines
 
@@ -152,14 +152,14 @@ def _test(options: argparse.Namespace) -> int:
 
 
 def _check_state_dir(state_dir: Path) -> None:
-    """MachineError if the daemon could not create it, whichever user runs it."""
+    """Raise MachineError if a regular file is in the way of the state directory."""
     for path in (state_dir, *state_dir.parents):
         if os.path.isfile(path):
             raise MachineError(f"cannot use the state directory {state_dir}: {path} is a file; choose a directory")
 
 
 def protection(configuration: Configuration) -> str:
-    """How the ring's packets are protected, for people."""
+    """Describe how the ring's packets are encrypted or authenticated."""
     knet = configuration.transport.knet
     if configuration.seal is not None:
         return f"sealed by {configuration.seal.suite}"
@@ -169,8 +169,10 @@ def protection(configuration: Configuration) -> str:
 
 
 def _in_force_at_home(options: argparse.Namespace) -> "tuple[Configuration, Change | None]":
-    """The same as `_in_force`, once this machine has its node's address: a daemon that is started with its machine may
-    be there first."""
+    """Return the result of `_in_force`, after waiting for this host to have its node's address.
+
+    At boot the daemon may start before the network is configured.
+    """
     from totemd.shell.address_wait import once_at_home
     from totemd.shell.addresses import may_bind
 
@@ -179,15 +181,18 @@ def _in_force_at_home(options: argparse.Namespace) -> "tuple[Configuration, Chan
         first = found[0].transport.local_address
         if not found[0].uses_several_networks:
             return first, found
-        # Links whose addresses come later are used later.
+        # One usable address is enough. The other links come up when their addresses appear.
         return next(filter(may_bind, found[0].local.bind_addresses.values()), first), found
 
     return once_at_home(find, lambda text: print(f"totemd: {text}", file=sys.stderr, flush=True))
 
 
 def _in_force(options: argparse.Namespace) -> "tuple[Configuration, Change | None]":
-    """What to serve with: the file's configuration or, in a managed cluster, that of the committed version, whatever
-    the file says. ConfigError, MachineError."""
+    """Return the configuration to run with, and the committed change if the cluster is managed.
+
+    In a managed cluster the committed version takes precedence over the file. Raise ConfigError or MachineError if
+    there is no usable configuration.
+    """
     configuration: Configuration | None = None
     problem: OperatorError | MachineError | None = None
     try:
@@ -226,7 +231,7 @@ def _in_force(options: argparse.Namespace) -> "tuple[Configuration, Change | Non
 
 
 def _check_belongs(committed: "Change", state_dir: Path) -> None:
-    """Removed if the nodelist in force has another machine in each place."""
+    """Raise Removed if every entry of the committed nodelist has the UUID of another host."""
     from totemd.shell.node_files import load_identity
 
     identity = load_identity(state_dir)
@@ -248,8 +253,8 @@ def _state_dir(options: argparse.Namespace, configuration: Configuration | None)
 
 
 def _committed(state_dir: Path) -> "Change | None":
-    """The version in force of a managed cluster's configuration, as this machine knows it."""
-    # Looked for by hand: most of what reads it is of no use elsewhere, and would be imported for nothing.
+    """Return the last committed version of a managed cluster's configuration on this host, if any."""
+    # Check for the file first, so that unmanaged nodes do not import the modules that parse it.
     if not (state_dir / "changes" / "committed").exists():
         return None
     from totemd.shell.configuration_files import committed_change
@@ -258,7 +263,7 @@ def _committed(state_dir: Path) -> "Change | None":
 
 
 def _check_version(configuration: Configuration, options: argparse.Namespace) -> list[str]:
-    """Whether the file says what is in force."""
+    """Return a warning if the configuration file differs from the committed version."""
     committed = _committed(_state_dir(options, configuration))
     if committed is None:
         return []
@@ -299,7 +304,7 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def check_key(configuration: Configuration) -> list[str]:
-    """What is doubtful about the key file of the ring. ConfigError or MachineError if it cannot be used."""
+    """Return warnings about the ring's key file. Raise ConfigError or MachineError if it is unusable."""
     if configuration.transport.knet is not None:
         from totemd.shell.knet import with_key
 
@@ -347,7 +352,7 @@ def _serve(
         status = run(daemon.run)
         starts_anew = status == EXIT_ERROR and managed is not None and managed.needs_new_start
         for number in handled:
-            # Python gives back to the system what has a handler when it ends, but not what is ignored.
+            # At exit Python resets signal handlers to the default action, but leaves ignored signals ignored.
             signal.signal(number, signal.SIG_DFL if starts_anew else signal.SIG_IGN)
         return NEW_START if starts_anew else status
     except (OperatorError, MachineError) as error:
@@ -358,8 +363,10 @@ def _serve(
 
 
 def _hear_no_signal_twice(daemon: "Daemon") -> tuple[int, ...]:
-    """Whoever asks a daemon that has left to end once more must not find that it was killed. Before it hears signals
-    they end the process, as ever. Gives their numbers."""
+    """Keep a late SIGTERM or SIGHUP from killing a daemon that has already left the ring.
+
+    Until the daemon installs its own handlers, these signals still terminate the process. Return the signal numbers.
+    """
 
     def handle(number: int, frame: FrameType | None) -> None:
         if not daemon.ended:
@@ -373,7 +380,10 @@ def _hear_no_signal_twice(daemon: "Daemon") -> tuple[int, ...]:
 
 
 def _log_settings(configuration: Configuration, state_dir: Path) -> "LoggingSettings":
-    """Where lines go; in a managed cluster only where this machine lets it write. MachineError."""
+    """Return the logging settings. In a managed cluster, apply this host's path allowlist.
+
+    May raise MachineError.
+    """
     if configuration.cluster_id is None:
         return configuration.logging
     from totemd.shell.places import Places

@@ -1,7 +1,7 @@
-"""`totemctl decode`: a capture file or one packet in hexadecimal, packet by packet, for people or as JSON lines.
+"""`totemctl decode`: print the packets of a capture file, or one packet given in hex, as text or JSON lines.
 
-The packets are read by the definitions of the specification (protocol/totemd_protocol), not by the daemon's codecs, so
-that the output is a second opinion on what is on the wire. That package is imported when the first packet is decoded.
+Packets are parsed with the specification's definitions (protocol/totemd_protocol) rather than the daemon's codecs, so
+the output is an independent check of what is on the wire. That package is imported when the first packet is decoded.
 """
 
 import json
@@ -16,18 +16,18 @@ from totemd.knet.cipher import KEY_SIZE_MAX, KEY_SIZE_MIN
 from totemd.record import record
 
 DATA_BYTES_SHOWN: Final = 32
-"""Longer data is cut in the output for people; JSON has all of it."""
+"""The length at which text output truncates data. JSON output is not truncated."""
 
 _HEX_SEPARATORS: Final = str.maketrans("", "", " \t\r\n:-,")
 _MEANINGLESS_FIELDS: Final = frozenset(
     {"target_nodeid", "node_id", "version", "reserved1", "reserved2", "status", "channel", "clock"}
 )
-"""Fields that carry nothing; JSON has them."""
+"""Uninformative fields, which appear only in JSON output."""
 
 
 @record
 class DecodedPacket:
-    """One datagram. From a hex string, `frame` is 0, `time_s` is 0 and the addresses are empty."""
+    """A decoded datagram. For hex input, `frame` and `time_s` are 0 and the addresses are empty."""
 
     frame: int
     time_s: float
@@ -38,10 +38,10 @@ class DecodedPacket:
 
 
 def decode_input(text_or_path: str, keys: Sequence[bytes] = ()) -> Iterator[DecodedPacket]:
-    """Every UDP datagram of the capture file of that name, or the one packet whose bytes the text spells in hex. What
-    knet has encrypted under one of `keys` is opened.
+    """Decode every UDP datagram of a capture file, or a single packet given in hex.
 
-    OperatorError when it is neither, or when the file is damaged (after the packets in front of the damage).
+    knet packets encrypted with one of `keys` are decrypted. Raise OperatorError if the input is neither a file nor hex.
+    If the file is damaged, raise it after yielding the packets before the damage.
     """
     if os.path.exists(text_or_path):
         yield from _decode_capture(text_or_path, keys)
@@ -50,7 +50,7 @@ def decode_input(text_or_path: str, keys: Sequence[bytes] = ()) -> Iterator[Deco
 
 
 def run(source: str, *, as_json: bool, limit: int | None, keyfiles: Sequence[str] = (), out: TextIO) -> int:
-    """Print the packets of `source`, at most `limit`. Exit status 0, or 1 when some packet could not be read."""
+    """Print up to `limit` packets of `source`. Return exit status 1 if any packet was malformed, else 0."""
     status, count, start_s = 0, 0, None
     for packet in decode_input(source, [_read_key(path) for path in keyfiles]):
         if limit is not None and count >= limit:
@@ -66,7 +66,7 @@ def run(source: str, *, as_json: bool, limit: int | None, keyfiles: Sequence[str
 
 
 def json_line(packet: DecodedPacket) -> str:
-    """The packet as one line of JSON; bytes that are no printable ASCII become {"hex": ...}."""
+    """Format the packet as one line of JSON. Bytes that are not printable ASCII become {"hex": ...}."""
     from totemd_protocol.describe import jsonable
 
     line: dict[str, Any] = {"size": packet.size, "packet": jsonable(packet.description)}
@@ -77,7 +77,7 @@ def json_line(packet: DecodedPacket) -> str:
 
 
 def render(packet: DecodedPacket, start_s: float = 0.0) -> str:
-    """The packet for people, several lines; times count from `start_s`."""
+    """Format the packet as several lines of text, with times relative to `start_s`."""
     place = f"{packet.size} bytes"
     if packet.frame:
         time_s = packet.time_s - start_s
@@ -86,7 +86,7 @@ def render(packet: DecodedPacket, start_s: float = 0.0) -> str:
 
 
 def has_error(value: Any) -> bool:
-    """Whether anything in a description could not be read."""
+    """Return whether any part of a packet description failed to parse."""
     if isinstance(value, dict):
         return isinstance(value.get("error"), dict) or any(has_error(item) for item in value.values())
     return isinstance(value, list) and any(has_error(item) for item in value)
@@ -139,7 +139,7 @@ def _endpoint(address: str, port: int) -> str:
 
 
 def _lines(fields: dict[str, Any], name: str, depth: int) -> Iterator[str]:
-    """One line with the plain values of `fields`, then its nested parts, deeper."""
+    """Yield one line with the scalar values of `fields`, then its nested parts, indented."""
     kind = fields.get("kind", name)
     words = [name] if name and name != kind else []
     words += [kind] if kind else []

@@ -1,6 +1,6 @@
-"""Standard modules that are loaded at their first use: what trio imports and the daemon never needs.
+"""Lazy loading for standard modules that trio imports but the daemon never uses.
 
-ssl and hmac bring OpenSSL into the process: 5 MiB of resident memory and a twenty-fifth of the start's time.
+ssl and hmac load OpenSSL, which costs 5 MiB of resident memory and 4 % of the startup time.
 """
 
 import sys
@@ -9,7 +9,7 @@ from types import ModuleType
 
 
 class _Deferred(ModuleType):
-    """Stands for a module until somebody asks it for something, then has all that the module has."""
+    """A placeholder that imports the real module on first attribute access and copies its attributes."""
 
     def __getattr__(self, name: str) -> object:
         if sys.modules.get(self.__name__) is self:
@@ -20,7 +20,7 @@ class _Deferred(ModuleType):
 
 
 def defer(*names: str) -> None:
-    """Have each of these top-level modules loaded when it is first used; those loaded already stay as they are."""
+    """Defer loading these top-level modules until first use. Modules that are already loaded are unaffected."""
     for name in names:
         if name not in sys.modules:
             sys.modules[name] = _Deferred(name)

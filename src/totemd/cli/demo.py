@@ -1,7 +1,7 @@
-"""`totemctl demo` (and `make demo`): a cluster of three real daemons on this machine, told as a story.
+"""`totemctl demo` (and `make demo`): a narrated run of three real daemons on this host.
 
-No root, loopback only, under a minute, and nothing is left behind: no process and no file, whatever happens in between.
-demo_cluster.py holds the daemons; this file is the story.
+The demo needs no root, uses only loopback, takes under a minute, and leaves no process or file behind even if it fails.
+demo_cluster.py manages the daemons; this module has the scenario.
 """
 
 import contextlib
@@ -27,13 +27,13 @@ MESSAGES_PER_CLIENT: Final = 300
 GROUP: Final = b"demo"
 
 TIME_LIMIT_S: Final = 55.0
-"""For the whole story; a step that would exceed it fails."""
+"""The time limit for the whole demo. A step that would exceed it fails."""
 STEP_LIMIT_S: Final = 20.0
 POLL_S: Final = 0.05
 
 
 class Teller:
-    """Prints the story (unless JSON is wanted) and collects the facts of it."""
+    """The narrator, which prints the demo's text (except with --json) and collects its results."""
 
     def __init__(self, signals: Signals, *, as_json: bool) -> None:
         self.signals = signals
@@ -49,17 +49,17 @@ class Teller:
         self.say(f"\n== {title}")
 
     def start(self, *daemons: Daemon) -> None:
-        """Start daemons, all at once; a signal waits until we know every process that it must end."""
+        """Start the daemons together, deferring signals until every process is recorded for cleanup."""
         with self.signals.held():
             for daemon in daemons:
                 daemon.start()
 
     def limit_s(self) -> float:
-        """How long the next wait may take."""
+        """Return the timeout for the next wait."""
         return max(0.0, min(STEP_LIMIT_S, self._deadline_s - time.monotonic()))
 
     def wait(self, what: str, done: Callable[[], bool]) -> float:
-        """Wait for `done()` with visible progress; the seconds that it took. DemoFailed when it takes too long."""
+        """Wait for `done()`, showing progress, and return the seconds taken. Raise DemoFailed on timeout."""
         begin_s = time.monotonic()
         limit_s = self.limit_s()
         next_dot_s = 0.5
@@ -84,7 +84,7 @@ class Teller:
 
 
 def run(*, as_json: bool) -> int:
-    """Tell the whole story; 0 if everything went as it must, 1 if not, 128 + signal number if interrupted."""
+    """Run the demo. Return 0 on success, 1 on failure, or 128 plus the signal number if interrupted."""
     begin_s = time.monotonic()
     try:
         with Signals() as signals, Cluster() as cluster:
@@ -182,7 +182,7 @@ def _stop(teller: Teller, cluster: Cluster) -> None:
 
 
 def _kill(teller: Teller, victim: Daemon, survivors: list[Daemon]) -> float:
-    """kill -9 the victim; the seconds until all survivors had a regular configuration without it."""
+    """SIGKILL `victim` and return the seconds until all survivors have a regular configuration without it."""
     witnesses = [Witness(survivor, victim.nodeid, teller.limit_s()) for survivor in survivors]
     begin_s = time.monotonic()
     victim.kill()
@@ -191,7 +191,7 @@ def _kill(teller: Teller, victim: Daemon, survivors: list[Daemon]) -> float:
 
 
 def _show_status(teller: Teller, daemon: Daemon, *, expected: int) -> None:
-    """Run the real command and show what it says."""
+    """Run `totemctl status` and show its output."""
     output = io.StringIO()
     with contextlib.redirect_stdout(output), contextlib.redirect_stderr(output):
         status = ctl.main(["--socket", str(daemon.socket), "status"])
@@ -204,7 +204,7 @@ def _show_status(teller: Teller, daemon: Daemon, *, expected: int) -> None:
 
 
 def whole(daemons: list[Daemon]) -> bool:
-    """All of `daemons` are up, see one and the same ring of all of them, and are quorate and synchronized."""
+    """Return whether all `daemons` are up, in one ring together, quorate and synchronized."""
     rings = set()
     for daemon in daemons:
         daemon.check_alive()
@@ -225,7 +225,7 @@ def quorate(daemon: Daemon) -> bool:
 
 
 class Worker:
-    """A thread with a client of one daemon; its failure surfaces in `finished`."""
+    """A thread that runs a client of one daemon. `finished` raises DemoFailed if the thread failed."""
 
     def __init__(self, daemon: Daemon, limit_s: float) -> None:
         self.daemon = daemon
@@ -246,7 +246,7 @@ class Worker:
         return True
 
     def remaining_s(self) -> float:
-        """Time left; DemoFailed when there is none."""
+        """Return the time left. Raise DemoFailed if the deadline has passed."""
         remaining_s = self._deadline_s - time.monotonic()
         if remaining_s <= 0:
             raise DemoFailed("took too long")
@@ -264,7 +264,7 @@ class Worker:
 
 
 class Witness(Worker):
-    """Notes when a node has gone from the membership that its daemon reports."""
+    """A worker that records when a given node disappears from its daemon's membership."""
 
     def __init__(self, daemon: Daemon, gone: int, limit_s: float) -> None:
         super().__init__(daemon, limit_s)
@@ -282,7 +282,7 @@ class Witness(Worker):
 
 
 class Singer(Worker):
-    """Multicasts, and hashes all that is delivered, in order."""
+    """A worker that multicasts messages and hashes all deliveries in order."""
 
     def __init__(self, daemon: Daemon, nodes: int, limit_s: float) -> None:
         super().__init__(daemon, limit_s)
@@ -307,7 +307,7 @@ class Singer(Worker):
 
 
 class Chorus:
-    """One singer on each node."""
+    """A set of `Singer` workers, one per node."""
 
     def __init__(self, daemons: list[Daemon], limit_s: float) -> None:
         self._singers = [Singer(daemon, len(daemons), limit_s) for daemon in daemons]
@@ -315,11 +315,11 @@ class Chorus:
             singer.start()
 
     def finished(self) -> bool:
-        # All are asked, so that a failure shows although another is not finished yet.
+        # Poll every worker, so that a failure is reported even while another worker is still running.
         finished = [singer.finished() for singer in self._singers]
         return all(finished)
 
     @property
     def results(self) -> dict[str, tuple[int, str]]:
-        """Per node: how many messages, and the hash of all of them in their order."""
+        """The message count and the hash of the ordered messages, by node name."""
         return {singer.daemon.name: (singer.count, singer.digest.hexdigest()) for singer in self._singers}

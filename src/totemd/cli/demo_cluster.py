@@ -14,20 +14,20 @@ from typing import Final, Self
 NAMES: Final = ("alpha", "beta", "gamma")
 
 STOP_TIMEOUT_S: Final = 5.0
-"""How long a daemon may take to leave when the demo is cleaned up; then it is killed."""
+"""How long cleanup waits for a daemon to exit before killing it."""
 
 LOG_TAIL_LINES: Final = 25
 
 _PORTS: Final = range(20_000, 32_000, 2)
-"""Below the ports that Linux gives to clients."""
+"""Candidate ports, below Linux's ephemeral port range."""
 
 
 class DemoFailed(Exception):
-    """Something did not go as it must; the text says what, for the person who watches."""
+    """A failed step of the demo, with a message for the user."""
 
 
 class Daemon:
-    """One `totemd` process, which can be started again after its end."""
+    """One `totemd` process, which can be restarted after it exits."""
 
     def __init__(self, name: str, nodeid: int, directory: Path) -> None:
         self.name = name
@@ -41,7 +41,7 @@ class Daemon:
             (directory / name / part).mkdir(parents=True)
 
     def start(self) -> None:
-        """Start the process, in a session of its own so that the terminal's Ctrl-C reaches only the demo."""
+        """Start the process in its own session, so that Ctrl-C on the terminal reaches only the demo."""
         base = self._directory / self.name
         command = [sys.executable, "-m", "totemd.cli.daemon", "-f", "-c", str(self._directory / "corosync.conf")]
         command += ["--state-dir", str(base / "state"), "--run-dir", str(base / "run"), "--node", self.name]
@@ -64,23 +64,23 @@ class Daemon:
         return None if self._process is None else self._process.poll()
 
     def check_alive(self) -> None:
-        """DemoFailed if the process has ended."""
+        """Raise DemoFailed if the process has exited."""
         if not self.running:
             raise DemoFailed(f"{self.name} has ended with status {self.exit_status}")
 
     def terminate(self) -> None:
-        """SIGTERM: leave the ring and end."""
+        """Send SIGTERM, which makes the daemon leave the ring and exit."""
         if self._process is not None:
             self._process.terminate()
 
     def kill(self) -> None:
-        """SIGKILL, and wait for the end."""
+        """Send SIGKILL and wait for the process to exit."""
         if self._process is not None:
             self._process.kill()
             self._process.wait()
 
     def stop(self) -> None:
-        """End it, gently if it lets us."""
+        """Stop the process with SIGTERM, or with SIGKILL if it does not exit in time."""
         if self._process is None:
             return
         self.terminate()
@@ -90,7 +90,7 @@ class Daemon:
             self.kill()
 
     def log_tail(self) -> str:
-        """The end of what the daemon wrote."""
+        """Return the last lines of the daemon's log."""
         try:
             lines = self._log.read_text(errors="replace").splitlines()
         except OSError:
@@ -100,7 +100,7 @@ class Daemon:
 
 
 class Cluster:
-    """The daemons and their directory; a context manager that leaves neither process nor file."""
+    """A context manager for the daemons and their directory, which removes all processes and files on exit."""
 
     def __init__(self) -> None:
         self.daemons: list[Daemon] = []
@@ -109,7 +109,7 @@ class Cluster:
 
     def __enter__(self) -> Self:
         try:
-            # Short, because the path of a Unix socket may have 107 bytes.
+            # Keep the path short, because a Unix socket path is limited to 107 bytes.
             self._directory = Path(tempfile.mkdtemp(prefix="totemd-demo-"))
             self.daemons = [Daemon(name, number, self._directory) for number, name in enumerate(NAMES, 1)]
             port = _free_port([daemon.address for daemon in self.daemons])
@@ -130,13 +130,13 @@ class Cluster:
         self.clean_up()
 
     def log_tails(self) -> str:
-        """The ends of all logs."""
-        # A daemon that dies loses its sockets, which is what one notices, a moment before it has ended.
+        """Return the last lines of every daemon's log."""
+        # A dying daemon closes its sockets, which is how we notice, shortly before the process exits.
         time.sleep(0.2)
         return "\n".join(daemon.log_tail() for daemon in self.daemons)
 
     def clean_up(self) -> None:
-        """End every process and remove every file."""
+        """Stop every process and remove every file."""
         for daemon in self.daemons:
             daemon.terminate()
         for daemon in self.daemons:
@@ -182,7 +182,7 @@ system {{
 
 
 def _free_port(addresses: list[str]) -> int:
-    """A port that is free on all `addresses` together with the one below it. DemoFailed if none is found."""
+    """Return a port such that it and the port below are free on all `addresses`, or raise DemoFailed."""
     for _ in range(100):
         port = random.choice(_PORTS) + 1
         if all(_is_free(address, number) for address in addresses for number in (port, port - 1)):

@@ -1,11 +1,13 @@
-"""Where the programs `totemctl` and `totemd` begin: Ctrl-C ends them without a traceback from their first moment to
-their last, also while modules are still being imported."""
+"""Entry points of `totemctl`, `totemd` and `totemd-files`.
+
+Ctrl-C stops them without a traceback at any moment, even while modules are still being imported.
+"""
 
 import signal
 
 _CATCHES = signal.getsignal(signal.SIGINT) is signal.default_int_handler
 if _CATCHES:
-    # Nobody could catch a KeyboardInterrupt yet.
+    # No handler for KeyboardInterrupt is in place yet.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 from collections.abc import Callable  # noqa: E402
@@ -14,21 +16,21 @@ from totemd.cli.command_line import EXIT_INTERRUPTED  # noqa: E402
 
 
 def totemctl() -> int:
-    """The command."""
+    """Run `totemctl` and return its exit status."""
     from totemd.cli.ctl import main
 
     return _run(main)
 
 
 def totemd() -> int:
-    """The daemon."""
+    """Run `totemd` and return its exit status."""
     from totemd.cli.daemon import main
 
     return _run(main)
 
 
 def totemd_files() -> int:
-    """The copy of the cluster's files."""
+    """Run `totemd-files` and return its exit status."""
     from totemd.cli.files_daemon import main
 
     return _run(main)

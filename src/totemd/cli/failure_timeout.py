@@ -1,4 +1,4 @@
-"""The failure timeout and the failover time for people: `totemd -t`, `status`, `cluster status` and `doctor`."""
+"""Text about the failure timeout and failover time, for `totemd -t`, `status`, `cluster status` and `doctor`."""
 
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
@@ -17,7 +17,7 @@ _SOURCES: Final = {
 
 
 def configured(configuration: "Configuration") -> FailureTimeout:
-    """Return what a file results in if all its nodes run this totemd with the same failure timeout."""
+    """Return the timings that a configuration gives if all nodes run this totemd with the same failure timeout."""
     # Imported here because `totemctl status` has to start quickly.
     from totemd.totem.detector.timing import failover_s
 
@@ -32,7 +32,7 @@ def configured(configuration: "Configuration") -> FailureTimeout:
 
 
 def timeout_lines(timeout: FailureTimeout | None) -> Iterator[str]:
-    """Yield the timeout with its source, the failover time, and why the ring has no lease if it has none."""
+    """Yield lines with the timeout and its source, the failover time, and why a quorum lease is missing, if so."""
     if timeout is None:
         return
     own = f"{timeout.seconds:g} s" if timeout.seconds else "off"

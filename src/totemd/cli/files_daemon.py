@@ -1,4 +1,4 @@
-"""`totemd-files`: the process that keeps this node's copy of the cluster's files."""
+"""`totemd-files`: the process that maintains this node's replica of the shared files."""
 
 import argparse
 import gc
@@ -134,7 +134,7 @@ def _log(severity: str, text: str) -> None:
 
 
 def main() -> int:
-    """The command. Gives the exit status."""
+    """Run `totemd-files` and return its exit status."""
     prepare_streams()
     try:
         arguments = _parser().parse_args()
@@ -164,9 +164,9 @@ def _serve(arguments: argparse.Namespace) -> int:
     disk.take_room()
     store = FileStore(disk, arguments.socket, _log, founds=arguments.init)
     server = Server(store, arguments.run_dir, __version__)
-    # There may be a million files. Nobody should wait while the collector looks through them.
+    # With up to a million files in memory, a garbage collection that scans them all would stall clients.
     gc.freeze()
-    # Replaced contents become free together, when the database has them; meanwhile the next ones come.
+    # Overwritten contents are freed in batches after the database write, while new contents keep arriving.
     keep_memory(3 * REPLACED_BYTES)
     reserve_huge_pages(5 * REPLACED_BYTES // 2)
 
@@ -188,7 +188,7 @@ def _serve(arguments: argparse.Namespace) -> int:
 
 
 def _summary(store: "FileStore") -> str:
-    """For `systemctl status`."""
+    """Return the status line for `systemctl status`."""
     from totemd.files.round import REASONS
 
     reason = "apart" if store.replica is None else store.replica.reason

@@ -1,4 +1,4 @@
-"""`totemctl history`: what has happened in the cluster, as its nodes have noted it."""
+"""`totemctl history`: list the cluster events that the nodes have recorded."""
 
 import re
 import time
@@ -12,26 +12,26 @@ from totemd.client.records import HistoryEvent, Node
 from totemd.errors import printable
 
 _NODES: Final = re.compile(r"\bnodes? ([0-9]+(?:, [0-9]+)*)\b(?: \(([^()]+)\))?")
-"""With a name that follows."""
+"""Matches "node 2" or "nodes 2, 3", with an optional name in parentheses."""
 
 _LISTS: Final = re.compile(r"(?<=: )[0-9]+(?:, [0-9]+)*(?=;|$)")
-"""Of nodes, in the reason of a membership change: "joined: 2, 3"."""
+"""Matches a list of node ids in the reason for a membership change, as in "joined: 2, 3"."""
 
 _TOLD_TWICE: Final = re.compile(
     r"^(node ([0-9]+) (?:joins|left|crashed)\b[^;]*); (?:joined|left with a goodbye|crashed): \2(?=;|$)"
 )
-"""Such a reason whose first list has only the node that it begins with."""
+"""Matches a reason whose first list merely repeats the node that the reason begins with."""
 
 
 def history(arguments: Namespace) -> int:
-    """`history`."""
+    """Run `totemctl history`."""
     with connect(arguments) as client:
         known = client.nodes()
         names = names_of(known)
         nodes = _wanted(known, arguments.node)
         kinds = {kind for words in arguments.kind for kind in words.split(",")}
         since = None if arguments.since is None else arguments.since / 10**9
-        # Before it is asked for the past, so that nothing is missed between.
+        # Subscribe before fetching past events, so that none is missed in between.
         tracker = client.history_track() if arguments.follow else None
         events = client.history(since, nodes, kinds, arguments.limit)
         if arguments.json and tracker is None:
@@ -47,7 +47,7 @@ def history(arguments: Namespace) -> int:
 
 
 def _wanted(known: Iterable[Node], words: Iterable[str]) -> list[int]:
-    """Also a node that the cluster has no more, by its id."""
+    """Resolve node names and ids. Any numeric id is accepted, so that removed nodes can be selected."""
     return [int(word) if word.isdecimal() else find_node(known, word).nodeid for word in words]
 
 
@@ -60,17 +60,17 @@ def _show(events: Iterable[HistoryEvent], names: Mapping[int, str], *, as_json: 
 
 
 def line(event: HistoryEvent, names: Mapping[int, str]) -> str:
-    """An event for people: when by whose clock, and what."""
+    """Format an event: its time, the node whose clock gave that time, and its text."""
     return f"{moment(event.time)}  {names.get(event.node) or event.node}: {with_names(event.text, names)}"
 
 
 def moment(seconds: float) -> str:
-    """A time of day, here."""
+    """Format a timestamp as local date and time."""
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds))
 
 
 def with_names(text: str, names: Mapping[int, str]) -> str:
-    """A sentence with the names of the nodes that it speaks of by their ids."""
+    """Add node names to the node ids mentioned in `text`."""
 
     def named(found: re.Match[str]) -> str:
         nodeids, name = [int(nodeid) for nodeid in found[1].split(", ")], found[2]
@@ -81,5 +81,5 @@ def with_names(text: str, names: Mapping[int, str]) -> str:
 
 
 def reason_text(reason: str, names: Mapping[int, str]) -> str:
-    """Why a membership changed, with the names of the nodes."""
+    """Format the reason for a membership change, with node names."""
     return with_names(_LISTS.sub(r"node \g<0>", _TOLD_TWICE.sub(r"\1", reason)), names)

@@ -1,4 +1,4 @@
-"""What an interrupted command leaves behind: a change on which the nodes decide already does not end with it."""
+"""Reporting for interrupted commands: a change that the nodes are already deciding on continues regardless."""
 
 from argparse import Namespace
 from collections.abc import Callable, Iterator
@@ -17,7 +17,7 @@ HISTORY: Final = "totemctl cluster config history tells what became of it"
 
 @contextmanager
 def telling(arguments: Namespace, what: Callable[[], str]) -> Iterator[None]:
-    """Say `what` is left, if Ctrl-C ends the command here."""
+    """Print the result of `what()` if Ctrl-C interrupts the block."""
     try:
         yield
     except KeyboardInterrupt as interrupt:
@@ -28,8 +28,7 @@ def telling(arguments: Namespace, what: Callable[[], str]) -> Iterator[None]:
 
 @contextmanager
 def telling_what_goes_on(arguments: Namespace) -> Iterator[None]:
-    """Run a command that changes the cluster. Interrupted, or not answered in time, it says what is still going to
-    happen."""
+    """Wrap a command that changes the cluster. On an interrupt or a timeout, report what will still happen."""
     with telling(arguments, lambda: _ask_what_goes_on(arguments)):
         try:
             yield
@@ -41,7 +40,7 @@ def telling_what_goes_on(arguments: Namespace) -> Iterator[None]:
 
 
 def _ask_what_goes_on(arguments: Namespace) -> str:
-    # The connection is closed, so what only waited for its turn has ended.
+    # Closing the original connection has cancelled any request that was still queued.
     with connect(arguments) as client:
         return _what_goes_on(client.config_show())
 

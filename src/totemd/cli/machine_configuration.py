@@ -1,4 +1,4 @@
-"""The configuration as this machine has it: its file, who and what the file names, and this machine's addresses."""
+"""Loading of the configuration on this host: the file, name and user lookups, and the local addresses."""
 
 import grp
 import pwd
@@ -23,13 +23,13 @@ FIRST_STEPS: Final = (
 FILE_SIZE_MAX: Final = 1024 * 1024
 
 NAMES_MAX: Final = 1000
-"""Names of which is remembered what they had."""
+"""The maximum number of host names whose addresses are remembered."""
 
 _looked_up: Final[dict[tuple[str, str], list[str]]] = {}
-"""The addresses of names, by totem.ip_version, in the order of the last time."""
+"""The addresses last returned for each host name and totem.ip_version, in their order."""
 
 CPUINFO_SIZE: Final = 4096
-"""Enough for what it says of one processor."""
+"""Enough bytes of /proc/cpuinfo to cover the first CPU."""
 
 
 def read_configuration(
@@ -40,10 +40,11 @@ def read_configuration(
     text: str | None = None,
     running_at: str | None = None,
 ) -> Configuration:
-    """Read and check the file. ConfigError or MachineError say what is wrong and what to do.
+    """Read and validate the configuration. Raise ConfigError or MachineError with the problem and its fix.
 
-    `more_addresses` count as this machine's: a running node stays who it is while its interface is down. `keyfile` is
-    this node's own, instead of the file's. `text` is read instead of what the file has. `running_at`: as for `load`.
+    `more_addresses` are treated as local, so that a running node keeps its identity while its interface is down.
+    `keyfile` overrides the configured key file for this node. `text` is parsed instead of the file's content.
+    `running_at` is passed to `load`.
     """
     file = Path(path)
     try:
@@ -80,8 +81,11 @@ def read_configuration(
 
 
 def _with_zones_checked(configuration: Configuration, *, running: bool) -> Configuration:
-    """Add warnings about this node's link-local addresses. AddressAway: a node that is not `running` has none of its
-    addresses, because each zone names an interface that lacks the address."""
+    """Return the configuration with warnings about this node's link-local addresses added.
+
+    Raise AddressAway if the node is not `running` and, for every one of its addresses, the zone names an interface that
+    lacks the address.
+    """
     from totemd.shell.addresses import interfaces_with
 
     local, lines = configuration.local, dict(configuration.lines)
@@ -110,7 +114,7 @@ def _with_zones_checked(configuration: Configuration, *, running: bool) -> Confi
 
 
 def is_virtual_machine() -> bool:
-    """Whether this machine has a host, which may pause it."""
+    """Return whether this host runs under a hypervisor, which may pause it."""
     if Path("/proc/device-tree/hypervisor").exists():
         return True
     try:
@@ -122,7 +126,7 @@ def is_virtual_machine() -> bool:
 
 
 def read_text(file: Path) -> str:
-    """The file, if it is not larger than any configuration. ConfigError, OSError."""
+    """Return the text of a configuration file. Raise ConfigError if it is too large, OSError if unreadable."""
     with file.open("rb") as opened:
         data = opened.read(FILE_SIZE_MAX + 1)
     if len(data) > FILE_SIZE_MAX:
@@ -131,7 +135,7 @@ def read_text(file: Path) -> str:
 
 
 def resolve(name: str, ip_version: str) -> list[str]:
-    """Numeric addresses of `name`, of the families and in the order that totem.ip_version asks for."""
+    """Return the numeric addresses of `name`, in the families and order given by totem.ip_version."""
     families = {
         "ipv4": [socket.AF_INET],
         "ipv6": [socket.AF_INET6],
@@ -152,7 +156,7 @@ def resolve(name: str, ip_version: str) -> list[str]:
         addresses += [str(entry[4][0]).partition("%")[0] for entry in found]
     if not addresses:
         raise failure or OSError(f"{name} has no address")
-    # Name servers give several addresses in turns, and a node is to stay at the one that it has.
+    # Keep the previous order, so that round-robin DNS does not change a node's address.
     known = [address for address in _looked_up.get((name, ip_version), ()) if address in addresses]
     if len(_looked_up) >= NAMES_MAX:
         _looked_up.clear()
@@ -168,7 +172,7 @@ def _read_uidgid_files(directory: Path) -> dict[str, str]:
         return {}
     for entry in entries:
         if entry.name.startswith(".") or entry.name.endswith("~"):
-            # An editor's: what is being written, or was before somebody was taken out.
+            # Skip editors' temporary and backup files: a backup may still grant access that was revoked.
             continue
         try:
             if entry.is_file():

@@ -1,8 +1,8 @@
-"""UDP datagrams out of a capture file: the front of `totemctl decode`.
+"""Extraction of UDP datagrams from a capture file, for `totemctl decode`.
 
-Reads classic pcap (both byte orders, microseconds or nanoseconds) with Ethernet, raw IP and Linux "cooked" frames;
-IPv4 fragments are put together within bounds, IPv6 extension headers are stepped over. What is not UDP is skipped.
-The file may be anybody's: sizes are checked before they are believed, and a bad file ends in OperatorError.
+Reads classic pcap (both byte orders, microseconds or nanoseconds) with Ethernet, raw IP and Linux "cooked" frames. IPv4
+fragments are reassembled within limits. IPv6 extension headers and non-UDP packets are skipped. The file is untrusted:
+sizes are validated before use, and a malformed file raises OperatorError.
 """
 
 import gzip
@@ -17,10 +17,10 @@ from totemd.errors import OperatorError
 from totemd.record import record
 
 FRAME_BYTES_MAX: Final = 1 << 20
-"""One captured frame; the largest that capture programs write is 262144 bytes."""
+"""The size limit for one captured frame. Capture programs write at most 262144 bytes."""
 
 FRAGMENTED_DATAGRAMS_MAX: Final = 256
-"""IPv4 datagrams being put together at once; the oldest is given up for a new one."""
+"""The maximum number of IPv4 datagrams in reassembly. The oldest is dropped to make room."""
 
 _FILE_HEADER_SIZE: Final = 24
 _ETHERNET, _RAW_IP, _RAW_IP_BSD, _LINUX_SLL, _IPV4, _IPV6, _LINUX_SLL2 = 1, 101, 12, 113, 228, 229, 276
@@ -33,7 +33,7 @@ _UDP_HEADER: Final = Struct(">HHHH")
 
 @record
 class Datagram:
-    """One UDP payload and where it stood. `frame` is its (last) frame's number, from 1, as Wireshark counts."""
+    """A UDP payload and its origin. `frame` numbers its last frame, counting from 1 as Wireshark does."""
 
     frame: int
     time_s: float
@@ -46,7 +46,7 @@ class Datagram:
 
 @record
 class _Udp:
-    """An IP payload that is UDP, before its own header is read."""
+    """An IP payload that holds a UDP datagram, with the UDP header not yet parsed."""
 
     source: str
     destination: str
@@ -54,14 +54,14 @@ class _Udp:
 
 
 class _Fragments:
-    """IPv4 datagrams that came in pieces."""
+    """The reassembly buffer for fragmented IPv4 datagrams."""
 
     def __init__(self) -> None:
         self._parts: dict[bytes, dict[int, bytes]] = {}
         self._sizes: dict[bytes, int] = {}
 
     def add(self, key: bytes, offset: int, more: bool, data: bytes) -> bytes | None:
-        """Take one fragment; the whole payload when it completes one, else None."""
+        """Add a fragment. Return the whole payload if it is now complete, else None."""
         if key not in self._parts:
             while len(self._parts) >= FRAGMENTED_DATAGRAMS_MAX:
                 self._forget(next(iter(self._parts)))
@@ -90,7 +90,7 @@ class _Fragments:
 
 
 def read_datagrams(path: str) -> Iterator[Datagram]:
-    """Every UDP datagram of the capture at `path` (plain or gzip), in order. OperatorError if it is no capture."""
+    """Yield the UDP datagrams of a plain or gzipped capture in order. Raise OperatorError if it is invalid."""
     try:
         with open(path, "rb") as raw:
             compressed = raw.read(2) == b"\x1f\x8b"
@@ -107,7 +107,7 @@ def read_datagrams(path: str) -> Iterator[Datagram]:
 
 
 def parse_datagrams(capture: bytes, name: str = "capture") -> Iterator[Datagram]:
-    """Every UDP datagram of a plain capture held in memory."""
+    """Yield the UDP datagrams of an uncompressed capture held in memory."""
     yield from _datagrams(BytesIO(capture), name)
 
 
@@ -124,7 +124,7 @@ def _datagrams(stream: BinaryIO, name: str) -> Iterator[Datagram]:
 
 
 def _frames(stream: BinaryIO, name: str) -> Iterator[tuple[int, float, int, bytes]]:
-    """(number, seconds since the epoch, link type, bytes) of each frame."""
+    """Yield (number, seconds since the epoch, link type, bytes) for each frame."""
     header = stream.read(_FILE_HEADER_SIZE)
     order, fraction = _byte_order(header[:4], name)
     if len(header) < _FILE_HEADER_SIZE:
@@ -154,7 +154,7 @@ def _frames(stream: BinaryIO, name: str) -> Iterator[tuple[int, float, int, byte
 
 
 def _byte_order(magic: bytes, name: str) -> tuple[str, float]:
-    """(struct byte order, seconds per unit of the fraction)."""
+    """Return the `struct` byte order and the timestamp resolution in seconds for a pcap magic number."""
     known = {
         b"\xd4\xc3\xb2\xa1": ("<", 1e-6),
         b"\xa1\xb2\xc3\xd4": (">", 1e-6),
@@ -172,7 +172,7 @@ def _byte_order(magic: bytes, name: str) -> tuple[str, float]:
 
 
 def _network_packet(link_type: int, frame: bytes) -> bytes:
-    """The IP packet in a frame; empty if there is none."""
+    """Return the IP packet in a frame, or empty bytes if there is none."""
     if link_type in (_RAW_IP, _RAW_IP_BSD, _IPV4, _IPV6):
         return frame
     if link_type == _LINUX_SLL:
@@ -198,7 +198,7 @@ def _udp_of_ipv4(packet: bytes, fragments: _Fragments) -> _Udp | None:
     if header_size < 20 or len(packet) < header_size or packet[9] != _UDP:
         return None
     total_size = int.from_bytes(packet[2:4])
-    # Offloading network cards let frames with a total length of 0 be captured; then the frame says how long it is.
+    # With segmentation offload, a captured packet may have a total length of 0. Use the frame's length then.
     data = packet[header_size:total_size] if total_size >= header_size else packet[header_size:]
     flags = int.from_bytes(packet[6:8])
     offset, more = (flags & 0x1FFF) * 8, bool(flags & 0x2000)

@@ -1,7 +1,7 @@
-"""Text and JSON of what `totemctl` shows.
+"""Text and JSON formatting for `totemctl`.
 
-`status` and `nodes` have the layout of corosync-quorumtool(8), options -siH and -l, of corosync 3.1, byte for byte:
-scripts read it. Labels fill 18 columns, table cells 10, right-aligned, each followed by one blank.
+`status` and `nodes` match the layout of corosync-quorumtool(8) -siH and -l from corosync 3.1 byte for byte, because
+scripts parse it. Labels are 18 columns wide. Table cells are 10 wide, right-aligned and followed by one space.
 """
 
 import time
@@ -26,14 +26,17 @@ _LABEL_WIDTH: Final = 18
 _CELL_WIDTH: Final = 10
 
 Way: TypeAlias = tuple[Node, NodeLink]
-"""A link, with the node to which it leads."""
+"""A link, with the node that it leads to."""
 
 NOT_CONFIGURED: Final = "Not configured"
-"""Quorum provider when the configuration has none."""
+"""The quorum provider shown when none is configured."""
 
 
 def status_text(status: Status, date: str | None = None) -> str:
-    """The three blocks of `totemctl status`; without a quorum provider the second is left out. `date`: as ctime(3)."""
+    """Format the three blocks of `totemctl status`, omitting the second if there is no quorum provider.
+
+    `date` is in the format of ctime(3).
+    """
     blocks = [_quorum_block(status, date or time.ctime())]
     if status.provider is not None:
         blocks.append(_votequorum_block(status))
@@ -48,7 +51,7 @@ def status_text(status: Status, date: str | None = None) -> str:
 
 
 def waiting_lines(configuration: ConfigurationInForce | None) -> Iterable[str]:
-    """What the file has and the daemon does not use yet, and what to do."""
+    """Yield lines about changed settings that are not in effect yet, and how to apply them."""
     if configuration is None:
         return
     together = configuration.all_at_once
@@ -62,14 +65,14 @@ def waiting_lines(configuration: ConfigurationInForce | None) -> Iterable[str]:
 
 
 def kept_out_lines(kept_out: KeptOut | None) -> Iterable[str]:
-    """Why the node stays out of the others' ring, and what to do."""
+    """Yield lines that explain why this node stays out of the other nodes' ring, and what to do."""
     if kept_out is not None:
         yield f"This node stays out of the others' ring: {printable(kept_out.text)}, and theirs do not get here."
         yield f"To do: {printable(kept_out.remedy)}. It tries again in {kept_out.again_in_s:.0f} s."
 
 
 def members_text(members: Iterable[Member]) -> str:
-    """The table of `totemctl nodes`: decimal ids, names; it begins with an empty line, as quorumtool's does."""
+    """Format the table of `totemctl nodes`, with decimal ids and names, and quorumtool's leading empty line."""
     rows = [
         (str(member.nodeid), member.votes, member.name or member.address, member.local) for member in _by_id(members)
     ]
@@ -77,7 +80,7 @@ def members_text(members: Iterable[Member]) -> str:
 
 
 def all_nodes_text(nodes: Iterable[Node]) -> str:
-    """The table of `totemctl nodes --all`, and one of the links if there are several."""
+    """Format the table of `totemctl nodes --all`, followed by a table of links if there are several."""
     known = list(nodes)
     lines = [f"{'Nodeid':>10} {'Votes':>10} {'State':>10} {'Address':<15} Name"]
     for node in known:
@@ -98,7 +101,7 @@ def _link_row(nodeid: int, link: NodeLink) -> str:
 
 
 def link_lines(members: Iterable[Member]) -> Iterable[str]:
-    """How many of the others each link reaches, and how well; nothing if there is but one."""
+    """Yield a line per link with the number of members it reaches and its quality. A single link yields nothing."""
     own = [link for member in members if member.local for link in member.links]
     if len(own) < 2:
         return
@@ -106,7 +109,7 @@ def link_lines(members: Iterable[Member]) -> Iterable[str]:
     for end in own:
         up = [link for member in others for link in member.links if link.number == end.number and link.up]
         latencies = [link.latency_ms for link in up if link.latency_ms is not None]
-        # Transports udp and udpu do not look for it.
+        # The udp and udpu transports do not discover the MTU.
         sizes = [str(link.mtu_bytes) for link in up if link.mtu_bytes is not None]
         how = f", {latency_text(*latencies)}" if latencies else ""
         how += f", MTU {_range(sizes)}" if sizes else ""
@@ -116,17 +119,17 @@ def link_lines(members: Iterable[Member]) -> Iterable[str]:
 
 
 def latency_text(*latencies_ms: float) -> str:
-    """`0.2 ms`, or of several links `0.2 to 12.3 ms`."""
+    """Format a latency such as `0.2 ms`, or a range such as `0.2 to 12.3 ms`."""
     return f"{_range([f'{latency_ms:.1f}' for latency_ms in latencies_ms])} ms"
 
 
 def loss_text(loss_percent: float) -> str:
-    """`3 %`."""
+    """Format a loss rate such as `3 %`."""
     return f"{loss_percent:.0f} %"
 
 
 def by_network(ways: Iterable[Way]) -> dict[int, list[Way]]:
-    """The links of each network, by its number, ascending."""
+    """Group links by link number, in ascending order."""
     found: dict[int, list[Way]] = {}
     for way in sorted(ways, key=lambda way: way[1].number):
         found.setdefault(way[1].number, []).append(way)
@@ -134,7 +137,7 @@ def by_network(ways: Iterable[Way]) -> dict[int, list[Way]]:
 
 
 def network_facts(networks: Mapping[int, Iterable[Way]]) -> list[dict[str, object]]:
-    """For programs: each network, and how each node is reached there."""
+    """Return JSON data for each network, with the state of the link to each node."""
     return [{"number": number, "nodes": [_way_facts(*way) for way in there]} for number, there in networks.items()]
 
 
@@ -201,7 +204,7 @@ def _membership_block(rows: Iterable[tuple[str, int, str, bool]]) -> str:
 
 
 def escape(data: bytes) -> str:
-    r"""Bytes as text that is safe for a terminal and can be read back: \\ and \xNN, printable UTF-8 as it is."""
+    r"""Escape bytes reversibly for a terminal, using \\ and \xNN. Printable UTF-8 is left unchanged."""
     text = data.decode("utf-8", "surrogateescape")
     return "".join(_escape_character(character) for character in text)
 
@@ -215,18 +218,18 @@ def _escape_character(character: str) -> str:
 
 
 def node_label(nodeid: int, names: Mapping[int, str]) -> str:
-    """`n1 (1)`, or the bare id of a node without a name."""
+    """Return a label such as `n1 (1)`, or just the id if the node has no name."""
     name = names.get(nodeid)
     return f"{name} ({nodeid})" if name else str(nodeid)
 
 
 def process_label(member: GroupMember, names: Mapping[int, str]) -> str:
-    """`n1 pid 4711`."""
+    """Return a label such as `n1 pid 4711`."""
     return f"{names.get(member.nodeid) or f'node {member.nodeid}'} pid {member.pid}"
 
 
 def cmap_text(entry: CmapValue) -> str:
-    """`key (type) = value`, as corosync-cmapctl(8) prints it; binary values in hexadecimal."""
+    """Format an entry as `key (type) = value`, like corosync-cmapctl(8). Binary values are shown in hex."""
     value = entry.value
     if isinstance(value, bytes):
         shown = value.hex()
@@ -240,7 +243,7 @@ def cmap_text(entry: CmapValue) -> str:
 
 
 def flattened(value: Mapping[str, Any], prefix: str = "") -> Iterable[tuple[str, object]]:
-    """Nested maps as (dotted key, value), in the order given."""
+    """Yield (dotted key, value) pairs for nested mappings, preserving their order."""
     for key, item in value.items():
         if isinstance(item, Mapping):
             yield from flattened(item, f"{prefix}{key}.")
@@ -249,7 +252,7 @@ def flattened(value: Mapping[str, Any], prefix: str = "") -> Iterable[tuple[str,
 
 
 def jsonable(value: object) -> Any:
-    """Records as objects, ring ids as {rep, seq, id}, bytes as `escape` shows them."""
+    """Convert a value for JSON: records to objects, ring ids to {rep, seq, id}, and bytes through `escape`."""
     if isinstance(value, RingId):
         return {"rep": value.rep, "seq": value.seq, "id": str(value)}
     if is_dataclass(value):

@@ -1,4 +1,4 @@
-"""`totemctl replace-corosync`: have corosync.service be totemd, or corosync again."""
+"""`totemctl replace-corosync`: make corosync.service run totemd, or switch it back to corosync."""
 
 import signal
 import subprocess
@@ -32,13 +32,13 @@ _AT_REST: Final = ("inactive", "failed")
 
 
 AWAY_MAX_S: Final = 180.0
-"""Until this node is with the others again, with pacemaker."""
+"""How long to wait for this node, including pacemaker, to rejoin the cluster."""
 
 LOOK_S: Final = 0.5
 
 
 def replace_corosync(arguments: Namespace) -> int:
-    """`totemctl replace-corosync [--undo] [--now]`."""
+    """Run `totemctl replace-corosync [--undo] [--now]`."""
     change = _give_back if arguments.undo else _take_place
     if arguments.now:
         _replace_now(arguments, change)
@@ -48,7 +48,7 @@ def replace_corosync(arguments: Namespace) -> int:
 
 
 def _replace_now(arguments: Namespace, change: Callable[[], dict[str, Any]]) -> None:
-    """Stop what runs, change, and start it again."""
+    """Stop the running cluster services, apply `change`, and start them again."""
     if arguments.undo != replaces_corosync():
         place = "not totemd here" if arguments.undo else "totemd already"
         raise CommandError(f"{REPLACING_UNIT} is {place}: there is nothing to do")
@@ -72,7 +72,7 @@ def _replace_now(arguments: Namespace, change: Callable[[], dict[str, Any]]) -> 
     started = [REPLACING_UNIT, *(unit for unit in REQUIRING if unit in running or (is_stuck and is_enabled(unit)))]
     progress(arguments, f"stopping {', '.join(running)}")
     begun = time.monotonic()
-    # Whatever goes wrong, and also when nobody is there any more to hear of it, the node comes back.
+    # Always start the node again, even after an error or after the terminal has gone away.
     with _deaf():
         try:
             _systemctl("stop", *reversed(running))
@@ -92,7 +92,7 @@ def _replace_now(arguments: Namespace, change: Callable[[], dict[str, Any]]) -> 
 
 @contextmanager
 def _deaf() -> Iterator[None]:
-    """Neither the end of the terminal nor SIGTERM ends this process meanwhile."""
+    """Ignore SIGHUP and SIGTERM for the duration of the block."""
     handlers = {number: signal.signal(number, signal.SIG_IGN) for number in (signal.SIGHUP, signal.SIGTERM)}
     try:
         yield
@@ -110,7 +110,7 @@ def _start(units: list[str], *, undo: bool) -> None:
 
 
 def _check_configuration(*, undo: bool) -> None:
-    """CommandError if the other daemon would not start with it: now this one still runs."""
+    """Raise CommandError if the other daemon would reject the configuration. Called before anything is stopped."""
     if undo:
         asked = subprocess.run(
             ["corosync", "-t"], stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
@@ -127,7 +127,7 @@ def _check_configuration(*, undo: bool) -> None:
 
 
 def _check_spared(before: Votes, pacemaker: Resources | None) -> None:
-    """CommandError if somebody would notice that this node is away for a moment."""
+    """Raise CommandError if briefly stopping this node would affect quorum, DLM or pacemaker resources."""
     if before.quorate and not before.spares_this_node:
         raise CommandError(
             f"the others have no quorum without this node: {before.total} votes are present, and {before.quorum} are "
@@ -139,7 +139,7 @@ def _check_spared(before: Votes, pacemaker: Resources | None) -> None:
 
 
 def _await_return(before: Votes | None, pacemaker: Resources | None) -> None:
-    """Until this node sees all whom it saw before. CommandError."""
+    """Wait until votes, quorum and online nodes are back to their earlier state. Raise CommandError on timeout."""
     if before is None:
         before = Votes(total=0, quorum=0, own=0, quorate=False, survives_alone=False)
     deadline = time.monotonic() + AWAY_MAX_S
@@ -157,7 +157,7 @@ def _await_return(before: Votes | None, pacemaker: Resources | None) -> None:
 
 
 def _check_place() -> None:
-    """CommandError if there is no unit to take the place, or another one that somebody has written."""
+    """Raise CommandError if totemd's unit is not installed, or a custom corosync.service would be overwritten."""
     if not is_installed(OWN_UNIT):
         raise CommandError(f"{OWN_UNIT} is not installed: make install, in totemd's source, does it")
     if not replaces_corosync() and REPLACING_FILE.exists() and not REPLACING_FILE.is_symlink():
@@ -168,7 +168,7 @@ def _take_place() -> dict[str, Any]:
     _check_place()
     if not replaces_corosync():
         _check_stopped()
-    # If it is there already, for an updated totemd may have an updated one. What runs goes on.
+    # Rewrite the unit even if it exists, because an upgrade may have changed it. A running daemon is unaffected.
     write_file(REPLACING_FILE, files("totemd.cli").joinpath(REPLACING_UNIT).read_bytes(), PUBLIC)
     if not is_masked(OWN_UNIT):
         enabled = is_enabled(OWN_UNIT)
@@ -190,7 +190,7 @@ def _give_back() -> dict[str, Any]:
     if not replaces_corosync():
         raise CommandError(f"{REPLACING_UNIT} is not totemd here, so there is nothing to undo")
     _check_stopped()
-    # Or this machine's next start would start corosync's daemon, which nobody has asked for.
+    # Otherwise the next boot would start corosync's daemon, which the user has not asked for.
     _systemctl("disable", REPLACING_UNIT)
     _systemctl("unmask", OWN_UNIT)
     REPLACING_FILE.unlink()
@@ -203,7 +203,7 @@ def _give_back() -> dict[str, Any]:
 
 
 def _check_stopped() -> None:
-    """CommandError if a daemon runs: its unit would change under it."""
+    """Raise CommandError if a daemon is running, because its unit is about to change."""
     for unit in (REPLACING_UNIT, OWN_UNIT):
         if _runs(unit):
             raise CommandError(
@@ -221,7 +221,7 @@ def _read_units() -> None:
 
 
 def _systemctl(*words: str) -> str:
-    """What it prints. CommandError if it fails."""
+    """Run systemctl and return its output. Raise CommandError if it fails."""
     done = systemctl(*words)
     if done.returncode:
         raise CommandError(f"systemctl {' '.join(words)} failed: {done.stderr.strip()}")

@@ -1,4 +1,4 @@
-"""`totemctl report`: what is needed to find a fault, in one file, without secrets."""
+"""`totemctl report`: collect diagnostic data into one archive, with secrets removed."""
 
 import io
 import json
@@ -25,7 +25,7 @@ from totemd.client.records import HistoryEvent
 LOG_LINES: Final = 5000
 COMMAND_S: Final = 20.0
 OUTPUT_MAX: Final = 4 * 1024 * 1024
-"""Bytes of what a command says, from its end."""
+"""The number of bytes kept from the end of a command's output."""
 
 PAGE: Final = 1000
 
@@ -36,13 +36,13 @@ _MACHINE: Final[Mapping[str, tuple[str, ...]]] = {
     "disks.txt": ("df", "-h"),
     "units.txt": ("systemctl", "status", "--no-pager", "-l"),
 }
-"""What commands of the machine say, where there are such; the first and the last are asked about totemd's units."""
+"""System commands whose output is included, if installed. journalctl and systemctl get totemd's units appended."""
 
 _FILES: Final = ("/proc/loadavg", "/proc/meminfo", "/proc/pressure/cpu", "/proc/pressure/memory", "/proc/pressure/io")
 
 
 def report(arguments: Namespace) -> int:
-    """`report`."""
+    """Run `totemctl report`."""
     progress(arguments, "asking the daemon, and this machine")
     parts = {"about.txt": _about()}
     parts["why.json"] = _json(reason(arguments))
@@ -72,7 +72,7 @@ def _about() -> str:
 
 
 def _told(client: BlockingClient) -> dict[str, str]:
-    """What the daemon says; an older one lacks some of it."""
+    """Query the daemon for its state. An older daemon may reject some of the requests."""
     asked: Mapping[str, Callable[[], object]] = {
         "status.json": client.status,
         "nodes.json": client.nodes,
@@ -91,7 +91,7 @@ def _told(client: BlockingClient) -> dict[str, str]:
 
 
 def _all_events(client: BlockingClient) -> list[HistoryEvent]:
-    """The whole history, page by page."""
+    """Fetch the whole history, page by page."""
     found: dict[tuple[int, int], HistoryEvent] = {}
     until = None
     while True:
@@ -115,7 +115,7 @@ def _read(path: Path) -> str:
 
 
 def _said(name: str, command: tuple[str, ...]) -> str:
-    """What a command says; it may be missing, or hang."""
+    """Return a command's output, or an error message if the command is missing or hangs."""
     units = (daemon_unit(), FILES_UNIT)
     more = [f"--unit={unit}" for unit in units] if name == "log.txt" else units if name == "units.txt" else ()
     try:
@@ -133,7 +133,7 @@ def _said(name: str, command: tuple[str, ...]) -> str:
 
 
 def _write(path: Path, directory: str, parts: Mapping[str, str]) -> None:
-    """A new file that its owner alone can read. CommandError."""
+    """Write the archive to a new file that only its owner can read. Raise CommandError on failure."""
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w:gz") as archive:
         for name, text in sorted(parts.items()):

@@ -1,4 +1,4 @@
-"""Trio under a command: what fails comes out as itself, not in the exception groups of nurseries."""
+"""A wrapper for `trio.run` that unwraps the exception groups raised by nurseries."""
 
 from collections.abc import Awaitable, Callable, Iterator
 from typing import TypeVar
@@ -9,8 +9,11 @@ T = TypeVar("T")
 
 
 def run(main: Callable[[], Awaitable[T]]) -> T:
-    """`trio.run(main)`. Of a group that ended it comes one exception: KeyboardInterrupt if that is in it, else the only
-    one of all its tasks. Several others stay the group that they are."""
+    """Call `trio.run(main)` and unwrap an exception group where possible.
+
+    Raise KeyboardInterrupt if the group contains one, or else the group's only exception. A group with several other
+    exceptions propagates unchanged.
+    """
     try:
         return trio.run(main)
     except BaseExceptionGroup as group:

@@ -1,5 +1,4 @@
-"""Secrets that people hand to a command: asked for, read from standard input, or taken out of the list of processes;
-and those that a text must not give away."""
+"""Handling of secrets: prompting, reading from standard input, hiding from the process list, and redacting text."""
 
 import getpass
 import os
@@ -13,31 +12,34 @@ from totemd.cli.command import CommandError
 from totemd.errors import OperatorError
 
 _ARGUMENTS_AT: Final = 45
-"""In /proc/self/stat, of what follows the program's name: where the arguments begin in memory; then where they end."""
+"""The index of arg_start in /proc/self/stat, counted from the field after the program name. arg_end follows."""
 
 _NAMES: Final = r"(?:(?:private_?|secret_?|pre_?shared_?)?key|secret|pass(?:word|phrase)?)"
 _SECRETS: Final = (
-    # A path to a key is none.
+    # The path of a key file is not a secret and is not matched.
     (re.compile(rf"(?im)((?:^|[\s.{{,]){_NAMES}\s*[:=][ \t]*)[^\n]+"), "***"),
     (re.compile(rf"""(?i)(["'.]{_NAMES}["']\s*:\s*)("(?:[^"\\\n]|\\.)*"|[^\s,}}]+)"""), '"***"'),
-    # A ticket lets a machine into the cluster.
+    # A ticket allows a host to join the cluster.
     (re.compile(r"(totemd[0-9]+-)[A-Za-z0-9_-]{20,}"), "***"),
     (re.compile(r"(-----BEGIN [A-Z ]*PRIVATE KEY-----)[^-]*"), "***"),
 )
-"""How they are written, and what stands in their place: in configuration files and logs, in JSON ..."""
+"""Patterns that match secrets in configuration files, logs and JSON, each with its replacement."""
 
 
 def without_secrets(text: str) -> str:
-    """The text with stars in place of keys, passwords and tickets."""
+    """Return `text` with keys, passwords and tickets replaced by asterisks."""
     for secret, stars in _SECRETS:
         text = secret.sub(rf"\1{stars}", text)
     return text
 
 
 def secret_word(given: str | None, name: str, size_max: int, parse: Callable[[str], object] | None = None) -> str:
-    """The secret `name`: `given`, if it is neither None nor "-"; else it is asked for, or read from standard input if
-    that one is no terminal. CommandError if there is none. Reading ends as soon as `parse` raises no OperatorError,
-    because the command that writes into the pipe may be waiting for this one."""
+    """Return the secret called `name`, from the argument `given`, a prompt or standard input.
+
+    Read standard input if `given` is "-", or if it is None and standard input is not a terminal. Reading stops as soon
+    as `parse` no longer raises OperatorError, because the command writing to the pipe may be waiting for this one.
+    Raise CommandError if the prompt gets no input.
+    """
     if given not in (None, "-"):
         hide_argument(given)
         return given
@@ -60,8 +62,10 @@ def _read_until(parse: Callable[[str], object], size_max: int) -> str:
 
 
 def hide_argument(secret: str) -> None:
-    """Have stars in its place wherever this process's arguments are shown. Who looked before has seen it, and it stands
-    in those of whoever started this program, sudo say."""
+    """Overwrite `secret` with asterisks in this process's command line, as shown by ps.
+
+    The secret is visible until this call, and stays visible in the arguments of a parent such as sudo.
+    """
     word = os.fsencode(secret)
     try:
         with open("/proc/self/stat", "rb") as stat:
@@ -73,5 +77,5 @@ def hide_argument(secret: str) -> None:
                 memory.seek(begin + at)
                 memory.write(b"*" * len(word))
     except (OSError, ValueError):
-        # No /proc, or it is forbidden there: it stays as visible as it was.
+        # /proc is missing or access is denied, so the argument stays visible.
         return

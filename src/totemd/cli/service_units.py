@@ -1,5 +1,8 @@
-"""systemd's units on this machine. The daemon's is totemd.service, or corosync.service in corosync's place; beside it
-totemd-files.service keeps a copy of the cluster's files."""
+"""The systemd units on this host.
+
+The daemon runs as totemd.service, or as corosync.service after `totemctl replace-corosync`. totemd-files.service
+maintains the replica of the shared files.
+"""
 
 import subprocess
 from pathlib import Path
@@ -9,7 +12,7 @@ OWN_UNIT: Final = "totemd.service"
 FILES_UNIT: Final = "totemd-files.service"
 REPLACING_UNIT: Final = "corosync.service"
 REPLACING_FILE: Final = Path("/etc/systemd/system") / REPLACING_UNIT
-"""A file of its own there goes before the unit of the package corosync, and `systemctl disable` leaves it alone."""
+"""A regular file here overrides the corosync package's unit, and `systemctl disable` does not remove it."""
 
 REQUIRING: Final = ("pacemaker.service", "dlm.service", "corosync-qdevice.service", "corosync-notifyd.service")
 """Units that require corosync.service."""
@@ -25,7 +28,7 @@ _PLACES: Final = (
 
 
 def replaces_corosync(file: Path = REPLACING_FILE) -> bool:
-    """Whether `totemctl replace-corosync` has put totemd in corosync's place."""
+    """Return whether `totemctl replace-corosync` has made corosync.service run totemd."""
     try:
         return not file.is_symlink() and file.read_bytes().startswith(_MARK)
     except OSError:
@@ -33,13 +36,15 @@ def replaces_corosync(file: Path = REPLACING_FILE) -> bool:
 
 
 def daemon_unit() -> str:
-    """The unit that runs, or would run, the daemon."""
+    """Return the name of the unit that runs, or would run, the daemon."""
     return REPLACING_UNIT if replaces_corosync() else OWN_UNIT
 
 
 def left_without_corosync(system: Path = REPLACING_FILE.parent) -> list[str]:
-    """What is to start with this machine and cannot: it requires corosync.service, which does not start beside an
-    enabled totemd.service."""
+    """Return the enabled units that cannot start at boot because they require corosync.service.
+
+    corosync.service does not start while totemd.service is enabled.
+    """
     started = system / "multi-user.target.wants"
     if not (started / OWN_UNIT).is_symlink() or (system / REPLACING_UNIT).exists():
         return []
@@ -47,34 +52,36 @@ def left_without_corosync(system: Path = REPLACING_FILE.parent) -> list[str]:
 
 
 def is_installed(unit: str) -> bool:
-    """Whether systemd finds a file of this name."""
+    """Return whether a unit file of this name exists in one of systemd's directories."""
     return any((Path(place) / unit).exists() for place in _PLACES)
 
 
 def is_masked(unit: str) -> bool:
-    """Whether `systemctl mask` keeps it from being started."""
+    """Return whether the unit is masked by `systemctl mask`."""
     file = REPLACING_FILE.with_name(unit)
     return file.is_symlink() and file.readlink() == Path("/dev/null")
 
 
 def has_unit() -> bool:
-    """Whether systemd runs this machine and knows the daemon's unit."""
+    """Return whether this host runs systemd and the daemon's unit is installed."""
     return has_systemd() and is_installed(daemon_unit())
 
 
 def has_systemd() -> bool:
-    """Whether systemd runs this machine, as sd_booted(3) finds out."""
+    """Return whether this host was booted with systemd, using the test of sd_booted(3)."""
     return Path("/run/systemd/system").is_dir()
 
 
 def is_enabled(unit: str) -> bool:
-    """Whether systemd starts it by itself."""
+    """Return whether the unit is enabled."""
     return systemctl("--quiet", "is-enabled", unit).returncode == 0
 
 
 def systemctl(*words: str) -> "subprocess.CompletedProcess[str]":
-    """Have systemctl(1) do its work. In a session of its own: Ctrl-C is for this program alone, which may have to start
-    what it has stopped."""
+    """Run systemctl(1) in its own session.
+
+    Ctrl-C then reaches only this process, which may have to restart the units that it has stopped.
+    """
     return subprocess.run(
         ["systemctl", *words],
         stdin=subprocess.DEVNULL,

@@ -1,4 +1,4 @@
-"""Signals that ask a command to end, where it has something to clean up before."""
+"""Handling of termination signals for commands that must clean up before they exit."""
 
 import signal
 from collections.abc import Iterator
@@ -8,7 +8,7 @@ from typing import Final, Self
 
 
 class Interrupted(KeyboardInterrupt):
-    """A signal asked us to end; `status` is the exit status that follows."""
+    """A termination signal was received. `status` is the resulting exit status."""
 
     def __init__(self, number: int) -> None:
         super().__init__(signal.Signals(number).name)
@@ -16,8 +16,11 @@ class Interrupted(KeyboardInterrupt):
 
 
 class Signals:
-    """SIGINT, SIGTERM and SIGHUP raise Interrupted, once: the clean-up that follows is not to be interrupted. What our
-    parent has us ignore, as nohup does, stays ignored."""
+    """A context manager in which SIGINT, SIGTERM and SIGHUP raise Interrupted.
+
+    Only the first signal raises, so that cleanup is not interrupted. Signals that the parent set to be ignored, as
+    nohup does, stay ignored.
+    """
 
     NUMBERS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
@@ -35,13 +38,13 @@ class Signals:
             signal.signal(number, handler)
 
     def ignore(self) -> None:
-        """From now on nothing is raised."""
+        """Ignore these signals from now on."""
         for number in self.NUMBERS:
             signal.signal(number, signal.SIG_IGN)
 
     @contextmanager
     def held(self) -> Iterator[None]:
-        """While this lasts, a signal waits."""
+        """Defer signals until the end of the block."""
         self._hold = True
         try:
             yield

@@ -1,6 +1,6 @@
-"""`totemctl simulate`: whole clusters in a virtual world, by seed, and what breaks in them.
+"""`totemctl simulate`: run simulated clusters by seed and report violations.
 
-The simulation itself is in `totemd.sim`; here are its processes, its progress and its report.
+The simulator is in `totemd.sim`. This module has the worker processes, the progress display and the report.
 """
 
 import gc
@@ -32,15 +32,15 @@ EXIT_VIOLATION: Final = 1
 EXIT_INTERRUPTED: Final = 130
 
 CHUNK: Final = 8
-"""Seeds that a worker process takes at a time."""
+"""The number of seeds that a worker process takes at a time."""
 
 PROGRESS_S: Final = 1.0
-"""How often the progress is shown on a terminal; ten times as seldom elsewhere."""
+"""The interval between progress updates on a terminal. It is ten times as long elsewhere."""
 
 
 @record
 class Job:
-    """What is the same for all seeds of a command."""
+    """The parameters shared by all seeds of one invocation."""
 
     nodes: tuple[int, int]
     faults: str
@@ -48,7 +48,7 @@ class Job:
 
 @record
 class Verdict:
-    """What a worker tells of one seed."""
+    """A worker's result for one seed."""
 
     seed: int
     violations: list[Violation]
@@ -58,7 +58,7 @@ class Verdict:
 
 
 def parse_nodes(text: str) -> tuple[int, int]:
-    """`3` or `2-9`. OperatorError if it is neither, or outside 1 to NODES_MAX."""
+    """Parse a size or range such as `3` or `2-9`. Raise OperatorError if invalid or outside 1 to NODES_MAX."""
     least, dash, most = text.partition("-")
     try:
         nodes = int(least), int(most if dash else least)
@@ -70,7 +70,7 @@ def parse_nodes(text: str) -> tuple[int, int]:
 
 
 def simulate(arguments: Namespace) -> int:
-    """Run the command; the exit status."""
+    """Run `totemctl simulate` and return its exit status."""
     try:
         job = Job(parse_nodes(arguments.nodes), arguments.faults)
         preset(job.faults)
@@ -98,7 +98,7 @@ def _play_one(job: Job, arguments: Namespace, schedule: Schedule | None) -> int:
     file: TextIO | None = None
     try:
         if arguments.trace is not None:
-            # Standard output is for the report, unless it is asked for the trace.
+            # With `--trace -` the trace takes standard output, and the report moves to standard error.
             file = sys.stdout if arguments.trace == "-" else open(arguments.trace, "w", encoding="utf-8")  # noqa: SIM115
         trace = Trace(file.write if file is not None else None)
         outcome = run_seed(seed, nodes=job.nodes, faults=preset(job.faults), schedule=schedule, trace=trace)
@@ -143,7 +143,7 @@ def _outcome_json(outcome: Outcome) -> dict[str, Any]:
 
 
 def _play_seeds(work: tuple[Job, range]) -> list[Verdict]:
-    """In a worker process."""
+    """Run a range of seeds in a worker process."""
     job, seeds = work
     faults = preset(job.faults)
     verdicts = []
@@ -151,20 +151,20 @@ def _play_seeds(work: tuple[Job, range]) -> list[Verdict]:
         outcome = run_seed(seed, nodes=job.nodes, faults=faults)
         verdicts.append(Verdict(seed, outcome.violations, outcome.virtual_s, outcome.steps, outcome.packets))
         del outcome
-        # A world is one heap of references in circles: all of it goes at once, when it is over.
+        # A simulated world is full of reference cycles, so collect it in one pass after the run.
         gc.collect()
     return verdicts
 
 
 def _prepare_worker() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    # Looking for garbage while a world runs costs a quarter of the time and finds little.
+    # Garbage collection during a run takes a quarter of the time and frees little.
     gc.disable()
     gc.freeze()
 
 
 class _Progress:
-    """Counts, and shows the counts now and then."""
+    """Totals over the finished seeds, with a periodic progress line."""
 
     def __init__(self, total: int, *, quiet: bool) -> None:
         self.total = total
@@ -194,7 +194,7 @@ class _Progress:
             sys.stderr.flush()
 
     def clear(self) -> None:
-        """Make room for a report."""
+        """Erase the progress line before other output."""
         if self._terminal and not self._quiet:
             print("\r\033[K", end="", file=sys.stderr, flush=True)
 
@@ -219,7 +219,8 @@ def _verdicts(job: Job, seeds: range, jobs: int) -> Iterator[Verdict]:
                 yield from _play_seeds((job, range(seed, seed + 1)))
         return
     context = multiprocessing.get_context("fork")
-    # Ctrl-C is ours: we say what was done, and end the workers, which are born deaf to it. Ours comes a moment later.
+    # Only the parent handles Ctrl-C: it prints the summary and stops the workers. Block SIGINT while forking, so that
+    # the workers never see it. The parent receives a pending one afterwards.
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
     try:
         pool = context.Pool(min(jobs, len(chunks)), initializer=_prepare_worker)
@@ -287,11 +288,11 @@ def _summary_json(job: Job, progress: _Progress, failed: list[Verdict], interrup
     }
 
 
-# The report of a failure
+# Failure reports
 
 
 def _report(job: Job, schedule: Schedule, violations: list[Violation], arguments: Namespace, *, given: bool) -> None:
-    """What broke, the smallest schedule that breaks it, and how to play it again; on standard error with --json."""
+    """Print the violations, the minimized schedule and the replay command. With --json, use standard error."""
     out = sys.stderr if arguments.json or arguments.trace == "-" else sys.stdout
     for violation in violations[:5]:
         print(f"VIOLATION {violation.property} [{violation.anchor}] at {violation.time:.3f} s", file=out)
@@ -316,7 +317,7 @@ def _report(job: Job, schedule: Schedule, violations: list[Violation], arguments
 
 
 def _save(path: Path, text: str, out: TextIO) -> None:
-    """Write a schedule, and say how to play it."""
+    """Write a schedule to a file and print the command that replays it."""
     try:
         path.write_text(text, encoding="utf-8")
     except OSError as error:
@@ -329,6 +330,6 @@ def _breaks(schedule: Schedule, promise: str, job: Job) -> bool:
     try:
         outcome = run_seed(schedule.seed, nodes=job.nodes, faults=preset(job.faults), schedule=schedule)
     except OperatorError:
-        # What is left is no valid configuration.
+        # The shrunk schedule is not a valid configuration.
         return False
     return any(violation.property == promise for violation in outcome.violations)

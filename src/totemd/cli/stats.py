@@ -1,4 +1,4 @@
-"""`totemctl stats`: the daemon's counters, for people, for programs, and for Prometheus."""
+"""`totemctl stats`: the daemon's counters as text, as JSON or in Prometheus format."""
 
 import sys
 from argparse import Namespace
@@ -13,7 +13,7 @@ from totemd.client.metrics import Metric
 
 
 def stats(arguments: Namespace) -> int:
-    """`totemctl stats`."""
+    """Run `totemctl stats`."""
     if arguments.prometheus or arguments.textfile is not None:
         return _for_prometheus(arguments)
     with connect(arguments) as client:
@@ -29,14 +29,14 @@ def stats(arguments: Namespace) -> int:
 def _for_prometheus(arguments: Namespace) -> int:
     if arguments.json:
         raise WrongUsage("--json does not go with --prometheus and --textfile, whose format is Prometheus' own")
-    # Here, as its library takes a while to load.
+    # Imported here because the Prometheus library is slow to load.
     from totemd.client import prometheus
 
     try:
         with connect(arguments) as client:
             text = prometheus.text(client.status(), _metrics(client), client.nodes())
     except (CannotConnect, ConnectionLost):
-        # Monitoring has to learn that, and not to go on with what was there before.
+        # Report that the daemon is down, so that monitoring does not keep using stale values.
         _put(arguments, prometheus.text(None))
         if arguments.textfile is None:
             raise
@@ -47,18 +47,20 @@ def _for_prometheus(arguments: Namespace) -> int:
 
 def _put(arguments: Namespace, text: bytes) -> None:
     if arguments.textfile is None:
-        # Whatever the terminal's encoding is.
+        # Write bytes, so that the terminal's encoding has no effect.
         sys.stdout.buffer.write(text)
         return
     from totemd.shell.state import replace_file
 
-    # Readable for the exporter, which runs as a user of its own.
+    # The file must be readable by the exporter, which runs as a separate user.
     replace_file(Path(arguments.textfile), text, 0o644)
 
 
 def _metrics(client: BlockingClient) -> tuple[Metric, ...]:
-    """None of a daemon that was started before an update of totemd, and does not know the request: what it says of the
-    ring is worth having all the same."""
+    """Return the daemon's metrics, or an empty tuple if an older daemon does not support the request.
+
+    The ring status of such a daemon is still worth exporting.
+    """
     try:
         return client.metrics()
     except Refused as refusal:

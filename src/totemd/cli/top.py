@@ -1,4 +1,4 @@
-"""`totemctl top`: the whole cluster on one page, again and again."""
+"""`totemctl top`: a continuously updated, one-page view of the cluster."""
 
 import curses
 import sys
@@ -16,13 +16,13 @@ from totemd.client.errors import CannotConnect, ConnectionLost
 from totemd.errors import printable
 
 COUNTED_S: Final = 1.0
-"""For how long is counted where all is shown once."""
+"""The sampling interval for rates when the page is shown only once."""
 
 END_KEYS: Final = (ord("q"), ord("Q"))
 
 
 def top(arguments: Namespace) -> int:
-    """`totemctl top`."""
+    """Run `totemctl top`."""
     if arguments.json and not arguments.once:
         return _for_programs(arguments)
     if arguments.once or not sys.stdout.isatty():
@@ -70,14 +70,14 @@ def _facts(now: Sample, before: Sample | None) -> dict[str, object]:
 
 
 class _Source:
-    """Asks the daemon each time, also after it was restarted."""
+    """A source of samples that reconnects after the daemon restarts."""
 
     def __init__(self, arguments: Namespace) -> None:
         self._arguments = arguments
         self._client: BlockingClient | None = connect(arguments)
 
     def take(self) -> Sample | str:
-        """What it says now, or why there is nothing."""
+        """Return a new sample, or an error message if the daemon is unreachable."""
         try:
             self._client = self._client or connect(self._arguments)
             return _sample(self._client)
@@ -91,7 +91,7 @@ def _live(screen: curses.window, arguments: Namespace) -> None:
     before: Sample | None = None
     attributes = _attributes()
     with suppress(curses.error):
-        # Not every terminal can hide it.
+        # Not every terminal can hide the cursor.
         curses.curs_set(0)
     screen.timeout(round(arguments.every * 1000))
     key = 0
@@ -107,7 +107,7 @@ def _live(screen: curses.window, arguments: Namespace) -> None:
 
 
 def _attributes() -> dict[Colour, int]:
-    """How this terminal shows each colour."""
+    """Return the curses attributes for each colour on this terminal."""
     found = {Colour.BAD: curses.A_BOLD, Colour.HEADING: curses.A_BOLD}
     if are_wanted() and curses.has_colors():
         curses.use_default_colors()
@@ -122,13 +122,13 @@ def _attributes() -> dict[Colour, int]:
 
 
 def _draw(screen: curses.window, lines: list[Line], attributes: dict[Colour, int]) -> None:
-    """As much as there is room for."""
+    """Draw as much of `lines` as fits on the screen."""
     height, width = screen.getmaxyx()
     screen.erase()
     for row, line in enumerate(islice(lines, height)):
         column = 0
         for text, colour in line:
-            # The last place of the last row cannot be written.
+            # curses cannot write to the last cell of the last row.
             room = width - 1 - column
             if room > 0:
                 screen.addnstr(row, column, text, room, attributes.get(colour, 0))

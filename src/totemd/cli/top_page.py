@@ -1,4 +1,4 @@
-"""What `totemctl top` shows, made of what the daemon has answered; nothing here asks or waits."""
+"""Layout of the `totemctl top` page from the daemon's replies. This module does no I/O."""
 
 import textwrap
 import time
@@ -15,10 +15,10 @@ from totemd.errors import printable
 from totemd.record import record
 
 WIDTH: Final = 80
-"""Columns that every terminal has."""
+"""The page width, which fits every terminal."""
 
 LOSS_PERCENT: Final = 1.0
-"""From here on a loss is worth a colour."""
+"""The packet loss at or above which the figure is highlighted."""
 
 Line: TypeAlias = list[tuple[str, Colour]]
 """Pieces of text, each with its colour."""
@@ -26,12 +26,12 @@ Line: TypeAlias = list[tuple[str, Colour]]
 
 @record
 class Sample:
-    """The daemon's answers at one moment."""
+    """The daemon's replies at one point in time."""
 
     time: float
-    """Of day, for people."""
+    """Wall-clock time, for display."""
     clock: float
-    """Of a clock that never goes back."""
+    """Monotonic time, for computing rates."""
     status: Status
     nodes: tuple[Node, ...]
     stats: Mapping[str, Any]
@@ -44,11 +44,11 @@ _RATES: Final = {
     "datagrams_dropped": ("dropped", None),
     "rotations": ("ring", "laps"),
 }
-"""What is counted a second: where `stats` has it."""
+"""The counters shown as rates, each with its section and key in `stats`."""
 
 
 def rates(now: Sample, before: Sample | None) -> dict[str, float] | None:
-    """How much of each there was a second; None as long as there is nothing to compare with, or after a restart."""
+    """Return per-second rates between two samples, or None for the first sample and after a daemon restart."""
     if before is None or before.status.incarnation != now.status.incarnation or now.clock <= before.clock:
         return None
     passed_s = now.clock - before.clock
@@ -69,7 +69,7 @@ _TITLES: Final = (
 
 
 def page(now: Sample, before: Sample | None) -> list[Line]:
-    """All of it, from the whole to the single nodes."""
+    """Return the whole page: cluster summary, nodes, traffic and warnings."""
     status = now.status
     names = names_of(now.nodes)
     lines = [_heading(now), *_last_change(status, names), []]
@@ -107,7 +107,7 @@ def _last_change(status: Status, names: Mapping[int, str]) -> Iterator[Line]:
 
 
 def ago(seconds: float) -> str:
-    """`12 s`, `5 min`, `3 h`, `4 days`."""
+    """Format a duration such as `12 s`, `5 min`, `3 h` or `4 days`."""
     for size, unit in ((86400, "days"), (3600, "h"), (60, "min")):
         if seconds >= 2 * size:
             return f"{seconds // size:.0f} {unit}"
@@ -115,7 +115,7 @@ def ago(seconds: float) -> str:
 
 
 def _row(node: Node) -> Line:
-    """One node; a link that does not work stands out."""
+    """Format the row of one node, highlighting links that are down."""
     is_member = node.state == "member"
     state = "here" if node.local else "absent" if node.state in ("dead", "never") else node.state
     latency_ms, loss_percent, heard_ago_s = figures(node)
@@ -137,8 +137,10 @@ def _row(node: Node) -> Line:
 
 
 def figures(node: Node) -> tuple[float | None, float | None, float | None]:
-    """Latency, loss in the worse direction, and since when nothing was heard: by what the members say or, where not all
-    of them do, by the best link."""
+    """Return a node's latency, its loss in the worse direction, and the time since it was last heard.
+
+    Use the reachability matrix if all members report to it, or else the link with the least loss.
+    """
     if node.hearing is not None:
         losses = [lost for lost in (node.hearing.lost_from_percent, node.hearing.lost_to_percent) if lost is not None]
         return node.hearing.latency_ms, max(losses, default=None), node.hearing.heard_ago_s

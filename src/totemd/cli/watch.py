@@ -1,4 +1,4 @@
-"""`totemctl watch`: what happens to the ring, line by line, also while the daemon is restarted."""
+"""`totemctl watch`: print ring events line by line, continuing across daemon restarts."""
 
 import sys
 import time
@@ -16,7 +16,7 @@ from totemd.client.records import ExpectedVotes, Membership, QuorumStatus, Synch
 from totemd.errors import printable
 
 AGAIN_S: Final = 0.5
-"""How often a daemon is looked for that has ended."""
+"""The interval between attempts to reconnect to the daemon."""
 
 Happening: TypeAlias = Membership | QuorumStatus | ExpectedVotes | Synchronized
 
@@ -26,11 +26,11 @@ _WORDS: Final[dict[type, str]] = {
     ExpectedVotes: "expected_votes",
     Synchronized: "synchronized",
 }
-"""What programs are told of each."""
+"""The JSON name of each event type."""
 
 
 def watch(arguments: Namespace) -> int:
-    """Until Ctrl-C. A daemon that does not answer at the beginning is an error."""
+    """Print events until Ctrl-C. Fail if the daemon is unreachable at the start."""
     teller = _Teller(as_json=arguments.json)
     client = connect(arguments)
     while True:
@@ -52,7 +52,7 @@ def _connect_again(arguments: Namespace) -> BlockingClient:
         except CannotConnect:
             continue
         except Refused as refusal:
-            # All its places are taken: others have come back sooner.
+            # Retry if the connection limit is reached because other clients reconnected first.
             if refusal.code != "no_resources":
                 raise
 
@@ -70,7 +70,7 @@ def _follow(client: BlockingClient, teller: "_Teller") -> None:
 
 
 class _Teller:
-    """Prints a line for people, or an object for programs."""
+    """A printer of events, as lines of text or JSON objects."""
 
     def __init__(self, *, as_json: bool) -> None:
         self._as_json = as_json
@@ -83,14 +83,14 @@ class _Teller:
             self._line(*describe(event, names, was_quorate))
 
     def lost(self, reason: str) -> None:
-        """There is no connection."""
+        """Report that the connection to the daemon was lost."""
         if self._as_json:
             print_json({"time": time.time(), "event": "daemon_lost", "reason": reason})
         else:
             self._line("daemon", f"lost: {reason}; looking for it", Colour.BAD)
 
     def back(self, *, restarted: bool) -> None:
-        """There is one again. What is so now follows."""
+        """Report that the connection is back. Events with the current state follow."""
         if self._as_json:
             print_json({"time": time.time(), "event": "daemon_back", "restarted": restarted})
         else:
@@ -101,7 +101,7 @@ class _Teller:
 
 
 def describe(event: Happening, names: Mapping[int, str], was_quorate: bool | None) -> tuple[str, str, Colour]:
-    """An event in a word and in a line, for people."""
+    """Return a keyword, a line of text and a colour for an event."""
     if isinstance(event, Membership):
         return _describe_membership(event, names)
     if isinstance(event, QuorumStatus):

@@ -1,4 +1,4 @@
-"""`totemctl why`: what is wrong, or what has changed last, with the evidence and the next step."""
+"""`totemctl why`: explain the current problem or the last change, with the evidence and the next step."""
 
 import time
 from argparse import Namespace
@@ -23,29 +23,29 @@ from totemd.limits import STATE_FILE_BYTES_MAX
 from totemd.shell.core_files import keep_memory_secret
 
 EVENTS: Final = 1000
-"""The latest, in which the reason is looked for."""
+"""The number of recent history events searched for the cause."""
 
 
 def why(arguments: Namespace) -> int:
-    """`why`."""
+    """Run `totemctl why`."""
     found, names = _look(arguments)
     _tell(arguments, found, names)
     return EXIT_OK if names else EXIT_ERROR
 
 
 def reason(arguments: Namespace) -> list[dict[str, object]]:
-    """The same for programs, the most important first."""
+    """Return the explanations as JSON data, most important first."""
     return [jsonable(explanation) for explanation in _look(arguments)[0]]
 
 
 def _look(arguments: Namespace) -> tuple[tuple[Explanation, ...], Mapping[int, str]]:
-    """What is found, and the names of the nodes: none where no daemon runs."""
+    """Return the explanations and the node names. The names are empty if no daemon answers."""
     try:
         with connect(arguments) as client:
             return _explained(client), names_of(client.nodes())
     except CannotConnect as error:
         if isinstance(error.__context__, PermissionError):
-            # Somebody else may ask it.
+            # The daemon may well be running; this user just has no access to it.
             raise
         if isinstance(error.__context__, TimeoutError):
             text = "the daemon runs here, and does not answer: it was stopped, or hangs"
@@ -55,11 +55,11 @@ def _look(arguments: Namespace) -> tuple[tuple[Explanation, ...], Mapping[int, s
 
 
 def _explained(client: BlockingClient) -> tuple[Explanation, ...]:
-    """What the daemon's word and the history come to."""
+    """Derive explanations from the daemon's status and history."""
     try:
         events: tuple[HistoryEvent, ...] = client.history(limit=EVENTS)
     except Refused:
-        # A daemon of before the update.
+        # An older daemon does not support the history request.
         events = ()
     return explain(client.status(), client.nodes(), events, time.time())
 
@@ -73,7 +73,7 @@ def _tell(arguments: Namespace, found: tuple[Explanation, ...], names: Mapping[i
 
 
 def told(found: Sequence[Explanation], names: Mapping[int, str]) -> Iterator[str]:
-    """Lines for people."""
+    """Yield the explanations as lines of text."""
     first, *others = found
     yield sentence(first.sentence, names)
     if first.evidence:
@@ -89,13 +89,13 @@ def told(found: Sequence[Explanation], names: Mapping[int, str]) -> Iterator[str
 
 
 def sentence(text: str, names: Mapping[int, str]) -> str:
-    """A whole one, with the names of the nodes."""
+    """Format `text` as a full sentence with node names."""
     named = with_names(text, names)
     return f"{named[:1].upper()}{named[1:]}." if text[:5] != "node " else f"{named}."
 
 
 def _without_daemon(arguments: Namespace, problem: str) -> Explanation:
-    """There is nobody to ask: the file may be wrong, or the daemon has said why it stopped."""
+    """Explain why no daemon is running, from the configuration file and the last recorded event."""
     keep_memory_secret()
     try:
         configuration = read_configuration(arguments.config, None)
@@ -107,7 +107,7 @@ def _without_daemon(arguments: Namespace, problem: str) -> Explanation:
     last = _last_word(state_dir, configuration.local.nodeid)
     remedy = "journalctl -u totemd has its last words; systemctl start totemd starts it"
     if last is None:
-        # What follows is for who has given another socket.
+        # Drop the rest of the error, which is advice for users who chose another socket.
         return Explanation("no_daemon", f"the daemon does not run here: {problem.partition('. ')[0]}", remedy)
     if last.kind == "stopped":
         return Explanation("stopped", f"the daemon does not run here: {last.text}", remedy, "", (last.node,), (last,))
@@ -116,7 +116,7 @@ def _without_daemon(arguments: Namespace, problem: str) -> Explanation:
 
 
 def _last_word(state_dir: Path, nodeid: int) -> HistoryEvent | None:
-    """What this node has noted last."""
+    """Return the last event in this node's history file, if any."""
     from totemd.services.history.node_log import NodeLog
     from totemd.services.history.service import own_file
     from totemd.shell.state import read_file
