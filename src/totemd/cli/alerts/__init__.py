@@ -1,6 +1,6 @@
-"""`totemctl alerts`, and what totemd-alerts.service runs: programs are told what is wrong with the cluster.
+"""`totemctl alerts` and totemd-alerts.service, which run alert handlers when the cluster has a problem.
 
     daemon --> following --> judging --> document --> programs
 
-Everywhere in the cluster the same is watched, and one node of each part of it tells (`judging`).
+Every node watches for the same problems, and one node per partition sends the alerts (see `judging`).
 """

@@ -1,4 +1,4 @@
-"""What the commands of `totemctl alerts` do."""
+"""Implementation of the `totemctl alerts` commands."""
 
 import signal
 import sys
@@ -18,7 +18,7 @@ from totemd.errors import printable
 
 
 def alerts(arguments: Namespace) -> int:
-    """`totemctl alerts`."""
+    """Run `totemctl alerts`, which lists the alert handlers."""
     found = programs(arguments.directory)
     if arguments.json:
         print_json({"directory": str(arguments.directory), "programs": found})
@@ -32,12 +32,12 @@ def alerts(arguments: Namespace) -> int:
 
 
 def test(arguments: Namespace) -> int:
-    """`totemctl alerts test`."""
+    """Run `totemctl alerts test`."""
     try:
         with connect(arguments) as client:
             alert = trial(client.welcome.cluster_name, client.welcome.nodeid, names_of(client.nodes()))
     except (CannotConnect, Refused):
-        # Programs can be tried without a cluster.
+        # Handlers can be tested without a cluster.
         alert = trial("", 0, {})
     outcomes = trio.run(_hand_over, arguments, alert, arguments.program)
     if arguments.json:
@@ -51,14 +51,14 @@ def test(arguments: Namespace) -> int:
 
 
 def run(arguments: Namespace) -> int:
-    """`totemctl alerts run`."""
+    """Run `totemctl alerts run`."""
     order = sys.stdin.buffer.read(handing.SIZE_MAX)
     sys.stdout.buffer.write(trio.run(handing.run, order, arguments.directory))
     return EXIT_OK
 
 
 def follow(arguments: Namespace) -> int:
-    """`totemctl alerts follow`."""
+    """Run `totemctl alerts follow`."""
     from totemd.cli.alerts.following import Follower
     from totemd.shell.service_manager import keep_informed, notify_service_manager
 
@@ -92,7 +92,7 @@ async def _hand_over(arguments: Namespace, alert: Mapping[str, Any], only: str |
 
 
 def _innermost(error: BaseException) -> BaseException:
-    """What has ended all tasks."""
+    """Return the first leaf exception of a nested exception group."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     return error

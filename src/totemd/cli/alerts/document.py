@@ -1,4 +1,4 @@
-"""An alert as its programs get it: one object of JSON. All that users have named is in there, and nowhere else."""
+"""The JSON object that alert handlers receive. User-chosen names reach a handler only through this object."""
 
 import time
 from collections.abc import Mapping
@@ -14,7 +14,7 @@ OTHERS_MAX: Final = 20
 
 
 def document(alert: Alert, status: Status, names: Mapping[int, str]) -> dict[str, Any]:
-    """`status` and `names` are of the node that tells it."""
+    """Build the JSON object for an alert. `status` and `names` come from the node that sends it."""
     first, *others = alert.found
     return {
         "id": alert.ident,
@@ -45,7 +45,7 @@ def _node(nodeid: int, names: Mapping[int, str]) -> dict[str, Any]:
 
 
 def trial(cluster: str, nodeid: int, names: Mapping[int, str]) -> dict[str, Any]:
-    """What `totemctl alerts test` sends."""
+    """Build the test alert that `totemctl alerts test` sends."""
     sentence = "This is a test: nothing is wrong."
     finding = {"cause": "test", "sentence": sentence, "undecided": "", "remedy": "", "nodes": []}
     now = time.time()

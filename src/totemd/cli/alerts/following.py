@@ -1,4 +1,4 @@
-"""Follow the cluster by the daemon on this machine, however long, and have programs told of what is wrong."""
+"""The long-running monitor that follows the cluster through the local daemon and passes alerts to the handlers."""
 
 import json
 import os
@@ -22,18 +22,18 @@ from totemd.errors import MachineError, OperatorError, printable
 from totemd.ipc.access import ALERTS
 
 EVENTS: Final = 1000
-"""The latest, as `totemctl why` has them."""
+"""The number of recent history events kept, the same as for `totemctl why`."""
 
 AGAIN_S: Final = 5.0
-"""How long one waits for a daemon, or for who runs programs."""
+"""The delay before retrying the daemon or the service that runs the handlers."""
 
 TRIES: Final = 3
 
 WAITING_MAX: Final = 100
-"""Alerts that wait for their programs."""
+"""The maximum number of alerts queued for the handlers."""
 
 KEPT_S: Final = 3600.0
-"""What was noted before is of no use any more after so long."""
+"""The age beyond which saved state is discarded at startup."""
 
 SAVED_S: Final = 600.0
 
@@ -41,10 +41,10 @@ HandOver: TypeAlias = Callable[[Mapping[str, Any]], Awaitable[tuple[Outcome, ...
 
 
 class Follower:
-    """One process."""
+    """The alert monitor, of which each process has one."""
 
     def __init__(self, file: Path, hand_over: HandOver, log: Callable[[str], None]) -> None:
-        """`file` is for what has to outlive a restart."""
+        """Create a monitor that keeps its state across restarts in `file`."""
         self._file = file
         self._hand_over = hand_over
         self._log = log
@@ -60,12 +60,12 @@ class Follower:
         self._told = self._failed = 0
 
     def summary(self) -> str:
-        """For `systemctl status`."""
+        """Return the status line for `systemctl status`."""
         state = "follows the cluster" if self._follows else "no daemon answers"
         return f"{state}; told {counted(self._told, 'alert')}, {counted(self._failed, 'run')} of programs failed"
 
     async def run(self, socket: str | None) -> None:
-        """Until cancelled. Refused: the daemon does not let this user in, or is an older one."""
+        """Run until cancelled. Raise Refused if the daemon denies access to this user or is too old."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._tell)
             while True:
@@ -75,14 +75,14 @@ class Follower:
                 except (CannotConnect, ConnectionLost):
                     pass
                 except BaseExceptionGroup as group:
-                    # All tasks have ended for want of a connection, or one for another reason.
+                    # Reconnect if the tasks failed only because the connection was lost. Propagate anything else.
                     _, others = group.split(ConnectionLost)
                     if others is not None:
                         raise others from None
                 self._follows = False
                 await trio.sleep(AGAIN_S)
 
-    # The cluster
+    # Following the cluster
 
     async def _follow(self, client: Client) -> None:
         if self._judge is None:
@@ -134,10 +134,10 @@ class Follower:
                 self._log(f"too many alerts wait: not told: {_line(self._waiting.popleft())}")
             self._work.set()
 
-    # The programs
+    # Running the handlers
 
     async def _tell(self) -> None:
-        """One alert after the other. It is forgotten when its programs have ended."""
+        """Deliver the queued alerts one at a time. Each stays in the queue until its handlers have finished."""
         while True:
             while not self._waiting:
                 self._work = trio.Event()
@@ -163,7 +163,7 @@ class Follower:
                 self._waiting.remove(alert)
             self._save()
 
-    # The disk
+    # Persistent state
 
     def _restore(self, judge: Judge) -> None:
         try:
@@ -190,7 +190,7 @@ class Follower:
             beside.write_text(json.dumps({**state, "saved": time.time()}))
             os.replace(beside, self._file)
         except OSError as error:
-            # A full disk is what there may be to tell.
+            # Carry on, because a full disk may be the very problem to alert about.
             self._log(f"cannot write {self._file}, alerts may come twice after a restart: {error.strerror}")
         self._saved, self._saved_at = text, time.time()
 

@@ -1,8 +1,8 @@
-"""The way to the programs: a service of their own runs them, behind a socket, or this process does.
+"""Delivery of alerts to the handlers, either through a separate socket-activated service or in this process.
 
-Who watches the cluster needs no rights at all, and programs may need some: most mail systems take no mail from a
-service that may not gain any. So there are two (packaging/systemd/totemd-alerts*). A connection brings one object,
-{"alert": ..., "only": the name of a program or null}, and gets {"outcomes": [...]} or {"error": ...}.
+The monitor needs no privileges, but handlers may: most mail systems do not work in a service that cannot gain
+privileges. Hence there are two services (packaging/systemd/totemd-alerts*). Each connection carries one request,
+{"alert": ..., "only": a handler's name or null}, and one reply, {"outcomes": [...]} or {"error": ...}.
 """
 
 import json
@@ -19,11 +19,11 @@ from totemd.errors import MachineError, OperatorError
 SOCKET: Final = "/run/totemd-alerts.sock"
 
 SIZE_MAX: Final = 1024 * 1024
-"""Of what either side says."""
+"""The maximum size of a request or reply."""
 
 
 async def run(order: bytes, directory: Path) -> bytes:
-    """Carry out what came by a connection; what is to be answered."""
+    """Execute a request received over the socket, and return the reply."""
     try:
         given = json.loads(order)
         alert, only = given["alert"], given["only"]
@@ -37,7 +37,7 @@ async def run(order: bytes, directory: Path) -> bytes:
 
 
 async def run_here(alert: Mapping[str, Any], only: str | None, directory: Path) -> tuple[Outcome, ...]:
-    """Have the programs told by this process; `only` that one. OperatorError: none of them can be."""
+    """Run the handlers from this process, or just the one named `only`. Raise OperatorError if none can run."""
     found = programs(directory)
     if only is not None:
         found = tuple(program for program in found if program.name == only)
@@ -50,7 +50,10 @@ async def run_here(alert: Mapping[str, Any], only: str | None, directory: Path) 
 
 
 async def hand_over(alert: Mapping[str, Any], only: str | None, socket: str) -> tuple[Outcome, ...]:
-    """Have them told by their own service. MachineError: it cannot be reached; OperatorError: it runs nothing."""
+    """Run the handlers through their service.
+
+    Raise MachineError if the service is unreachable, or OperatorError if it cannot run any handler.
+    """
     answer = bytearray()
     try:
         with trio.fail_after(2 * TIME_MAX_S):

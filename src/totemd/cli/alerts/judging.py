@@ -1,9 +1,9 @@
-"""What is worth an alert, when, and which node tells it. No IO, and no clock: the time of day comes in.
+"""Alert policy: what deserves an alert, when, and which node sends it. No I/O; the caller passes in the time.
 
-All who watch a part of the cluster see the same, and come to the same alerts at nearly the same moment. The one with
-the lowest id among them tells them. Should it vanish, another one tells again what is younger than `TAKEOVER_S`: rather
-twice than never. Who has told an alert also tells its end, as long as it is there; so each side of a partition closes
-its own.
+All monitors in a partition see the same state and derive the same alerts at nearly the same moment. The one with the
+lowest node id (the "teller") sends them. If it disappears, another one resends the alerts younger than `TAKEOVER_S`,
+since a duplicate is better than a lost alert. The node that sent an alert also sends its resolution if it is still
+present, so each side of a partition resolves its own alerts.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -17,42 +17,47 @@ from totemd.ids import NodeId
 from totemd.record import record
 
 SETTLE_S: Final = 5.0
-"""So long something has to be wrong: what belongs together is told together, and what ends before is a mishap."""
+"""How long a problem must last before its alert. Related problems are grouped; shorter ones count as transient."""
 
 LEFT_S: Final = 600.0
-"""The same for nodes that left in order: most are started again."""
+"""The delay used instead of SETTLE_S for nodes that left cleanly, because most of them are just restarting."""
 
 START_S: Final = 60.0
-"""After the start of the daemon here: the others may still be on their way."""
+"""The quiet period after the local daemon starts, while the other nodes may still be starting."""
 
 JOIN_S: Final = 15.0
-"""Who has looked for so long knows what the others have told before."""
+"""How long a monitor observes before it may send alerts, so that it knows which ones others have already sent."""
 
 STEADY_S: Final = 30.0
 STEADY_MAX_S: Final = 3600.0
-"""So long all has to be well until an alert is over. Whenever the same comes again within `REMEMBERED_S` that doubles,
-up to the second: what comes and goes is one alert."""
+"""The limit for the time that a problem must stay away before its alert is resolved.
+
+That time starts at `STEADY_S` and doubles whenever the problem recurs within `REMEMBERED_S`, so that a flapping problem
+causes a single alert.
+"""
 
 REMEMBERED_S: Final = 3600.0
 
 TAKEOVER_S: Final = 60.0
 
 CLOCKS_S: Final = 60.0
-"""By so much the clocks of nodes may differ."""
+"""The tolerated clock skew between nodes."""
 
 IDLE_S: Final = 30.0
-"""How often one looks if nothing happens."""
+"""The polling interval when nothing happens."""
 
 LOOK_MIN_S: Final = 0.5
 
 IDENT_NODES_MAX: Final = 10
 
 LATEST_MAX: Final = 100
-"""Alerts that are remembered in case that who tells them vanishes."""
+"""The maximum number of alerts remembered for resending in case their sender disappears."""
 
 Key: TypeAlias = tuple[str, NodeId]
-"""What is wrong, and with which node (0: with all). The cause of an absence is no part of it: it may turn out to be
-another one."""
+"""The kind of a problem and the affected node (0 for the whole cluster).
+
+The cause of an absence is not part of the key, because the diagnosis may change later.
+"""
 
 ABSENT: Final = "absent"
 QUORUM: Final = ("quorum", 0)
@@ -60,20 +65,20 @@ QUORUM: Final = ("quorum", 0)
 
 @record
 class Alert:
-    """What programs are told."""
+    """An alert to be passed to the handlers."""
 
     ident: str
-    """The same at the beginning and at the end of something, and whenever it is told again."""
+    """An id that stays the same when the alert fires, resolves or is resent."""
     state: str
-    """ "firing", "resolved", or "passed": it was over before it could be told."""
+    """The state: "firing", "resolved", or "passed" if the problem ended before an alert could be sent."""
     since: float
     found: tuple[Explanation, ...]
-    """The most important first."""
+    """The explanations, most important first."""
 
 
 @dataclass(slots=True)
 class Trouble:
-    """Something of which there was an alert, until it is over."""
+    """A problem whose alert has fired and is not resolved yet."""
 
     ident: str
     since: float
@@ -82,23 +87,23 @@ class Trouble:
     sentence: str
     nodes: tuple[NodeId, ...]
     teller: NodeId | None = None
-    """Who has told it; None: nobody who is known here."""
+    """The node that sent the alert, or None if unknown."""
     gone_at: float | None = None
 
 
 @dataclass(slots=True)
 class Past:
-    """What was told and is over."""
+    """A problem that was reported and has ended."""
 
     over_at: float
     steady_s: float
-    """How long it has to be over the next time, or is not told again."""
+    """How long a recurrence must stay away to be resolved, or how long a repeated transient is suppressed."""
     event_at: float = 0.0
-    """Of a mishap, the time of its last event."""
+    """The time of the last event, for a transient incident."""
 
 
 _Told: TypeAlias = tuple[Alert, NodeId | None]
-"""With who is to tell it, if that one is there."""
+"""An alert, with the node that should send it if that node is present."""
 
 
 @record
@@ -108,25 +113,25 @@ class _Found:
 
 
 class Judge:
-    """Of one node."""
+    """The alert state of one node's monitor."""
 
     def __init__(self, me: NodeId) -> None:
         self._me = me
         self._open: dict[str, Trouble] = {}
         self._past: dict[Key, Past] = {}
         self._due: dict[Key, float] = {}
-        """When what is new is to be told."""
+        """The time at which each new problem is due for an alert."""
         self._tellers: tuple[NodeId, ...] = ()
         self._latest: list[tuple[float, Alert, NodeId | None]] = []
-        """What was told last: when, and by whom."""
+        """The recent alerts, each with its time and sender."""
         self._looks_since = 0.0
 
-    # What is seen
+    # Observation
 
     def look(
         self, status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float
     ) -> tuple[Alert, ...]:
-        """What this node has to tell now. `events` are as for `explain`."""
+        """Return the alerts that this node must send now. `events` is as for `explain`."""
         members = {member.nodeid for member in status.members}
         absent = {node.nodeid for node in nodes if node.state != "leaving"} - members
         self._past = {key: past for key, past in self._past.items() if past.over_at > now - REMEMBERED_S}
@@ -143,11 +148,11 @@ class Judge:
         return tuple(alert for alert, teller in alerts if self._tells(alert, teller, now))
 
     def may_tell(self, now: float) -> bool:
-        """Whether this node is to be among those who tell."""
+        """Return whether this node has observed for long enough to be eligible to send alerts."""
         return bool(self._looks_since) and now >= self._looks_since + JOIN_S
 
     def next_look_s(self, now: float) -> float:
-        """How long there is nothing to tell if nothing happens."""
+        """Return the seconds until `look` must be called again if no event arrives."""
         ends = [trouble.gone_at + self._steady_s(trouble) for trouble in self._open.values() if trouble.gone_at]
         if not self.may_tell(now):
             ends.append(self._looks_since + JOIN_S)
@@ -163,7 +168,7 @@ class Judge:
     ) -> list[_Found]:
         quiet, found = paused(events, now), []
         for place, what in enumerate(troubles(status, nodes, events, now)):
-            # Who hears nobody lacks all others, though that is said of itself.
+            # The explanation for an isolated node names that node, but the absent nodes are all the others.
             alone = self._me in what.nodes and what.cause in ("isolated", "key", "excluded")
             about = absent if alone else what.nodes
             keys = {(ABSENT if nodeid in absent else what.cause, nodeid) for nodeid in about or (0,)}
@@ -174,7 +179,10 @@ class Judge:
         return found
 
     def _mishaps(self, events: Sequence[HistoryEvent], now: float) -> list[_Found]:
-        """But for those that belong to an absence that was told. Unsaved data is always worth an alert of its own."""
+        """Return new transient incidents, except those that are part of an absence already reported.
+
+        Unsaved data always gets its own alert.
+        """
         found = []
         absent = {nodeid for trouble in self._open.values() for word, nodeid in trouble.keys if word == ABSENT}
         for what in (*rescues(events, now), *mishaps(events, now)):
@@ -186,7 +194,7 @@ class Judge:
                 found.append(_Found(what, frozenset({(what.cause, nodeid)})))
         return found
 
-    # What is new
+    # New problems
 
     def _wait_for(self, found: Iterable[_Found], now: float) -> None:
         told = self._told()
@@ -199,7 +207,7 @@ class Judge:
         return {key for trouble in self._open.values() for key in trouble.keys}
 
     def _new(self, found: Iterable[_Found], now: float) -> list[_Found]:
-        """All that is new, once some of it is due; but for nodes that left in order, which have their time."""
+        """Return all new problems as soon as one is due. Nodes that left cleanly keep their longer delay."""
         told = self._told()
         new = [_Found(each.what, each.keys - told) for each in found if not each.keys <= told]
         if not any(self._due[key] <= now for each in new for key in each.keys):
@@ -229,7 +237,7 @@ class Judge:
         first = new[0].what
         return [(Alert(_ident(first), "passed", first.evidence[0].time, tuple(each.what for each in new)), None)]
 
-    # What is over
+    # Resolved problems
 
     def _end(self, present: Collection[Key], events: Sequence[HistoryEvent], now: float) -> list[_Told]:
         found: list[_Told] = []
@@ -250,9 +258,9 @@ class Judge:
         return max(self._past[key].steady_s if key in self._past else STEADY_S for key in trouble.keys)
 
     def _end_of(self, trouble: Trouble, events: Sequence[HistoryEvent]) -> Explanation:
-        """Who is back tells what it had been."""
+        """Build the explanation for a resolved alert, using the causes reported by nodes that have returned."""
         gone = {nodeid for word, nodeid in trouble.keys if word == ABSENT}
-        # Who was alone comes back to the others.
+        # Include this node, because if it was isolated, it is the one that returned.
         back = [
             found
             for found in returns(events, trouble.since - CLOCKS_S)
@@ -265,11 +273,13 @@ class Judge:
         evidence = tuple(event for found in back for event in found.evidence)
         return Explanation("back" if back else trouble.cause, "; ".join(parts), remedy, "", trouble.nodes, evidence)
 
-    # Who tells
+    # Choosing the sender
 
     def hear_tellers(self, nodes: Iterable[NodeId], now: float) -> tuple[Alert, ...]:
-        """Who watches this part of the cluster, this node included; nobody: that is not known now. Gives what this node
-        has to tell in place of somebody who is gone."""
+        """Record the monitors in this partition, and return the alerts to resend for a sender that has gone.
+
+        `nodes` includes this node. It is empty while the set of monitors is unknown.
+        """
         joins, self._tellers = not self._tellers, tuple(sorted(set(nodes)))
         if not self._tellers:
             return ()
@@ -279,7 +289,7 @@ class Judge:
         for place, (at, alert, teller) in enumerate(self._latest):
             if teller in self._tellers:
                 continue
-            # They have told it before this node came.
+            # Assume that the other monitors sent the alert before this node joined.
             known = joins and others and at < now - SETTLE_S
             teller = others[0] if known else self._tellers[0]
             self._latest[place] = at, alert, teller
@@ -292,7 +302,7 @@ class Judge:
         return tuple(taken)
 
     def _tells(self, alert: Alert, teller: NodeId | None, now: float) -> bool:
-        """Whether this node does it; `teller` does if it is there."""
+        """Record the alert and return whether this node sends it. `teller` is the sender if it is still present."""
         if teller not in self._tellers:
             teller = self._tellers[0] if self._tellers else None
         if alert.ident in self._open:
@@ -302,19 +312,19 @@ class Judge:
         return teller == self._me
 
     def _forget(self, now: float) -> None:
-        """What is old; but while this node does not know who tells, it cannot know what was told."""
+        """Drop old alerts, but keep those with no known sender, because they may not have been sent."""
         kept = [each for each in self._latest if each[2] is None or each[0] > now - TAKEOVER_S]
         self._latest = kept[-LATEST_MAX:]
 
-    # Over restarts
+    # Persistence across restarts
 
     def state(self) -> dict[str, Any]:
-        """What `restore` needs, as JSON has it."""
+        """Return the state for `restore` as JSON data."""
         past = [[*key, *asdict(past).values()] for key, past in self._past.items()]
         return {"open": [{**asdict(each), "keys": sorted(each.keys)} for each in self._open.values()], "past": past}
 
     def restore(self, state: Mapping[str, Any]) -> None:
-        """Go on from there. ValueError, TypeError or KeyError if it is none."""
+        """Load a state saved by `state`. Raise ValueError, TypeError or KeyError if it is invalid."""
         troubles = [
             Trouble(**{**each, "keys": {(str(word), int(nodeid)) for word, nodeid in each["keys"]}})
             for each in state["open"]
@@ -324,12 +334,12 @@ class Judge:
 
 
 def _time(what: Explanation) -> float:
-    """Of the last that shows it."""
+    """Return the time of the latest evidence."""
     return what.evidence[-1].time
 
 
 def _ident(what: Explanation) -> str:
-    """A word that all who see it give it."""
+    """Return an alert id that is the same on every node that sees the problem."""
     about = ".".join(map(str, what.nodes[:IDENT_NODES_MAX])) or "all"
     event = f"-{what.evidence[-1].node}.{what.evidence[-1].number}" if what.evidence else ""
     return f"{what.cause}-{about}{event}"

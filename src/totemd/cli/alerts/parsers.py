@@ -1,4 +1,4 @@
-"""The command line of `totemctl alerts`: the parsers and their help. Imported only when it is used."""
+"""Parsers and help of `totemctl alerts`, imported only when that command is used."""
 
 import argparse
 from pathlib import Path
@@ -12,7 +12,7 @@ SOCKET: Final = "/run/totemd-alerts.sock"
 
 
 def add_alerts(alerts: argparse.ArgumentParser, common: argparse.ArgumentParser) -> None:
-    """`totemctl alerts` itself lists the programs."""
+    """Add the subcommands of `totemctl alerts`, which lists the handlers if none is given."""
     alerts.set_defaults(target="alerts.command:alerts")
     _add_directory(alerts, default=DIRECTORY)
     actions = Commands(alerts, common, "actions", required=False)

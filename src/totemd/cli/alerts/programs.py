@@ -1,6 +1,7 @@
-"""The programs that are told of alerts: which there are, and running them.
+"""Discovery and execution of the alert handler programs.
 
-Whoever can change one of them, or what is on the way to it, could have anything run. So all of that has to be root's.
+Anyone who can modify a handler or a directory on its path could run arbitrary code, so all of these must belong to
+root.
 """
 
 import os
@@ -24,13 +25,13 @@ DIRECTORY: Final = Path("/etc/totemd/alerts.d")
 PROGRAMS_MAX: Final = 20
 
 TIME_MAX_S: Final = 30.0
-"""For each program."""
+"""The time limit for each handler."""
 
 OUTPUT_MAX: Final = 64 * 1024
-"""Who prints more is ended."""
+"""The output limit in bytes. A handler that prints more is killed."""
 
 SHOWN_MAX: Final = 2000
-"""Characters of the output's end that are kept."""
+"""The number of bytes kept from the end of a handler's output."""
 
 ENVIRONMENT: Final = {
     "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
@@ -42,29 +43,32 @@ _NAME: Final = re.compile(r"[A-Za-z0-9_-]+")
 
 @record
 class Program:
-    """A file in the directory."""
+    """A file in the handler directory."""
 
     name: str
     path: str
-    """Without symbolic links."""
+    """The path with symbolic links resolved."""
     problem: str = ""
-    """Why it is not run."""
+    """The reason why the file is not run, or empty."""
 
 
 @record
 class Outcome:
-    """What became of one run."""
+    """The result of running one handler."""
 
     program: str
     problem: str
-    """Empty: it did its work."""
+    """The error, or empty on success."""
     seconds: float
     output: str
 
 
 def programs(directory: Path = DIRECTORY, owner: int = 0) -> tuple[Program, ...]:
-    """All files there, in the order of their names. OperatorError if none of them can be trusted. `owner`: whose they
-    have to be, but for root."""
+    """Return all files in the handler directory, sorted by name.
+
+    Raise OperatorError if the directory is unreadable or cannot be trusted. `owner` is a uid that is trusted in
+    addition to root.
+    """
     owners = (0, owner)
     try:
         names = sorted(os.listdir(directory))
@@ -102,12 +106,12 @@ def _program(file: Path, owners: Collection[int]) -> Program:
 
 
 def _danger(path: Path, owners: Collection[int]) -> str:
-    """How others than root could change what is there, and what to do about it."""
+    """Return how an untrusted user could modify `path` and how to fix that, or an empty string if it is safe."""
     for part in (path, *path.parents):
         status = os.stat(part)
         if status.st_uid not in owners:
             return f"{part} is not root's: chown root {part}"
-        # Where the sticky bit is, others can add files, but not replace this one.
+        # In a sticky directory other users can add files, but cannot replace this one.
         shared = part != path and status.st_mode & stat.S_ISVTX
         if status.st_mode & 0o022 and not shared:
             return f"others than root may write {part}: chmod go-w {part}"
@@ -115,7 +119,7 @@ def _danger(path: Path, owners: Collection[int]) -> str:
 
 
 async def run_all(found: Collection[Program], document: bytes) -> tuple[Outcome, ...]:
-    """Have all of them told, each for itself and at the same time."""
+    """Run all handlers concurrently and independently, with `document` as their input."""
     outcomes: dict[str, Outcome] = {}
 
     async def run(program: Program) -> None:
@@ -130,7 +134,7 @@ async def run_all(found: Collection[Program], document: bytes) -> tuple[Outcome,
 async def _run(program: Program, document: bytes) -> Outcome:
     begun = trio.current_time()
     output = bytearray()
-    # Not a pipe: a program need not read what it is told.
+    # Use a file rather than a pipe, because a handler need not read its input.
     told = anonymous_file("alert")
     try:
         os.write(told, document)
@@ -154,7 +158,7 @@ async def _run(program: Program, document: bytes) -> Outcome:
 
 
 async def _finished(process: trio.Process, output: bytearray) -> str:
-    """Wait until it has ended, or end it; what was wrong."""
+    """Wait for the handler, killing it at the time or output limit. Return the error, or an empty string."""
     stdout = process.stdout
     assert stdout is not None
 
@@ -169,7 +173,7 @@ async def _finished(process: trio.Process, output: bytearray) -> str:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(read)
                 await process.wait()
-                # What it has left running may keep its output open.
+                # A background process left by the handler may keep the output pipe open.
                 nursery.cancel_scope.deadline = trio.current_time() + 0.1
         status = process.returncode
     finally:
@@ -189,7 +193,7 @@ async def _finished(process: trio.Process, output: bytearray) -> str:
 
 
 def told(outcomes: Collection[Outcome]) -> Iterator[str]:
-    """A line for each program."""
+    """Yield a line of text for each handler's result."""
     for outcome in outcomes:
         last = next((line for line in reversed(outcome.output.splitlines()) if line.strip()), "")
         said = f": {printable(last.strip())[:200]}" if last and outcome.problem else ""

@@ -1,8 +1,8 @@
-"""Put a whole tree into the shared files.
+"""Upload of a whole tree into the shared files.
 
 Where possible the tree is assembled in a staging directory and renamed into place in one change, so that other clients
-see all of it or nothing. It is written in place if the limits leave no room for that. A command that was interrupted
-can be repeated: it finds its staging directory, and starts again.
+see all of it or nothing. It is written in place if the limits leave no room for that. An interrupted command can be
+repeated: it finds its old staging directory and starts over.
 """
 
 import sys
@@ -25,7 +25,7 @@ from totemd.files.rights import LOOKS_MAX
 
 
 def path_of(directory: str, names: Sequence[str]) -> str:
-    """The path of an item that is put into `directory`."""
+    """Return the path of the item with the relative path `names` below `directory`."""
     return below(directory, "/".join(names)) if names else directory
 
 
@@ -39,13 +39,13 @@ def report_refused(arguments: Namespace, uploader: Uploader, directory: str) -> 
 
 
 def merge(uploader: Uploader, items: Sequence[Item], path: str) -> None:
-    """Write items into the existing directory `path`, in place. Its mode, owner and other entries stay."""
+    """Write items in place into the existing directory `path`, keeping its mode, owner and other entries."""
     files = uploader.files
     status = files.status()
     check_items(items, path, status)
     wanted = {path_of(path, item.names): item for item in items}
     present = _by_path([files.stat(path), *files.list(path, whole=True)])
-    # Its mode and owner guard entries that the source knows nothing of.
+    # Keep the directory's mode and owner, because they also protect entries that are not in the source.
     wanted.pop(path, None)
     filled = {parent(one) for one in present if one != "/"}
     in_the_way = sorted(one for one in filled & wanted.keys() if wanted[one].kind != DIRECTORY)
@@ -58,7 +58,8 @@ def merge(uploader: Uploader, items: Sequence[Item], path: str) -> None:
 def arrive(uploader: Uploader, items: Sequence[Item], path: str, *, replaces: bool | None = None) -> bool:
     """Put items into the existing directory `path`, and return whether that was atomic.
 
-    Raises CommandError if a name is taken, unless it `replaces` that entry. None: the command has no such option.
+    Raise CommandError if a name already exists, unless `replaces` is true. Pass None if the command has no --replace
+    option, so that the error does not suggest it.
     """
     status = uploader.files.status()
     check_items(items, path, status)
@@ -68,10 +69,10 @@ def arrive(uploader: Uploader, items: Sequence[Item], path: str, *, replaces: bo
 
 
 class _Arrival:
-    """One tree and its destination.
+    """The upload of one tree to its destination.
 
-    The containers are the directories that stay and receive the tops: the destination, and /private, because nothing
-    can be renamed into that from outside.
+    "Tops" are the tree's top-level entries, and "containers" are the permanent directories that receive them. The
+    containers are the destination and /private, because nothing can be renamed into /private from outside.
     """
 
     def __init__(self, uploader: Uploader, wanted: dict[str, Item], path: str) -> None:
@@ -102,7 +103,7 @@ class _Arrival:
         return found
 
     def check_names(self, replaces: bool | None) -> None:
-        """Refuse to replace anything unasked, except what an interrupted run of the same command has written."""
+        """Refuse to overwrite entries without `replaces`, unless an interrupted run of this command wrote them."""
         self._replaces = bool(replaces)
         if self._taken and not replaces and not (self._leftovers and self._is_all_ours()):
             hint = "" if replaces is None else " (--replace has the new instead)"
@@ -145,7 +146,7 @@ class _Arrival:
         return False
 
     def _staged(self, places: Mapping[str, str]) -> dict[str, Item]:
-        """The items by their paths in the staging directories."""
+        """Return the items keyed by their paths in the staging directories."""
         staged = {}
         for path, item in self._wanted.items():
             if path not in self._containers:
@@ -187,7 +188,7 @@ class _Arrival:
         self._uploader.progress.note(f"{reason}, so other clients will see the entries arrive in parts")
 
     def _begin(self, places: Collection[str]) -> None:
-        """Exchange the staging directories of an earlier run for new ones."""
+        """Remove the staging directories of an earlier run and create new ones."""
         steps = [_remove(one) for one in self._leftovers]
         if any(parent(one) == PRIVATE_PATH for one in places) and PRIVATE_PATH not in self._listing:
             steps.append({"do": "directory", "path": PRIVATE_PATH, "may_exist": True})
@@ -195,7 +196,7 @@ class _Arrival:
         self._uploader.commit([Group(steps)])
 
     def _last_steps(self, places: Iterable[str]) -> Group:
-        """Remove the staging directories, and set the containers' metadata."""
+        """Return the steps that remove the staging directories and set the containers' metadata."""
         steps: list[Step] = [{"do": "remove", "path": one} for one in places]
         optional: list[tuple[Item, Step]] = []
         for path in reversed(self._containers):
@@ -209,7 +210,7 @@ class _Arrival:
 
 
 def _has_other_entries(present: Iterable[str], wanted: Collection[str]) -> bool:
-    """Whether the top directory is shared with other trees. Their readers depend on its mode and owner."""
+    """Return whether the root directory also holds other trees, whose readers depend on its mode and owner."""
     return any(
         parent(path) == "/" and path not in wanted and path not in ("/", PRIVATE_PATH) and not staging.is_staged(path)
         for path in present

@@ -7,7 +7,7 @@ from totemd.cli.files.times import moment_from
 
 
 def add_commands(commands: Commands) -> None:
-    """Add these commands to `totemctl files`."""
+    """Add the old, restore, outcome, backup and import commands to `totemctl files`."""
     _add_older(commands)
     _add_whole(commands)
 

@@ -1,5 +1,8 @@
-"""A cgroup (version 2) for a locked command. One write kills everything in it, also processes that fork faster than
-they can be found, or that run as another user."""
+"""A cgroup (version 2) for a command run by `totemctl lock`.
+
+A single write kills everything in the cgroup, including processes that fork faster than they can be found or that run
+as another user.
+"""
 
 import fcntl
 import os
@@ -12,14 +15,14 @@ from typing import Final
 PREFIX: Final = "totemd-lock-"
 
 EMPTY_S: Final = 2.0
-"""How long killed processes are waited for. One that is stuck in the kernel can take longer."""
+"""How long to wait for killed processes to exit. A process stuck in the kernel can take longer."""
 
 
 class Cgroup:
-    """A child of this process's cgroup. Its owner holds a file lock on it, so an abandoned one can be recognized."""
+    """A child of this process's cgroup. The owner holds a file lock on it, so abandoned cgroups can be detected."""
 
     def __init__(self, path: Path) -> None:
-        """Raise OSError if it does not exist or has an owner."""
+        """Lock the cgroup. Raise OSError if it does not exist or another process owns it."""
         self._path = path
         self._descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
         try:
@@ -47,7 +50,7 @@ class Cgroup:
 
 
 def own_cgroup() -> Path | None:
-    """Return the directory of this process's cgroup; None if no version 2 hierarchy shows it."""
+    """Return the directory of this process's cgroup, or None if it is in no mounted version 2 hierarchy."""
     with suppress(OSError, ValueError):
         own = re.search(r"^0::(.*)$", Path("/proc/self/cgroup").read_text(), re.MULTILINE)
         for line in Path("/proc/self/mountinfo").read_text().splitlines():
@@ -58,7 +61,7 @@ def own_cgroup() -> Path | None:
 
 
 def create() -> Cgroup | None:
-    """Return a new cgroup; None if this user cannot make one, or the kernel (before 5.14) cannot kill one."""
+    """Create a cgroup. Return None if this user may not, or if the kernel (before 5.14) lacks cgroup.kill."""
     parent = own_cgroup()
     if parent is None:
         return None
@@ -76,7 +79,7 @@ def create() -> Cgroup | None:
 
 
 def destroy_abandoned() -> None:
-    """Kill and remove the cgroups beside this process whose owners were killed."""
+    """Kill and remove the lock cgroups under this process's cgroup whose owners have died."""
     parent = own_cgroup()
     with suppress(OSError):
         for path in () if parent is None else parent.glob(f"{PREFIX}*"):

@@ -1,4 +1,4 @@
-"""`totemctl files put|rm|mv|mkdir|ln|limits|forget`, each of which is one change."""
+"""The `totemctl files` commands that make changes: put, rm, mv, mkdir, ln, limits and forget."""
 
 import os
 import sys
@@ -16,7 +16,7 @@ from totemd.files.tree import Limits
 
 
 def put(arguments: Namespace) -> int:
-    """`files put`."""
+    """Run `totemctl files put`."""
     if arguments.recursive:
         return _put_directory(arguments)
     mode = arguments.mode
@@ -32,7 +32,7 @@ def put(arguments: Namespace) -> int:
         step = {"do": "put", "path": arguments.path, "data": data, "if_version": arguments.if_version, "mode": mode}
         steps: list[dict[str, object]] = [step]
         if arguments.mode is not None:
-            # The first one has it for a new file alone.
+            # The mode in the put step applies only if the file is new.
             steps.append({"do": "rights", "path": arguments.path, "mode": mode})
         version = files.change(steps)
     text = f"{printable(arguments.path)} has {len(data)} bytes, version {version}."
@@ -41,7 +41,7 @@ def put(arguments: Namespace) -> int:
 
 
 def _read_file(source: BinaryIO) -> bytes:
-    """Read the content of one file, and no more than the largest possible one has."""
+    """Read a file's content. Raise CommandError, without reading further, if it exceeds the maximum size."""
     most = Limits().file_bytes
     data = source.read(most + 1)
     if len(data) > most:
@@ -50,7 +50,7 @@ def _read_file(source: BinaryIO) -> bytes:
 
 
 def _put_directory(arguments: Namespace) -> int:
-    # These need SQLite and tar, which the other commands start without.
+    # Imported here because they load SQLite and tarfile, which the other commands do not need.
     from totemd.cli.files.arriving import arrive, merge, report_refused
     from totemd.cli.files.progress import Progress
     from totemd.cli.files.sources import read_directory
@@ -67,7 +67,7 @@ def _put_directory(arguments: Namespace) -> int:
         kind = kind_of(files, path)
         if kind not in ("", "directory"):
             raise CommandError(f"{printable(path)} is no directory")
-        # The store gives the path in its normal form.
+        # The store returns the path in normalized form.
         directory, is_atomic = files.stat(path if kind else parent(path)).path, False
         if kind:
             merge(uploader, items, directory)
@@ -82,7 +82,7 @@ def _put_directory(arguments: Namespace) -> int:
 
 
 def rm(arguments: Namespace) -> int:
-    """`files rm`."""
+    """Run `totemctl files rm`."""
     if arguments.if_version is not None and len(arguments.paths) > 1:
         raise WrongUsage("--if-version is for one file at a time")
     step = {"do": "remove", "whole": arguments.recursive, "if_version": arguments.if_version}
@@ -90,7 +90,7 @@ def rm(arguments: Namespace) -> int:
 
 
 def mv(arguments: Namespace) -> int:
-    """`files mv`."""
+    """Run `totemctl files mv`."""
     with connected(arguments) as files:
         to = arguments.to
         if kind_of(files, to) == "directory":
@@ -101,7 +101,7 @@ def mv(arguments: Namespace) -> int:
 
 
 def mkdir(arguments: Namespace) -> int:
-    """`files mkdir`."""
+    """Run `totemctl files mkdir`."""
     steps: list[dict[str, object]] = []
     for path in arguments.paths:
         if arguments.parents:
@@ -113,7 +113,7 @@ def mkdir(arguments: Namespace) -> int:
 
 
 def ln(arguments: Namespace) -> int:
-    """`files ln`."""
+    """Run `totemctl files ln`."""
     arguments.paths = [arguments.path]
     return _change(arguments, [{"do": "link", "path": arguments.path, "to": arguments.to}], "made")
 
@@ -127,7 +127,7 @@ def _change(arguments: Namespace, steps: list[dict[str, object]], word: str) -> 
 
 
 def limits(arguments: Namespace) -> int:
-    """`files limits`."""
+    """Run `totemctl files limits`."""
     wanted = {name: getattr(arguments, name) for name in ("file_bytes", "total_bytes", "entries")}
     with connected(arguments) as files:
         if any(value is not None for value in wanted.values()):
@@ -144,7 +144,7 @@ def limits(arguments: Namespace) -> int:
 
 
 def forget(arguments: Namespace) -> int:
-    """`files forget`."""
+    """Run `totemctl files forget`."""
     if arguments.lost == (arguments.node is not None):
         raise WrongUsage("one of NODE and --lost is needed")
     if arguments.lost:

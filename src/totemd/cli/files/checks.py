@@ -13,11 +13,11 @@ from totemd.files.operations import NAME_MAX
 from totemd.record import record
 
 NAMED_MAX: Final = 20
-"""Paths or problems in one message."""
+"""The maximum number of paths or problems listed in one message."""
 
 
 def listed(texts: Sequence[str], separator: str = ", ") -> str:
-    """The first of these, and the number of the rest."""
+    """Join the first NAMED_MAX texts, followed by a count of the rest."""
     more = [f"and {len(texts) - NAMED_MAX} more"] if len(texts) > NAMED_MAX else []
     return separator.join([*map(printable, texts[:NAMED_MAX]), *more])
 
@@ -65,7 +65,7 @@ def _is_text(text: str) -> bool:
 
 @record
 class Usage:
-    """Entries and bytes, as the limits count them."""
+    """A number of entries and bytes, as counted against the limits."""
 
     entries: int
     size: int = 0
@@ -83,13 +83,13 @@ class Usage:
         return Usage(self.entries - other.entries, self.size - other.size)
 
     def fits(self, status: Mapping[str, Any]) -> bool:
-        """Whether this much can be added to the files."""
+        """Return whether this usage can be added without exceeding the limits."""
         limits = status["limits"]
         has_entries = status["entries"] + self.entries <= limits["entries"]
         return bool(has_entries and status["bytes"] + self.size <= limits["total_bytes"])
 
     def check(self, status: Mapping[str, Any]) -> None:
-        """Raise CommandError unless this much can be added to the files."""
+        """Raise CommandError if adding this usage would exceed the limits."""
         if not self.fits(status):
             limits = status["limits"]
             raise CommandError(

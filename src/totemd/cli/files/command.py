@@ -1,4 +1,4 @@
-"""What the commands of `totemctl files` share: the way to the store, and what a refusal means for the exit status."""
+"""Helpers shared by `totemctl files` commands: connecting to the store, and mapping its errors to exit statuses."""
 
 from argparse import Namespace
 from collections.abc import Iterator
@@ -12,13 +12,13 @@ from totemd.client.errors import Refused, Undecided
 
 
 class OtherVersionError(CommandError):
-    """Somebody else has changed it."""
+    """The file no longer has the expected version, because another client changed it."""
 
     exit_status = 3
 
 
 class UndecidedError(CommandError):
-    """It is not known yet whether it was done."""
+    """The outcome of the change is not known yet."""
 
     exit_status = 4
 
@@ -28,8 +28,10 @@ _ERRORS: Final[dict[str, type[CommandError]]] = {"no_quorum": NoQuorumError, "co
 
 @contextmanager
 def connected(arguments: Namespace, *, at_once: bool = True) -> Iterator[Files]:
-    """The files, from the copy on this machine. What is refused meanwhile ends the command in its way. Not `at_once`:
-    the first request connects."""
+    """Connect to the local replica, and convert rejected requests to the matching CommandError.
+
+    With `at_once=False`, the connection is made by the first request.
+    """
     with files_at(arguments.socket, "totemctl") as files:
         if at_once:
             files.open()
@@ -42,7 +44,7 @@ def connected(arguments: Namespace, *, at_once: bool = True) -> Iterator[Files]:
 
 
 def kind_of(files: Files, path: str) -> str:
-    """What lies there; empty: nothing."""
+    """Return the kind of the entry at `path`, or an empty string if there is none."""
     try:
         return files.stat(path).kind
     except Refused as error:

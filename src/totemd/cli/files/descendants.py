@@ -1,4 +1,4 @@
-"""Finds and kills all processes that a command has started, also those that have left its process group."""
+"""Finding and killing all processes that a command has started, including those that left its process group."""
 
 import ctypes
 import os
@@ -21,18 +21,21 @@ def _call(function: str, *arguments: object) -> None:
 
 
 def adopt() -> None:
-    """Become the parent of every descendant whose own parent ends."""
+    """Become a child subreaper, so that orphaned descendants are reparented to this process."""
     _call("prctl", _SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
 def die_with_parent(number: int) -> None:
-    """Ask for a signal when this process's parent ends."""
+    """Ask the kernel to send signal `number` when this process's parent exits."""
     _call("prctl", _SET_DEATH_SIGNAL, number, 0, 0, 0)
 
 
 def start_pid_namespace() -> int:
-    """Put all later children into a new PID namespace, and return its init process. That ends with this process, and
-    the kernel then kills the whole namespace. Raise OSError without CAP_SYS_ADMIN."""
+    """Put all future children into a new PID namespace, and return the pid of its init process.
+
+    The init process exits when this process does, and the kernel then kills the whole namespace. Raise OSError without
+    CAP_SYS_ADMIN.
+    """
     _call("unshare", _CLONE_NEWPID)
     parent_ends, kept_open = os.pipe()
     init = os.fork()
@@ -49,22 +52,22 @@ def start_pid_namespace() -> int:
 
 
 def mount_own_proc() -> None:
-    """Give this process a /proc that shows its PID namespace. Mounts made by others still reach it."""
+    """Mount a /proc for this process's PID namespace. Mounts made outside still propagate to this process."""
     _call("unshare", _CLONE_NEWNS)
     _call("mount", None, b"/", None, ctypes.c_ulong(_MS_SLAVE_RECURSIVE), None)
     _call("mount", b"proc", b"/proc", b"proc", ctypes.c_ulong(_MS_NOSUID_NODEV_NOEXEC), None)
 
 
 def find() -> list[int]:
-    """Return all running processes below this one."""
+    """Return the pids of all running descendants of this process."""
     children: dict[int, list[int]] = {}
     for name in os.listdir("/proc"):
         if name.isdecimal():
-            # It may be gone by now.
+            # The process may have exited by now.
             with suppress(OSError, ValueError), open(f"/proc/{name}/stat", "rb") as file:
-                # The program's name is in brackets, and may contain some.
+                # The program name is in parentheses and may itself contain parentheses.
                 state, parent, *rest = file.read().rpartition(b")")[2].split()
-                # A process whose first thread has ended looks like a zombie while its other threads run.
+                # A process whose main thread has exited looks like a zombie while its other threads still run.
                 if state not in (b"Z", b"X") or int(rest[15]) > 1:
                     children.setdefault(int(parent), []).append(int(name))
     found, waiting = [], [os.getpid()]
@@ -76,7 +79,7 @@ def find() -> list[int]:
 
 
 def tell(number: int) -> list[int]:
-    """Send a signal to all descendants, and return those that it has reached."""
+    """Send a signal to all descendants, and return the pids that it was sent to."""
     reached = []
     for pid in find():
         with suppress(ProcessLookupError, PermissionError):
@@ -86,7 +89,7 @@ def tell(number: int) -> list[int]:
 
 
 def reap() -> dict[int, int]:
-    """Collect the children that have ended; return their exit statuses, as shells give them."""
+    """Reap the children that have exited, and return their shell-style exit statuses by pid."""
     statuses = {}
     with suppress(ChildProcessError):
         while (ended := os.waitpid(-1, os.WNOHANG))[0]:
@@ -101,8 +104,8 @@ def exit_status(wait_status: int) -> int:
 
 
 def kill_all() -> None:
-    """Kill all descendants, and return when there are none."""
+    """Kill all descendants, and return when none is left."""
     while tell(signal.SIGKILL):
         time.sleep(0.005)
-        # The init process of a PID namespace does not end before all others in it are reaped.
+        # The init process of a PID namespace cannot exit until all other processes in it are reaped.
         reap()

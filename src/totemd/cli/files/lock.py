@@ -1,11 +1,11 @@
-"""`totemctl lock`: run a command while a lock is held, and stop it before another node can get the lock.
+"""`totemctl lock`: run a command while a lock is held, and stop it before another node can acquire the lock.
 
     totemctl             waits for the keeper
-      keeper             holds and renews the lock, also while the terminal has stopped its job
-        supervisor       stops the command in time (`supervisor.py`)
+      keeper             holds and renews the lock, even while the terminal has suspended the job
+        supervisor       stops the command before the lease expires (`supervisor.py`)
           COMMAND ...
 
-As long as one of the three is left, it kills whatever the command has started.
+As long as one of these three processes survives, it kills whatever the command has started.
 """
 
 import json
@@ -26,35 +26,35 @@ from totemd.client import Lease, LockLost
 from totemd.client.errors import Refused
 
 TAKEN: Final = 75
-"""EX_TEMPFAIL of sysexits.h."""
+"""EX_TEMPFAIL from sysexits.h."""
 
 LOST: Final = 124
-"""As timeout(1) has it for a command that it has ended."""
+"""The exit status that timeout(1) uses for a command that it had to stop."""
 
 CANNOT_RUN: Final = 126
 NOT_FOUND: Final = 127
 
 LOOK_SHARE: Final = 0.05
-"""The keeper looks for a renewal after this share of the lease, and at least once a second."""
+"""The keeper process checks for a renewal at this fraction of the lease, and at least once a second."""
 
 TOKEN: Final = "TOTEMD_LOCK_TOKEN"
-"""In the command's environment: larger than that of whoever had the lock before."""
+"""The environment variable with the fencing token, which is larger than that of any previous holder."""
 
 
 class TakenError(CommandError):
-    """Somebody else has the lock."""
+    """Another client holds the lock."""
 
     exit_status = TAKEN
 
 
 class LostError(CommandError):
-    """The lock was lost, and the command was ended."""
+    """The lock was lost, and the command was stopped."""
 
     exit_status = LOST
 
 
 class CannotRunError(CommandError):
-    """There is no such command, or it cannot be run."""
+    """The command does not exist or cannot be executed."""
 
     def __init__(self, command: str, error: OSError) -> None:
         super().__init__(f"cannot run {command!r}: {error.strerror}")
@@ -62,7 +62,7 @@ class CannotRunError(CommandError):
 
 
 def lock(arguments: Namespace) -> int:
-    """`totemctl lock NAME -- COMMAND`."""
+    """Run `totemctl lock NAME -- COMMAND`."""
     command = _command(arguments)
     sys.stdout.flush()
     descendants.adopt()
@@ -75,7 +75,7 @@ def lock(arguments: Namespace) -> int:
 
 
 def _command(arguments: Namespace) -> list[str]:
-    """What is to be run. Options may stand behind the lock's name as well, up to `--`."""
+    """Return the command to run, after parsing any options between the lock's name and `--`."""
     words: list[str] = arguments.command
     if words and words[0] != "--" and words[0].startswith("-"):
         if "--" not in words:
@@ -104,7 +104,7 @@ def _watch(keeper: int) -> int:
 
 
 def _kill_leftovers() -> None:
-    """Something is left if a process between this one and the command was killed."""
+    """Kill the processes that remain if a process between this one and the command was killed."""
     descendants.kill_all()
     cgroups.destroy_abandoned()
 
@@ -126,7 +126,7 @@ def _keep(arguments: Namespace, command: list[str], parent: int) -> int:
 
 
 class _Run:
-    """The keeper's side of the supervisor, which is started at once and waits for its job."""
+    """The keeper's handle on the supervisor process, which is started immediately and waits for its job."""
 
     def __init__(self, command: list[str], parent: int, *, pid_namespace: bool) -> None:
         self._command = command
@@ -143,7 +143,7 @@ class _Run:
         os.close(failures)
 
     def until_end(self, lease: Lease) -> int:
-        """Run the command and return its exit status. Raise LockLost if it was stopped for lack of a renewal."""
+        """Run the command and return its exit status. Raise LockLost if it was stopped because the lease ran out."""
         for number in TERMINALS:
             signal.signal(number, signal.SIG_IGN)
         signal.pthread_sigmask(signal.SIG_BLOCK, supervisor.WAITED)
@@ -160,7 +160,7 @@ class _Run:
         return status
 
     def _wait(self, lease: Lease) -> int | None:
-        """Return the supervisor's exit status; None if the lease ends and it is still there."""
+        """Return the supervisor's exit status, or None if it is still running when the lease is about to expire."""
         until = lease.until
         self._order(
             Job(
@@ -190,7 +190,7 @@ class _Run:
         return status
 
     def _order(self, order: Job | float | None) -> None:
-        # A supervisor that has ended is noticed by its exit status.
+        # Ignore a closed pipe: the supervisor's exit is detected when it is reaped.
         with suppress(BrokenPipeError), open(self._orders, "wb", closefd=False) as pipe:
             pipe.write(json.dumps(order).encode() + b"\n")
 

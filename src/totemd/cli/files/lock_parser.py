@@ -6,14 +6,14 @@ from totemd.cli.command_line import time_up_to
 
 
 def add_lock(lock: argparse.ArgumentParser) -> None:
-    """The arguments of `totemctl lock`."""
+    """Add the arguments of `totemctl lock`."""
     add_lock_options(lock, default=True)
     lock.add_argument("name", metavar="NAME", help="of the lock; for who is not root it begins with USER/")
     lock.add_argument("command", metavar="-- COMMAND ...", nargs=argparse.REMAINDER, help="what to run with it")
 
 
 def add_lock_options(lock: argparse.ArgumentParser, *, default: bool) -> None:
-    """Those that may also stand behind the name, there without a default."""
+    """Add the options that may also follow the lock's name. Pass `default=False` when parsing them there."""
     lock.add_argument(
         "--lease",
         metavar="SECONDS",

@@ -1,4 +1,4 @@
-"""The command line of `totemctl files`: the parsers and their help. Imported only when it is used."""
+"""Parsers and help of `totemctl files`, imported only when that command is used."""
 
 import argparse
 from typing import Final
@@ -30,7 +30,7 @@ def _size(text: str) -> int:
 
 
 def add_commands(commands: Commands) -> None:
-    """All of `totemctl files`, in the order in which one needs them."""
+    """Add all `totemctl files` commands, in the order in which users typically need them."""
     _add_views(commands)
     _add_watch(commands)
     _add_wait(commands)

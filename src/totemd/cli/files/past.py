@@ -1,7 +1,8 @@
-"""Reconstruct how a part of the shared files was at a past time, from the current tree and a node's undo log.
+"""Reconstruction of part of the shared files at a past time, from the current tree and a node's undo log.
 
-Nothing here looks at an mtime. The ident of an entry is the version that created it, so the last version before the
-time tells which entries existed. Where the log has a gap, the closest known state is used and marked as doubtful.
+Modification times play no part. An entry's ident is the version that created it, so the last version before the
+requested time determines which entries existed. Where the log has a gap, the closest known state is used and marked as
+uncertain.
 """
 
 import time
@@ -25,10 +26,13 @@ AWAY: Final = "away"
 UNRECORDED: Final = "unrecorded"
 
 CONTENTS_MAX: Final = 500
-"""In one request."""
+"""The maximum number of file contents fetched in one request."""
 
 Image = FileEntry | PastEntry
-"""The first known state of an entry since the time. A FileEntry has not changed, and has its name for a path."""
+"""An entry's earliest known state since the requested time.
+
+A FileEntry means that the entry is unchanged. Its `path` holds only its name.
+"""
 
 
 @record
@@ -51,7 +55,7 @@ class PastTree:
     def __init__(self, files: Files, path: str, time_ns: int) -> None:
         self.then: Final[dict[str, Past]] = {}
         self.doubts: Final[dict[str, HistoryGap]] = {}
-        """Paths that may have been different, and directories that may have had other entries."""
+        """Paths whose state is uncertain, and directories that may have had other entries."""
         self._files = files
         self._path = path
         self._time_ns = time_ns
@@ -60,7 +64,7 @@ class PastTree:
         self._places: dict[int, int] = {}
         """Indexes into `_recorded`, by record number."""
         self._contents: dict[int, bytes | None] = {}
-        # In this order, so that the log covers every change up to the snapshot.
+        # Take the snapshot first, so that the log covers every change up to the snapshot.
         self._current = _snapshot(files)
         self._version, self._gaps, changed = _read_log(files, time_ns)
         self.now: Final = self._current_entries()
@@ -69,10 +73,10 @@ class PastTree:
         self._repair()
         for gap in self._gaps:
             if gap.reason != AWAY:
-                # Entries may have come and gone without a trace.
+                # Entries may have been created and removed during the gap without a record.
                 self.doubts.setdefault(path, gap)
         if path != "/" and (self.then or len(self.doubts) > 1):
-            # The top directory cannot have been renamed, so it matters only if the path is missing from it.
+            # The root cannot have been renamed, so a doubt about it matters only if the path was not found.
             self.doubts.pop("/", None)
 
     def _current_entries(self) -> dict[str, FileEntry]:
@@ -86,7 +90,7 @@ class PastTree:
         return path == self._path or path.startswith(below(self._path, ""))
 
     def _walk(self, root: Image, children: Mapping[int, Mapping[str, Image]]) -> Iterator[tuple[str, Image]]:
-        """The directories that lead to the path, and everything at and below it."""
+        """Yield the ancestors of the requested path, and everything at and below it."""
         waiting = [("/", root)]
         while waiting:
             path, image = waiting.pop()
@@ -101,7 +105,7 @@ class PastTree:
         images: dict[int, Image] = {ident: entry for ident, (entry, _) in self._current.items()}
         images.update(changed)
         children: dict[int, dict[str, Image]] = defaultdict(dict)
-        # Around a gap two entries can claim a name. One without doubt wins, then the older one.
+        # Around a gap two entries can claim the same name. Prefer one whose state is certain, then the older.
         for image in sorted(images.values(), key=lambda one: (self._doubt(one) is not None, one.ident)):
             if image.ident <= last_ident and isinstance(image, PastEntry):
                 children[image.parent].setdefault(image.name, image)
@@ -117,7 +121,7 @@ class PastTree:
                 self.doubts[path] = gap
 
     def _doubt(self, image: Image) -> HistoryGap | None:
-        """The gap because of which the entry may not have been like this at the time."""
+        """Return the gap that makes the entry's state at the requested time uncertain, if any."""
         for gap in self._gaps:
             if self._version < image.version <= gap.version:
                 return gap
@@ -135,7 +139,7 @@ class PastTree:
         return Past(image.kind, image.mode, image.owner, image.group, image.mtime_ns, read, content_in)
 
     def _old_content(self, entry: PastEntry) -> bytes:
-        """Read a content from the log. Those of the paths before it are likely to be next, and come with it."""
+        """Read a file's content from the log, prefetching the contents that are likely to be read next."""
         if entry.number not in self._contents:
             place = self._places[entry.number]
             wanted = self._recorded[place : place + CONTENTS_MAX]
@@ -147,7 +151,7 @@ class PastTree:
         return data
 
     def _add_older_versions(self) -> None:
-        """Add what an earlier release has kept: replaced and removed entries by path, without a time of creation."""
+        """Add the old versions kept by an earlier release: replaced and removed entries, without creation times."""
         gaps = [gap for gap in self._gaps if gap.reason == UNRECORDED]
         for old in self._files.old_at(self._path, self._time_ns) if gaps else ():
             gap = next((one for one in gaps if one.since_ns <= old.until_ns <= one.until_ns), None)
@@ -158,7 +162,7 @@ class PastTree:
             self.doubts[old.path] = gap
 
     def _repair(self) -> None:
-        """Make a tree of `then`. Older versions may lack their directory, or take its place."""
+        """Make `then` a consistent tree. An old version may lack its parent directory or collide with one."""
         for path in sorted(self.then):
             way = []
             above = path
@@ -180,7 +184,7 @@ class PastTree:
 
 
 def current_content(files: Files, entry: FileEntry) -> bytes:
-    """The content of a file or the target of a link. Raises Refused if the file has changed since it was listed."""
+    """Return a file's content or a link's target. Raise Refused if the file has changed since it was listed."""
     if entry.kind != "file":
         return (entry.to or "").encode()
     found = files.get(entry.ident)
@@ -190,7 +194,7 @@ def current_content(files: Files, entry: FileEntry) -> bytes:
 
 
 def _snapshot(files: Files) -> dict[int, tuple[FileEntry, int]]:
-    """All entries at one moment, each with the ident of its directory."""
+    """Return a consistent snapshot of all entries by ident, each with the ident of its directory."""
     found: dict[int, tuple[FileEntry, int]] = {}
     more = True
     while more:
@@ -200,13 +204,13 @@ def _snapshot(files: Files) -> dict[int, tuple[FileEntry, int]]:
 
 
 def _read_log(files: Files, time_ns: int) -> tuple[int, Sequence[HistoryGap], dict[int, PastEntry]]:
-    """The last version before the time, the gaps, and the first record of each entry that has changed since."""
+    """Return the last version before `time_ns`, the gaps, and the first record of each entry changed since."""
     try:
         part = first = files.call(requests.history(time_ns))
     except Refused as error:
         if error.code != "bad_request":
             raise
-        # The store has not been restarted since the upgrade.
+        # The store still runs an earlier release, which has no undo log.
         return ROOT, [HistoryGap(UNRECORDED, 0, time.time_ns(), NUMBER_MAX)], {}
     changed = {entry.ident: entry for entry in part.entries}
     while part.after:

@@ -1,5 +1,8 @@
-"""Paths in the files, as the commands take them. Nothing here needs a library: the manuals are made from the parsers
-before any is installed."""
+"""Paths in the shared files, as command-line arguments.
+
+This module must not import third-party libraries, because the manual pages are generated from the parsers before any is
+installed.
+"""
 
 from argparse import ArgumentParser, ArgumentTypeError
 from typing import Final
@@ -9,19 +12,19 @@ MOUNTPOINT: Final = "/etc/totemd/shared"
 
 
 def place(text: str) -> str:
-    """A path in the files, as an argument."""
+    """Convert an argument to an absolute path in the shared files, without a trailing slash."""
     if not text.startswith("/"):
         raise ArgumentTypeError(f"{text!r} is no path in the files: those begin with /")
     return text.rstrip("/") or "/"
 
 
 def parent(path: str) -> str:
-    """What it lies in."""
+    """Return the parent directory of `path`."""
     return path.rpartition("/")[0] or "/"
 
 
 def below(directory: str, name: str) -> str:
-    """The path of a name in a directory."""
+    """Return the path of `name` in `directory`."""
     return f"{directory.rstrip('/')}/{name}"
 
 

@@ -13,7 +13,7 @@ INTERVAL_S: Final = 1.0
 
 
 class Progress:
-    """Prints at most one count a second, so a command that is done sooner prints none."""
+    """A progress reporter that prints at most one count per second, so fast commands print none."""
 
     def __init__(self, arguments: Namespace) -> None:
         self._arguments = arguments
@@ -25,7 +25,7 @@ class Progress:
         self._printed_at = time.monotonic()
 
     def count(self, verb: str, entries: Iterable[T], total: int = 0) -> Iterator[T]:
-        """Iterate over entries, and report how many are done. `total` is needed if they have no length."""
+        """Iterate over `entries`, reporting how many are done. Pass `total` if `entries` has no length."""
         total = len(entries) if isinstance(entries, Collection) else total
         for done, entry in enumerate(entries):
             if time.monotonic() - self._printed_at >= INTERVAL_S:

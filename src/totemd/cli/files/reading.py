@@ -1,4 +1,4 @@
-"""`totemctl files status|ls|get|old|outcome`, which change nothing."""
+"""The `totemctl files` commands that inspect: status, ls, get, old, outcome, locks, verify and log."""
 
 import base64
 import os
@@ -27,7 +27,7 @@ _LETTERS: Final = {"file": "-", "directory": "d", "link": "l"}
 
 
 def status(arguments: Namespace) -> int:
-    """`files status`."""
+    """Run `totemctl files status`."""
     with connected(arguments) as files:
         found = files.status()
     if arguments.json:
@@ -40,7 +40,7 @@ def status(arguments: Namespace) -> int:
 
 
 def status_text(found: dict[str, Any]) -> str:
-    """For people."""
+    """Format the store's status as text."""
     here = sum(copy["here"] for copy in found["copies"])
     limits = found["limits"]
     state = (
@@ -77,7 +77,7 @@ def _share(used: int, most: int) -> str:
 
 
 def ls(arguments: Namespace) -> int:
-    """`files ls`."""
+    """Run `totemctl files ls`."""
     with connected(arguments) as files:
         entries = files.list(arguments.path, whole=arguments.recursive)
     if arguments.json:
@@ -98,7 +98,7 @@ def _facts(entry: FileEntry | OldVersion) -> str:
 
 
 def get(arguments: Namespace) -> int:
-    """`files get`."""
+    """Run `totemctl files get`."""
     target = None if arguments.file in (None, "-") else Path(arguments.file)
     with connected(arguments) as files:
         if arguments.recursive:
@@ -140,7 +140,7 @@ def _entry(files: Files, path: str, version: int | None) -> FileEntry:
 
 
 def _with_content(entry: FileEntry, data: bytes) -> dict[str, object]:
-    """The content as text if it is some, for else it could not be read back."""
+    """Return the entry as JSON data, with its content as text if it is valid UTF-8, or else in base64."""
     facts = dict(jsonable(entry))
     try:
         return {**facts, "data": data.decode()}
@@ -149,7 +149,7 @@ def _with_content(entry: FileEntry, data: bytes) -> dict[str, object]:
 
 
 def old(arguments: Namespace) -> int:
-    """`files old`."""
+    """Run `totemctl files old`."""
     with connected(arguments) as files:
         versions = [one for one in files.old_versions(arguments.path) if not is_staged(one.path)]
     if arguments.json:
@@ -171,7 +171,7 @@ _STATES: Final = {
 
 
 def outcome(arguments: Namespace) -> int:
-    """`files outcome`."""
+    """Run `totemctl files outcome`."""
     with connected(arguments) as files:
         found = files.outcome(arguments.name)
     if arguments.json:
@@ -182,7 +182,7 @@ def outcome(arguments: Namespace) -> int:
 
 
 def locks(arguments: Namespace) -> int:
-    """`files locks`."""
+    """Run `totemctl files locks`."""
     with connected(arguments) as files:
         held = files.locks()
         names = {copy["nodeid"]: copy["name"] for copy in files.status()["copies"]}
@@ -199,7 +199,7 @@ def locks(arguments: Namespace) -> int:
 
 
 def verify(arguments: Namespace) -> int:
-    """`files verify`."""
+    """Run `totemctl files verify`."""
     with connected(arguments) as files:
         copies = files.verify()
         away = [copy["name"] for copy in files.status()["copies"] if not copy["here"]]
@@ -228,7 +228,7 @@ def _compared(copy: VerifiedCopy, digest: str, version: int) -> str:
 
 
 def log(arguments: Namespace) -> int:
-    """`files log`."""
+    """Run `totemctl files log`."""
     with connected(arguments) as files:
         if arguments.text:
             files.say(arguments.text, severity=arguments.severity)

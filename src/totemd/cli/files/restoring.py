@@ -1,4 +1,4 @@
-"""`totemctl files restore`: bring back how a file or a directory was."""
+"""`totemctl files restore`: restore a file or directory to its state at an earlier time."""
 
 import sys
 import time
@@ -27,10 +27,10 @@ from totemd.files.entry import DIRECTORY
 from totemd.record import record
 
 KEPT_S: Final = 14 * 86400
-"""For so long older versions are kept at most."""
+"""The maximum retention time of older versions."""
 
 PRINTED_MAX: Final = 100
-"""Paths for each problem. --json has all."""
+"""The maximum number of paths printed per problem. --json lists all."""
 
 INCOMPLETE: Final = 1
 """The exit status if something was not restored, or may differ."""
@@ -38,7 +38,7 @@ INCOMPLETE: Final = 1
 
 @record
 class Problem:
-    """Why a path is not known to be as it was. `reason` is for programs."""
+    """The reason why a path may not have been restored exactly. `reason` is the code for JSON output."""
 
     reason: str
     text: str
@@ -57,7 +57,7 @@ _GAPS: Final = {
 
 
 def restore(arguments: Namespace) -> int:
-    """`files restore`."""
+    """Run `totemctl files restore`."""
     path, time_ns = "/" + "/".join(name for name in arguments.path.split("/") if name), arguments.at
     at = moment(time_ns)
     if time_ns < time.time_ns() - KEPT_S * 10**9:
@@ -100,7 +100,10 @@ def _problem_of(gap: HistoryGap) -> Problem:
 
 
 class _Plan:
-    """The differences between then and now. All contents are read first, since some come from current files."""
+    """The differences between the past and current trees.
+
+    All contents are read before anything is written, because some come from current files.
+    """
 
     def __init__(self, files: Files, tree: PastTree, progress: Progress) -> None:
         self.wanted: Final[dict[str, Item]] = {}
@@ -110,10 +113,10 @@ class _Plan:
         self._now = tree.now
         self._same_content: set[str] = set()
         self._filled = {parent(path) for path in tree.now if path != "/"}
-        # A directory with other entries than it had then keeps a later time.
+        # A directory that has gained entries since then keeps its later modification time.
         self._differing = {parent(path) for path in tree.now.keys() - tree.then.keys()}
         self._touched: set[str] = set()
-        # In reverse, so that a directory comes after its entries.
+        # Go in reverse order, so that a directory comes after its entries.
         for path in progress.count("compared", sorted(tree.then, reverse=True)):
             try:
                 self._compare(path, tree.then[path])
@@ -155,7 +158,7 @@ class _Plan:
         return False
 
     def carry_out(self, path: str) -> None:
-        """Write the differences. What is missing altogether comes back atomically."""
+        """Write the differences. A tree that is missing entirely is restored atomically where possible."""
         above, uploader = parent(path), Uploader(self._files, self._progress)
         if kind_of(self._files, above) != "directory":
             raise CommandError(f"{printable(above)} is gone as well: restore that")

@@ -1,4 +1,4 @@
-"""What can be put into the files as a whole: a directory, an archive, or the database of Proxmox's pmxcfs."""
+"""Sources that can be imported into the shared files: a directory, a tar archive, or Proxmox's pmxcfs database."""
 
 import errno
 import grp
@@ -23,7 +23,7 @@ from totemd.files.operations import NUMBER_MAX
 from totemd.record import record
 
 OTHER: Final = 0
-"""The kind of what there is not in the files: devices, pipes, sockets."""
+"""The kind given to entries that the shared files do not support: devices, pipes and sockets."""
 
 
 @record
@@ -36,15 +36,15 @@ class Item:
     owner: str
     group: str
     mtime_ns: int | None
-    """None leaves the time to the store."""
+    """The modification time, or None to let the store set it."""
     size: int = 0
     read: Callable[[], bytes] = bytes
-    """Its content, or where a link leads."""
+    """A function that returns the file's content or the link's target."""
 
 
 @contextmanager
 def open_source(place: Path) -> Iterator[list[Item]]:
-    """What is in it; the contents can be read while this lasts. CommandError, OSError."""
+    """Open a source and yield its items, which are readable until the block ends. Raise CommandError or OSError."""
     if place.is_dir():
         yield list(read_directory(place))
         return
@@ -58,7 +58,7 @@ def open_source(place: Path) -> Iterator[list[Item]]:
 
 
 def read_directory(top: Path) -> Iterator[Item]:
-    """A local directory itself, then everything in it. OSError."""
+    """Yield an item for a local directory, then for everything in it. May raise OSError."""
     yield _item_of(top.resolve(), ())
     for directory, subdirectories, names in os.walk(top, onerror=_raise):
         subdirectories.sort()
@@ -68,7 +68,7 @@ def read_directory(top: Path) -> Iterator[Item]:
 
 
 def _item_of(place: Path, names: tuple[str, ...]) -> Item:
-    """A file of this machine, or whatever it is. OSError."""
+    """Return the item for a local file of any type. May raise OSError."""
     found = place.lstat()
     kind = {stat.S_IFREG: FILE, stat.S_IFDIR: DIRECTORY, stat.S_IFLNK: LINK}.get(stat.S_IFMT(found.st_mode), OTHER)
     return Item(
@@ -84,7 +84,7 @@ def _item_of(place: Path, names: tuple[str, ...]) -> Item:
 
 
 def _read_same_file(place: Path, scanned: os.stat_result) -> bytes:
-    """Read a file, unless it was replaced since the scan, perhaps by a link to a secret. OSError."""
+    """Read a file. Raise OSError if it was replaced since the scan, perhaps by a link to a secret."""
     with open(os.open(place, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
         if not os.path.samestat(os.fstat(file.fileno()), scanned):
             raise OSError(errno.ESTALE, "it was replaced while the directory was being read", str(place))
@@ -100,7 +100,7 @@ def _user(uid: int) -> str:
     try:
         return pwd.getpwuid(uid).pw_name
     except KeyError:
-        # Numbers mean something else on other nodes.
+        # A numeric uid could belong to a different user on other nodes.
         return "root"
 
 
@@ -113,7 +113,7 @@ def _group(gid: int) -> str:
 
 
 def _open_archive(place: Path) -> tarfile.TarFile:
-    """One that is whole. CommandError."""
+    """Open a tar archive and verify that it is complete. Raise CommandError if it is unreadable or damaged."""
     damage = tarfile.TarError, EOFError, OSError, lzma.LZMAError, zlib.error
     try:
         archive = tarfile.open(place)  # noqa: SIM115 - the caller closes it
@@ -124,12 +124,12 @@ def _open_archive(place: Path) -> tarfile.TarFile:
         archive.getmembers()
         file = archive.fileobj
         assert file is not None
-        # tarfile takes whatever is no member for the end, which is a block of zeros.
+        # tarfile treats any invalid header as the end of the archive, so check for the real marker: a zero block.
         file.seek(archive.offset)
         if file.read(tarfile.BLOCKSIZE) != bytes(tarfile.BLOCKSIZE):
             raise tarfile.ReadError("it has no end")
         while file.read(2**20):
-            # What is compressed has its checksum behind everything.
+            # Read to the end, where a compressed stream has its checksum.
             pass
     except damage as error:
         archive.close()
@@ -162,7 +162,7 @@ def _names_in(path: str) -> tuple[str, ...]:
 
 
 def _mtime_ns(member: tarfile.TarInfo) -> int:
-    # The header's text has nanoseconds; tarfile's float does not.
+    # Parse the PAX header's text, because tarfile's float loses the nanoseconds.
     try:
         seconds = Decimal(member.pax_headers.get("mtime", member.mtime))
         return int(min(max(seconds * 10**9, Decimal(0)), Decimal(NUMBER_MAX)))
@@ -195,15 +195,18 @@ def _reader(archive: tarfile.TarFile, member: tarfile.TarInfo) -> Callable[[], b
     return read
 
 
-# Of pmxcfs: who may read its files, and which kinds its database knows.
+# The group that may read pmxcfs's files, and the entry types in its database.
 _PMXCFS_GROUP: Final = "www-data"
 _PMXCFS_KINDS: Final = {4: DIRECTORY, 8: FILE}
 
 
 def _read_pmxcfs(place: Path) -> Iterator[Item]:
-    """Its files, the secrets among them as secrets: `priv/X` as `private/X`, and `nodes/N/priv/X` as
-    `private/nodes/N/X`. Locks are left out, as nobody has them any more."""
-    # SQLite stores any type in any column, and an edit by hand usually leaves TEXT.
+    """Yield the entries of a pmxcfs database, moving its secrets under `private/`.
+
+    `priv/X` becomes `private/X`, and `nodes/N/priv/X` becomes `private/nodes/N/X`. Locks are skipped, because nobody
+    holds them any longer.
+    """
+    # SQLite allows any type in any column, and a manual edit usually leaves TEXT.
     numbers = ", ".join(f"CAST(coalesce({name}, 0) AS INTEGER)" for name in ("inode", "parent", "type", "mtime"))
     texts = ", ".join(f"CAST(coalesce({name}, '') AS BLOB)" for name in ("name", "data"))
     try:
@@ -230,13 +233,13 @@ def _read_pmxcfs(place: Path) -> Iterator[Item]:
 
 def _open_database(place: Path) -> sqlite3.Connection:
     address = place.absolute().as_uri()
-    # What is not written into it yet lies beside it; without that, nothing else needs to be looked at.
+    # Recent writes may still be in the WAL file. Without one, the database can be opened as immutable.
     alone = not place.with_name(place.name + "-wal").exists()
     return sqlite3.connect(f"{address}?mode=ro{'&immutable=1' if alone else ''}", uri=True)
 
 
 def constant(content: bytes) -> Callable[[], bytes]:
-    """An `Item.read` for a content that is in memory."""
+    """Return an `Item.read` function for content that is in memory."""
     return lambda: content
 
 
@@ -251,7 +254,7 @@ def _names_of(inode: int, found: dict[int, tuple[int, str]], place: Path) -> tup
 
 
 def _place_of(names: tuple[str, ...]) -> tuple[tuple[str, ...], bool]:
-    """Where it goes, and whether that is a secret."""
+    """Map a pmxcfs path to its path in the shared files, and return whether it is a secret."""
     if names[0] == "priv":
         return (PRIVATE, *names[1:]), True
     if names[0] == "nodes" and names[2:3] == ("priv",):

@@ -1,7 +1,7 @@
 """Names of the temporary directories in which a tree is assembled before it is renamed into place.
 
-A name is the prefix, a tag for the destination, a random part and a checksum. The checksum tells it from any name that
-a user has chosen, and the tag lets a repeated command find what an interrupted one has left.
+A name consists of the prefix, a tag for the destination, a random part and a checksum. The checksum distinguishes it
+from names that users choose, and the tag lets a repeated command find what an interrupted run left behind.
 """
 
 import os
@@ -20,16 +20,16 @@ def _short_hash(text: str) -> str:
 
 
 def prefix_for(destinations: Iterable[str]) -> str:
-    """The start of the name of every staging directory for these paths."""
+    """Return the name prefix shared by all staging directories for these destinations."""
     return PREFIX + _short_hash("\0".join(sorted(destinations)))
 
 
 def new_name(prefix: str) -> str:
-    """A name that no other command uses."""
+    """Return a unique name for a staging directory."""
     name = prefix + os.urandom(4).hex()
     return name + _short_hash(name.removeprefix(PREFIX))
 
 
 def is_staged(path: str) -> bool:
-    """Whether the path is a staging directory, or lies in one."""
+    """Return whether `path` is a staging directory or is inside one."""
     return any(_short_hash(found[1]) == found[2] for found in _NAME.finditer(path))

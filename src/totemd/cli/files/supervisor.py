@@ -1,9 +1,9 @@
-"""Runs the command of `totemctl lock`, and stops it and all its descendants before the lease ends.
+"""The supervisor of `totemctl lock`, which stops the command and all its descendants before the lease expires.
 
-This is a program of its own, in its own process group, so that it survives whatever kills or stops the `totemctl`
-processes. It reads JSON lines from a pipe: first a `Job`, then the end of the lease (CLOCK_BOOTTIME) after each
-renewal, or null to stop the command. When the pipe is closed it kills the command at once. It exits with the command's
-status, and writes a `Failure` to a second pipe if there was one.
+It is a separate program in its own process group, so that it survives whatever kills or suspends the `totemctl`
+processes. It reads JSON lines from a pipe: first a `Job`, then the lease's expiry time (CLOCK_BOOTTIME) after each
+renewal, or null to stop the command. If the pipe is closed, it kills the command immediately. It exits with the
+command's status, and writes any `Failure` to a second pipe.
 """
 
 import fcntl
@@ -19,25 +19,25 @@ from typing import Final, TypedDict
 from totemd.cli.files import cgroups, descendants
 
 TERM_SHARE: Final = 0.25
-"""The command gets SIGTERM when this share of the lease is left."""
+"""The command gets SIGTERM when this fraction of the lease is left."""
 
 KILL_SHARE: Final = 0.05
-"""It gets SIGKILL when this share is left."""
+"""The command gets SIGKILL when this fraction of the lease is left."""
 
 GRACE_S: Final = 5.0
-"""How long the command, or what it leaves behind, may take to end while the lock is held."""
+"""How long the command and its leftover processes get to exit after SIGTERM while the lock is still held."""
 
 LOOK_S: Final = 0.03
-"""How often the processes are counted meanwhile."""
+"""The polling interval while waiting for processes to exit."""
 
 SLEEP_MAX_S: Final = 1.0
-"""Timeouts do not count the time for which the host is suspended, but the lease does."""
+"""The longest sleep. Timeouts do not advance while the host is suspended, but the lease does."""
 
 PASSED_ON: Final = (signal.SIGTERM, signal.SIGHUP)
-"""Each process passes these on, down to the command."""
+"""Signals that each process forwards, down to the command."""
 
 TERMINALS: Final = (signal.SIGINT, signal.SIGQUIT, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
-"""A terminal sends these to its whole job, so the command gets them directly."""
+"""Signals that a terminal sends to the whole job, so the command receives them directly."""
 
 WAITED: Final = frozenset({signal.SIGCHLD, signal.SIGIO, *PASSED_ON})
 BLOCKED: Final = WAITED.union(TERMINALS)
@@ -45,11 +45,11 @@ BLOCKED: Final = WAITED.union(TERMINALS)
 
 
 class Job(TypedDict):
-    """What to run, and how."""
+    """The command to run, with its environment, lease and isolation settings."""
 
     command: list[str]
     environment: dict[str, str]
-    """Further variables."""
+    """Additional environment variables."""
     blocked: list[int]
     """The command's signal mask."""
     lease_s: float
@@ -59,10 +59,10 @@ class Job(TypedDict):
 
 
 class Failure(TypedDict):
-    """Why the command did not run to its end."""
+    """The reason why the command did not run to completion."""
 
     step: str
-    """namespace or exec, with `errno`; lease: it ran out."""
+    """"namespace" or "exec" if that step failed with `errno`, or "lease" if the lease ran out."""
     errno: int
 
 
@@ -76,7 +76,7 @@ class Supervisor:
         self._job: Job | None = None
         self._until = 0.0
         self._stop_by = inf
-        """When the command is killed although the lock is held."""
+        """The deadline for killing the command even though the lock is still held."""
         self._init = 0
 
     def run(self) -> int:
@@ -117,7 +117,7 @@ class Supervisor:
                 self._until = order
 
     def _left_s(self, job: Job, share: float) -> float:
-        """Return the time until only this share of the lease is left."""
+        """Return the time until only the fraction `share` of the lease is left."""
         self._read()
         return self._until - share * job["lease_s"] - _now()
 
@@ -178,7 +178,7 @@ class Supervisor:
         else:
             self._stop_by = min(self._stop_by, self._until)
         descendants.tell(signal.SIGTERM)
-        # A stopped process would not get it.
+        # A stopped process handles SIGTERM only after it is continued.
         descendants.tell(signal.SIGCONT)
         while self._left_s(job, KILL_SHARE) > 0 and _now() < self._stop_by and set(descendants.find()) - {self._init}:
             time.sleep(LOOK_S)
@@ -189,7 +189,7 @@ def _now() -> float:
 
 
 def main() -> int:
-    """The arguments are the descriptors of the two pipes."""
+    """Run the supervisor. The command-line arguments are the file descriptors of the two pipes."""
     orders, failures = map(int, sys.argv[1:])
     os.set_inheritable(orders, False)
     os.set_inheritable(failures, False)

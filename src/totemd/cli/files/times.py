@@ -1,4 +1,4 @@
-"""Times of day as people write and read them."""
+"""Formatting and parsing of timestamps on the command line."""
 
 import re
 import time
@@ -7,7 +7,7 @@ from typing import Final
 
 
 def moment(time_ns: int) -> str:
-    """A time of day, as `moment_from` takes it."""
+    """Format a timestamp as local date and time, in a form that `moment_from` accepts."""
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(time_ns // 10**9))
 
 
@@ -17,7 +17,7 @@ _FORMS: Final = ("%Y-%m-%d %H:%M:%S", "%Y-%m-%d %H:%M", "%Y-%m-%dT%H:%M:%S", "%Y
 
 
 def moment_from(text: str) -> int:
-    """A time of day as people write it: a date, a time of today, or how long ago."""
+    """Parse a date, a time of today or an age such as `10m` into nanoseconds since the epoch."""
     now = time.time()
     ago = _AGO.fullmatch(text)
     if ago:
@@ -26,7 +26,7 @@ def moment_from(text: str) -> int:
     for form in _FORMS:
         for words in (text, today + text):
             try:
-                # Of a second that was printed, the whole belongs to it.
+                # The result is the start of the given second, in local time.
                 found = time.mktime(time.strptime(words, form))
             except (ValueError, OverflowError):
                 continue

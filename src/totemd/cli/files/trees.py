@@ -1,4 +1,4 @@
-"""Files and whole directories on this machine that are made of those of the cluster."""
+"""Writing of local copies of shared files and directory trees."""
 
 import os
 import stat
@@ -11,15 +11,18 @@ from totemd.files.entry import PRIVATE, split
 
 
 def local_mode(entry: FileEntry) -> int:
-    """Return the mode for a local copy. A secret is no longer guarded by /private, so only its owner gets rights."""
+    """Return the mode for a local copy. Secrets lose the protection of /private, so keep only the owner's bits."""
     return entry.mode & stat.S_IRWXU if split(entry.path)[:1] == (PRIVATE,) else entry.mode
 
 
 @contextmanager
 def replacing(target: Path, mode: int) -> Iterator[int]:
-    """A descriptor to write to: the file is there as a whole when this ends well, or as it was. OSError."""
+    """Yield a file descriptor whose content replaces `target` atomically if the block succeeds.
+
+    On failure `target` is unchanged. May raise OSError.
+    """
     if target.exists() and not target.is_file():
-        # A pipe or a device.
+        # A pipe or device cannot be replaced, so write to it directly.
         yield os.open(target, os.O_WRONLY)
         return
     aside = target.with_name(f".{target.name[:100]}.{os.urandom(4).hex()}")
@@ -29,19 +32,19 @@ def replacing(target: Path, mode: int) -> Iterator[int]:
     except BaseException as error:
         aside.unlink(missing_ok=True)
         if isinstance(error, OSError) and error.errno is not None:
-            # Nobody knows the name that it has meanwhile.
+            # Report the target's name, because the temporary name means nothing to the user.
             raise OSError(error.errno, error.strerror, str(target)) from None
         raise
 
 
 def write_file(target: Path, data: bytes, mode: int) -> None:
-    """Have a file on this machine, the whole of it or as it was. OSError."""
+    """Write a local file atomically. May raise OSError."""
     with replacing(target, mode) as descriptor, os.fdopen(descriptor, "wb") as file:
         file.write(data)
 
 
 def write_tree(files: Files, path: str, target: Path) -> int:
-    """Have what lies in a directory in one on this machine; how many files that were."""
+    """Copy the shared directory `path` into the local directory `target`, and return the number of files."""
     entries = files.list(path, whole=True)
     above = path.rstrip("/") + "/"
     target.mkdir(exist_ok=True, mode=local_mode(files.stat(path)) | stat.S_IRWXU)

@@ -1,4 +1,4 @@
-"""Write entries into the shared files, in as many changes as they need."""
+"""Writing of entries into the shared files, split into as many changes as needed."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final
@@ -12,13 +12,13 @@ from totemd.files.operations import STEPS_MAX
 from totemd.record import record
 
 BATCH_BYTES: Final = 512 * 1024
-"""The size of one change, unless a single file is larger."""
+"""The maximum size of one change, unless a single file is larger."""
 
 STEP_BYTES: Final = 100
 """An upper bound for the size of a step besides its strings and content."""
 
 TIMEOUT_S: Final = 120.0
-"""For one change, which may remove the whole tree."""
+"""The timeout for one change, which may have to remove the whole tree."""
 
 KINDS: Final = {"file": FILE, "directory": DIRECTORY, "link": LINK}
 
@@ -38,14 +38,14 @@ class Group:
 
 
 class Uploader:
-    """Writes for one command. Entries that an ordinary user creates belong to that user."""
+    """The writer for one command. Entries that a non-root user creates belong to that user."""
 
     def __init__(self, files: Files, progress: Progress) -> None:
         self.files: Final = files
         self.progress: Final = progress
         self.is_root: Final = _is_root(files)
         self.refused: Final[dict[tuple[str, ...], str]] = {}
-        """By an item's names, why its mode, owner or time could not be set."""
+        """The reason why an item's mode, owner or time could not be set, keyed by the item's `names`."""
 
     def write(
         self,
@@ -55,15 +55,16 @@ class Uploader:
         remove: Iterable[str] = (),
         same_content: Collection[str] = (),
     ) -> None:
-        """Make each path in `wanted` equal to its item, where `present` is what exists now, and `remove` whole trees.
+        """Make each path in `wanted` match its item, and delete the trees in `remove`.
 
-        Whatever frees space comes first, so the limits hold all the way if they hold at the end.
+        `present` holds the existing entries. Steps that free space come first, so if the end result fits the limits, so
+        does every intermediate state.
         """
         other_kind = {path for path in wanted if path in present and KINDS[present[path].kind] != wanted[path].kind}
         kept = {path: entry for path, entry in present.items() if path not in other_kind}
         directories = sorted(path for path, item in wanted.items() if item.kind == DIRECTORY)
         others = [path for path, item in wanted.items() if item.kind != DIRECTORY]
-        # The sort is stable: a compressed archive is slow to read in any order but its own.
+        # The sort must be stable, because a compressed archive is slow to read out of order.
         others.sort(key=lambda path: path not in kept or wanted[path].size > kept[path].size)
 
         def groups() -> Iterator[Group]:
@@ -71,7 +72,7 @@ class Uploader:
                 yield Group([{"do": "remove", "path": path, "whole": True}])
             for path in self.progress.count("written", [*directories, *others]):
                 yield self._entry(path, wanted[path], kept.get(path), has_content=path in same_content)
-            # Last, because each new entry has changed the time of its directory.
+            # Set directory metadata last, because each new entry changes its directory's modification time.
             for path in reversed(directories):
                 yield self.metadata(path, wanted[path], is_new=path not in kept)
 
@@ -99,18 +100,18 @@ class Uploader:
         return {"mode": item.mode, "owner": item.owner, "group": item.group} if self.is_root else {"mode": item.mode}
 
     def metadata(self, path: str, item: Item, *, is_new: bool) -> Group:
-        """The steps that give an entry the item's mode, owner, group and time."""
+        """Return the steps that give an entry the item's mode, owner, group and time."""
         set_time: Step = {"do": "rights", "path": path, "mtime_ns": item.mtime_ns}
         if path == PRIVATE_PATH:
             return Group([set_time])
         if path.startswith(f"{PRIVATE_PATH}/"):
-            # These are fixed as long as a node runs an earlier release.
+            # Optional, because a secret's mode and owner cannot be changed while any node runs an earlier release.
             return Group([set_time], [(item, {"do": "rights", "path": path, **self._rights(item)})])
         step = set_time | self._rights(item)
         return Group([step]) if self.is_root or is_new else Group((), [(item, step)])
 
     def commit(self, batch: Sequence[Group]) -> None:
-        """Make one change of a batch. If that is not permitted, try the optional steps one by one."""
+        """Commit a batch as one change. If that is not permitted, commit the optional steps separately."""
         steps = [step for group in batch for step in group.steps]
         optional = [one for group in batch for one in group.optional]
         try:
@@ -134,7 +135,7 @@ class Uploader:
 
 
 def _is_root(files: Files) -> bool:
-    """Ask the store, which also gives all rights to the user that it runs as."""
+    """Return whether the store treats this user as root, as it also does for the user that it runs as."""
     try:
         files.log()
     except Refused as error:

@@ -17,13 +17,13 @@ from totemd.filestore.mountpoint import FILES, mounted_source
 RETRY_S: Final = 0.2
 
 ANSWER_MIN_S: Final = 1.0
-"""The time that the store and the mount get for an answer even when the timeout has passed."""
+"""The minimum time that the store and the mount get to reply, even after the timeout has passed."""
 
 ANSWER_MAX_S: Final = 10.0
 
 
 def wait(arguments: Namespace) -> int:
-    """`files wait`."""
+    """Run `totemctl files wait`."""
     deadline = inf if arguments.timeout is None else time.monotonic() + arguments.timeout
     mount = None if arguments.no_mount else Path(arguments.mount).absolute()
     remind = Reminder()
@@ -47,11 +47,11 @@ def wait(arguments: Namespace) -> int:
 
 
 class _NotReady(Exception):
-    """The text says what is still missing."""
+    """The shared files are not ready yet. The message says what is missing."""
 
 
 def _caught_up(socket: str | None, answer_s: float) -> int:
-    """The replica's version, once it has every write that was acknowledged on any node before this call."""
+    """Return the replica's version, once it has every write acknowledged on any node before this call."""
     with open_files(socket, name="totemctl", timeout_s=answer_s) as files:
         status = files.status()
         if not status["writable"]:

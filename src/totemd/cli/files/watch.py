@@ -30,7 +30,7 @@ RETRY_S: Final = 0.2
 
 
 def watch(arguments: Namespace) -> int:
-    """`files watch`."""
+    """Run `totemctl files watch`."""
     if arguments.exec is None and (arguments.initial or arguments.debounce is not None):
         raise WrongUsage("--initial and --debounce need --exec")
     if arguments.exec is not None and not arguments.exec.strip():
@@ -58,14 +58,14 @@ class _Changed:
     def add(self, change: FileChange) -> None:
         for path in {change.path, change.to or change.path} - self.paths:
             self.paths.add(path)
-            # With its terminator and its pointer.
+            # Count the argument's NUL terminator and its argv pointer too.
             self._bytes += len(path.encode()) + 9
         if self._bytes > ARGUMENT_BYTES_MAX:
             self.paths = {self._watched}
 
 
 def _run_after_changes(arguments: Namespace, files: Files, changes: Watch) -> int:
-    """Changes that arrive during a run stay queued in `changes`, and cause the next run."""
+    """Run the command after each burst of changes. Changes during a run stay queued and trigger the next run."""
     debounce_s = DEBOUNCE_S if arguments.debounce is None else arguments.debounce
     changed = _Changed(arguments.path)
     if arguments.initial:
@@ -97,7 +97,7 @@ def _collect(changes: Watch, changed: _Changed, debounce_s: float) -> None:
 
 
 def _readable_version(files: Files) -> int | None:
-    """The replica's version. None: it is empty or catching up, or the connection was lost since the last request."""
+    """Return the replica's version, or None if it is empty or catching up, or if the connection was lost."""
     try:
         status = files.status()
     except (CannotConnect, ConnectionLost):
@@ -110,7 +110,7 @@ def _run(arguments: Namespace, paths: list[str], version: int) -> int:
     status = subprocess.run(
         ["/bin/sh", "-c", arguments.exec, "sh", *(path.encode() for path in paths)],
         stdin=subprocess.DEVNULL,
-        # Standard output is for the JSON.
+        # With --json, standard output is reserved for the JSON.
         stdout=2 if arguments.json else None,
         env={**os.environ, "TOTEMD_FILES_VERSION": str(version)},
         check=False,

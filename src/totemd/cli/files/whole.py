@@ -1,4 +1,4 @@
-"""`totemctl files backup|import`: all files at once."""
+"""`totemctl files backup` and `totemctl files import`, which work on all files at once."""
 
 import bz2
 import grp
@@ -34,7 +34,7 @@ COMPRESSIONS: Final[Mapping[str, Callable[..., Any]]] = {
     ".bz2": bz2.open,
     ".xz": lzma.open,
 }
-"""By the ends of archives' names."""
+"""The function that opens a compressed archive, by file name suffix."""
 
 NOBODY: Final = 65534
 
@@ -42,7 +42,7 @@ _TYPES: Final = {"file": tarfile.REGTYPE, "directory": tarfile.DIRTYPE, "link": 
 
 
 def backup(arguments: Namespace) -> int:
-    """`files backup`."""
+    """Run `totemctl files backup`."""
     with connected(arguments) as files:
         entries = Progress(arguments).count("saved", _everything(files), files.status()["entries"])
         if arguments.file == "-":
@@ -51,7 +51,7 @@ def backup(arguments: Namespace) -> int:
             count, left_out = _write_archive(entries, os.dup(sys.stdout.fileno()), "")
         else:
             target = Path(arguments.file)
-            # It has the secrets as well.
+            # Only the owner may read the archive, because it contains the secrets.
             with replacing(target, 0o600) as descriptor:
                 count, left_out = _write_archive(entries, descriptor, target.suffix)
     if left_out:
@@ -63,7 +63,7 @@ def backup(arguments: Namespace) -> int:
 
 
 def _write_archive(entries: Iterable[FileEntry], descriptor: int, suffix: str) -> tuple[int, int]:
-    """How many entries there are in it, and how many files could not be read."""
+    """Write the archive. Return the number of entries written and the number of unreadable files skipped."""
     with os.fdopen(descriptor, "wb") as out:
         if suffix in COMPRESSIONS:
             with COMPRESSIONS[suffix](out, "wb") as packed:
@@ -91,7 +91,10 @@ def _write_members(entries: Iterable[FileEntry], out: IO[bytes]) -> tuple[int, i
 
 
 def _everything(files: Files) -> Iterator[FileEntry]:
-    """All files at one moment; for who is not root, one after the other what they may read."""
+    """Yield a consistent snapshot of all entries or, for a non-root user, fetch them one by one.
+
+    Files that the user may not read are yielded without data.
+    """
     try:
         yield from files.copy()
         return
@@ -134,7 +137,7 @@ def _number(look: Callable[[], int]) -> int:
 
 
 def import_(arguments: Namespace) -> int:
-    """`files import`."""
+    """Run `totemctl files import`."""
     source, progress = Path(arguments.source), Progress(arguments)
     with open_source(source) as items, connected(arguments) as files:
         private = [item for item in items if item.names[:1] == (PRIVATE,)]
