@@ -1,7 +1,7 @@
-"""`totemctl cluster adopt`: the nodes of a ring that was made by hand become those of a managed cluster.
+"""`totemctl cluster adopt`: convert a manually configured ring into a managed cluster.
 
-Each node is in one of the two rings at a time, and both expect the votes of all nodes. So at most one of them has
-quorum, wherever this is interrupted, and whoever is left behind may come after.
+Each node is in either the old or the new ring, and both rings expect the votes of all nodes. So wherever the conversion
+is interrupted, at most one ring has quorum, and nodes left behind can follow later.
 """
 
 import subprocess
@@ -34,7 +34,7 @@ from totemd.shell.configuration_files import committed_change
 from totemd.shell.core_files import keep_memory_secret
 
 CODE_SIZE_MAX: Final = 65536
-"""Characters of input; the leader prints the names of all nodes before the code."""
+"""The input limit in characters. It is large because the leader prints all node names before the code."""
 LOOK_S: Final = 0.05
 
 
@@ -68,7 +68,7 @@ def adopt(arguments: Namespace) -> int:
 
 
 def _state_dir(arguments: Namespace) -> Path:
-    """Where the daemon has its state."""
+    """Return the daemon's state directory."""
     from totemd.cli.daemon import DEFAULT_STATE_DIR
 
     written = None
@@ -78,7 +78,7 @@ def _state_dir(arguments: Namespace) -> Path:
 
 
 def _change_over(arguments: Namespace, files: AdoptionFiles) -> int:
-    """From here on a repetition goes on where this was interrupted."""
+    """Switch this node to the managed cluster. If interrupted, running the command again resumes the switch."""
     document = Document(files.new, arguments.config)
     cluster_id, count = document.table("totem").text("cluster_id"), len(document.nodes)
     begun = time.monotonic()
@@ -119,7 +119,10 @@ def _names(document: Document) -> dict[int, str]:
 
 
 def _await(arguments: Namespace, cluster_id: str | None, enough: Callable[[Status], bool]) -> Status | None:
-    """Until that is enough which the daemon says, of that cluster, or for some time; the last that it said."""
+    """Poll the daemon until its status is for `cluster_id` and satisfies `enough`, or the timeout expires.
+
+    Return the last status seen for that cluster, or None.
+    """
     deadline = time.monotonic() + arguments.timeout
     found = None
     while time.monotonic() < deadline:
@@ -133,7 +136,7 @@ def _await(arguments: Namespace, cluster_id: str | None, enough: Callable[[Statu
 
 
 def _status(arguments: Namespace) -> Status | None:
-    """None while the daemon does not answer."""
+    """Return the daemon's status, or None if it does not answer."""
     try:
         with blocking.connect(arguments.socket, name="totemctl") as client:
             return client.status()
@@ -142,7 +145,7 @@ def _status(arguments: Namespace) -> Status | None:
 
 
 def _restart(arguments: Namespace) -> None:
-    """CommandError if it fails."""
+    """Restart the daemon. Raise CommandError on failure."""
     command = arguments.restart or f"systemctl restart {daemon_unit()}"
     done = subprocess.run(
         command, shell=True, stdin=subprocess.DEVNULL, stdout=sys.stderr, start_new_session=True, check=False
@@ -154,7 +157,7 @@ def _restart(arguments: Namespace) -> None:
         )
 
 
-# The way back
+# Undoing an adoption
 
 
 def _undo(arguments: Namespace, files: AdoptionFiles) -> int:

@@ -1,9 +1,9 @@
-"""What `totemctl cluster adopt` keeps on a node's disk: what is to come, and what was before.
+"""The on-disk state of `totemctl cluster adopt`: the new files, and a backup of the old ones.
 
 STATE_DIR/adoption/new/       configuration, key ring and identity, until the node runs with them
-STATE_DIR/adoption/agreed     the nodes change over: what is interrupted from here on, a repetition finishes
-STATE_DIR/adoption/installed  what is new is in its place
-STATE_DIR/adoption/before/    corosync.conf and key file as they were, for the way back
+STATE_DIR/adoption/agreed     marker: the nodes have agreed to switch, so a repeated command finishes the switch
+STATE_DIR/adoption/installed  marker: the new files are in place
+STATE_DIR/adoption/before/    the original corosync.conf and key file, for --undo
 """
 
 import json
@@ -26,12 +26,12 @@ _CONFIGURATION: Final = "corosync.conf"
 _KEYS: Final = "authkey"
 _PLACES: Final = "places"
 _MANAGED: Final = (CHANGES_DIRECTORY, WRITTEN, KEYS_WRITTEN, NOTED, IDENTITY_FILE)
-"""What a node's state directory has in a managed cluster alone."""
+"""The entries of the state directory that exist only in a managed cluster."""
 
 
 @dataclass(frozen=True)
 class AdoptionFiles:
-    """One node's. All methods may raise MachineError."""
+    """The adoption files of one node. All methods may raise MachineError."""
 
     state_dir: Path
 
@@ -53,35 +53,35 @@ class AdoptionFiles:
 
     @property
     def prepared(self) -> bool:
-        """Whether there is something to change over to."""
+        """Whether the new files have been staged."""
         return (self._new / _PLACES).exists()
 
     @property
     def agreed(self) -> bool:
-        """Whether all nodes were told to change over, and this one has not finished."""
+        """Whether all nodes were told to switch, and this node has not finished doing so."""
         return self.prepared and self._agreed.exists()
 
     @property
     def new(self) -> str:
-        """The text of corosync.conf as it is to be."""
+        """The text of the new corosync.conf."""
         return self._read(self._new / _CONFIGURATION).decode()
 
     @property
     def before(self) -> str | None:
-        """The text of corosync.conf as it was, if there is a way back."""
+        """The text of the original corosync.conf, or None if there is no backup."""
         data = read_file(self._before / _CONFIGURATION, FILE_SIZE_MAX)
         return None if data is None else data.decode(errors="replace")
 
     @property
     def nodeid(self) -> str:
-        """As which node this machine was prepared."""
+        """The node id for which this host was prepared."""
         return self._places(self._before)[2]
 
     def prepare(self, config: Path, key: Path, nodeid: NodeId, text: str, key_ring: bytes, identity: Identity) -> None:
-        """Keep all that the node needs; nothing of it counts yet."""
+        """Back up the current files and stage the new ones. Nothing takes effect yet."""
         remove(self.state_dir / DIRECTORY)
         places = json.dumps([str(config), str(key), str(nodeid)]).encode()
-        # It may hold a key, and then is its owner's alone.
+        # Preserve the file's mode, because it may contain a key and be readable only by its owner.
         write_file(self._before / _CONFIGURATION, read_file(config, FILE_SIZE_MAX) or b"", _mode(config))
         old_key = read_file(key, FILE_SIZE_MAX)
         if old_key is not None:
@@ -93,17 +93,17 @@ class AdoptionFiles:
         write_file(self._new / _PLACES, places, PUBLIC)
 
     def forget(self) -> None:
-        """Nothing came of it."""
+        """Remove all adoption files, including the backup."""
         remove(self.state_dir / DIRECTORY)
 
     def agree(self) -> None:
-        """All nodes change over."""
+        """Record that all nodes have agreed to switch."""
         write_file(self._agreed, b"", PUBLIC)
 
     def install(self) -> None:
-        """Make this machine a node of the managed cluster, from its daemon's next start on. May be repeated."""
+        """Install the new files, which take effect when the daemon next starts. This is idempotent."""
         if self._installed.exists():
-            # It may have run since, and have a newer configuration.
+            # The daemon may have run since then and received a newer configuration.
             return
         config, key, _ = self._places(self._new)
         for name in _MANAGED:
@@ -114,15 +114,15 @@ class AdoptionFiles:
         write_file(self._installed, b"", PUBLIC)
 
     def finish(self) -> None:
-        """The node runs with it: only the way back is kept."""
+        """Remove everything but the backup, once the node runs with the new files."""
         remove(self._agreed)
         remove(self._new)
         remove(self._installed)
 
     def restore(self) -> None:
-        """Make this machine what it was before, from its daemon's next start on. May be repeated."""
+        """Restore the original files, which take effect when the daemon next starts. This is idempotent."""
         config, key, _ = self._places(self._before)
-        # Else a later adoption would go on with this one.
+        # Otherwise a later adoption would resume this one.
         for path in (self._agreed, self._new, self._installed):
             remove(path)
         for name in _MANAGED:
@@ -146,5 +146,5 @@ class AdoptionFiles:
 
 
 def _mode(file: Path) -> int:
-    """Who may read it."""
+    """Return the file's permission bits, or PUBLIC if it does not exist."""
     return file.stat().st_mode & 0o777 if file.exists() else PUBLIC

@@ -1,6 +1,7 @@
-"""How the commands `totemctl cluster adopt` of all nodes come to change over together: one leads, the others are led.
+"""Coordination of the `totemctl cluster adopt` commands on all nodes, with one leader and several followers.
 
-They talk in a process group of the ring that they are about to leave. `cluster.adoption` has their messages.
+They communicate through a process group on the ring that they are about to leave. The messages are defined in
+`cluster.adoption`.
 """
 
 import os
@@ -38,20 +39,20 @@ from totemd.ids import NodeId
 from totemd.seal.keys import KeyRing, new_key
 
 STANDSTILL: Final = "2 to 5 seconds"
-"""As long as daemons take to end, to start and to form a ring."""
+"""The time that the daemons take to stop, start and form a ring."""
 
 LEADER_PATIENCE_S: Final = 10.0
-"""Until the leader has said that it is there."""
+"""How long a follower waits for the leader to announce itself."""
 
 OTHERS_PATIENCE_S: Final = 1800.0
-"""Until the command runs on all nodes, and somebody has agreed."""
+"""How long the leader waits for the command to be run on all nodes and for the user to confirm."""
 
 SETTLE_S: Final = 0.1
-"""So long nothing is heard when all that was said has been read."""
+"""The period without messages after which all pending messages are assumed to have been read."""
 
 
 class _Party:
-    """One node's part, whoever leads: it keeps what is offered, and changes over when told to."""
+    """The behaviour common to leader and followers: storing the offer, and switching when told to."""
 
     def __init__(
         self, arguments: Namespace, machine: AdoptedMachine, files: AdoptionFiles, group: BlockingGroup, secret: bytes
@@ -62,14 +63,14 @@ class _Party:
         self.group = group
         self.secret = secret
         self.stored = b""
-        """The offer that is on the disk."""
+        """The id of the offer that is stored on disk."""
 
     def send(self, message: Message) -> None:
-        # Nobody acts on what not all have.
+        # Use safe delivery, so that no node acts on a message before all nodes have it.
         self.group.multicast(encode(self.secret, self.machine.nodeid, message), safe=True)
 
     def read(self, event: Delivered) -> Message | None:
-        """What was said, by somebody who has the code."""
+        """Decode a message, or return None if it is malformed. Raise WrongCode if the sender has another code."""
         try:
             return decode(self.secret, event.nodeid, event.data)
         except BadPacket as error:
@@ -77,7 +78,7 @@ class _Party:
             return None
 
     def store(self, offer: Offer, *, same_file: bool) -> None:
-        """Keep what is offered, and say so, or why not."""
+        """Store the offer on disk and send Ready, or send Unfit with the reason if that fails."""
         try:
             self.machine.store(offer, same_file=same_file)
         except (BadPacket, OperatorError, MachineError, CommandError) as error:
@@ -88,7 +89,7 @@ class _Party:
         self.send(Ready(offer.ident))
 
     def goes(self, message: Message | None) -> bool:
-        """Whether this is the word to change over."""
+        """Return whether `message` is the order to switch to the stored offer, and record it on disk if so."""
         if isinstance(message, Go) and message.ident == self.stored:
             self.files.agree()
             return True
@@ -96,10 +97,10 @@ class _Party:
 
 
 class Led(_Party):
-    """A node on which the administrator has given the leader's code."""
+    """A follower: a node on which the administrator has entered the leader's code."""
 
     def run(self) -> None:
-        """Until all change over. CommandError."""
+        """Run until the leader orders the switch. Raise CommandError on failure."""
         deadline = time.monotonic() + LEADER_PATIENCE_S
         leader, digest = self._meet(deadline)
         progress(self.arguments, f"{self.machine.name_of(leader)} leads; waiting until all nodes are ready")
@@ -117,12 +118,12 @@ class Led(_Party):
                         f"{name} is not heard any more; nothing was changed here. If the other nodes have changed "
                         "over: totemctl cluster adopt --finish"
                     )
-                # Its word would have been heard before.
+                # The leader left cleanly, so an order to switch would have been delivered before this event.
                 self.files.forget()
                 raise CommandError(f"{name} has called it off; nothing was changed")
 
     def _meet(self, deadline: float) -> tuple[NodeId, bytes]:
-        """Who leads, and what its file means."""
+        """Wait for the leader's announcement and reply. Return its node id and its configuration's digest."""
         while (event := self.group.next_event(max(0.0, deadline - time.monotonic()))) is not None:
             if not isinstance(event, Delivered):
                 continue
@@ -142,7 +143,7 @@ class Led(_Party):
 
 
 class Leading(_Party):
-    """The node on which the administrator has begun, and is asked."""
+    """The leader: the node on which the administrator started the adoption and confirms it."""
 
     def __init__(
         self, arguments: Namespace, machine: AdoptedMachine, files: AdoptionFiles, group: BlockingGroup
@@ -159,7 +160,7 @@ class Leading(_Party):
         )
 
     def run(self) -> None:
-        """Until all change over. CommandError."""
+        """Run until all nodes are ordered to switch. Raise CommandError on failure."""
         if not self.arguments.yes and not sys.stdin.isatty():
             raise CommandError("there is nobody to ask whether to begin once all nodes are ready: say --yes")
         if len(self.machine.names) > 1:
@@ -182,17 +183,17 @@ class Leading(_Party):
             pass
 
     def _begin(self) -> None:
-        """Have all change over, if the administrator agrees and all are still there."""
+        """Order all nodes to switch, if the administrator confirms and all nodes are still present."""
         self._ask()
         while (event := self.group.next_event(SETTLE_S)) is not None:
             self._take(event)
         if self._leader.offer is not None and self._leader.complete:
-            # Before it is said: whatever interrupts this command now, the others may have heard it.
+            # Set this before sending: if the command is interrupted from now on, the others may have the order.
             self._begun = True
             self.send(Go(self._leader.offer.ident))
 
     def _proceed(self) -> None:
-        """Offer, or say who is missing."""
+        """Report which nodes are missing, and send the offer once all are present."""
         missing = self._leader.missing
         if missing and missing != self._waits_for:
             names = ", ".join(self.machine.name_of(nodeid) for nodeid in sorted(missing))
@@ -204,7 +205,7 @@ class Leading(_Party):
             self.send(offer)
 
     def _take(self, event: Delivered | MembersChanged | None) -> bool:
-        """Whether it is the word to change over."""
+        """Handle a group event, and return whether it is the order to switch."""
         if event is None:
             return False
         if isinstance(event, MembersChanged):
@@ -263,7 +264,7 @@ class Leading(_Party):
         say(self.arguments, text, code=code, nodes=others)
 
     def _ask(self) -> None:
-        """CommandError if the administrator does not want it."""
+        """Print a summary and ask for confirmation. Raise CommandError if the administrator declines."""
         configuration, transport = self.machine.configuration, self._transport
         lines = [f"All {counted(len(self.machine.names), 'node')} are ready."]
         if transport is not configuration.transport.kind:

@@ -1,4 +1,4 @@
-"""This node before `totemctl cluster adopt`: whether it can change over, and what it brings along."""
+"""The local node's part in `totemctl cluster adopt`: its preconditions, and the data that it contributes."""
 
 import os
 import shutil
@@ -24,14 +24,14 @@ from totemd.ids import NodeId
 from totemd.seal.keys import KeyRing
 
 DIFFERENCES: Final = ("nodelist", "options", "transport")
-"""Kinds of warnings about files that are not alike."""
+"""The kinds of warning that indicate differing configuration files."""
 
 
 class AdoptedMachine:
-    """This node, with a new identity."""
+    """The node being adopted, with a newly generated identity."""
 
     def __init__(self, arguments: Namespace, client: BlockingClient, files: AdoptionFiles) -> None:
-        """CommandError, with the remedy, if it cannot become a node of a managed cluster now."""
+        """Check the preconditions. Raise CommandError, with the fix, if this node cannot be adopted now."""
         status = client.status()
         _check_daemon(arguments, status)
         self.nodeid = status.nodeid
@@ -58,18 +58,20 @@ class AdoptedMachine:
         self._files = files
 
     def name_of(self, nodeid: NodeId) -> str:
-        """What people call a node."""
+        """Return a node's display name."""
         return self.names.get(nodeid, f"node {nodeid}")
 
     def store(self, offer: Offer, *, same_file: bool) -> None:
-        """Keep what was offered; BadPacket, OperatorError or MachineError if this node cannot use it. `same_file`:
-        this node's file means the same as the one that the offer was made from."""
+        """Validate and stage the offer. Raise BadPacket, OperatorError or MachineError if it is unusable here.
+
+        `same_file` says whether this node's configuration is equivalent to the one that the offer was made from.
+        """
         key_ring = KeyRing.parse(keys_in(offer, self.nodeid, self.identity)).to_bytes()
         keyfile = None if self._arguments.keyfile is None else str(Path(self._arguments.keyfile).absolute())
         machine = NodeFiles(Path(self._arguments.config).absolute(), self._files.state_dir, keyfile)
         configuration = machine.check_text(offer.text, str(self.nodeid))
         if not same_file:
-            # Who wrote it has not said yet what root may write here.
+            # The configuration comes from another host, so its paths are not trusted for writing as root.
             machine.check_paths(configuration, state_dir_given=self._arguments.state_dir is not None)
         assert configuration.seal is not None, "managed"
         key = Path(keyfile or configuration.seal.keyfile)
@@ -91,7 +93,7 @@ def _check_daemon(arguments: Namespace, status: Status) -> None:
 
 
 def check_pacemaker() -> None:
-    """CommandError if somebody would notice that it, and what holds locks, is restarted with the daemon."""
+    """Raise CommandError if restarting the daemon would disrupt DLM or pacemaker resources."""
     check_no_locks()
     if daemon_unit() == REPLACING_UNIT and shutil.which("crm_mon"):
         pacemaker = resources()
@@ -114,14 +116,14 @@ def _check_nodes(client: BlockingClient, *, prepared: bool) -> None:
 
 
 def _check_quorum(status: Status, votes: int, quorum: QuorumSettings) -> None:
-    """No half of the nodes may have quorum by an option while the others are in the other ring."""
+    """Raise CommandError if the quorum settings could give both the old and the new ring quorum."""
     if quorum.provider is None:
         raise CommandError("there is no quorum without provider: corosync_votequorum in section quorum; write it there")
     unsafe = {
         "last_man_standing": quorum.last_man_standing,
         "allow_downscale": quorum.allow_downscale,
         "two_node and without wait_for_all": quorum.two_node and not quorum.wait_for_all,
-        # Whoever is started anew knows of no node that goes before.
+        # A freshly restarted node does not know about nodes that precede it in the list.
         "a list in auto_tie_breaker_node and without wait_for_all": (
             quorum.tie_breaker is TieBreaker.LIST and not quorum.wait_for_all
         ),

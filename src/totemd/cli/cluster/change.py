@@ -1,4 +1,4 @@
-"""`totemctl cluster config edit|apply|rollback` and `rotate-key`: changes, and how they come along."""
+"""`totemctl cluster config edit|apply|rollback` and `rotate-key`: propose changes and report their progress."""
 
 import os
 import shlex
@@ -28,7 +28,7 @@ from totemd.errors import ConfigError, TotemdError, printable
 
 POLL_S: Final = 0.1
 CONFIRM_EXTRA_S: Final = 10.0
-"""How much longer than the nodes themselves we wait for the ring to work with a new version."""
+"""How much longer than the nodes' rollback timeout to wait for a new version to be confirmed."""
 
 ROLLBACK_AFTER_S: Final = 30
 
@@ -36,7 +36,7 @@ Propose: TypeAlias = Callable[[Client], Awaitable[ChangeOutcome]]
 
 
 def apply(arguments: Namespace) -> int:
-    """`config apply`."""
+    """Run `totemctl cluster config apply`."""
     with connect(arguments) as client:
         now = client.config_show()
         path = arguments.file or now.file
@@ -53,17 +53,17 @@ def apply(arguments: Namespace) -> int:
 
 
 def rollback(arguments: Namespace) -> int:
-    """`config rollback`."""
+    """Run `totemctl cluster config rollback`."""
     return _change(arguments, lambda client: client.config_rollback(arguments.version))
 
 
 def rotate_key(arguments: Namespace) -> int:
-    """`rotate-key`."""
+    """Run `totemctl cluster rotate-key`."""
     return _change(arguments, lambda client: client.config_rotate_key())
 
 
 def renew_session(arguments: Namespace) -> int:
-    """`renew-session`."""
+    """Run `totemctl cluster renew-session`."""
     with connect(arguments) as client:
         client.renew_session()
     say(arguments, "This node seals in a new session.", renewed=True)
@@ -71,7 +71,7 @@ def renew_session(arguments: Namespace) -> int:
 
 
 def edit(arguments: Namespace) -> int:
-    """`config edit`."""
+    """Run `totemctl cluster config edit`."""
     with connect(arguments) as client:
         now = client.config_show()
     if now.text is None:
@@ -89,7 +89,7 @@ def edit(arguments: Namespace) -> int:
         told = True
         raise CommandError(f"{error}; what you wrote is kept in {copy}") from None
     finally:
-        # However it ended, by a refusal, a lost daemon, Ctrl-C ...
+        # Keep the user's edits after any failure: a rejection, a lost connection, Ctrl-C and so on.
         if status == EXIT_OK or _is_unchanged(copy, now.text):
             shutil.rmtree(directory)
         elif not told:
@@ -117,7 +117,11 @@ async def _propose(client: Client, text: str, base: int, what: str, rollback_aft
 
 
 def _base_version(text: str, path: str, now: ConfigurationVersion, *, force: bool) -> int:
-    """What the file was made from: the version that it names, or that one raised by hand. CommandError."""
+    """Return the version on which to base the change.
+
+    The file's config_version may be the committed version or, if raised by hand, a higher one. Raise CommandError if it
+    is not a number, or if it is older and `force` is not set.
+    """
     number = value_of(parse(text, path), "totem", "config_version")
     try:
         version = now.committed_version if number is None else int(number)
@@ -157,11 +161,11 @@ def _tell_dry_run(
     return 0 if outcome.accepted else REFUSED
 
 
-# What a person edits
+# Interactive editing
 
 
 def _edited(copy: Path, now: ConfigurationVersion, arguments: Namespace) -> str | None:
-    """What the person made of the copy and wants applied; None if nothing. CommandError."""
+    """Run the editor and return the confirmed text, or None if unchanged. Raise CommandError if not applied."""
     assert now.text is not None
     while True:
         _run_editor(copy)
@@ -170,7 +174,7 @@ def _edited(copy: Path, now: ConfigurationVersion, arguments: Namespace) -> str 
             return None
         problem = _problem(text, copy, arguments)
         if problem is None:
-            # With --json standard output is for one object.
+            # With --json, standard output is reserved for the result object.
             told = sys.stderr if arguments.json else sys.stdout
             told.write(shown(difference(now.text, text, f"version {now.version}", "what you wrote")))
             told.flush()
@@ -205,17 +209,17 @@ def _run_editor(copy: Path) -> None:
         raise CommandError(f"the editor {editor!r} ended with status {ended.returncode}; nothing was applied")
 
 
-# How a change comes along
+# Progress of a change
 
 
 def _change(arguments: Namespace, propose: Propose, warnings: Sequence[str] = ()) -> int:
-    """Make a change, and say how it comes along. The exit status."""
+    """Propose a change, report its progress, and return the exit status."""
     with telling_what_goes_on(arguments):
         return running.run(_Change(arguments, propose, warnings).run)
 
 
 class _Change:
-    """One change under way."""
+    """A configuration change in progress."""
 
     def __init__(self, arguments: Namespace, propose: Propose, warnings: Sequence[str]) -> None:
         self._arguments = arguments
@@ -277,7 +281,7 @@ class _Change:
             await trio.sleep(POLL_S)
 
     async def _confirmed(self, client: Client, version: int) -> bool:
-        """Whether the ring works with the version, or with a later one, before long."""
+        """Wait for this version or a later one to be confirmed. Return False on rollback or timeout."""
         with trio.move_on_after(getattr(self._arguments, "rollback_after", ROLLBACK_AFTER_S) + CONFIRM_EXTRA_S):
             while True:
                 found = await client.config_show()

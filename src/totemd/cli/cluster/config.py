@@ -1,4 +1,4 @@
-"""`totemctl cluster config show|diff|validate|history`, which change nothing, and `keygen`."""
+"""The read-only commands `totemctl cluster config show|diff|validate|history`, and `totemctl cluster keygen`."""
 
 import errno
 import os
@@ -28,11 +28,11 @@ REFUSED: Final = 1
 NOT_QUORATE: Final = 2
 
 KEY_SIZE: Final = 256
-"""Bytes of a new key file, which is what corosync-keygen makes as well: random, and nothing else."""
+"""The size of a new key file in bytes. As with corosync-keygen, the file holds only random data."""
 
 
 def show(arguments: Namespace) -> int:
-    """`config show`."""
+    """Run `totemctl cluster config show`."""
     with connect(arguments) as client:
         found = client.config_show(arguments.version)
     if found.text is None:
@@ -47,7 +47,7 @@ def show(arguments: Namespace) -> int:
 
 
 def diff(arguments: Namespace) -> int:
-    """`config diff`."""
+    """Run `totemctl cluster config diff`."""
     with connect(arguments) as client:
         found = client.config_show(arguments.version)
     if found.text is None:
@@ -69,7 +69,7 @@ def diff(arguments: Namespace) -> int:
 
 
 def validate(arguments: Namespace) -> int:
-    """`config validate`."""
+    """Run `totemctl cluster config validate`."""
     with connect(arguments) as client:
         path = arguments.file or client.config_show().file
         text = read_text(path)
@@ -88,7 +88,7 @@ def validate(arguments: Namespace) -> int:
 
 
 def history(arguments: Namespace) -> int:
-    """`config history`."""
+    """Run `totemctl cluster config history`."""
     with connect(arguments) as client:
         entries = client.config_history()
         now = client.config_show()
@@ -102,7 +102,7 @@ def history(arguments: Namespace) -> int:
 
 
 def history_text(entries: tuple[HistoryEntry, ...], now: ConfigurationVersion) -> str:
-    """A line for each change, the latest last, and why those were refused that were."""
+    """Format one line per change, oldest first, with the reasons for any rejection."""
     lines = [f"{'Version':>7}  {'When':<19}  {'Kind':<10}  {'Outcome':<11}  What"]
     for entry in entries:
         when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(entry.when)) if entry.when else ""
@@ -116,7 +116,7 @@ def history_text(entries: tuple[HistoryEntry, ...], now: ConfigurationVersion) -
 
 
 def keygen(arguments: Namespace) -> int:
-    """`keygen`."""
+    """Run `totemctl cluster keygen`."""
     keep_memory_secret()
     file = Path(arguments.file)
     try:
@@ -124,7 +124,7 @@ def keygen(arguments: Namespace) -> int:
         try:
             _write_key(file, descriptor)
         except OSError:
-            # Half a key is none, and would keep the next attempt from making one.
+            # A partial key is useless, and the file would block the next attempt.
             file.unlink(missing_ok=True)
             raise
         finally:
@@ -144,7 +144,7 @@ def keygen(arguments: Namespace) -> int:
 
 
 def _write_key(file: Path, descriptor: int) -> None:
-    """A new key, durably; OSError unless all of it is there."""
+    """Write a new key and flush it to disk. Raise OSError unless all of it was written."""
     if os.write(descriptor, os.urandom(KEY_SIZE)) != KEY_SIZE:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
     os.fsync(descriptor)
@@ -152,7 +152,7 @@ def _write_key(file: Path, descriptor: int) -> None:
 
 
 def read_text(path: str) -> str:
-    """A file's text, of "-" what comes on standard input. CommandError, ConfigError."""
+    """Return the text of a file, or of standard input for "-". Raise CommandError or ConfigError if unusable."""
     try:
         if path == "-":
             data = sys.stdin.buffer.read(FILE_SIZE_MAX + 1)
@@ -168,7 +168,7 @@ def read_text(path: str) -> str:
     text = decode(data, path)
     for number, line in enumerate(text.split("\n"), 1):
         if legible(line) != line:
-            # All nodes would get the letters that somebody guessed.
+            # Reject the text rather than guess its encoding and send the guess to all nodes.
             raise ConfigError(
                 f'"{legible(line).strip()}" is not UTF-8, which a text for all nodes must be; save the file as '
                 f"UTF-8, or convert it, for example: iconv -f WINDOWS-1252 -t UTF-8 {path} > new.conf",
@@ -179,8 +179,10 @@ def read_text(path: str) -> str:
 
 
 def new_warnings(client: BlockingClient, text: str, path: str) -> list[str]:
-    """What is doubtful about `text`, and was not about the one in force, for people; said on standard error, too.
-    Whether it can be at all is for the nodes to say."""
+    """Print and return the warnings that `text` has and the active configuration does not.
+
+    Whether the text is valid is left for the nodes to decide.
+    """
     node = str(client.welcome.nodeid)
     known = {(warning.key, warning.text) for warning in _warnings(client.config_show().text or "", path, node)}
     found = [str(warning) for warning in _warnings(text, path, node) if (warning.key, warning.text) not in known]
@@ -193,19 +195,19 @@ def _warnings(text: str, path: str, node: str) -> tuple[ConfigWarning, ...]:
     try:
         return read_configuration(path, node, text=text).warnings
     except (ConfigError, MachineError):
-        # This machine's interface may be down. A text that is wrong is refused by the nodes, with the reason.
+        # This host's interface may be down. If the text is invalid, the nodes will reject it and say why.
         with suppress(ConfigError):
             return tuple(Document(text, path).warnings)
     return ()
 
 
 def shown(lines: str) -> str:
-    """Text of somebody's file, for a terminal: whatever would steer it is spelt out."""
+    """Make untrusted text safe for a terminal by escaping control characters."""
     return "".join(f"{printable(line.replace(chr(9), '    '))}\n" for line in lines.splitlines())
 
 
 def tell_restart(outcome: ChangeOutcome) -> None:
-    """What does not take effect at once."""
+    """Print the settings that take effect only after a restart."""
     if outcome.after_restart:
         print(
             f"Only when the daemons are started anew: {', '.join(map(printable, outcome.after_restart))}.\n"
@@ -215,7 +217,7 @@ def tell_restart(outcome: ChangeOutcome) -> None:
 
 
 def print_refusal(what: str, outcome: ChangeOutcome) -> None:
-    """Why not, a line for each node, on stderr."""
+    """Print on standard error why a change was rejected, with one line per node."""
     print(f"totemctl: {what}" + (f": {printable(outcome.why)}" if outcome.why else ":"), file=sys.stderr)
     for reason in outcome.reasons:
         name = printable(reason.name or f"node {reason.nodeid}")

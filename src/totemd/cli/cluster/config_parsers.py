@@ -11,7 +11,7 @@ _FILE_HELP: Final = "a corosync.conf, - for standard input (default: this node's
 
 
 def add(commands: Commands, common: argparse.ArgumentParser) -> None:
-    """The commands, those that only look first."""
+    """Add the commands, read-only ones first."""
     config = commands.add(
         "config",
         None,

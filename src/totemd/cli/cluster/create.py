@@ -1,4 +1,4 @@
-"""`totemctl cluster create`: identity, key and configuration of a new cluster whose only node is this machine."""
+"""`totemctl cluster create`: write the identity, key and configuration of a new cluster with this host as its node."""
 
 import os
 import secrets
@@ -20,7 +20,7 @@ from totemd.limits import LINKS_MAX
 from totemd.shell.core_files import keep_memory_secret
 
 LISTEN_S: Final = 1.0
-"""For how long the multicast address is listened at: a ring that is alive is heard there several times a second."""
+"""How long to listen on the multicast address. A live ring sends there several times a second."""
 
 
 def create(arguments: Namespace) -> int:
@@ -89,7 +89,7 @@ def _report(arguments: Namespace, files: NodeFiles, name: str, addresses: list[s
 
 
 def _own_addresses(arguments: Namespace) -> list[str]:
-    """This machine's address on each network. CommandError."""
+    """Return this host's address on each network. Raise CommandError if the given addresses are unusable."""
     given = given_addresses(arguments)
     if len(given) > LINKS_MAX:
         raise CommandError(f"{len(given)} addresses are given; a cluster has up to {LINKS_MAX} networks")
@@ -103,7 +103,7 @@ def _own_addresses(arguments: Namespace) -> list[str]:
 
 
 def _own_address(given: str | None) -> str:
-    """This machine's address in the ring: `given`, or the only one there is. CommandError."""
+    """Return this host's ring address: `given`, or else the only candidate. Raise CommandError otherwise."""
     from totemd.shell.addresses import machine_addresses
 
     own = machine_addresses()
@@ -140,7 +140,7 @@ def _resolved_hostname() -> list[str]:
 
 
 def _subnet_warnings(addresses: list[str]) -> list[str]:
-    """Addresses that are likely to be on one network, and to fail together."""
+    """Return warnings about addresses in the same subnet, which are likely to fail together."""
     from totemd.shell.addresses import machine_subnets
 
     subnets = {address: ip_interface(f"{address}/{prefix}").network for address, prefix in machine_subnets()}
@@ -154,7 +154,7 @@ def _subnet_warnings(addresses: list[str]) -> list[str]:
 
 
 def _multicast_warnings(arguments: Namespace, address: str) -> list[str]:
-    """What is doubtful about the multicast address: other names have it too, or somebody speaks there now."""
+    """Return warnings if the multicast address is prone to collisions or is already in use."""
     if arguments.transport != "udp":
         return []
     ipv6 = ":" in address
@@ -175,7 +175,7 @@ def _multicast_warnings(arguments: Namespace, address: str) -> list[str]:
 def _name_warnings(name: str, group: str, ipv6: bool) -> list[str]:
     if ipv6:
         return []
-    # Of the sixteen bits that the name gives, the lower eight are taken modulo 255.
+    # The name is hashed to 16 bits, of which the lower 8 are taken modulo 255, so 0 and 0xFF collide.
     last = int(multicast_address(name, ipv6=True).rpartition(":")[2] or "0", 16) & 0xFF
     if last not in (0, 0xFF):
         return []
@@ -184,7 +184,7 @@ def _name_warnings(name: str, group: str, ipv6: bool) -> list[str]:
 
 
 def _heard(group: str, port: int, address: str) -> str:
-    """Who sends to the ring's multicast address now; "" if nobody is heard, or nothing can be."""
+    """Return the address of another sender to the multicast group, or "" if none is heard or listening fails."""
     if ":" in group:
         return ""
     deadline = time.monotonic() + LISTEN_S

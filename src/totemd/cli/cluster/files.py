@@ -1,4 +1,4 @@
-"""The files that make a machine a node, for the commands that write them: `create` and `join`."""
+"""The files that make a host a cluster node, as written by `create` and `join`."""
 
 import os
 import shutil
@@ -26,14 +26,13 @@ from totemd.shell.places import LOG_DIRECTORY, is_below_log_directory, log_files
 from totemd.shell.state import read_file
 
 KEPT_SUFFIX: Final = ".package"
-"""Behind the name of a configuration that came with a package."""
+"""The suffix for the backup of a configuration file that a package installed."""
 
 _MARK_SIZE_MAX: Final = 64 * 1024
 
 
 def describes_no_cluster(file: Path) -> bool:
-    """Whether the configuration is one that came with a package, as Debian's corosync has it: a pattern, with which no
-    node could find another."""
+    """Return whether the file is a packaged sample configuration, such as Debian's, that cannot form a cluster."""
     try:
         text = decode(read_file(file, FILE_SIZE_MAX) or b"", str(file))
         document = Document(text, str(file))
@@ -43,20 +42,20 @@ def describes_no_cluster(file: Path) -> bool:
 
 
 def default_node_name() -> str:
-    """The host's name without its domain."""
+    """Return the host name without its domain."""
     return socket.gethostname().partition(".")[0]
 
 
 def given_addresses(arguments: Namespace) -> list[str]:
-    """What the options --address and --link name: this machine's addresses on the first network, the second ..."""
+    """Return the addresses given by --address and --link, in link order."""
     return [*([] if arguments.address is None else [arguments.address]), *arguments.link]
 
 
 class NodeFiles:
-    """Where this node's files are."""
+    """The locations of this node's files, and the operations on them."""
 
     def __init__(self, config: Path, state_dir: Path, keyfile: str | None) -> None:
-        """`keyfile` None: where the configuration says."""
+        """Set the paths. If `keyfile` is None, the key is at the default location."""
         self.config = config
         self.state_dir = state_dir
         self.keyfile_setting = keyfile
@@ -64,15 +63,15 @@ class NodeFiles:
         self.identity = state_dir / IDENTITY_FILE
         self.joining = state_dir / JOINING_FILE
         self.aside = state_dir / time.strftime("separated-%Y%m%d-%H%M%S")
-        """Where what is there of an earlier cluster can be put."""
+        """The directory to which the files of a previous cluster are moved."""
         self._moved: list[Path] = []
-        """What was put there, by where it was."""
+        """The original paths of the files that were moved there."""
         self._joins = False
-        """Whether the identity that is there may be of the join that was begun here."""
+        """Whether this command has begun a join, so that the identity on disk may belong to it."""
 
     @staticmethod
     def of(arguments: Namespace) -> "NodeFiles":
-        """Those that the options --config, --state-dir and --keyfile name."""
+        """Return the files named by the options --config, --state-dir and --keyfile."""
         from totemd.cli.daemon import DEFAULT_STATE_DIR
 
         return NodeFiles(
@@ -82,17 +81,17 @@ class NodeFiles:
         )
 
     def leftovers(self) -> list[str]:
-        """What is there of an earlier cluster, as sentences."""
+        """Describe the files left from a previous cluster, one sentence each."""
         pieces = self._pieces()
         if self.joining.exists() and [file for _, file in pieces] == [self.identity]:
-            # Of a join that was killed before the cluster gave it anything.
+            # The identity is from a join that was killed before it received anything from the cluster.
             pieces = []
         found = [f"there is {what}: {file}" for what, file in pieces]
         found += [f"there are replicated changes: {path}" for path in self._histories()]
         return found
 
     def check_unused(self, command: str) -> None:
-        """CommandError, with all that speaks against it at once, if this machine is a node already."""
+        """Raise CommandError, listing all existing files, if this host is already a node."""
         found = self.leftovers()
         if found:
             raise CommandError(
@@ -101,11 +100,11 @@ class NodeFiles:
             )
 
     def put_aside(self) -> None:
-        """Move what is there of an earlier cluster into a directory of its own. MachineError."""
+        """Move the files of a previous cluster into a separate directory. Raise MachineError on failure."""
         try:
             state = sorted(self.state_dir.iterdir()) if self.state_dir.is_dir() else []
             self.aside.mkdir(parents=True, mode=0o700)
-            # The configuration last: with it this machine is a node, and as long as it is there this can be repeated.
+            # Move the configuration last: it marks this host as a node, so an interrupted move can be repeated.
             for path in (*state, self.key, self.config):
                 if path.exists() and not path.name.startswith("separated-"):
                     shutil.move(path, self.aside / path.name)
@@ -117,7 +116,7 @@ class NodeFiles:
             ) from error
 
     def check_text(self, text: str, node: str) -> Configuration:
-        """The configuration as the daemon will read it. ConfigError."""
+        """Parse `text` as the daemon will. Raise ConfigError if it is invalid."""
         from totemd.cli.machine_configuration import resolve
         from totemd.config import load
         from totemd.shell.addresses import machine_addresses
@@ -132,25 +131,29 @@ class NodeFiles:
         )
 
     def write_new_cluster(self, text: str, identity: Identity) -> None:
-        """Write all files of a new cluster, the configuration last: with it the node is one. MachineError, and then
-        none of them is left."""
+        """Write all files of a new cluster. On failure, remove them again and raise MachineError.
+
+        The configuration is written last, because it is what makes this host a node.
+        """
         try:
-            # Else a join that was killed before could go on, and write all of it anew.
+            # Otherwise an earlier, killed join could be resumed and overwrite these files.
             remove(self.joining)
             store_identity(self.state_dir, identity)
             write_file(self.key, KeyRing(new_key(os.urandom)).to_bytes(), SECRET)
             self._write_configuration(text)
         except BaseException:
-            # Also if it was Ctrl-C. With any of them this machine would pass for a node.
+            # Clean up after Ctrl-C too, because any one of these files would make this host look like a node.
             for _, file in self._pieces():
-                # Whatever else has come there meanwhile, a directory say, is none of them.
+                # Leave anything else that has appeared at the path, such as a directory.
                 with suppress(OSError):
                     file.unlink()
             raise
 
     def check_paths(self, configuration: Configuration, *, state_dir_given: bool) -> None:
-        """CommandError if a configuration that a cluster gave has this machine write where nobody here said that it
-        may: what a ticket leads to is not yet trusted with root's rights."""
+        """Raise CommandError if a configuration from the cluster names paths that were not approved locally.
+
+        The cluster that a ticket leads to is not yet trusted to choose where root writes.
+        """
         found = []
         if configuration.seal is not None and self.keyfile_setting is None:
             keyfile = configuration.seal.keyfile
@@ -171,18 +174,18 @@ class NodeFiles:
             )
 
     def write_joined(self, record: bytes, text: str, keys: bytes) -> None:
-        """Write what the cluster has given, the configuration last. MachineError."""
+        """Write the files received from the cluster, the configuration last. Raise MachineError on failure."""
         if keys:
             write_file(self.key, keys, SECRET)
         for path in self._histories():
-            # Of an earlier try.
+            # These are left from an earlier attempt.
             remove(path)
         write_file(self.state_dir / CHANGES_DIRECTORY / COMMITTED, record, SECRET)
         write_file(self.state_dir / WRITTEN, sha256(text.encode()).digest(), SECRET)
         self._write_configuration(text)
 
     def _write_configuration(self, text: str) -> None:
-        """With it the node is one. A file that came with a package is kept beside it. MachineError."""
+        """Write the configuration, keeping a packaged sample as a backup. Raise MachineError on failure."""
         if describes_no_cluster(self.config):
             kept = self.config.with_name(self.config.name + KEPT_SUFFIX)
             if not kept.exists():
@@ -190,24 +193,27 @@ class NodeFiles:
         write_file(self.config, text.encode(), PUBLIC)
 
     def has_begun(self, cluster: str) -> bool:
-        """Whether a join of that cluster, into these files, is under way. MachineError."""
+        """Return whether a join of `cluster` with these files is in progress. May raise MachineError."""
         mark = read_file(self.joining, _MARK_SIZE_MAX) or b""
         mine = self._mark(cluster)
-        # With a key file that no try has looked at it goes on if there is nothing to lose.
+        # A join may resume with a different key path, as long as no file there would be overwritten.
         return mark == mine or (not self.key.exists() and mark.split(b"\n")[:2] == mine.split(b"\n")[:2])
 
     def begin_joining(self, identity: Identity, cluster: str) -> None:
-        """Mark that a join is under way, and store who joins: a later try is the same node. MachineError."""
+        """Mark a join as in progress and store the identity, so that a retry joins as the same node.
+
+        May raise MachineError.
+        """
         self._joins = True
         write_file(self.joining, self._mark(cluster), SECRET)
         store_identity(self.state_dir, identity)
 
     def end_joining(self) -> None:
-        """This node is a member: its files are no longer to be written anew. MachineError."""
+        """Mark the join as complete, so that no retry overwrites the files. May raise MachineError."""
         remove(self.joining)
 
     def forget_joining(self) -> None:
-        """Nothing came of the join, and nothing of the cluster was written: all is as before it. MachineError."""
+        """Undo a join that failed before any cluster data was written. May raise MachineError."""
         if not self._joins:
             return
         remove(self.identity)
@@ -221,7 +227,7 @@ class NodeFiles:
             raise MachineError(f"cannot put back what is in {self.aside}: {error.strerror or error}") from error
 
     def start_hint(self) -> str:
-        """What to type to start the daemon."""
+        """Return the command that starts the daemon."""
         from totemd.cli.daemon import DEFAULT_STATE_DIR
         from totemd.cli.machine_configuration import DEFAULT_FILE
 
@@ -237,11 +243,11 @@ class NodeFiles:
         return " ".join(words)
 
     def _mark(self, cluster: str) -> bytes:
-        # Files that no try of the same join has looked at are not written anew.
+        # Record the paths, so that a retry overwrites only files that an earlier attempt has checked.
         return f"{cluster}\n{self.config}\n{self.key}\n".encode()
 
     def _pieces(self) -> list[tuple[str, Path]]:
-        """What is there of the files that make this machine a node."""
+        """Return the existing files that make this host a node, each with a description."""
         pieces = [("a configuration", self.config), ("a key", self.key), ("an identity", self.identity)]
         return [
             (what, file)
@@ -250,5 +256,5 @@ class NodeFiles:
         ]
 
     def _histories(self) -> list[Path]:
-        """What the service of replicated configuration keeps."""
+        """Return the existing state directories of the replicated configuration service."""
         return [path for path in (self.state_dir / CHANGES_DIRECTORY,) if path.exists()]

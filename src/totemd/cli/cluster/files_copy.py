@@ -1,4 +1,4 @@
-"""This node's copy of the cluster's files, which the service totemd-files keeps."""
+"""Setup of this node's replica of the shared files, which the totemd-files service maintains."""
 
 import time
 from contextlib import suppress
@@ -23,24 +23,26 @@ from totemd.errors import printable
 from totemd.files.entry import PRIVATE
 
 START: Final = "totemd-files serve"
-"""What to type where no service does it."""
+"""The command that starts the replica when there is no systemd service for it."""
 
 PATIENCE_S: Final = 2.0
-"""For the store's answer: what is asked for here is done without it as well."""
+"""The timeout for the store's reply. It is short because the commands can do without the reply."""
 
 NAMED_MAX: Final = 20
 
 
 def start_hint(config: str | Path) -> str:
-    """What to type to have a copy beside the daemon with this configuration; empty if the service keeps it."""
-    # One elsewhere is of a daemon that the service does not know.
+    """Return the command that starts a replica for this configuration, or "" if the systemd service does it."""
+    # A configuration at another path belongs to a daemon that the service does not know about.
     is_served = str(config) == DEFAULT_FILE and has_systemd() and is_installed(FILES_UNIT)
     return "" if is_served else START
 
 
 def begin(config: str | Path, state: Path = Path(STATE)) -> str:
-    """This machine is a new node: put aside what it has of an earlier cluster's files, and have the service keep a
-    copy. What went wrong; the node is one all the same."""
+    """Set up the replica on a new node, moving away any database from a previous cluster.
+
+    Return an error message, or an empty string. An error does not keep this host from being a node.
+    """
     if start_hint(config):
         return ""
     systemctl("stop", FILES_UNIT)
@@ -52,8 +54,10 @@ def begin(config: str | Path, state: Path = Path(STATE)) -> str:
 
 
 def switch_on(config: str | Path, state: Path = Path(STATE)) -> str:
-    """Have the service start with the daemon, unless somebody has switched it off: then it has been here before, and is
-    not enabled. What went wrong."""
+    """Make the service start with the daemon. Return an error message, or an empty string.
+
+    If the state directory exists but the service is disabled, the administrator has turned it off, and it stays off.
+    """
     if start_hint(config):
         return ""
     if not state.exists() and not is_masked(FILES_UNIT):
@@ -62,17 +66,17 @@ def switch_on(config: str | Path, state: Path = Path(STATE)) -> str:
             return (
                 f"there is no copy of the cluster's files: systemctl enable {FILES_UNIT} failed: {done.stderr.strip()}"
             )
-        # Else the service makes it, to whose user systemd gives it in any case.
+        # If this fails, the service creates the directory. systemd sets its owner in either case.
         with suppress(OSError):
             state.mkdir(mode=0o700)
     if daemon_unit() != OWN_UNIT and is_enabled(FILES_UNIT):
-        # That unit's start does not bring it along.
+        # Starting corosync.service does not pull in the files service.
         systemctl("start", "--no-block", FILES_UNIT)
     return ""
 
 
 def put_aside(state: Path) -> None:
-    """Move a database, with what SQLite has beside it, into a directory of its own."""
+    """Move the database and SQLite's auxiliary files into a separate directory."""
     found = sorted(state.glob("files.sqlite*"))
     if found:
         aside = state / time.strftime("separated-%Y%m%d-%H%M%S")
@@ -82,22 +86,22 @@ def put_aside(state: Path) -> None:
 
 
 def connect_store() -> Files:
-    """The store on this machine, for questions that it can answer at once. TotemdClientError."""
+    """Connect to the local store with a short timeout. Raise TotemdClientError on failure."""
     return open_files(name="totemctl", timeout_s=PATIENCE_S)
 
 
 def secrets() -> list[str]:
-    """The files that are root's alone, as far as the store here tells."""
+    """Return the paths of the files under /private, or an empty list if the local store cannot list them."""
     try:
         with connect_store() as store:
             return [entry.path for entry in store.list(f"/{PRIVATE}", whole=True) if entry.kind == "file"]
     except (TotemdClientError, TypeError, ValueError):
-        # Whatever it answers: the removal is done.
+        # The node has already been removed, so no error here may fail the command.
         return []
 
 
 def about_secrets(found: list[str]) -> str:
-    """What to do about them when a node has gone that had a copy; empty if there are none."""
+    """Return advice to replace the secrets that a removed node may have seen, or "" if there are none."""
     if not found:
         return ""
     more = len(found) - NAMED_MAX

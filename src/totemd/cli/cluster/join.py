@@ -1,6 +1,7 @@
-"""`totemctl cluster join`: this machine becomes a node of the cluster whose ticket it has.
+"""`totemctl cluster join`: make this host a node of the cluster that issued a ticket.
 
-`cluster.joining` decides what is said and done; here it is done: the connection, the probes, the files, the daemon.
+The protocol logic is in `cluster.joining`. This module does the I/O: the connection, the probes, the files and starting
+the daemon.
 """
 
 import os
@@ -44,17 +45,17 @@ from totemd.shell.node_files import load_identity
 
 CONNECT_TIMEOUT_S: Final = 10.0
 EXPIRED_TIMEOUT_S: Final = 2.0
-"""To find the member that gave the ticket, and the same if the ticket is not valid any more by this machine's clock."""
+"""The connect timeout used instead of CONNECT_TIMEOUT_S if the ticket has expired by this host's clock."""
 
 ANSWER_TIMEOUT_S: Final = 60.0
-"""For one message of the member, which waits for a change of the configuration meanwhile."""
+"""The timeout for one message from the member, which may be waiting for a configuration change."""
 
 AGAIN_S: Final = 1.0
 LOOK_S: Final = 0.2
 
 
 class JoinFailed(CommandError):
-    """The cluster, the network or this machine is against it. `again`: it may be better in a moment."""
+    """The join failed because of the cluster, the network or this host. `again` is true if a retry may succeed."""
 
     def __init__(self, text: str, *, again: bool = False) -> None:
         super().__init__(text)
@@ -66,7 +67,7 @@ class JoinLacksQuorum(JoinFailed, NoQuorumError):
 
 
 class WrongUsage(CommandError):
-    """What was asked for cannot be."""
+    """The given options are invalid."""
 
     exit_status = EXIT_USAGE
 
@@ -91,7 +92,7 @@ def _join(arguments: Namespace, signals: Signals) -> int:
             raise CommandError(
                 f'a daemon of the cluster "{cluster}" runs on this machine, and the ticket is of another'
             )
-        # Everything was done but to wait.
+        # An earlier attempt completed everything but the final wait.
         return _finish(arguments, files, Finish(nodeid, 0), deadline, name, ticket.cluster, None)
     replaces = _check_free(arguments, files, begun)
     identity = (load_identity(files.state_dir) if begun else None) or new_identity(os.urandom)
@@ -139,13 +140,13 @@ def _finish(
 
 
 def _about_copy(files: NodeFiles) -> str:
-    """How it gets the cluster's files, where that is for somebody else."""
+    """Return instructions for starting the replica of the shared files, if the user has to do that."""
     hint = files_copy.start_hint(files.config)
     return f"\nBeside the daemon, for the cluster's files:\n  {hint}" if hint else ""
 
 
 def _check_wishes(arguments: Namespace, ticket: Ticket) -> None:
-    """WrongUsage if a member would not even read them."""
+    """Raise WrongUsage if the addresses or votes are ones that a member would reject outright."""
     for address in given_addresses(arguments):
         try:
             ip_address(address)
@@ -160,7 +161,10 @@ def _check_wishes(arguments: Namespace, ticket: Ticket) -> None:
 
 
 def _check_free(arguments: Namespace, files: NodeFiles, begun: bool) -> bool:
-    """CommandError if this machine is a node, or its daemon runs; whether there are old files to be put aside."""
+    """Return whether old files must be moved away.
+
+    Raise CommandError if a daemon is running, or if this host is already a node and --replace was not given.
+    """
     if (running := _running_node(arguments)) is not None:
         raise CommandError(
             f'this machine is node {running[0]} of the cluster "{running[1]}" already, and its daemon runs: the ticket '
@@ -176,7 +180,7 @@ def _check_free(arguments: Namespace, files: NodeFiles, begun: bool) -> bool:
 
 
 def _put_aside(arguments: Namespace, files: NodeFiles) -> str:
-    """Where the old files are then."""
+    """Move the old files away and return their new directory."""
     files.put_aside()
     progress(arguments, f"keeping the earlier cluster's files in {files.aside}; they come back if this fails early")
     return str(files.aside)
@@ -184,8 +188,11 @@ def _put_aside(arguments: Namespace, files: NodeFiles) -> str:
 
 @contextmanager
 def _undone_unless_listed(attempt: "_Attempt", begun: bool) -> Iterator[None]:
-    """If this fails or is interrupted the machine is as before, unless an earlier try has `begun` the join, or the
-    cluster, told that all is well, may have listed this machine."""
+    """Restore this host's previous state if the block fails or is interrupted.
+
+    Nothing is undone if an earlier attempt has `begun` the join, or if the cluster has received a successful report and
+    may have added this host to its nodelist.
+    """
     try:
         yield
     except BaseException:
@@ -206,7 +213,7 @@ def _join_in_time(attempt: "_Attempt", deadline: float) -> Finish:
 
 
 class _Attempt:
-    """Everything up to the configuration on this machine's disk."""
+    """The part of a join that ends with the configuration stored on this host's disk."""
 
     def __init__(self, arguments: Namespace, ticket: Ticket, identity: Identity, name: str, files: NodeFiles) -> None:
         self._arguments = arguments
@@ -215,7 +222,7 @@ class _Attempt:
         self._name = name
         self.files = files
         self.reported = False
-        """Whether the member has all it needs to list this machine."""
+        """Whether the member has everything it needs to add this host to the nodelist."""
         self._told = ""
         self._connecting: set[str] = set()
 
@@ -225,13 +232,13 @@ class _Attempt:
             progress(self._arguments, text)
 
     def tell_of(self, failure: JoinFailed) -> None:
-        """Another try follows: say why, once."""
+        """Report why the join is being retried, unless the reason is the same as last time."""
         if str(failure) != self._told:
             self._told = str(failure)
             progress(self._arguments, f"{failure}\ntrying again")
 
     def run(self) -> Finish:
-        """Join. JoinFailed, MachineError."""
+        """Make one attempt to join. Raise JoinFailed or MachineError on failure."""
         with _connect(self._ticket, self._tell_once) as connection:
             address, *_ = *given_addresses(self._arguments), str(connection.getsockname()[0]).partition("%")[0]
             joiner = Joiner(
@@ -284,7 +291,10 @@ class _Attempt:
         return None
 
     def _probe(self, order: ProbeOrder, address: str) -> tuple[tuple[str, ...], Proofs, Links]:
-        """What could not be proven, what proves the rest, and this machine's addresses on the further networks."""
+        """Probe the members on every network.
+
+        Return the problems found, the proofs of connectivity, and this host's addresses on the additional links.
+        """
         try:
             links = choose_links(order, given_addresses(self._arguments)[1:], machine_subnets())
         except OperatorError as error:
@@ -306,8 +316,8 @@ class _Attempt:
         self.reported = True
         keys = b""
         if reservation.keys:
-            # It is written with root's rights: as we write key rings, not the bytes that came. Members of earlier
-            # versions send former keys, too.
+            # The key ring is written as root, so parse and re-encode it instead of trusting the received bytes. This
+            # also drops the former keys that members running earlier versions include.
             try:
                 keys = KeyRing.parse(reservation.keys).for_newcomer().to_bytes()
             except OperatorError as error:
@@ -325,13 +335,13 @@ def _failure(fail: Fail) -> JoinFailed:
 
 
 def _connect(ticket: Ticket, tell: Callable[[str], None]) -> ssl.SSLSocket:
-    """A connection to the member that gave the ticket, known by its certificate. JoinFailed."""
+    """Connect to the member that issued the ticket and verify its certificate. Raise JoinFailed on failure."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
-    # The ticket names the one certificate that is right.
+    # The certificate is pinned by the fingerprint in the ticket, which is checked below.
     context.verify_mode = ssl.CERT_NONE
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    # A member's clock may be slow, so it is asked all the same; but once.
+    # The member's clock may be behind ours, so try even with an expired ticket, but do not retry.
     has_expired = ticket.expires <= time.time()
     failures = []
     for address, port in ticket.contacts:
@@ -387,13 +397,13 @@ def _exactly(connection: ssl.SSLSocket, size: int) -> bytes:
 
 
 def _start(arguments: Namespace, files: NodeFiles) -> str | None:
-    """Start the daemon; or how to, where that is for somebody else. JoinFailed."""
+    """Start the daemon, or return the command for it if that is left to the user. May raise JoinFailed."""
     if problem := files_copy.begin(files.config):
         progress(arguments, problem)
     if arguments.start is not None or (has_unit() and not arguments.no_start):
         progress(arguments, "starting the daemon")
     if arguments.start is not None:
-        # In a session of its own: it goes on when the terminal is gone. Standard output is for this command's JSON.
+        # A new session lets the daemon outlive the terminal. Standard output is reserved for this command's JSON.
         subprocess.Popen(arguments.start, shell=True, stdin=subprocess.DEVNULL, stdout=2, start_new_session=True)
         return None
     if arguments.no_start or not has_unit():
@@ -407,7 +417,7 @@ def _start(arguments: Namespace, files: NodeFiles) -> str | None:
 
 
 def _running_node(arguments: Namespace) -> tuple[NodeId, str] | None:
-    """As which node of which cluster a daemon runs on this machine, if one does."""
+    """Return the node id and cluster name of the daemon running on this host, or None."""
     try:
         with blocking.connect(arguments.socket, name="totemctl") as client:
             names = [entry.value for entry in client.cmap_list("totem.cluster_name")]
@@ -417,7 +427,7 @@ def _running_node(arguments: Namespace) -> tuple[NodeId, str] | None:
 
 
 def _wait_until_counted(arguments: Namespace, nodeid: NodeId, deadline: float) -> None:
-    """Until the daemon here says that this node is a member whose votes count. JoinFailed."""
+    """Wait until the local daemon reports that this node is a voting member. Raise JoinFailed on timeout."""
     problem = "its daemon does not answer"
     while time.monotonic() < deadline:
         try:
@@ -438,10 +448,10 @@ def _wait_until_counted(arguments: Namespace, nodeid: NodeId, deadline: float) -
 
 
 def _uncounted(client: blocking.BlockingClient, nodeid: NodeId) -> str:
-    """What is still to come; "" for nothing. JoinFailed: it will not come."""
+    """Return why this node's votes do not count yet, or "" if they do. Raise JoinFailed if they never will."""
     status = client.status()
     if any(refusal.reason == Reason.UNLISTED for refusal in status.refused_by):
-        # Who says that has a later configuration than this machine was given.
+        # A node that rejects us as unlisted has a newer configuration than the one this host received.
         raise JoinFailed(
             f"the cluster has given up the place of this machine, whose daemon was no member within {PATIENCE_S} s of "
             f"its join. Stop the daemon (systemctl stop {daemon_unit()}), and run totemctl cluster join again"

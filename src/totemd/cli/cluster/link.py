@@ -1,4 +1,4 @@
-"""`totemctl cluster link`: the networks of the cluster, and one more or less while it runs."""
+"""`totemctl cluster link`: list the cluster's networks, and add or remove one at run time."""
 
 import time
 from argparse import Namespace
@@ -15,12 +15,12 @@ from totemd.client.records import Node, NodeLink
 from totemd.errors import printable
 
 SEEN_S: Final = 5.0
-"""Nodes that have tried a network answer each other's pings on it within a second."""
+"""How long to wait for a new link to come up. After a successful probe, pings are answered within a second."""
 LOOK_S: Final = 0.1
 
 
 def show(arguments: Namespace) -> int:
-    """`link` and `link list`."""
+    """Run `totemctl cluster link` or `totemctl cluster link list`."""
     with connect(arguments) as client:
         nodes = client.nodes()
     networks = render.by_network((node, link) for node in nodes for link in node.links or (_only_link(node),))
@@ -35,7 +35,7 @@ def show(arguments: Namespace) -> int:
 
 
 def add(arguments: Namespace) -> int:
-    """`link add`."""
+    """Run `totemctl cluster link add`."""
     from totemd.client import requests
 
     addresses = _by_node(arguments.addresses)
@@ -54,7 +54,7 @@ def add(arguments: Namespace) -> int:
 
 
 def _wait_until_seen(arguments: Namespace) -> None:
-    """Until the daemon shows no member as out of reach: with the first pings of a network it has yet to be answered."""
+    """Wait until all links to members are up. A new link is shown as down until its first pings are answered."""
     deadline = time.monotonic() + SEEN_S
     with suppress(TotemdClientError), connect(arguments) as client:
         while time.monotonic() < deadline and any(
@@ -64,7 +64,7 @@ def _wait_until_seen(arguments: Namespace) -> None:
 
 
 def remove(arguments: Namespace) -> int:
-    """`link remove`."""
+    """Run `totemctl cluster link remove`."""
     from totemd.client import requests
 
     with telling_what_goes_on(arguments):
@@ -75,7 +75,7 @@ def remove(arguments: Namespace) -> int:
 
 
 def _by_node(given: list[str]) -> dict[str, str]:
-    """What was written as NODE=ADDRESS. WrongUsage."""
+    """Parse NODE=ADDRESS arguments into a mapping. Raise WrongUsage if they are malformed."""
     found: dict[str, str] = {}
     for words in given:
         node, equals, address = words.partition("=")
@@ -88,7 +88,7 @@ def _by_node(given: list[str]) -> dict[str, str]:
 
 
 def _only_link(node: Node) -> NodeLink:
-    """Of a ring with one network, which is not looked after: it is what the ring shows of it."""
+    """Derive the link state from ring membership, for a ring with a single, unmonitored network."""
     up = node.local or node.state == "member"
     return NodeLink(0, node.address, up, "" if up else "the node is not in the ring")
 

@@ -10,7 +10,7 @@ _EXIT: Final = "Exit status: 0 done, 1 refused or error, 2 no quorum, 64 wrong u
 
 
 def add(commands: Commands, common: argparse.ArgumentParser) -> None:
-    """The commands, the one that only looks first."""
+    """Add the commands, the read-only one first."""
     link = commands.add(
         "link",
         "cluster.link:show",

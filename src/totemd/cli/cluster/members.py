@@ -1,4 +1,4 @@
-"""`totemctl cluster invite`, `remove` and `leave`: what a member's daemon does about who belongs to the cluster."""
+"""`totemctl cluster invite`, `remove` and `leave`: membership changes carried out by a member's daemon."""
 
 import time
 from argparse import Namespace
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from totemd.client.requests import Request
 
 NO_QUORUM: Final = "no_resources"
-"""The code word with which the daemon tells that there is no quorum."""
+"""The error code with which the daemon reports that there is no quorum."""
 
 INVITE_TIMEOUT_S: Final = 30.0
 
@@ -112,8 +112,8 @@ def leave(arguments: Namespace) -> int:
 
 
 def _tell(arguments: Namespace, text: str, found: dict[str, Any], **more: object) -> None:
-    """That a node has gone, and what to do about it."""
-    # Older daemons have no advice.
+    """Report that a node has been removed, with advice on what to do next."""
+    # Older daemons send no advice.
     advice = f"\n{found['advice']}." if found.get("advice") else ""
     secrets = files_copy.secrets()
     say(arguments, text + advice + files_copy.about_secrets(secrets), **found, **more, secrets=secrets)

@@ -1,4 +1,4 @@
-"""`totemctl cluster mcast-addr`: the addresses that follow from clusters' names, and which names collide."""
+"""`totemctl cluster mcast-addr`: the multicast addresses derived from cluster names, and collisions between them."""
 
 import sys
 from argparse import Namespace
@@ -11,7 +11,7 @@ from totemd.errors import ConfigError
 
 
 def mcast_addr(arguments: Namespace) -> int:
-    """`totemctl cluster mcast-addr NAME [OTHER ...]`: exit status 1 if names collide."""
+    """Run `totemctl cluster mcast-addr NAME [OTHER ...]`. Return exit status 1 if names collide."""
     others = list(dict.fromkeys(arguments.others))
     own = _configured_name(arguments.config)
     if own is not None and own not in (arguments.name, *others) and _collide(own, arguments.name):
@@ -43,7 +43,7 @@ def _collide(one: str, other: str) -> bool:
 
 
 def _configured_name(path: str) -> str | None:
-    """The name in this node's own configuration, if it has one that can be read."""
+    """Return the cluster name from this node's configuration, or None if it cannot be read."""
     try:
         with open(path, "rb") as opened:
             root = parse(decode(opened.read(FILE_SIZE_MAX), path), path)

@@ -1,6 +1,6 @@
-"""The command line of `totemctl cluster`: its parsers and their help. Imported only when that command is used.
+"""Parsers and help of `totemctl cluster`, imported only when that command is used.
 
-Each group of commands has a function that adds it; what the commands do is in the modules that the targets name.
+Each group of commands has a function that adds it. The handlers are in the modules that the targets name.
 """
 
 import argparse
@@ -15,7 +15,7 @@ _KEYFILE = "the key, if the daemon has it from its option --keyfile"
 
 
 def add_commands(commands: Commands, common: argparse.ArgumentParser) -> None:
-    """All commands of the group, in the order in which one needs them."""
+    """Add all `totemctl cluster` commands, in the order in which users typically need them."""
     cluster_join_parsers.add(commands, common)
     _add_views(commands)
     _add_quorum(commands)

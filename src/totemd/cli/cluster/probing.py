@@ -1,4 +1,4 @@
-"""The probes of a joining machine: from the ring's own sockets, as its daemon will use them."""
+"""Connectivity probes of a joining host, sent from the same kind of ring sockets that its daemon will use."""
 
 import select
 import time
@@ -13,11 +13,11 @@ from totemd.shell.segments import CONTROL_SIZE, split
 from totemd.shell.sockets import RingSockets
 
 BATCH_MAX = 1000
-"""Datagrams read in a row; a ring that is busy sends many."""
+"""The maximum number of datagrams read in a row, because a busy ring sends many."""
 
 
 def probe(order: ProbeOrder, address: str) -> tuple[tuple[str, ...], Proofs]:
-    """What could not be proven, or why nothing could be (nothing if all is well); and what proves the rest."""
+    """Probe the members. Return the problems found (empty if all is well) and the proofs of connectivity."""
     settings = TransportSettings(
         kind=TransportKind.UDPU if order.mcast_address is None else TransportKind.UDP,
         local_address=address,
@@ -51,7 +51,7 @@ def _run(prober: Prober, sockets: RingSockets, order: ProbeOrder) -> None:
             try:
                 sockets.sender.sendto(data, where)
             except OSError:
-                # A way that does not exist, or an ICMP error of an earlier one: it will be missing.
+                # There is no route, or an earlier send caused an ICMP error. The probe will be reported as missing.
                 continue
         again = now + PERIOD_S
         while not prober.complete and (left := again - time.monotonic()) > 0:
@@ -61,6 +61,6 @@ def _run(prober: Prober, sockets: RingSockets, order: ProbeOrder) -> None:
                         data, control, _, _ = receiver.recvmsg(DATAGRAM_SIZE_MAX, CONTROL_SIZE)
                     except OSError:
                         break
-                    # The kernel may give several at once.
+                    # The kernel may coalesce several datagrams into one read.
                     for datagram in split(data, control):
                         prober.receive(datagram)

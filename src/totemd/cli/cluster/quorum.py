@@ -1,4 +1,4 @@
-"""`totemctl cluster expected`: what other expected votes would mean, and, with --yes, have them for a while."""
+"""`totemctl cluster expected`: explain the effect of overriding the expected votes, and apply it with --yes."""
 
 from argparse import Namespace
 from collections.abc import Iterator
@@ -9,11 +9,11 @@ from totemd.cli.command import CommandError, configured_votes, connect, counted,
 from totemd.client.records import Node, Status
 
 FORCED_S: Final = 600
-"""For how long, if nobody says otherwise."""
+"""The default duration of the override."""
 
 
 def expected(arguments: Namespace) -> int:
-    """`totemctl cluster expected N [--yes] [--for S]`."""
+    """Run `totemctl cluster expected N [--yes] [--for S]`."""
     votes, seconds = arguments.votes, int(arguments.for_s)
     with connect(arguments) as client:
         status, nodes = client.status(), client.nodes()
@@ -23,7 +23,7 @@ def expected(arguments: Namespace) -> int:
         if votes < max(present, 1):
             raise CommandError(f"{counted(present, 'vote')} present: fewer cannot be expected, not {votes}")
         if status.quorate and votes // 2 + 1 > present and "2Node" not in status.flags:
-            # The daemon would refuse it: whoever asks what it would mean is to hear that now.
+            # The daemon would reject this, so report it even without --yes.
             raise CommandError(
                 f"{counted(present, 'vote')} present: with {votes} expected {votes // 2 + 1} would be needed, and "
                 "quorum would be lost"

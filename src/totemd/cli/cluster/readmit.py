@@ -11,7 +11,7 @@ from totemd.client.errors import Refused
 
 
 def readmit(arguments: Namespace) -> int:
-    """`totemctl cluster readmit NODE`."""
+    """Run `totemctl cluster readmit NODE`."""
     with connect(arguments) as client:
         status, known = client.status(), client.nodes()
         node, names = find_node(known, arguments.node), names_of(known)

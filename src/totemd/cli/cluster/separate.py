@@ -1,4 +1,4 @@
-"""`totemctl cluster separate`: this node forgets its cluster, on its own disk alone; nothing is deleted."""
+"""`totemctl cluster separate`: detach this node from its cluster by moving its local files. Nothing is deleted."""
 
 import socket
 from argparse import Namespace
@@ -19,7 +19,7 @@ _DEFAULT_STATE_DIR = "/var/lib/totemd"
 
 
 def separate(arguments: Namespace) -> int:
-    """`totemctl cluster separate --i-know`."""
+    """Run `totemctl cluster separate`."""
     configuration = Path(arguments.config)
     document = _read(configuration)
     state_dir = Path(arguments.state_dir or value_of(document, "system", "state_dir") or _DEFAULT_STATE_DIR)
@@ -49,13 +49,13 @@ def separate(arguments: Namespace) -> int:
 
 
 def _options(arguments: Namespace) -> str:
-    """Those that name the node's files, as they were given."""
+    """Return the file options given on the command line, quoted for use in a suggested command."""
     given = {"--config": arguments.config, "--state-dir": arguments.state_dir, "--keyfile": arguments.keyfile}
     return "".join(f" {option} {quote(path)}" for option, path in given.items() if path not in (None, DEFAULT_FILE))
 
 
 def _about_key(document: Section, keyfile: Path) -> str:
-    """Where else the key may be, if it is not where the configuration says."""
+    """Return a hint about --keyfile if the ring is encrypted and the key is not at the configured path."""
     if keyfile.is_file() or value_of(document, "totem", "crypto_cipher") in (None, "none"):
         return ""
     return (
@@ -76,12 +76,12 @@ def _read(path: Path) -> Section:
         with path.open("rb") as opened:
             return parse(decode(opened.read(FILE_SIZE_MAX), str(path)), str(path))
     except (OSError, ConfigError):
-        # Whatever is wrong with it: it is only put aside.
+        # An unreadable configuration does not matter, because the file is only moved.
         return Section("", 0, [], [])
 
 
 def _check_stopped(where: str | None) -> None:
-    """CommandError if a daemon serves the socket: it would write its state again."""
+    """Raise CommandError if a daemon is listening on the socket, because it would write its state again."""
     path = socket_path(where)
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         try:

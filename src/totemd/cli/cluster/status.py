@@ -22,7 +22,7 @@ _LABEL_WIDTH = 16
 
 
 def status(arguments: Namespace) -> int:
-    """`totemctl cluster status`."""
+    """Run `totemctl cluster status`."""
     with connect(arguments) as client:
         found = client.status()
         nodes = () if arguments.json or arguments.compat else client.nodes()
@@ -37,7 +37,7 @@ def status(arguments: Namespace) -> int:
 
 
 def _version(client: BlockingClient, status: Status) -> ConfigurationVersion | None:
-    """What becomes of the configuration of a managed cluster; None if the daemon knows nothing of it."""
+    """Return the state of the replicated configuration, or None if unmanaged or the daemon cannot tell."""
     if status.configuration is None or status.configuration.cluster_id is None:
         return None
     try:
@@ -54,7 +54,7 @@ def _replication(version: ConfigurationVersion | None) -> dict[str, object] | No
 
 
 def compat_text(status: Status, date: str | None = None) -> str:
-    """The text of `pvecm status`: its own block about the cluster, then those of corosync-quorumtool."""
+    """Format the status as `pvecm status` does: a block about the cluster, then corosync-quorumtool's blocks."""
     configuration = status.configuration
     block = ""
     if configuration is not None:
@@ -70,7 +70,7 @@ def compat_text(status: Status, date: str | None = None) -> str:
 
 
 def status_text(status: Status, nodes: Iterable[Node], version: ConfigurationVersion | None = None) -> str:
-    """What a person wants to know, from the whole to the single nodes."""
+    """Format the status as text, from the cluster as a whole down to individual nodes."""
     known = list(nodes)
     lines = [*cluster_lines(status, change_lines(version, quorate=status.quorate)), *quorum_lines(status)]
     names = names_of(known or status.members)
@@ -89,7 +89,7 @@ def status_text(status: Status, nodes: Iterable[Node], version: ConfigurationVer
 
 
 def change_lines(version: ConfigurationVersion | None, *, quorate: bool) -> Iterable[tuple[str, str]]:
-    """What is not as it should be, or not for long: changes under way, a file that was edited."""
+    """Yield lines about pending or unconfirmed changes, rollbacks and manual edits of the file."""
     if version is None:
         return
     if version.pending is not None:
@@ -108,7 +108,7 @@ def change_lines(version: ConfigurationVersion | None, *, quorate: bool) -> Iter
 
 
 def cluster_lines(status: Status, changes: Iterable[tuple[str, str]]) -> Iterable[tuple[str, str]]:
-    """The whole, and this node."""
+    """Yield lines about the cluster, its configuration and this node."""
     configuration = status.configuration
     if configuration is None:
         yield "Cluster", status.cluster_name
@@ -127,7 +127,7 @@ def cluster_lines(status: Status, changes: Iterable[tuple[str, str]]) -> Iterabl
 
 
 def quorum_lines(status: Status) -> Iterable[tuple[str, str]]:
-    """Whether there is quorum, and by which rules."""
+    """Yield lines about quorum, the votes and the quorum options."""
     if status.provider is None:
         yield "Quorum", "nobody counts votes: the configuration has no quorum.provider"
         return
@@ -161,7 +161,7 @@ def _version_lines(status: Status) -> Iterable[tuple[str, str]]:
 
 
 def _refusal_lines(status: Status) -> Iterable[tuple[str, str]]:
-    """Who does not let this node in, and why; those who say the same stand together."""
+    """Yield lines about the nodes that reject this node, grouped by reason."""
     by_text: dict[tuple[str, str], list[str]] = {}
     for refusal in status.refused_by:
         by_text.setdefault((refusal.text, refusal.remedy), []).append(str(refusal.nodeid))
@@ -191,7 +191,7 @@ def _ring_lines(status: Status, nodes: list[Node]) -> Iterable[tuple[str, str]]:
 
 
 def nodes(arguments: Namespace) -> int:
-    """`totemctl cluster nodes`."""
+    """Run `totemctl cluster nodes`."""
     with connect(arguments) as client:
         found = client.status()
         known = client.nodes() if arguments.all or arguments.json else ()

@@ -1,4 +1,4 @@
-"""`totemctl cluster wait-quorum`: nothing that needs quorum starts before there is some, however long that takes."""
+"""`totemctl cluster wait-quorum`: wait for quorum, however long it takes, then optionally run a command."""
 
 import os
 import signal
@@ -17,16 +17,16 @@ from totemd.client.errors import CannotConnect, ConnectionLost, ProtocolError, R
 from totemd.client.records import QuorumStatus
 
 RETRY_S: Final = 0.5
-"""Between two attempts to reach a daemon that does not run."""
+"""The interval between attempts to reach a daemon that is not running."""
 ANSWER_MIN_S: Final = 0.5
-"""A daemon that runs may take so long for an answer, even when hardly any time is left."""
+"""The minimum time that a running daemon gets to reply, even when the timeout has almost passed."""
 
 
 def wait_quorum(arguments: Namespace) -> int:
-    """`totemctl cluster wait-quorum [--timeout S] [-- CMD...]`."""
+    """Run `totemctl cluster wait-quorum [--timeout S] [-- CMD...]`."""
     command = arguments.command[1:] if arguments.command[:1] == ["--"] else arguments.command
     if command and not command[0]:
-        # Of a variable that has nothing, say: told now, and not when there is quorum.
+        # This is typically an empty shell variable. Report it now rather than after waiting for quorum.
         raise WrongUsage("the command to run is empty")
     deadline = None if arguments.timeout is None else time.monotonic() + arguments.timeout
     quorate = _wait(arguments, deadline)
@@ -38,7 +38,7 @@ def wait_quorum(arguments: Namespace) -> int:
     if not command:
         return QUORATE
     sys.stdout.flush()
-    # Python ignores both, and a program would inherit that.
+    # Python ignores these signals, and the command would inherit that.
     before = {number: signal.signal(number, signal.SIG_DFL) for number in (signal.SIGPIPE, signal.SIGXFSZ)}
     try:
         os.execvp(command[0], command)
@@ -49,7 +49,7 @@ def wait_quorum(arguments: Namespace) -> int:
 
 
 def _wait(arguments: Namespace, deadline: float | None) -> bool:
-    """False: the time is over. Whatever is wrong with the daemon, it may be restarted, so that is waited for, too."""
+    """Wait for quorum and return False on timeout. Also wait for a missing daemon, which may be restarting."""
     say = Reminder()
     while True:
         try:
@@ -58,7 +58,7 @@ def _wait(arguments: Namespace, deadline: float | None) -> bool:
         except (CannotConnect, ConnectionLost) as error:
             say(f"waiting for the daemon: {error}")
         except (ProtocolError, Refused) as error:
-            # Neither gets better by waiting: somebody else's socket, or no permission.
+            # Waiting would not help: the socket belongs to another program, or access is denied.
             raise CommandError(f"cannot wait for quorum: {error}") from None
         if _left(deadline) == 0.0:
             return False
@@ -72,7 +72,7 @@ def _wait_with_daemon(arguments: Namespace, deadline: float | None, say: Callabl
         client.track() as tracker,
     ):
         while True:
-            # What is true now: the verdict of a ring that is not synchronized may be of an earlier one.
+            # Until the ring is synchronized, the quorum flag may still be that of the previous ring.
             status = client.status()
             if status.quorate and not status.syncing:
                 return True
