@@ -1,4 +1,4 @@
-"""The doctor's checks of this node alone: configuration, names, address, interface, time-outs, ports, key, daemon."""
+"""The doctor's local checks: configuration, names, address, interface, timeouts, ports, key and daemon."""
 
 import errno
 import os
@@ -34,17 +34,20 @@ from totemd.limits import IP_UDP_HEADERS, MCAST_HEADER_SIZE, NET_MTU_DEFAULT
 from totemd.shell.addresses import IFF_UP, Interface, interface_of
 
 IGMP_TIMEOUT_S: Final = 260
-"""After so long without a question a switch that snoops forgets who listens (RFC 3376, group membership interval)."""
+"""The time without a query after which a snooping switch drops group members (RFC 3376, group membership interval)."""
 FAILOVER_LONG_S: Final = 30.0
 DISK_NEEDED_BYTES: Final = 1024 * 1024
-"""As much as a large configuration takes with its history."""
+"""The space that a large configuration takes with its history."""
 DISK_LOW_MIB: Final = 64
 
 SEE_RULES: Final = "as root, with nft(8): totemctl cluster doctor; or look at the rules: nft list ruleset, iptables -S"
 
 
 def trap(*, ipv6: bool) -> str:
-    """What most often ends multicast; IPv6 has another protocol for it, with the same times (RFC 3810)."""
+    """Describe the most common multicast failure, snooping without a querier.
+
+    IPv6 uses MLD instead of IGMP, with the same timers (RFC 3810).
+    """
     return (
         f"a switch that snoops {'MLD' if ipv6 else 'IGMP'} forgets who listens about {duration(IGMP_TIMEOUT_S)} after "
         "the last question of a querier, and then multicast stops: a cluster without a querier works at first, and "
@@ -53,7 +56,7 @@ def trap(*, ipv6: bool) -> str:
 
 
 def check_configuration(configuration: Configuration) -> Iterator[Finding]:
-    """It could be read; what it warns of."""
+    """Report the configuration that was loaded, and its warnings."""
     local = configuration.local
     who = f"{len(configuration.nodes)} nodes, this is {local.name or local.address} ({local.nodeid})"
     yield ok("configuration", f"{configuration.file}, version {configuration.config_version}: {who}")
@@ -62,14 +65,14 @@ def check_configuration(configuration: Configuration) -> Iterator[Finding]:
 
 
 def check_service() -> Iterator[Finding]:
-    """Whether what needs this node's service can start."""
+    """Check that the units that require corosync.service can start."""
     if units := left_without_corosync():
         text = f"{', '.join(units)} cannot start: that needs corosync.service, and here the daemon is totemd.service"
         yield problem("service", text, "on a stopped node: totemctl replace-corosync")
 
 
 def check_names(configuration: Configuration) -> Iterator[Finding]:
-    """Each address of the list, as this machine resolves it."""
+    """Check that each host name in the nodelist resolves to a usable address on this host."""
     by_name = [node for node in configuration.nodes if numeric(node.addresses[0]) is None]
     family: IpVersion = "ipv6" if configuration.transport.ipv6 else "ipv4"
     failed = False
@@ -93,7 +96,7 @@ def check_names(configuration: Configuration) -> Iterator[Finding]:
 
 
 def check_address(configuration: Configuration) -> Iterator[Finding]:
-    """The node's own address, and the interface that has it."""
+    """Check the node's own address and the interface that has it."""
     address = configuration.local.address
     try:
         interface = interface_of(address)
@@ -132,7 +135,10 @@ def _check_interface(configuration: Configuration, interface: Interface) -> Iter
 
 
 def _check_mtu(configuration: Configuration, interface: Interface) -> Finding:
-    """A packet beyond the MTU leaves in fragments, and passes; whether it does is seen by probes."""
+    """Check that a full-size packet fits the interface's MTU.
+
+    A larger packet is still sent, in fragments. The network probes test whether those arrive.
+    """
     netmtu, mtu = configuration.totem.netmtu_bytes, interface.mtu_bytes
     needed = full_datagram_bytes(configuration) + IP_UDP_HEADERS[configuration.transport.ipv6]
     text = f"{interface.name} carries {mtu} bytes, a full packet has {needed}"
@@ -140,7 +146,7 @@ def _check_mtu(configuration: Configuration, interface: Interface) -> Finding:
         return ok("mtu", text)
     remedy = f"totem.netmtu: {mtu - (needed - netmtu)} on all nodes, or an MTU of {needed} on all of them"
     text += ": it leaves in fragments, which costs speed, and what nodes with a larger MTU send whole is lost here"
-    # Whoever asks for large frames has a network for them, and this interface is not set to it.
+    # A raised netmtu implies a jumbo-frame network, so an interface with a smaller MTU is misconfigured.
     return problem("mtu", text, remedy) if mtu < netmtu > NET_MTU_DEFAULT else advice("mtu", text, remedy)
 
 
@@ -160,7 +166,7 @@ def _check_bridge(interface: str, *, ipv6: bool = False) -> Iterator[Finding]:
 
 
 def full_datagram_bytes(configuration: Configuration) -> int:
-    """The largest packet with messages of clients, without IP and UDP."""
+    """Return the size of the largest packet that carries client messages, without IP and UDP headers."""
     return configuration.totem.netmtu_bytes - MCAST_HEADER_SIZE
 
 
@@ -181,7 +187,7 @@ def check_timeouts(configuration: Configuration, status: Status | None = None) -
 
 
 def check_quorum(configuration: Configuration) -> Iterator[Finding]:
-    """How many nodes may fail."""
+    """Report how many nodes may fail without loss of quorum."""
     quorum = configuration.quorum
     if quorum.provider is None:
         yield advice("quorum", "nobody counts votes", "quorum { provider: corosync_votequorum }")
@@ -200,13 +206,16 @@ def check_quorum(configuration: Configuration) -> Iterator[Finding]:
 
 
 def may_fail(votes: Iterable[int], spare: int) -> int:
-    """How many nodes may fail, whichever they are, if so many votes can be spared."""
+    """Return how many arbitrary nodes may fail if `spare` votes can be lost."""
     lost = accumulate(sorted(votes, reverse=True))
     return sum(1 for _ in takewhile(lambda votes: votes <= spare, lost))
 
 
 def check_ports(configuration: Configuration, status: Status | None, *, refused: bool = False) -> Iterator[Finding]:
-    """Whether the ring's ports are its own; `refused`: a daemon may be there, and does not answer this user."""
+    """Check that the ring's ports are free or used by the daemon, and check the firewall.
+
+    `refused` means that a daemon may be running but denies access to this user.
+    """
     transport = configuration.transport
     ports = (transport.port,) if transport.kind is TransportKind.UDPU else (transport.port - 1, transport.port)
     for port in ports:
@@ -228,7 +237,10 @@ def check_ports(configuration: Configuration, status: Status | None, *, refused:
 
 
 def _check_firewall(configuration: Configuration, status: Status | None, ports: str) -> Finding:
-    """A ring of all nodes shows that its own packets pass; of rules it is only seen whether there are any that drop."""
+    """Check that the firewall admits the ring's ports and the join port.
+
+    A ring of all nodes proves that ring traffic passes. Beyond that, this only detects whether any rule drops packets.
+    """
     whole = status is not None and len(status.members) == len(configuration.nodes) > 1
     join = f"TCP {configuration.join_port}" if configuration.cluster_id else ""
     wanted = join if whole else " and ".join(filter(None, (f"UDP {ports}", join)))
@@ -250,7 +262,7 @@ def _check_firewall(configuration: Configuration, status: Status | None, ports: 
 
 
 def check_key(configuration: Configuration) -> Iterator[Finding]:
-    """How packets are protected, and who can read the key."""
+    """Check how packets are protected, and who can read the key file."""
     how = protection(configuration)
     settings = configuration.seal or configuration.transport.knet
     if settings is None or how == "open":
@@ -296,7 +308,7 @@ def _check_key_content(path: Path, configuration: Configuration, how: str) -> Fi
 
 
 def check_disk(directory: Path) -> Iterator[Finding]:
-    """Whether there is room for what the daemon must store: ring numbers, and changes of the configuration."""
+    """Check that the state directory has room for ring numbers and configuration changes."""
     remedy = f"make room: df -h {directory}; df -i {directory}"
     try:
         with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
@@ -325,7 +337,7 @@ def check_disk(directory: Path) -> Iterator[Finding]:
 
 
 def check_clock() -> Iterator[Finding]:
-    """Whether this machine's clock is kept."""
+    """Check that this host's clock is synchronized."""
     kept = clock_is_kept()
     remedy = "run chrony, ntpd or systemd-timesyncd; the ring needs no clock, but logs, tickets and certificates do"
     if kept is None:
@@ -337,7 +349,7 @@ def check_clock() -> Iterator[Finding]:
 
 
 def check_daemon(configuration: Configuration, status: Status | None, reason: str) -> Iterator[Finding]:
-    """Whether it runs, and with this configuration."""
+    """Check that the daemon is running with this configuration version and has quorum."""
     if status is None:
         yield unknown("daemon", f"what only a running daemon knows was not asked: {reason}")
         return

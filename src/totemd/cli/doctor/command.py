@@ -1,4 +1,4 @@
-"""`totemctl cluster doctor`: is this node, and the network between it and the others, fit for a cluster?"""
+"""`totemctl cluster doctor`: check that this node and the network to the other nodes are fit for a cluster."""
 
 import time
 from argparse import Namespace
@@ -48,17 +48,17 @@ CLOCK_PROBLEM_S = 10.0
 
 @record
 class Told:
-    """What the daemon says, or why it says nothing."""
+    """The daemon's replies, or the reason why there are none."""
 
     status: Status | None = None
     nodes: tuple[Node, ...] = ()
     reason: str = ""
     refused: bool = False
-    """This user may not ask."""
+    """Whether this user was denied access to the daemon."""
 
 
 def doctor(arguments: Namespace) -> int:
-    """`totemctl cluster doctor`."""
+    """Run `totemctl cluster doctor`."""
     keep_memory_secret()
     told = ask_daemon(arguments)
     networks = render.by_network((node, link) for node in told.nodes for link in node.links)
@@ -68,7 +68,7 @@ def doctor(arguments: Namespace) -> int:
         if not arguments.json:
             print(finding, flush=True)
     if arguments.json:
-        # As `cluster link --json` has them; without the key nobody looks after links, or nobody could be asked.
+        # Same format as `cluster link --json`. The key is absent if links are not monitored or no daemon answered.
         links = {"links": render.network_facts(networks)} if networks else {}
         print_json({"findings": findings, **links})
     else:
@@ -79,7 +79,7 @@ def doctor(arguments: Namespace) -> int:
 def examine(
     arguments: Namespace, told: Told, networks: Mapping[int, Iterable[render.Way]], *, sends: bool = True
 ) -> Iterator[Finding]:
-    """All findings, one after the other; those of the network between nodes only if it `sends`."""
+    """Yield all findings. The network between the nodes is probed only if `sends` is true."""
     status = told.status
     try:
         configuration = read_configuration(arguments.config, arguments.node, keyfile=arguments.keyfile)
@@ -122,7 +122,7 @@ def examine(
 
 
 def ask_daemon(arguments: Namespace) -> Told:
-    """What the daemon says, if it says anything."""
+    """Query the daemon for its status and nodes, recording the error if it does not answer."""
     try:
         with connect(arguments) as client:
             return Told(client.status(), client.nodes())
@@ -131,7 +131,7 @@ def ask_daemon(arguments: Namespace) -> Told:
 
 
 def _in_force(arguments: Namespace) -> Configuration | None:
-    """What the daemon of a managed node works with, whatever the file says; None if it does not tell."""
+    """Return the configuration that a managed node's daemon is using, or None if it cannot be obtained."""
     try:
         with connect(arguments) as client:
             node = arguments.node or str(client.welcome.nodeid)
@@ -142,7 +142,7 @@ def _in_force(arguments: Namespace) -> Configuration | None:
 
 
 def probe_port(ring_port: int) -> int:
-    """Where probes go unless --port says it; below the ring's ports where there is none above."""
+    """Return the default probe port: PORT_DISTANCE above the ring's port, or below it if that is out of range."""
     above = ring_port + PORT_DISTANCE
     return above if above <= PORT_MAX else ring_port - PORT_DISTANCE
 
@@ -150,7 +150,7 @@ def probe_port(ring_port: int) -> int:
 def check_network(
     configuration: Configuration, status: Status | None, port: int | None, seconds: float
 ) -> Iterator[Finding]:
-    """What passes between this node and each other one: by the ring's own evidence, and by probes of two doctors."""
+    """Check connectivity to each other node, from ring membership and from probes exchanged with its doctor."""
     others = {node.nodeid: node for node in configuration.nodes if node.nodeid != configuration.local.nodeid}
     names = {nodeid: f"{node.name or node.address} ({nodeid})" for nodeid, node in others.items()}
     if not others:
@@ -234,7 +234,7 @@ def _check_peer(peer: Peer, name: str, *, multicast: bool, port: int) -> Iterato
 
 
 def _check_size(found: Echo, name: str) -> Finding:
-    """Of a node without a doctor."""
+    """Report the path MTU from ICMP echo results, for a node where no doctor is running."""
     if found.full:
         return ok("mtu", f"full packets pass to {name} and back")
     text = f"full packets to {name} or back are lost, small ones pass"
@@ -262,7 +262,7 @@ def _check_offset(peer: Peer, name: str) -> Iterator[Finding]:
 def _check_trap(
     status: Status | None, members: set[int], heard: bool, lasted_s: float, *, ipv6: bool = False
 ) -> Finding:
-    """Whether multicast still works when a switch would have forgotten who listens."""
+    """Check that multicast has kept working for longer than a snooping switch's membership timeout."""
     if status is not None and members and status.last_change is not None:
         age_s = status.last_change.time_ago_s
         if age_s > IGMP_TIMEOUT_S:

@@ -1,4 +1,4 @@
-"""Whether packets go to another machine and back, by ICMP echo: that needs no doctor there, but root here."""
+"""A round-trip test with ICMP echo, which needs root on this host but no doctor on the other one."""
 
 import os
 import select
@@ -14,26 +14,29 @@ from totemd.shell.addresses import socket_address
 
 TRIES: Final = 5
 PERIOD_S: Final = 0.3
-"""Between two tries, and after the last."""
+"""The time to wait for replies after each try."""
 
 _HEADER: Final = Struct(">BBHHH")
 _REQUEST: Final = {False: 8, True: 128}
 _ANSWER: Final = {False: 0, True: 129}
-"""Types of ICMP and, if it is IPv6, of ICMPv6 (RFC 792, RFC 4443)."""
+"""The message types for ICMP (RFC 792) and ICMPv6 (RFC 4443), keyed by whether IPv6 is used."""
 _KEY_BYTES: Final = 16
 
 
 @record
 class Echo:
-    """Which packets a machine has answered."""
+    """The packet sizes to which a host has replied."""
 
     small: bool
     full: bool
 
 
 def echo(local: str, addresses: Iterable[str], full_bytes: int) -> dict[str, Echo]:
-    """Ask these addresses, all of `local`'s family, with packets as large as a datagram of `full_bytes`, and with small
-    ones. Those that answer nothing are left out, and so are all if this user may not ask."""
+    """Ping `addresses` with small packets and with packets the size of a `full_bytes` datagram.
+
+    All addresses must be of `local`'s family. Hosts that never reply are omitted from the result, which is empty if
+    this user may not open a raw socket.
+    """
     ipv6 = ":" in local
     waiting = {os.urandom(_KEY_BYTES): (address, size) for address in addresses for size in (_KEY_BYTES, full_bytes)}
     answered: dict[str, set[int]] = {}
@@ -49,7 +52,7 @@ def echo(local: str, addresses: Iterable[str], full_bytes: int) -> dict[str, Ech
                 with suppress(OSError):
                     sock.sendto(_request(key, size, ipv6=ipv6), (address, 0))
             end = time.monotonic() + PERIOD_S
-            # What has come is read, however late this process has its turn; but there may be no end of others' packets.
+            # Read queued replies even if we were scheduled late, but bound the loop: other traffic may never stop.
             while waiting and time.monotonic() < end + PERIOD_S:
                 if not select.select([sock], (), (), max(0.0, end - time.monotonic()))[0]:
                     break
@@ -67,25 +70,25 @@ def _open(*, ipv6: bool) -> socket.socket:
 def _request(key: bytes, size: int, *, ipv6: bool) -> bytes:
     data = key.ljust(size, b"\0")
     if ipv6:
-        # The kernel computes the checksum, which covers addresses, too.
+        # The kernel computes the ICMPv6 checksum, which also covers the addresses.
         return _HEADER.pack(_REQUEST[ipv6], 0, 0, 0, 0) + data
     return _HEADER.pack(_REQUEST[ipv6], 0, _checksum(_HEADER.pack(_REQUEST[ipv6], 0, 0, 0, 0) + data), 0, 0) + data
 
 
 def _checksum(data: bytes) -> int:
-    """RFC 1071."""
+    """Return the Internet checksum (RFC 1071)."""
     total = int.from_bytes(data.ljust(len(data) + len(data) % 2, b"\0"), "big") % 0xFFFF
     return ~total & 0xFFFF
 
 
 def _answer(sock: socket.socket, *, ipv6: bool) -> bytes:
-    """The key of an answer; nothing if it is something else."""
+    """Read a packet and return its key if it is an echo reply, or else empty bytes."""
     try:
         data = sock.recv(65536)
     except OSError:
         return b""
     if not ipv6 and data:
-        # The IP header comes with it.
+        # An IPv4 raw socket delivers the IP header too.
         data = data[(data[0] & 15) * 4 :]
     if len(data) < _HEADER.size + _KEY_BYTES or data[0] != _ANSWER[ipv6]:
         return b""

@@ -1,9 +1,10 @@
-"""What two doctors tell each other, so that both know what passes between them: probes, and what was heard of them.
+"""The probe protocol by which doctors on different nodes learn which packets pass between them. No I/O.
 
     "TOTEMDOC" | u16 length | msgpack map | zeros up to the probe's size
 
-A probe says who sends it and when, whether it went to all or to one, and for each other doctor how many small and full
-probes of it were heard and when the last. Nothing here is secret or signed: it decides about a report alone. No IO.
+A probe carries its sender, its send time, and whether it is multicast or unicast. For each other doctor, it also
+reports how many small and full-size probes were received and when the last one arrived. Probes are neither encrypted
+nor signed, because they affect only a report.
 """
 
 from collections.abc import Iterable, Mapping
@@ -18,7 +19,7 @@ from totemd.record import record
 MAGIC: Final = b"TOTEMDOC"
 SMALL_BYTES: Final = 512
 HEARD_MAX: Final = 8
-"""Nodes of whose probes a probe tells, in turns: so many fit into a small one."""
+"""The number of peers that one probe reports on, in rotation. This many fit into a small probe."""
 _LENGTH: Final = Struct(">H")
 _HEAD_BYTES: Final = len(MAGIC) + _LENGTH.size
 _TIME_MAX: Final = 1e12
@@ -26,46 +27,46 @@ _TIME_MAX: Final = 1e12
 
 @record
 class Offset:
-    """By how much a peer's clock is ahead of ours, as the quickest answer tells; both ways took `round_trip_s`."""
+    """How far a peer's clock is ahead of ours, measured on the exchange with the shortest `round_trip_s`."""
 
     ahead_s: float
     round_trip_s: float
 
 
 class Peer:
-    """What is known of one other node's doctor. Counts are by (to all, full size)."""
+    """The state of the doctor on another node. Counts are keyed by (multicast, full size)."""
 
     def __init__(self, nodeid: NodeId, address: str) -> None:
         self.nodeid = nodeid
         self.address = address
         self.heard: dict[tuple[bool, bool], int] = {}
-        """Its probes that came here."""
+        """The number of the peer's probes received here."""
         self.told: dict[tuple[bool, bool], int] | None = None
-        """Our probes that came there; None: it has said nothing of us yet."""
+        """The number of our probes that the peer has received, or None if it has not reported on us yet."""
         self.offset: Offset | None = None
         self.last: tuple[float, float] = 0.0, 0.0
-        """When its last probe was sent, by its clock, and came, by ours."""
+        """The send time of the peer's last probe by its clock, and the arrival time by ours."""
 
     @property
     def here(self) -> bool:
-        """Whether anything was heard of it."""
+        """Whether any probe from the peer has been received."""
         return bool(self.heard)
 
 
 class Exchange:
-    """One doctor's side. `peers`: the other listed nodes by id with their numeric addresses."""
+    """One doctor's side of the protocol. `peers` maps the ids of the other nodes to their numeric addresses."""
 
     def __init__(self, own: NodeId, peers: Mapping[NodeId, str], full_bytes: int) -> None:
         self.own = own
         self.peers = {nodeid: Peer(nodeid, address) for nodeid, address in peers.items()}
         self.full_bytes = max(full_bytes, SMALL_BYTES)
         self.strangers: dict[str, int] = {}
-        """Probes from addresses that are not listed, or under another's id: another cluster, or another list."""
+        """Probe counts from unlisted addresses or with a mismatched id, which suggest another cluster or nodelist."""
         self._by_address = {address: self.peers[nodeid] for nodeid, address in peers.items()}
         self._turn = 0
 
     def probe(self, now: float, *, to_all: bool, full: bool) -> bytes:
-        """The next probe at wall time `now`."""
+        """Build the next probe at wall-clock time `now`."""
         told = [peer for peer in self.peers.values() if peer.here]
         self._turn += HEARD_MAX
         first = self._turn % len(told) if told else 0
@@ -76,7 +77,7 @@ class Exchange:
         return (MAGIC + _LENGTH.pack(len(body)) + body).ljust(size, b"\0")
 
     def complete(self, *, multicast: bool) -> bool:
-        """Whether probes of every kind pass both ways between here and every peer: there is nothing more to learn."""
+        """Return whether every kind of probe has passed in both directions with every peer."""
         kinds = {(to_all, full) for to_all, full in _KINDS if multicast or not to_all}
         return all(
             peer.told is not None and kinds <= peer.heard.keys() and kinds <= peer.told.keys()
@@ -84,7 +85,7 @@ class Exchange:
         )
 
     def receive(self, data: bytes, source: str, now: float) -> None:
-        """A datagram from `source` came at wall time `now`. Whatever is no probe of a listed node is only counted."""
+        """Handle a datagram from `source` at wall-clock time `now`. Probes from unlisted nodes are only counted."""
         probe = _decode(data)
         if probe is None or probe["id"] == self.own:
             return
@@ -114,14 +115,14 @@ _KINDS: Final = ((True, False), (True, True), (False, False), (False, True))
 
 
 def _decode(data: bytes) -> dict[str, Any] | None:
-    """A probe's fields, all checked; None for anything else."""
+    """Return a probe's validated fields, or None if `data` is not a valid probe."""
     if not data.startswith(MAGIC) or len(data) < _HEAD_BYTES:
         return None
     (length,) = _LENGTH.unpack_from(data, len(MAGIC))
     body = data[_HEAD_BYTES : _HEAD_BYTES + length]
     try:
         fields = msgpack.unpackb(body, strict_map_key=False, max_map_len=64, max_array_len=64)
-    except Exception:  # msgpack raises half a dozen unrelated kinds for bytes that are none of its own
+    except Exception:  # msgpack raises half a dozen unrelated exception types for invalid input.
         return None
     if not isinstance(fields, dict):
         return None
@@ -151,5 +152,5 @@ def _is_time(value: object) -> bool:
 
 
 def listed(peers: Iterable[Peer], names: Mapping[NodeId, str]) -> str:
-    """The peers' names, for people."""
+    """Format the peers' names and ids as a comma-separated list."""
     return ", ".join(f"{names.get(peer.nodeid) or peer.address} ({peer.nodeid})" for peer in peers)

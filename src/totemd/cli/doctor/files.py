@@ -1,4 +1,4 @@
-"""The doctor's checks of the cluster's files: whether they can be changed, and would still be with one node less."""
+"""The doctor's checks of the shared files: whether they are writable, and would still be if one more node failed."""
 
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -12,11 +12,11 @@ from totemd.client.protocol import socket_path
 from totemd.errors import printable
 
 FULL: Final = 0.8
-"""From here on a limit is told of."""
+"""The fraction of a limit above which the doctor warns."""
 
 
 def check_files() -> Iterator[Finding]:
-    """All of it, if there is a store here at all."""
+    """Run all checks of the shared files, if this host has a store."""
     if not Path(socket_path(None, TOTEMD_FILES)).exists():
         return
     try:
@@ -33,7 +33,7 @@ def check_files() -> Iterator[Finding]:
 
 
 def examine(status: Mapping[str, Any]) -> Iterator[Finding]:
-    """What the store's own status tells."""
+    """Yield findings from the store's status."""
     if status["disk_error"]:
         text = f"this node's disk takes no changes, the other copies go on: {printable(status['disk_error'])}"
         yield problem("files", text, "make room, or look at the kernel's messages: df -h, dmesg")
@@ -50,7 +50,7 @@ def examine(status: Mapping[str, Any]) -> Iterator[Finding]:
 
 
 def _check_copies(count: int, absent: int, back: str) -> Finding:
-    """How many more may go; more than half of all have to be there."""
+    """Report how many more replicas may fail. Writes need more than half of all replicas."""
     text = f"{count - absent} of {_copies(count)}" if absent else _copies(count)
     may_fail = count - absent - count // 2 - 1
     if may_fail > 0:

@@ -1,5 +1,4 @@
-"""A ring on several networks, for checks that know one: each network as if it was the only one. And how well the
-daemon's own links work."""
+"""Support for rings with several networks: per-link views for single-network checks, and a link quality report."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
@@ -14,8 +13,10 @@ from totemd.knet.link import MTU_MIN
 def each_link(
     configuration: Configuration, status: Status | None
 ) -> Iterator[tuple[int, Configuration, Status | None]]:
-    """The number of each link, the configuration with the addresses and the port there, and the ring as far as it is
-    reached over it."""
+    """Yield each link's number, with the configuration and status as if it were the only link.
+
+    The configuration has the link's addresses and port. The status has only the members reachable over the link.
+    """
     transport = configuration.transport
     knet = transport.knet
     links = transport.links if knet is None else knet.links
@@ -31,13 +32,15 @@ def each_link(
         if knet is not None:
             yield link.number, _as_udpu(there, link.mtu_bytes), seen
         else:
-            # Who joins knocks at the first address.
+            # The join port is used only on the first link, so do not check it on the others.
             yield link.number, there if not link.number else replace(there, cluster_id=None), seen
 
 
 def _as_udpu(configuration: Configuration, mtu_bytes: int) -> Configuration:
-    """A link of knet uses one port, for datagrams to one node each. How much it carries is found out by knet itself, if
-    the file does not say it."""
+    """Model a knet link as udpu: one port, unicast only.
+
+    Unless the file sets the link's MTU, knet discovers it, so assume the minimum.
+    """
     transport = replace(configuration.transport, kind=TransportKind.UDPU, knet=None)
     netmtu_bytes = mtu_bytes or MTU_MIN[transport.ipv6]
     return replace(configuration, transport=transport, totem=replace(configuration.totem, netmtu_bytes=netmtu_bytes))
@@ -54,12 +57,12 @@ def _seen(status: Status, number: int) -> Status:
         for member in status.members
         if member.local or any(link.up for link in member.links if link.number == number)
     )
-    # What is for all goes over the first link that works: how old the ring is says nothing of the others.
+    # Multicast uses the first working link, so the ring's age proves nothing about the other links.
     return replace(status, members=members, last_change=None if number else status.last_change)
 
 
 def named(configuration: Configuration, number: int, findings: Iterable[Finding]) -> Iterator[Finding]:
-    """The findings about a link, which say so if there are several."""
+    """Prefix findings with the link number if there are several links. Keep clock findings only for link 0."""
     for finding in findings:
         if len(configuration.local.links) < 2:
             yield finding
@@ -69,10 +72,10 @@ def named(configuration: Configuration, number: int, findings: Iterable[Finding]
 
 
 def check_links(networks: Mapping[int, Iterable[render.Way]]) -> Iterator[Finding]:
-    """How well the links work that are up; the daemon's own warnings name those that are not.
+    """Report latency and loss of the links that are up. The daemon's own warnings cover those that are down.
 
-    To the daemon a link is up, however much it loses, until no ping is answered for a while. It has no limit for
-    losses, so none is made up here: people judge the figures.
+    The daemon considers a link up, whatever its loss, until no ping has been answered for a while. It has no loss
+    threshold, so this check does not invent one and leaves the figures for the user to judge.
     """
     for number, there in networks.items():
         for node, link in there:

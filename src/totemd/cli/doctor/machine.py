@@ -1,4 +1,4 @@
-"""What the doctor asks this machine: its interface, its bridges, who uses a port, whether its clock is kept."""
+"""The doctor's queries of this host: bridges, port usage, clock synchronization and firewall rules."""
 
 import ctypes
 import errno
@@ -14,20 +14,20 @@ from totemd.shell.addresses import socket_address
 IFF_LOOPBACK: Final = 0x8
 IFF_RUNNING: Final = 0x40
 IFF_MULTICAST: Final = 0x1000
-"""netdevice(7)"""
+"""Interface flags from netdevice(7)."""
 
 _STA_UNSYNC: Final = 0x40
-"""adjtimex(2)"""
+"""The "clock unsynchronized" status bit from adjtimex(2)."""
 _TIMEX_BYTES: Final = 512
-"""More than any machine's struct timex; `modes` is its first field, `status` the fifth word of its longs."""
+"""More than the size of struct timex on any platform. `modes` is its first field; `status` is five longs in."""
 
 
 NFT_PATIENCE_S: Final = 5.0
-"""For nft(8), which lists long sets in less."""
+"""The timeout for nft(8), which is enough to list even large sets."""
 
 
 def bridge_of(interface: str, sys: Path = Path("/sys/class/net")) -> str | None:
-    """The bridge that the interface is, or is a port of."""
+    """Return the bridge that the interface is, or is a port of, or None."""
     if (sys / interface / "bridge").is_dir():
         return interface
     master = sys / interface / "master"
@@ -37,8 +37,7 @@ def bridge_of(interface: str, sys: Path = Path("/sys/class/net")) -> str | None:
 
 
 def snooping(bridge: str, sys: Path = Path("/sys/class/net")) -> tuple[bool, bool] | None:
-    """Whether the bridge snoops IGMP, and whether it asks by itself who listens (is a querier); None: it cannot be
-    told."""
+    """Return whether the bridge does IGMP snooping and whether it is a querier, or None if unknown."""
     values = []
     for name in ("multicast_snooping", "multicast_querier"):
         try:
@@ -49,7 +48,7 @@ def snooping(bridge: str, sys: Path = Path("/sys/class/net")) -> tuple[bool, boo
 
 
 def port_is_free(address: str, port: int) -> bool | None:
-    """Whether nobody uses the UDP port on this address; None: it cannot be told."""
+    """Return whether the UDP port is free on this address, or None if that cannot be determined."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as probe:
         try:
@@ -60,7 +59,7 @@ def port_is_free(address: str, port: int) -> bool | None:
 
 
 def clock_is_kept() -> bool | None:
-    """Whether something keeps the clock at the right time (adjtimex(2)); None: the kernel does not say."""
+    """Return whether the clock is synchronized according to adjtimex(2), or None if the call fails."""
     buffer = ctypes.create_string_buffer(_TIMEX_BYTES)
     try:
         result = ctypes.CDLL(None, use_errno=True).adjtimex(buffer)
@@ -74,13 +73,16 @@ def clock_is_kept() -> bool | None:
 
 
 def input_filters() -> list[str] | None:
-    """The chains of nftables ("inet filter input") that may drop what comes in for this machine; None if nobody can
-    tell: nft(8) is missing or refuses, or rules are kept in the older tables, which it does not show."""
+    """Return the nftables chains, such as "inet filter input", that may drop incoming packets.
+
+    Return None if that cannot be determined: nft(8) is missing or fails, or there are legacy iptables rules, which it
+    does not show.
+    """
     try:
         if Path("/proc/net/ip_tables_names").read_text().strip():
             return None
     except OSError:
-        # Not there without the older tables, and not readable for everybody.
+        # The file exists only with legacy iptables, and not every user can read it.
         pass
     command = ["nft", "--json", "list", "ruleset"]
     try:
@@ -92,7 +94,7 @@ def input_filters() -> list[str] | None:
 
 
 def _dropping(objects: list[dict[str, dict[str, object]]]) -> list[str]:
-    """Base chains of the hook "input" that drop by policy, or in whose table a rule drops or rejects."""
+    """Return the base chains on the input hook whose policy is drop, or whose table has a drop or reject rule."""
     refusing = {
         (rule["family"], rule["table"])
         for rule in (entry["rule"] for entry in objects if "rule" in entry)

@@ -1,6 +1,6 @@
-"""The doctor's sockets: the same kinds as the ring's, on another port, so that what passes them passes for the ring.
+"""The doctor's sockets, set up like the ring's but on another port, so that the results also hold for the ring.
 
-That goes for packets which the machine has to send in fragments, too: what is lost on the way shows, and nothing else.
+As on the ring, the host fragments oversized packets, so the probes detect only what is really lost in transit.
 """
 
 import errno
@@ -17,16 +17,18 @@ from totemd.shell.sockets import RingSockets
 
 PERIOD_S: Final = 0.2
 BRIEF_S: Final = 60.0
-"""Who listens for longer wants to know what time changes."""
+"""The longest run that may end early. A longer one is meant to show how the network behaves over time."""
 LINGER_S: Final = 4 * PERIOD_S
-"""How long it goes on then, so that the others learn as much."""
+"""How long to keep sending after the results are complete, so that the other doctors complete theirs."""
 PORT_DISTANCE: Final = 10
-"""From the ring's port to the doctor's; two are used, as by the ring."""
+"""The offset from the ring's port to the doctor's. Like the ring, the doctor uses two ports."""
 
 
 def probe(settings: TransportSettings, port: int, exchange: Exchange, seconds: float) -> tuple[str, ...]:
-    """Send and hear probes for so long, or, up to BRIEF_S, until there is nothing more to learn. Gives what the machine
-    refused to send. MachineError if the port is taken."""
+    """Exchange probes for `seconds`, and return the send errors that this host reported.
+
+    A run of up to BRIEF_S ends early once the results are complete. Raise MachineError if the port is in use.
+    """
     sockets = RingSockets(replace(settings, port=port))
     refused: dict[str, None] = {}
     try:
@@ -67,7 +69,7 @@ def _send(
         try:
             sockets.sender.sendto(data, (address, target_port))
         except OSError as error:
-            # ECONNREFUSED says that an earlier probe found nobody listening: no news.
+            # ECONNREFUSED only means that nobody was listening for an earlier probe, which is expected.
             if error.errno not in (errno.ECONNREFUSED, errno.EAGAIN) and len(refused) < 20:
                 size = f"{len(data)} bytes " if error.errno == errno.EMSGSIZE else ""
                 refused[f"{size}to {address}: {error.strerror}"] = None

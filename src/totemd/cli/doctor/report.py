@@ -1,4 +1,4 @@
-"""A doctor's findings, and how they are shown."""
+"""The doctor's findings and their text format."""
 
 from collections.abc import Iterable
 from itertools import pairwise
@@ -8,17 +8,17 @@ from totemd.record import record
 
 OK: Final = "ok"
 ADVICE: Final = "advice"
-"""Works, and could be better or safer."""
+"""The verdict for something that works but could be better or safer."""
 PROBLEM: Final = "PROBLEM"
 UNKNOWN: Final = "unknown"
-"""Could not be checked; the text says why."""
+"""The verdict for something that could not be checked. The finding's text says why."""
 
 _UNITS: Final = (("d", 86400), ("h", 3600), ("min", 60), ("s", 1))
 
 
 @record
 class Finding:
-    """One line: a verdict on one thing, and what to do about it."""
+    """The result of one check: a verdict, a description and a suggested fix."""
 
     verdict: str
     check: str
@@ -31,27 +31,27 @@ class Finding:
 
 
 def ok(check: str, text: str) -> Finding:
-    """As it should be."""
+    """Return a finding for a check that passed."""
     return Finding(OK, check, text)
 
 
 def advice(check: str, text: str, remedy: str) -> Finding:
-    """It works, and could be better or safer."""
+    """Return a finding for something that works but could be better or safer."""
     return Finding(ADVICE, check, text, remedy)
 
 
 def problem(check: str, text: str, remedy: str) -> Finding:
-    """What does not work, and what to do."""
+    """Return a finding for something that does not work, with the fix."""
     return Finding(PROBLEM, check, text, remedy)
 
 
 def unknown(check: str, text: str, remedy: str = "") -> Finding:
-    """What could not be checked, and why."""
+    """Return a finding for a check that could not be made, with the reason."""
     return Finding(UNKNOWN, check, text, remedy)
 
 
 def duration(seconds: float) -> str:
-    """In the units in which people say it: `0.3 ms`, `1.2 s`, `2 min 5 s`, `5 h`, `3 d 4 h`."""
+    """Format a duration such as `0.3 ms`, `1.2 s`, `2 min 5 s`, `5 h` or `3 d 4 h`."""
     for (large, large_s), (small, small_s) in pairwise(_UNITS):
         smalls = round(seconds / small_s)
         if smalls * small_s >= large_s:
@@ -61,7 +61,7 @@ def duration(seconds: float) -> str:
 
 
 def summary(findings: Iterable[Finding]) -> str:
-    """The last line."""
+    """Return the report's last line, with the number of findings for each verdict."""
     verdicts = [finding.verdict for finding in findings]
     counts = (f"{verdicts.count(verdict)} {verdict}" for verdict in (OK, ADVICE, PROBLEM, UNKNOWN))
     return ", ".join(counts)

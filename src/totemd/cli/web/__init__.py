@@ -1,6 +1,6 @@
-"""The page of a node: what `totemctl` shows, for a browser.
+"""A node's web UI, which shows in a browser what `totemctl` shows.
 
-`totemctl web serve` is a process of its own, which can look and nothing else. It asks the daemon once for all who have
-the page open. There are no cookies, for a browser sends those to every port of a host, and so to other users' programs:
-the page's script keeps the session's secret, and shows it with each request.
+`totemctl web serve` is a separate, read-only process. It queries the daemon once on behalf of all open pages. There are
+no cookies, because a browser sends them to every port of a host, and so to other users' servers. Instead the page's
+script keeps the session secret and sends it with each request.
 """

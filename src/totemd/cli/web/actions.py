@@ -1,4 +1,4 @@
-"""What one can do about the cluster, each with what it risks."""
+"""The administrative actions that the web UI offers, each with its risk."""
 
 import argparse
 import re
@@ -10,21 +10,21 @@ from totemd.client.records import Node, Status
 from totemd.record import record
 
 NODE: Final = "NODE"
-"""Stands for the node's name."""
+"""The placeholder for a node's name in a command."""
 
 _PLAIN: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
-"""Names that no shell and no parser takes for something else; for others there is the id."""
+"""Names that are safe to pass to a shell or argument parser. Other nodes are referred to by id."""
 
 
 @record
 class Action:
-    """A command, what it does and what it risks."""
+    """A command, with its description and its risk."""
 
     command: str
     what: str
     risk: str
     entry: str
-    """As it is on the list; empty: it has to be typed."""
+    """The command's entry in the allowlist, or empty if the user must type it in a terminal."""
     nodeid: int | None = None
 
 
@@ -55,7 +55,7 @@ _ABOUT_ALL: Final = (
 )
 
 _ABOUT_OTHER: Final = (
-    # The first one is for members.
+    # The first entry applies only to current members.
     ("totemctl kill NODE", "What runs there is not stopped before."),
     (
         "totemctl cluster remove NODE",
@@ -71,11 +71,11 @@ _ABOUT_OWN: Final = (
 
 
 _TYPED: Final = ("totemctl cluster config edit", "totemctl cluster expected N")
-"""They ask for something, or need a number."""
+"""Commands that cannot be run from the web UI, because they are interactive or need a number."""
 
 
 def words_of(entry: object, nodeid: object) -> list[str] | None:
-    """What to run for something on the list; None: it is not there, or has to be typed."""
+    """Return the totemctl arguments for an allowlist entry, or None if the web UI may not run it."""
     listed = {command for command, _ in (*_ABOUT_ALL, *_ABOUT_OTHER, *_ABOUT_OWN)}.difference(_TYPED)
     if entry not in listed or (NODE in str(entry) and type(nodeid) is not int):
         return None
@@ -83,7 +83,7 @@ def words_of(entry: object, nodeid: object) -> list[str] | None:
 
 
 def about_all(parser: argparse.ArgumentParser) -> list[Action]:
-    """What concerns the cluster as a whole."""
+    """Return the actions for the cluster as a whole."""
     return [
         Action(command, _description(parser, command), risk, "" if command in _TYPED else command)
         for command, risk in _ABOUT_ALL
@@ -91,7 +91,7 @@ def about_all(parser: argparse.ArgumentParser) -> list[Action]:
 
 
 def about_node(parser: argparse.ArgumentParser, node: Node, status: Status) -> list[Action]:
-    """What concerns one node, with its name put in."""
+    """Return the actions for one node, with its name filled in."""
     found = []
     for command, risk in _ABOUT_OWN if node.local else _ABOUT_OTHER[node.state != "member" :]:
         name = node.name if _PLAIN.fullmatch(node.name) else str(node.nodeid)
@@ -102,7 +102,7 @@ def about_node(parser: argparse.ArgumentParser, node: Node, status: Status) -> l
 
 
 def _loss(node: Node, status: Status) -> str:
-    """What it means for quorum that the node goes."""
+    """Describe the effect on quorum of losing this node."""
     if status.provider is None or not status.quorate or node.state != "member":
         return ""
     left, needed = status.votes.total - node.votes, status.votes.quorum
@@ -111,7 +111,7 @@ def _loss(node: Node, status: Status) -> str:
 
 
 def _description(parser: argparse.ArgumentParser, command: str) -> str:
-    """What its help says that it does."""
+    """Return the command's description from its help text."""
     words: Sequence[str] = command.split()[1:]
     for word in words:
         choices = next(

@@ -1,8 +1,8 @@
-"""What is chosen on the page and changes something: `totemctl web login --act` carries it out.
+"""Execution of the actions chosen in the web UI, by `totemctl web login --act` (the agent).
 
-The page's process may only look, and passes the choice on to that command, which stays for as long as its user wants.
-It runs nothing but what is on the page's own list, and has the rights of whoever has typed it: the daemon checks
-them as ever.
+The web server is read-only. It forwards each action to the agent, which keeps running until its user stops it. The
+agent runs only commands on the web UI's allowlist, with the privileges of the user who started it. The daemon checks
+those privileges as usual.
 """
 
 import json
@@ -21,24 +21,24 @@ from totemd.errors import printable
 LINE_BYTES_MAX: Final = 256 * 1024
 
 OUTPUT_MAX: Final = 64 * 1024
-"""Characters of what a command has printed."""
+"""The maximum number of characters kept of a command's output."""
 
 COMMAND_S: Final = 90.0
-"""How long one may take."""
+"""The time limit for one command."""
 
 ANSWER_S: Final = COMMAND_S + 10.0
-"""How long its answer may take. After Ctrl-Z there is none."""
+"""The timeout for the agent's reply. An agent suspended with Ctrl-Z never replies."""
 
 
 class Lines:
-    """What comes in on a connection, line by line."""
+    """A line reader for a socket stream."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
         self._stream = stream
         self._buffer = b""
 
     async def take(self) -> bytes:
-        """The next one; empty: there is none any more, or it is too long."""
+        """Return the next line, or empty bytes at the end of the stream or if the line is too long."""
         while b"\n" not in self._buffer:
             piece = await self._stream.receive_some(4096) if len(self._buffer) < LINE_BYTES_MAX else b""
             if not piece:
@@ -49,7 +49,7 @@ class Lines:
 
 
 class Agent:
-    """The command, for the page's process."""
+    """The web server's connection to a running `totemctl web login --act`."""
 
     def __init__(self, stream: trio.SocketStream, lines: Lines) -> None:
         self._stream = stream
@@ -60,7 +60,7 @@ class Agent:
         self.is_there = True
 
     async def serve(self) -> None:
-        """Take its answers until it has ended."""
+        """Receive the agent's replies until it disconnects."""
         try:
             while line := await self._lines.take():
                 await self._told.send(line)
@@ -69,7 +69,7 @@ class Agent:
             self._told.close()
 
     async def run(self, command: str, nodeid: object) -> str:
-        """What the command has printed. ConnectionLost: there is nobody any more who runs it."""
+        """Run a command through the agent and return its output. Raise ConnectionLost without a valid reply."""
         async with self._turn:
             self._number += 1
             request = {"number": self._number, "command": command, "nodeid": nodeid}
@@ -78,7 +78,7 @@ class Agent:
                     await self._stream.send_all(json.dumps(request).encode() + b"\n")
                     while True:
                         answer = json.loads(await self._answers.receive())
-                        # Of an earlier one nobody may have waited for the end.
+                        # Skip late replies to earlier requests that were abandoned.
                         if answer["number"] == self._number:
                             return str(answer["text"])
             except trio.TooSlowError:
@@ -90,12 +90,12 @@ class Agent:
 
 
 def carry_out(request: Mapping[str, Any]) -> Mapping[str, object]:
-    """For the command: run what the page's process asks for, if it is on the list."""
+    """Run a command requested by the web server if it is on the allowlist, and return the reply."""
     words = words_of(request.get("command"), request.get("nodeid"))
     if words is None:
         return {"number": request.get("number"), "text": "That is not on the list of what the page may have done."}
     print(f"{time.strftime('%H:%M:%S')} totemctl {' '.join(words)}", flush=True)
-    # -P: nothing of the present directory is taken for a module.
+    # -P keeps Python from importing modules from the current directory.
     argv = [sys.executable, "-P", "-m", "totemd.cli.ctl", *words]
     try:
         done = subprocess.run(

@@ -1,6 +1,7 @@
-"""What the page's process answers by HTTP.
+"""The HTTP endpoints of the web UI.
 
-The documents that anybody gets are empty: /page.js fills them with /view/..., and shows the session's secret there.
+Pages served without authentication contain no data. /page.js fills them from /view/..., authenticating with the session
+secret.
 """
 
 import json
@@ -37,19 +38,19 @@ PAGES: Final = Path(__file__).parent / "pages"
 FILES: Final = {"page.css": "text/css", "page.js": "text/javascript", "icon.svg": "image/svg+xml"}
 
 BODY_BYTES_MAX: Final = 1000
-"""Of a link's secret, or of what is to be run."""
+"""The size limit for a request body, which holds a login link's secret or a command to run."""
 
 SENDING_S: Final = 5.0
-"""How long a browser may take to send it."""
+"""How long a browser may take to send a request body."""
 
 LOG_IN: Final = "Log in first: totemctl web login\n"
 
 WRONG_S: Final = 1.0
-"""Whoever sends a wrong one waits for so long."""
+"""The delay before an invalid login link is rejected."""
 
 
 class Application:
-    """The page. `token` gives the hash of what /metrics is read with, or nothing."""
+    """The web application. `token` returns the hash of the token for /metrics, or "" if there is none."""
 
     def __init__(
         self,
@@ -90,7 +91,7 @@ class Application:
         return JSONResponse({"session": session})
 
     async def _run(self, request: Request) -> Response:
-        """Have the agent of this session do something."""
+        """Run a command through this session's agent."""
         given = self._logins.find(_shown(request), trio.current_time())
         if given is None:
             return PlainTextResponse(LOG_IN, 401)
@@ -137,7 +138,7 @@ class Application:
 
 
 async def _body(request: Request) -> bytes:
-    """What comes with it, as far as anything may."""
+    """Read the request body, up to the size and time limits."""
     body = b""
     with trio.move_on_after(SENDING_S), suppress(ClientDisconnect):
         async for piece in request.stream():
@@ -148,7 +149,7 @@ async def _body(request: Request) -> bytes:
 
 
 def _giving(name: str, kind: str) -> Callable[[Request], Any]:
-    """What answers with a file of ours."""
+    """Return a request handler that serves one of the static files."""
     data = (PAGES / name).read_bytes()
 
     async def give(request: Request) -> Response:
@@ -158,13 +159,16 @@ def _giving(name: str, kind: str) -> Callable[[Request], Any]:
 
 
 def _shown(request: Request) -> str:
-    """The secret that comes with a request."""
+    """Return the request's bearer token, or an empty string."""
     kind, _, secret = str(request.headers.get("authorization", "")).partition(" ")
     return secret if kind.lower() == "bearer" else ""
 
 
 def _templates() -> Environment:
-    """Whatever is put into a template is text there, on one line: names and messages are other people's."""
+    """Return the template environment.
+
+    Names and messages are untrusted, so every value is escaped and rendered as plain text on one line.
+    """
     environment = Environment(
         loader=FileSystemLoader(PAGES),
         autoescape=True,

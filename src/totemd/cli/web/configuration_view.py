@@ -1,4 +1,4 @@
-"""The view of the configuration: the text in force, how the file differs, and what was changed when."""
+"""The configuration view: the active text, how the file differs from it, and the history of changes."""
 
 import trio
 
@@ -17,7 +17,7 @@ from totemd.errors import ConfigError
 
 
 async def configuration(source: Source, file: str, query: Query) -> Filled:
-    """`file` is where a daemon has it that does not say so."""
+    """Build the configuration view. `file` is the path to use if the daemon does not report one."""
     seen = await source.seen()
     status = seen.status
     wanted = number(query.get("version")) or None
@@ -45,7 +45,7 @@ async def configuration(source: Source, file: str, query: Query) -> Filled:
 
 
 async def _by_hand(status: Status, file: str) -> Filled:
-    """There is a file, and nobody keeps earlier ones."""
+    """Build the view for an unmanaged cluster, which has only a file and no earlier versions."""
     file = status.configuration.file if status.configuration else file
     text, reason = await trio.to_thread.run_sync(_text_of, file)
     waiting = list(render.waiting_lines(status.configuration))
@@ -53,7 +53,7 @@ async def _by_hand(status: Status, file: str) -> Filled:
 
 
 async def _before(source: Source, shown: ConfigurationVersion) -> ConfigurationVersion | None:
-    """The version from which this one was made."""
+    """Return the version that precedes `shown`, or None if it is unavailable."""
     if shown.version < 2:
         return None
     try:
@@ -63,7 +63,7 @@ async def _before(source: Source, shown: ConfigurationVersion) -> ConfigurationV
 
 
 def _text_of(file: str) -> tuple[str, str]:
-    """A configuration file without its secrets, or why it cannot be read."""
+    """Return a configuration file's text with secrets redacted, and an error message if it cannot be read."""
     try:
         return without_secrets(read_text(file)), ""
     except (CommandError, ConfigError) as error:

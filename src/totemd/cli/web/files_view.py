@@ -1,4 +1,4 @@
-"""The view of the cluster's files: what lies in a directory, or in a file, as far as everybody may read it."""
+"""The view of the shared files, which shows only world-readable directories and files."""
 
 from stat import S_IROTH, S_IXOTH
 from typing import Final
@@ -13,7 +13,7 @@ ENTRIES_SHOWN: Final = 1000
 
 
 async def files(query: Query) -> Filled:
-    """Whatever cannot be shown, the daemon itself may be well."""
+    """Build the files view. Store errors are shown as a message, since the daemon itself may be fine."""
     path = query.get("path") or "/"
     try:
         async with open_files_async(None, name="totemctl web") as store:
@@ -49,7 +49,7 @@ async def _shown(store: AsyncFiles, path: str) -> Filled:
 
 
 async def _is_for_all(store: AsyncFiles, path: str) -> bool:
-    """Whether everybody may read what lies there. Nothing is refused to whoever runs the page as root."""
+    """Return whether `path` is world-readable. The store would not enforce this if the web UI ran as root."""
     names = [name for name in path.split("/") if name]
     for count in range(1, len(names) + 1):
         entry = await store.stat(f"/{'/'.join(names[:count])}")
@@ -59,7 +59,7 @@ async def _is_for_all(store: AsyncFiles, path: str) -> bool:
 
 
 def _as_text(data: bytes) -> str | None:
-    """None: it is none."""
+    """Decode `data` as text, or return None if it is binary."""
     try:
         text = data.decode()
     except UnicodeDecodeError:

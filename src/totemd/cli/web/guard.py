@@ -1,7 +1,7 @@
-"""What holds for every request: which hosts it may be for, where it may come from, and what browsers are told.
+"""Checks for every request: the Host and Origin headers, plus security headers on the response.
 
-Any page that is open in the same browser can send requests to this port, and have a name of its own lead to this
-machine's address. So the name has to be one of ours, and whatever is posted has to come from a page of ours.
+Any page open in the same browser can send requests to this port (CSRF), and can point its own host name at this host's
+address (DNS rebinding). So the host name must be one of ours, and POST requests must come from our own pages.
 """
 
 from collections.abc import Collection
@@ -27,14 +27,14 @@ HEADERS: Final = {
 
 
 class Guard:
-    """Stands before the application."""
+    """ASGI middleware that applies the checks before the application sees a request."""
 
     def __init__(self, app: ASGIApp, names: Collection[str]) -> None:
         self._app = app
         self._names = frozenset(name.lower().rstrip(".") for name in names)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """One request."""
+        """Handle one request."""
         if scope["type"] == "websocket":
             await send({"type": "websocket.close", "code": 1008})
             return
@@ -64,7 +64,7 @@ class Guard:
         return None
 
     def _is_ours(self, host: str) -> bool:
-        """An address cannot be made to lead elsewhere."""
+        """Return whether `host` is one of our names, or an IP address, which DNS rebinding cannot exploit."""
         try:
             name = urlsplit(f"//{host}").hostname or ""
             if name in self._names:

@@ -1,4 +1,4 @@
-"""`totemctl web login` and `token`: ask the page's process for what lets one in."""
+"""`totemctl web login` and `totemctl web token`: obtain credentials from the web server."""
 
 import json
 import os
@@ -18,7 +18,7 @@ ANSWER_BYTES_MAX: Final = 65536
 
 
 def login(arguments: Namespace) -> int:
-    """`totemctl web login`."""
+    """Run `totemctl web login`."""
     with _Service(arguments) as service:
         told = service.ask(do="login", acts=arguments.act)
         if arguments.json:
@@ -43,7 +43,7 @@ def _tell(told: dict[str, Any]) -> None:
 
 
 def _act(service: "_Service", arguments: Namespace) -> None:
-    """Run what is chosen on the page, until Ctrl-C or the end of the page's service."""
+    """Run the actions chosen in the web UI until Ctrl-C, or until the web server stops."""
     from totemd.cli.web.agent import carry_out
 
     progress(arguments, "what is chosen on the page is run here, with your rights, until Ctrl-C")
@@ -53,7 +53,7 @@ def _act(service: "_Service", arguments: Namespace) -> None:
 
 
 def token(arguments: Namespace) -> int:
-    """`totemctl web token`."""
+    """Run `totemctl web token`."""
     given = None if arguments.token is None else secret_word(arguments.token, "Token", 1000).strip()
     with _Service(arguments) as service:
         told = service.ask(do="token", token=given)
@@ -67,10 +67,10 @@ def token(arguments: Namespace) -> int:
 
 
 class _Service:
-    """The page's process."""
+    """A connection to the web server's login socket."""
 
     def __init__(self, arguments: Namespace) -> None:
-        """CommandError: nobody is there, or not for this user."""
+        """Connect. Raise CommandError if the server is not running or this user has no access."""
         self._path = arguments.socket or os.environ.get(SOCKET_VARIABLE) or LOGIN_SOCKET
         self._connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self._connection.settimeout(PATIENCE_S)
@@ -99,7 +99,7 @@ class _Service:
         return CommandError(f"the page's service does not answer at {self._path}: {error}")
 
     def ask(self, **request: object) -> dict[str, Any]:
-        """Its answer; CommandError: there is none, or it refuses."""
+        """Send a request and return the reply. Raise CommandError if there is none or it is an error."""
         self.say(request)
         told = self.hear()
         self._connection.settimeout(None)
@@ -108,14 +108,14 @@ class _Service:
         return told
 
     def say(self, what: Mapping[str, object]) -> None:
-        """Send something. CommandError."""
+        """Send a message. Raise CommandError on failure."""
         try:
             self._connection.sendall(json.dumps(what).encode() + b"\n")
         except OSError as error:
             raise self._failure(error) from None
 
     def hear(self) -> dict[str, Any]:
-        """What comes next; empty: nothing any more. CommandError."""
+        """Return the next message, or an empty dict at the end of the stream. Raise CommandError on failure."""
         try:
             told = json.loads(self._answers.readline(ANSWER_BYTES_MAX) or b"{}")
         except (OSError, ValueError) as error:

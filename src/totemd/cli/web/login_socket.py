@@ -1,5 +1,8 @@
-"""The socket at which `totemctl web login` and `token` ask the page's process. Its file's rights say who may: root, and
-the group. One request and one answer, each a JSON object on a line; then an agent may stay."""
+"""The Unix socket over which `totemctl web login` and `token` talk to the web server.
+
+The socket file's permissions restrict access to root and the totemd-web group. A connection carries one request and one
+reply, each a JSON object on one line. An agent then keeps its connection open.
+"""
 
 import json
 import pwd
@@ -16,22 +19,22 @@ from totemd.filestore.callers import numbers_of
 from totemd.shell.listener import Listener
 
 PATIENCE_S: Final = 5.0
-"""How long a request may take to come."""
+"""How long a client may take to send its request."""
 
 Answer: TypeAlias = Callable[[str, Mapping[str, Any], Agent | None], Mapping[str, object]]
-"""From who asks, what, and whether they stay to carry something out. TotemdError: why not."""
+"""A handler that takes the user name, the request and the agent, if any. It raises TotemdError to reject."""
 
 
 class LoginSocket:
-    """Answers until cancelled."""
+    """The server side of the login socket."""
 
     def __init__(self, directory: Path, answer: Answer) -> None:
-        """MachineError: the place is taken."""
+        """Bind the socket. Raise MachineError if it is already in use."""
         self._listener = Listener(directory / SOCKET_NAME, 0o660)
         self._answer = answer
 
     async def run(self) -> None:
-        """Take connections."""
+        """Accept connections until cancelled."""
         listening = trio.socket.from_stdlib_socket(self._listener.socket)
         try:
             await trio.serve_listeners(self._serve, [trio.SocketListener(listening)])
@@ -51,7 +54,7 @@ class LoginSocket:
                 if agent is not None:
                     await agent.serve()
             except trio.BrokenResourceError:
-                # Whoever has asked is gone.
+                # The client has disconnected.
                 pass
 
     def _reply(self, user: str, request: Mapping[str, Any], agent: Agent | None) -> Mapping[str, object]:
@@ -62,7 +65,7 @@ class LoginSocket:
 
 
 def _read(line: bytes) -> Mapping[str, Any]:
-    """A request; one that cannot be read has nothing in it."""
+    """Parse a request. Return an empty mapping if it is malformed."""
     try:
         request = json.loads(line)
     except (ValueError, RecursionError):

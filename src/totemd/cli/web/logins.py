@@ -1,6 +1,6 @@
-"""Who is logged in. Secrets are given away once and kept as hashes; the time comes in as an argument.
+"""Login links and sessions. Secrets are issued once and stored only as hashes. The caller passes in the time.
 
-Nothing here counts wrong ones: nobody guesses 256 random bits, and a limit would let anybody lock others out.
+Failed attempts are not limited: 256 random bits cannot be guessed, and a limit would let anyone lock others out.
 """
 
 import secrets
@@ -11,34 +11,34 @@ from totemd.cli.web.agent import Agent
 from totemd.record import record
 
 LINK_S: Final = 600.0
-"""How long a link is good for."""
+"""How long a login link is valid."""
 
 SESSION_S: Final = 12 * 3600.0
 
 OF_USER_MAX: Final = 10
-"""Links and sessions of one user; then the oldest of them ends."""
+"""The maximum number of links, and of sessions, per user. Beyond that the oldest is revoked."""
 
 
 @record
 class Given:
-    """A secret that somebody has."""
+    """The owner and expiry time of an issued secret."""
 
     user: str
     until: float
     agent: Agent | None
-    """Who carries out what is chosen."""
+    """The agent that runs the actions chosen in this session, if any."""
 
 
 class Secrets:
-    """Secrets of one kind."""
+    """The issued secrets of one kind: links or sessions."""
 
     def __init__(self, valid_s: float) -> None:
         self._valid_s = valid_s
         self._given: dict[bytes, Given] = {}
-        """By their hashes, the oldest first."""
+        """The issued secrets by hash, oldest first."""
 
     def give(self, user: str, now: float, agent: Agent | None = None) -> str:
-        """A new one."""
+        """Issue a new secret to `user` and return it."""
         self._given = {hashed: given for hashed, given in self._given.items() if given.until > now}
         theirs = [hashed for hashed, given in self._given.items() if given.user == user]
         if len(theirs) >= OF_USER_MAX:
@@ -48,34 +48,34 @@ class Secrets:
         return secret
 
     def find(self, secret: str, now: float) -> Given | None:
-        """Whose it is; None: nobody's, or not any more."""
+        """Return the record of a secret, or None if it is unknown or has expired."""
         given = self._given.get(_hashed(secret))
         return None if given is None or given.until <= now else given
 
     def take_back(self, secret: str) -> None:
-        """It is good for nothing any more."""
+        """Revoke a secret."""
         self._given.pop(_hashed(secret), None)
 
 
 class Logins:
-    """Links for one use, and the sessions that they became."""
+    """Single-use login links, and the sessions created from them."""
 
     def __init__(self) -> None:
         self._links = Secrets(LINK_S)
         self._sessions = Secrets(SESSION_S)
 
     def link(self, user: str, now: float, agent: Agent | None = None) -> str:
-        """What is to be redeemed."""
+        """Issue the secret for a new login link."""
         return self._links.give(user, now, agent)
 
     def redeem(self, link: str, now: float) -> str | None:
-        """A session's secret, once; None: the link is not valid, or not any more."""
+        """Consume a link and return a new session's secret, or None if the link is invalid or has expired."""
         given = self._links.find(link, now)
         self._links.take_back(link)
         return None if given is None else self._sessions.give(given.user, now, given.agent)
 
     def find(self, session: str, now: float) -> Given | None:
-        """Who is logged in with that secret."""
+        """Return the record of a session, or None if it is unknown or has expired."""
         return self._sessions.find(session, now)
 
     def end(self, session: str) -> None:

@@ -1,4 +1,4 @@
-"""The command line of `totemctl web`: the parsers and their help. Imported only when one of them is used."""
+"""Parsers and help of `totemctl web`, imported only when that command is used."""
 
 from pathlib import Path
 
@@ -7,7 +7,7 @@ from totemd.cli.web.places import LOGIN_SOCKET, PORT, RUN, SOCKET_VARIABLE, STAT
 
 
 def add_commands(commands: Commands) -> None:
-    """All of `totemctl web`, those that people type first."""
+    """Add all `totemctl web` commands, the interactive ones first."""
     own = common_options(default=False, daemon="the page", variable=SOCKET_VARIABLE, socket=LOGIN_SOCKET)
     login = commands.add(
         "login",

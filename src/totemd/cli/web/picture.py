@@ -1,4 +1,4 @@
-"""The ring as a picture: where each node, its name and each broken way stand. The template draws it."""
+"""Layout of the ring diagram: the positions of nodes, labels and faulty links. The template draws it."""
 
 from collections.abc import Mapping, Sequence
 from math import cos, pi, sin
@@ -12,43 +12,43 @@ RADIUS: Final = 110.0
 LABEL_AT: Final = 128.0
 
 LEVEL_MAX: Final = 10
-"""With more nodes names would lie upon each other; then they point outwards."""
+"""The most nodes with horizontal labels. With more they would overlap, so they point outwards instead."""
 
 LETTER: Final = 9.0
-"""As wide as most of them are, at 14 pixels."""
+"""The typical width of a character at a font size of 14 pixels."""
 
 NAME_MAX: Final = 16
-"""Characters that there is room for."""
+"""The maximum length of a label, in characters."""
 
 
 @record
 class Dot:
-    """A node."""
+    """A node's position and label in the diagram."""
 
     node: Node
     x: float
     y: float
     name: str
     turn: float
-    """Degrees by which the name is turned, around the middle of the ring."""
+    """The label's rotation around the centre of the ring, in degrees."""
     anchor: str
-    """Which end of the name is at the dot: start, middle or end."""
+    """The label's SVG text-anchor: start, middle or end."""
     label_x: float
     label_y: float
 
 
 @record
 class Way:
-    """From this node to another one, if that is not as it should be."""
+    """A faulty path from this node to another one."""
 
     dot: Dot
     broken: bool
-    """Else it loses packets."""
+    """True if a link is down, False if the path only loses packets."""
 
 
 @record
 class Picture:
-    """All of it; `path` is that of the token."""
+    """The whole diagram. `path` lists the points of the token's route."""
 
     dots: tuple[Dot, ...]
     path: str
@@ -59,7 +59,7 @@ class Picture:
 
 
 def draw(nodes: Sequence[Node], names: Mapping[int, str]) -> Picture:
-    """The nodes in the order of the token, which goes from each member to the one with the next id."""
+    """Lay out the nodes in token order, which is by ascending node id."""
     known = sorted(nodes, key=lambda node: node.nodeid)
     dots = tuple(_dot(node, number, len(known), names) for number, node in enumerate(known))
     members = [f"{dot.x:.1f},{dot.y:.1f}" for dot in dots if dot.node.state == "member"]
@@ -78,7 +78,7 @@ def _dot(node: Node, number: int, count: int, names: Mapping[int, str]) -> Dot:
     if count <= LEVEL_MAX:
         anchor = "middle" if abs(x) < 0.1 else "start" if x > 0 else "end"
         return Dot(node, RADIUS * x, RADIUS * y, name, 0.0, anchor, LABEL_AT * x, LABEL_AT * y + 4)
-    # Read from left to right on both sides.
+    # Flip the labels on the left half, so that all of them read from left to right.
     turn, is_left = angle * 180 / pi - 90, angle > pi
     at = -LABEL_AT if is_left else LABEL_AT
     return Dot(node, RADIUS * x, RADIUS * y, name, turn - 180 * is_left, "end" if is_left else "start", at, 4)

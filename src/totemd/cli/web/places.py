@@ -1,4 +1,4 @@
-"""Where the page's service and the commands that ask it find each other."""
+"""The paths, port and group shared by the web server and the commands that talk to it."""
 
 from typing import Final
 
@@ -9,4 +9,4 @@ LOGIN_SOCKET: Final = f"{RUN}/{SOCKET_NAME}"
 SOCKET_VARIABLE: Final = "TOTEMD_WEB_SOCKET"
 PORT: Final = 5480
 GROUP: Final = "totemd-web"
-"""Who is in it may log in."""
+"""The Unix group whose members may log in."""

@@ -1,6 +1,6 @@
-"""Room for new connections: who holds many of them keeps nobody else out.
+"""A connection limit that keeps a client with many connections from locking out the others.
 
-The HTTP server waits long for who has begun a request, and has no say in how many do that.
+The HTTP server waits a long time for incomplete requests and has no limit on their number.
 """
 
 import os
@@ -14,18 +14,18 @@ LOOK_S: Final = 1.0
 
 
 class Room:
-    """Of one process, whose descriptors are below `files_max`. Looks at its connections by itself."""
+    """The connection limiter, which finds connections by scanning this process's descriptors below `files_max`."""
 
     def __init__(self, port: int, files_max: int, connections_max: int) -> None:
         self._port = port
         self._files_max = files_max
         self._connections_max = connections_max
         self._seen: dict[int, int] = {}
-        """Inodes of connections, and at which look they were there first."""
+        """The number of the scan in which each connection was first seen, by socket inode."""
         self._looks = 0
 
     def make(self) -> None:
-        """While there are too many hang up on the oldest of the address that has most."""
+        """While there are too many connections, drop the oldest one from the address that has the most."""
         self._looks += 1
         here: dict[str, list[tuple[int, int, int]]] = defaultdict(list)
         for descriptor in range(self._files_max):
@@ -42,8 +42,8 @@ class Room:
 
 
 def _connection(descriptor: int, port: int) -> tuple[str, int] | None:
-    """The address at the other end, and the inode, if the descriptor is a connection to our port."""
-    # Nothing is opened for that: there may be no descriptor left.
+    """Return the peer address and the inode if the descriptor is a connection to our port, else None."""
+    # Do not open anything here, because the process may be out of descriptors.
     with suppress(OSError):
         found = os.fstat(descriptor)
         if stat.S_ISSOCK(found.st_mode):
@@ -57,7 +57,7 @@ def _connection(descriptor: int, port: int) -> tuple[str, int] | None:
 
 
 def _hang_up(descriptor: int) -> None:
-    """The server reads the end of the connection, and closes it."""
+    """Shut down the connection. The HTTP server then reads end-of-file and closes the descriptor."""
     looked_at = socket.socket(fileno=descriptor)
     with suppress(OSError):
         looked_at.shutdown(socket.SHUT_RDWR)

@@ -1,4 +1,4 @@
-"""`totemctl web serve`: the process that serves the page."""
+"""`totemctl web serve`: the server process of the web UI."""
 
 import ipaddress
 import logging
@@ -20,15 +20,15 @@ from totemd.errors import MachineError
 from totemd.record import record
 
 FILES_MAX: Final = 256
-"""Files and connections that the process has open at most. What waits for a page waits then."""
+"""The limit on open files and connections. When it is reached, new requests have to wait."""
 
 CONNECTIONS_MAX: Final = 128
-"""Of browsers: beyond it there is room for new ones within a second."""
+"""The limit on browser connections. Excess ones are dropped within a second to make room for new ones."""
 
 IDLE_S: Final = 5
 
 SILENT_S: Final = 120
-"""How long a browser may send nothing while its request is answered."""
+"""How long a browser may stay silent while its request is being answered."""
 
 TOKEN_FILE: Final = "metrics_token.sha256"
 TOKEN_LENGTH_MIN: Final = 32
@@ -36,16 +36,16 @@ TOKEN_LENGTH_MIN: Final = 32
 
 @record
 class Place:
-    """Where browsers find the page."""
+    """The URL at which browsers reach the web UI."""
 
     link: str
     fingerprint: str
-    """Of the certificate; empty: there is none."""
+    """The certificate's fingerprint, or empty for plain HTTP."""
     port: int
 
 
 def serve(arguments: Namespace) -> int:
-    """`totemctl web serve`."""
+    """Run `totemctl web serve`."""
     try:
         import hypercorn
         import jinja2
@@ -94,7 +94,7 @@ def _listen(address: str, port: int) -> socket.socket:
 
 
 def _certificate(arguments: Namespace, names: list[str]) -> tuple[Path, bytes]:
-    """The file with certificate and key, and the fingerprint."""
+    """Return the path of the file with certificate and key, and the certificate's fingerprint."""
     from totemd.shell.certificates import fingerprint, own_certificate
 
     if arguments.certificate is None:
@@ -111,7 +111,7 @@ def _certificate(arguments: Namespace, names: list[str]) -> tuple[Path, bytes]:
 def _place(listening: socket.socket, names: list[str], fingerprint: bytes) -> Place:
     address, port = listening.getsockname()[:2]
     if not fingerprint:
-        # Not localhost: somebody else may listen on that name's other address.
+        # Avoid "localhost", because another user could listen on its other address (IPv4 or IPv6).
         return Place(f"http://{_in_url(address)}:{port}/", "", port)
     host = names[-1] if ipaddress.ip_address(address).is_unspecified or len(names) > 2 else _in_url(address)
     return Place(f"https://{host}:{port}/", fingerprint.hex(":").upper(), port)
@@ -160,7 +160,7 @@ async def _run(
     config.loglevel = "WARNING"
     if certificate is not None:
         config.certfile = config.keyfile = str(certificate)
-    # Else whoever opens more connections than there can be fills the journal.
+    # Otherwise a client that exhausts the descriptors could flood the journal.
     logging.getLogger("trio.serve_listeners").disabled = True
 
     async def make_room() -> None:
@@ -185,17 +185,17 @@ async def _run(
 
 
 class Tokens:
-    """What /metrics is read with: one token, of which the hash is kept."""
+    """The single access token for /metrics, stored only as a hash."""
 
     def __init__(self, state_dir: Path) -> None:
-        """MachineError."""
+        """Load the token's hash. May raise MachineError."""
         from totemd.shell.state import read_file
 
         self._file = state_dir / TOKEN_FILE
         self.hashed = (read_file(self._file, 1000) or b"").decode("ascii", "replace").strip()
 
     def change(self, given: object) -> str:
-        """Have another one, which may be `given`. CommandError, MachineError."""
+        """Replace the token with `given` or a random one, and return it. Raise CommandError or MachineError."""
         from totemd.shell.state import replace_file
 
         if given is not None and (not isinstance(given, str) or len(given) < TOKEN_LENGTH_MIN or not given.isascii()):

@@ -1,4 +1,4 @@
-"""What the pages show: the daemon's answers, asked for once, however many pages are open."""
+"""The web UI's data source, which caches the daemon's replies so that all open pages share one query."""
 
 import time
 from collections.abc import Awaitable, Callable, Iterable
@@ -17,46 +17,46 @@ from totemd.record import record
 T = TypeVar("T")
 
 EVENTS_MAX: Final = 1000
-"""Of the history, the latest; the daemon gives no more at once."""
+"""The number of recent history events kept. The daemon returns no more than this per request."""
 
 KEPT_S: Final = 2.0
-"""So old an answer may be."""
+"""How long a reply is cached."""
 
 PATIENCE_S: Final = 5.0
-"""How long the daemon may take for one."""
+"""The timeout for one reply from the daemon."""
 
 AGAIN_S: Final = 2.0
-"""After so long a daemon that is away is looked for again."""
+"""The delay before reconnecting to the daemon."""
 
 
 @record
 class Seen:
-    """The cluster at one moment."""
+    """A snapshot of the cluster."""
 
     time: float
-    """Of day."""
+    """The wall-clock time of the snapshot."""
     status: Status
     nodes: tuple[Node, ...]
     events: tuple[HistoryEvent, ...]
-    """The oldest first."""
+    """The history events, oldest first."""
     found: tuple[Explanation, ...]
-    """What is wrong or has changed, as `totemctl why` has it."""
+    """The current problems or the last change, as `totemctl why` reports them."""
 
 
 class Shared(Generic[T]):
-    """An answer, or that there is none, that all who want it at about the same time have together."""
+    """A briefly cached result or error, shared by all callers that ask at about the same time."""
 
     def __init__(self, ask: Callable[[], Awaitable[T]], kept_s: float) -> None:
         self._ask = ask
         self._kept_s = kept_s
         self._asking = trio.Lock()
         self._answers: list[T] = []
-        """None or one."""
+        """The cached result, as a list of at most one element."""
         self._failure: TotemdClientError | None = None
         self._old_at = -inf
 
     async def get(self) -> T:
-        """The present one. TotemdClientError."""
+        """Return the result, refreshing it if it is stale. Raise TotemdClientError if the query failed."""
         async with self._asking:
             if trio.current_time() >= self._old_at:
                 self._failure = None
@@ -71,7 +71,7 @@ class Shared(Generic[T]):
 
 
 class Source:
-    """The daemon, as long as there is one."""
+    """A connection to the daemon that reconnects automatically."""
 
     def __init__(self, socket: str | None) -> None:
         self._socket = socket
@@ -81,10 +81,10 @@ class Source:
         self._seen = Shared(self._look, KEPT_S)
         self._metrics = Shared(self._count, KEPT_S)
         self.last: Seen | None = None
-        """As it was when the daemon answered last."""
+        """The last snapshot that was fetched successfully."""
 
     async def run(self) -> None:
-        """Stay connected, and follow the history, until cancelled."""
+        """Stay connected and follow the history until cancelled."""
         while True:
             try:
                 async with (
@@ -109,21 +109,21 @@ class Source:
             self._events = {(event.node, event.number): event for event in self._latest()}
 
     def _latest(self) -> tuple[HistoryEvent, ...]:
-        """A node that is back brings older ones."""
+        """Return the latest events, sorted by time because a returning node contributes older ones."""
         return tuple(
             sorted(self._events.values(), key=lambda event: (event.time, event.node, event.number))[-EVENTS_MAX:]
         )
 
     async def seen(self) -> Seen:
-        """The cluster now. TotemdClientError: why the daemon says nothing."""
+        """Return a current snapshot of the cluster. Raise TotemdClientError if the daemon does not answer."""
         return await self._seen.get()
 
     async def metrics(self) -> tuple[Metric, ...]:
-        """The daemon's counters. TotemdClientError."""
+        """Return the daemon's metrics. Raise TotemdClientError if it does not answer."""
         return await self._metrics.get()
 
     async def ask(self, question: Callable[[Client], Awaitable[T]]) -> T:
-        """The answer to something else. TotemdClientError."""
+        """Run an uncached query against the daemon. Raise TotemdClientError on failure or timeout."""
         if self._client is None:
             raise ConnectionLost(self._problem)
         with trio.move_on_after(PATIENCE_S):

@@ -1,19 +1,19 @@
-"""What a view of the page is: a template's name, and what is put into it."""
+"""Types and helpers for the web UI's views. A view returns a template name and the template's context."""
 
 from collections.abc import Mapping
 from typing import Any, TypeAlias
 
 Query: TypeAlias = Mapping[str, str]
-"""What was asked for."""
+"""The query parameters of a request."""
 
 Filled: TypeAlias = tuple[str, dict[str, Any]]
 
 
 def nothing(text: str, back: str = "/") -> Filled:
-    """There is nothing to show, and where to go on."""
+    """Return a view that shows only a message and a link to `back`."""
     return "nothing.html", {"text": f"{text[:1].upper()}{text[1:]}", "back": back}
 
 
 def number(text: str | None) -> int:
-    """One of a query; 0: none that we have."""
+    """Parse a query parameter as a number, returning 0 if it is missing or invalid."""
     return int(text) if text and text.isascii() and text.isdecimal() and len(text) < 19 else 0

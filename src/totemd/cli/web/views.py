@@ -1,4 +1,4 @@
-"""What is on each view of the page: a template's name, and what it is given. Commands show all of it as well."""
+"""The web UI's views, each returning a template name and its context. `totemctl` can show all of this too."""
 
 import time
 from argparse import Namespace
@@ -28,7 +28,7 @@ from totemd.client.errors import TotemdClientError
 from totemd.client.records import HistoryEvent, Node, Status
 
 EVENTS_SHOWN: Final = 100
-"""On one page of the history."""
+"""The number of events on one page of the history."""
 
 OF_NODE_SHOWN: Final = 20
 
@@ -38,11 +38,11 @@ _BAD: Final = frozenset(
     {"quorum_lost", "crashed", "configuration_refused", "link_down", "disk_failed", "stalled", "warning"}
 )
 _GOOD: Final = frozenset({"quorum_gained", "link_up", "disk_works", "warning_over"})
-"""Kinds of events."""
+"""The event kinds that are shown as bad or good news."""
 
 
 class Views:
-    """All of them, by their paths."""
+    """All views, with `by_path` mapping URL paths to them."""
 
     def __init__(self, source: Source, daemon_socket: str | None) -> None:
         self._source = source
@@ -61,7 +61,7 @@ class Views:
         }
 
     async def cluster(self, query: Query) -> Filled:
-        """The whole at a glance."""
+        """Build the cluster overview."""
         seen, problem = await self._last_seen()
         if seen is None:
             return "away.html", {"problem": problem}
@@ -82,14 +82,14 @@ class Views:
         }
 
     async def _last_seen(self) -> tuple[Seen | None, str]:
-        """How it is or, with the reason, how it was before the daemon went away."""
+        """Return the current snapshot or, if the daemon is unreachable, the last one and the error message."""
         try:
             return await self._source.seen(), ""
         except TotemdClientError as error:
             return self._source.last, str(error)
 
     async def node(self, query: Query) -> Filled:
-        """One node, with its links and what can be done about it."""
+        """Build the view of one node, with its links and the available actions."""
         seen, problem = await self._last_seen()
         if seen is None:
             return "away.html", {"problem": problem}
@@ -107,7 +107,7 @@ class Views:
         }
 
     async def history(self, query: Query) -> Filled:
-        """What has happened, the latest first."""
+        """Build the history view, newest event first."""
         seen, problem = await self._last_seen()
         if seen is None:
             return "away.html", {"problem": problem}
@@ -126,7 +126,7 @@ class Views:
         }
 
     async def doctor(self, query: Query) -> Filled:
-        """What `totemctl cluster doctor` says here, but for what needs packets to other nodes."""
+        """Build the view of `totemctl cluster doctor`, without the checks that send packets to other nodes."""
         when, findings = await self._diagnosis.get()
         return "doctor.html", {
             "when": when,
@@ -143,19 +143,19 @@ class Views:
         return time.time(), await trio.to_thread.run_sync(_diagnose, arguments)
 
     async def commands(self, query: Query) -> Filled:
-        """What can be done, with what it risks."""
+        """Build the list of cluster-wide actions and their risks."""
         return "commands.html", {"actions": actions.about_all(self._parser)}
 
 
 def colour(event: HistoryEvent) -> str:
-    """Whether it was a good one: good, bad or neither."""
+    """Return the CSS class of an event: "good", "bad", or "" if it is neutral."""
     if event.kind in _BAD or (event.kind == "membership" and event.details.get("left")):
         return "bad"
     return "good" if event.kind in _GOOD else ""
 
 
 def _state(seen: Seen) -> str:
-    """How bad it is: good, care or bad."""
+    """Return the cluster's overall health: "good", "care" or "bad"."""
     status = seen.status
     if not status.quorate and status.provider is not None:
         return "bad"
@@ -164,7 +164,7 @@ def _state(seen: Seen) -> str:
 
 
 def _grouped(lines: Iterable[tuple[str, str]]) -> Iterable[tuple[str, str]]:
-    """Further lines of a fact have no name of their own."""
+    """Merge each unlabelled continuation line into the labelled line before it."""
     found: list[tuple[str, str]] = []
     for name, text in lines:
         if name or not found:
@@ -175,7 +175,7 @@ def _grouped(lines: Iterable[tuple[str, str]]) -> Iterable[tuple[str, str]]:
 
 
 def _loss(status: Status) -> Iterable[str]:
-    """What it would take."""
+    """Yield a sentence on how many nodes may fail before quorum is lost."""
     if status.provider is None or not status.quorate:
         return
     if "2Node" in status.flags:
@@ -189,7 +189,7 @@ def _loss(status: Status) -> Iterable[str]:
 
 
 def _row(node: Node) -> dict[str, Any]:
-    """A node as `totemctl top` has it."""
+    """Return a node's table row, with the figures that `totemctl top` shows."""
     latency_ms, loss_percent, heard_ago_s = figures(node)
     return {
         "node": node,
