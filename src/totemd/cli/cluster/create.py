@@ -175,7 +175,7 @@ def _multicast_warnings(arguments: Namespace, address: str) -> list[str]:
 def _name_warnings(name: str, group: str, ipv6: bool) -> list[str]:
     if ipv6:
         return []
-    # The name is hashed to 16 bits, of which the lower 8 are taken modulo 255, so 0 and 0xFF collide.
+    # The name is hashed to 16 bits, and hashes whose low byte is 0x00 or 0xFF share one IPv4 address.
     last = int(multicast_address(name, ipv6=True).rpartition(":")[2] or "0", 16) & 0xFF
     if last not in (0, 0xFF):
         return []
