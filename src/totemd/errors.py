@@ -1,31 +1,31 @@
-"""All of totemd's exceptions, sorted by who has to act.
+"""All of totemd's exceptions, grouped by who has to act.
 
 TotemdError
-+-- CallerError          a local client asked for something wrong, or too early
-|   +-- ServiceError     a service refuses a request; carries one of corosync's result codes
-|   +-- BadFrame         the bytes on the native socket are no valid frame
-|   +-- BadRing          a client of libqb has spoilt the memory that it shares with us
-+-- BadPacket            the peer (or a stranger) sent bytes that are no valid packet; dropped and counted
++-- CallerError          a local client made an invalid or premature request
+|   +-- ServiceError     a service rejected a request; carries one of corosync's result codes
+|   +-- BadFrame         the bytes on the native socket are not a valid frame
+|   +-- BadRing          a libqb client corrupted the memory that it shares with the daemon
++-- BadPacket            a peer (or an unknown host) sent an invalid packet; dropped and counted
 +-- OperatorError        the operator must change something; says what, where and how
-|   +-- ConfigError      a configuration file; carries file, line and key
-|       +-- AddressAway  this node is known, and its address is not on this machine (yet)
-+-- MachineError         the machine failed us: disk, socket, permission
+|   +-- ConfigError      an error in a configuration file; carries file, line and key
+|       +-- AddressAway  this node is in the nodelist, but its address is not (yet) on this host
++-- MachineError         a failure of the host: disk, socket, permission
 """
 
 from enum import IntEnum
 
 
 def printable(text: str) -> str:
-    """`text` on one line that no terminal acts on: what is quoted from a file may hold anything."""
+    """Escape `text` into one line without terminal control characters: text quoted from a file may hold anything."""
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
 
 
 class TotemdError(Exception):
-    """Base of everything that totemd raises on purpose."""
+    """Base class of all exceptions that totemd raises deliberately."""
 
 
 class CallerError(TotemdError):
-    """A local client is to blame."""
+    """An error caused by a local client."""
 
 
 class Code(IntEnum):
@@ -54,7 +54,7 @@ class Code(IntEnum):
 
 
 class ServiceError(CallerError):
-    """A service refuses a request. `code` is for programs, the text for people."""
+    """A request that a service rejected. `code` is machine-readable; the text is for people."""
 
     def __init__(self, code: Code, text: str) -> None:
         super().__init__(text)
@@ -62,15 +62,15 @@ class ServiceError(CallerError):
 
 
 class BadFrame(CallerError):
-    """Bytes on the native socket that are no valid frame; the connection cannot go on."""
+    """An invalid frame on the native socket. The connection must be closed."""
 
 
 class BadRing(CallerError):
-    """What a client and the daemon share (ring, handshake) is not what it must be; the connection cannot go on."""
+    """Invalid data in a libqb client's shared ring buffer or handshake. The connection must be closed."""
 
 
 class BadPacket(TotemdError):
-    """A datagram or message that is not valid. `reason` is a short stable word for counters."""
+    """An invalid datagram or message. `reason` is a short, stable label for counters."""
 
     def __init__(self, reason: str, detail: str = "") -> None:
         super().__init__(f"{reason}: {detail}" if detail else reason)
@@ -78,11 +78,11 @@ class BadPacket(TotemdError):
 
 
 class OperatorError(TotemdError):
-    """The operator must act; the text says what was found, what is allowed and what to do."""
+    """An error that the operator must fix. The text says what was found, what is allowed and what to do."""
 
 
 class ConfigError(OperatorError):
-    """A configuration file is wrong at `file`:`line` (line 0: the file as a whole), key `key`."""
+    """An error in key `key` of a configuration file, at `file`:`line`. Line 0 means the file as a whole."""
 
     def __init__(self, text: str, *, file: str = "", line: int = 0, key: str = "") -> None:
         text, key = printable(text), printable(key)
@@ -95,7 +95,7 @@ class ConfigError(OperatorError):
 
 
 class AddressAway(ConfigError):
-    """This machine does not have its node's `address`: not yet, or the file is wrong."""
+    """The node's `address` is not configured on this host: either it is not up yet, or the file is wrong."""
 
     def __init__(self, error: ConfigError, address: str) -> None:
         super().__init__(error.text, file=error.file, line=error.line, key=error.key)
@@ -103,4 +103,4 @@ class AddressAway(ConfigError):
 
 
 class MachineError(TotemdError):
-    """The machine failed: disk full, address gone, permission denied."""
+    """A failure of the host, such as a full disk, a removed address or a denied permission."""

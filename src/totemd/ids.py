@@ -5,20 +5,20 @@ from typing import TypeAlias
 from totemd.record import record
 
 NodeId: TypeAlias = int
-"""A node's 32-bit identity in the ring; 0 stands for nobody (or the quorum device in votequorum)."""
+"""A node's 32-bit id. 0 means no node (or the quorum device in votequorum)."""
 
 
 @record
 class RingId:
-    """A configuration's identity: the representative that made it and its 64-bit sequence number."""
+    """The id of a ring configuration: the representative that proposed it, and its 64-bit sequence number."""
 
     rep: NodeId
     seq: int
 
     def __str__(self) -> str:
-        """The form that corosync 3.1's tools print: both numbers in hexadecimal."""
+        """Format the id as corosync 3.1's tools do, with both numbers in hexadecimal."""
         return f"{self.rep:x}.{self.seq:x}"
 
 
 NO_RING = RingId(0, 0)
-"""Matches no ring that ever existed: sequence numbers start at 1."""
+"""A ring id that matches no real ring, because sequence numbers start at 1."""

@@ -1,14 +1,14 @@
-"""How well packets get through: averages over those of late."""
+"""Moving averages of latency and packet loss."""
 
 from math import inf
 from typing import Final
 
 LOSS_PACKETS: Final = 100
-"""Of about so many packets the loss is told."""
+"""Approximate number of recent packets over which loss is averaged."""
 
 
 class Latencies:
-    """How long pings and their answers took."""
+    """Statistics of ping round-trip times."""
 
     __slots__ = ("average_s", "count", "largest_s", "smallest_s")
 
@@ -18,7 +18,7 @@ class Latencies:
         self.smallest_s = inf
 
     def add(self, latency_s: float, precision: int) -> None:
-        """Another one. The average is over all until there are `precision` of them; after that older ones fade."""
+        """Add a sample. The average is exact for up to `precision` samples; after that, older samples decay."""
         self.count += 1
         self.average_s += (latency_s - self.average_s) / min(self.count, max(precision, 1))
         self.largest_s = max(self.largest_s, latency_s)
@@ -26,17 +26,17 @@ class Latencies:
 
 
 class Losses:
-    """Which share of the last packets, pings or others, got lost."""
+    """The fraction of recent packets (pings or others) that were lost."""
 
     __slots__ = ("count", "share", "window")
 
     def __init__(self, window: int = LOSS_PACKETS) -> None:
-        """Of about so many."""
+        """Average over approximately the last `window` packets."""
         self.window = window
         self.count = 0
         self.share = 0.0
 
     def add(self, *, lost: bool) -> None:
-        """Another one."""
+        """Record one packet as lost or received."""
         self.count = min(self.count + 1, self.window)
         self.share += (lost - self.share) / self.count

@@ -1,4 +1,4 @@
-"""msgpack of what ends with many bytes, without a copy of them: the library makes two."""
+"""msgpack encoding of values that end with a large byte string, without the two copies that the library makes."""
 
 from struct import Struct
 from typing import Final
@@ -8,17 +8,18 @@ import msgpack
 _BYTES_8: Final = Struct(">BB")
 _BYTES_16: Final = Struct(">BH")
 _BYTES_32: Final = Struct(">BI")
-"""What msgpack has in front of bytes: their kind, and how many there are."""
+"""msgpack's headers for a byte string: a type code and the length."""
 
 
 def packed_up_to_bytes(value: object, size: int) -> bytes:
-    """`value` ends with empty bytes. What it would be packed as with `size` bytes in their place, up to these."""
+    """Pack `value`, which must end with an empty byte string, so that the caller can append `size` bytes in its
+    place."""
     packed: bytes = msgpack.packb(value)
     return packed[: -_BYTES_8.size] + bytes_head(size)
 
 
 def bytes_head(size: int) -> bytes:
-    """What is in front of so many bytes."""
+    """Return the msgpack header for a byte string of `size` bytes."""
     if size < 1 << 8:
         return _BYTES_8.pack(0xC4, size)
     if size < 1 << 16:

@@ -1,10 +1,10 @@
-"""The one decorator for wire records, events and effects.
+"""The decorator for wire records, events and effects.
 
-A record is a slotted dataclass that the type checker treats as frozen. It is not frozen at run time because a frozen
-dataclass pays `object.__setattr__` per field, about six times the construction cost, on every packet.
+A record is a slotted dataclass that the type checker treats as frozen. It is not frozen at run time, because a frozen
+dataclass calls `object.__setattr__` for each field, which makes construction about six times as slow for every packet.
 
-Of the methods only the constructor is compiled for each class. `dataclass` compiles each of them, and with a hundred
-classes that was a tenth of the daemon's start; attrgetter compares and hashes all fields nearly as fast.
+Only the constructor is compiled for each class. `dataclass` compiles every method, which for a hundred classes took a
+tenth of the daemon's startup time; attrgetter compares and hashes the fields nearly as fast.
 """
 
 from collections.abc import Callable
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 else:
 
     def replace(one, **changes):
-        """What `dataclasses.replace` makes of a record with more than one field, in a third of the time."""
+        """Do the same as `dataclasses.replace` in a third of the time. The record must have more than one field."""
         kind = one.__class__
         made = list(kind._record_values(one))
         for name, value in changes.items():
@@ -55,7 +55,7 @@ def _getter(names: tuple[str, ...]) -> Callable[[object], object]:
 
 
 def _constructor(made: Any) -> Callable[..., None]:
-    """`__init__` with the fields as parameters, in their order."""
+    """Build an `__init__` that takes the fields as parameters, in order."""
     parameters, lines, defaults = ["self"], [], {}
     for field in fields(made):
         default = ""
@@ -64,7 +64,7 @@ def _constructor(made: Any) -> Callable[..., None]:
             defaults[f"default_{field.name}"] = field.default
         parameters.append(field.name + default)
         lines.append(f" self.{field.name} = {field.name}\n")
-    # The names are those of fields in our own source.
+    # exec is safe here: the field names come from our own source.
     exec(f"def __init__({', '.join(parameters)}):\n{''.join(lines) or ' pass'}", defaults)
     made_init: Callable[..., None] = defaults["__init__"]
     made_init.__qualname__ = f"{made.__qualname__}.__init__"

@@ -1,7 +1,7 @@
-"""What the ring gives upward: packets in one agreed order, and the memberships between them.
+"""The ring's interface to the layer above: totally ordered packets, and the membership changes between them.
 
-The ring calls its `Upper` synchronously, in the order of the protocol, so that everything above it happens at the same
-place in the total order on every node (protocol/, chapters "Ordering" and "Recovery").
+The ring calls its `Upper` synchronously and in protocol order, so that the upper layers act at the same position in the
+total order on every node (protocol/, chapters "Ordering" and "Recovery").
 """
 
 from enum import Enum
@@ -13,7 +13,7 @@ from totemd.totem.causes import Cause, Departure
 
 
 class MembershipKind(Enum):
-    """A membership change comes as a transitional, then a regular membership."""
+    """The kind of a configuration. Each membership change delivers a transitional one, then a regular one."""
 
     TRANSITIONAL = "transitional"
     REGULAR = "regular"
@@ -21,7 +21,7 @@ class MembershipKind(Enum):
 
 @record
 class RingMembership:
-    """The ring has a new membership; members ascending. Both kinds carry the ring id of the new regular membership."""
+    """A new membership, with members in ascending order. Both kinds carry the id of the new regular ring."""
 
     kind: MembershipKind
     ring: RingId
@@ -29,32 +29,32 @@ class RingMembership:
     joined: tuple[NodeId, ...]
     left: tuple[NodeId, ...]
     reason: str
-    """Why the membership was renewed, in words for people ("node 3 left", "token lost; node 2 did not answer")."""
+    """The reason for the change, for people ("node 3 left", "token lost; node 2 did not answer")."""
     cause: Cause
-    """What came first, for programs."""
+    """The event that started the change, in machine-readable form."""
     departures: tuple[Departure, ...] = ()
-    """How each of those went who have `left`."""
+    """The way in which each node in `left` departed."""
     largest_part: tuple[NodeId, ...] = ()
-    """Of the former rings whose members are in the new one, those of the largest. Of a regular membership."""
+    """The members that come from the largest of the previous rings. Set only in a regular membership."""
 
 
 class Upper(Protocol):
     """The layer above the ring."""
 
     def packet_delivered(self, sender: NodeId, payload: bytes) -> None:
-        """The next packet of the total order."""
+        """Handle the next packet in the total order."""
 
     def membership_changed(self, change: RingMembership) -> None:
-        """The membership changes at this place of the total order."""
+        """Handle a membership change at this position in the total order."""
 
     def token_received(self) -> None:
-        """A valid token is here: flush what is being packed into the send queue now."""
+        """Flush partly packed messages into the send queue: a valid token has arrived."""
 
     def token_sent(self) -> None:
-        """The token went on (or was parked): a step of synchronization may run."""
+        """Run a synchronization step, if one is due: the token has been forwarded or parked."""
 
     def waits_for_token(self) -> bool:
-        """Whether `token_received` or `token_sent` would do anything."""
+        """Return whether `token_received` or `token_sent` has work to do."""
 
     def switch_reassembly(self) -> None:
-        """The old ring's last packets are delivered; from here until sync completes the transitional set is used."""
+        """Use the transitional reassembly buffers until sync completes: the old ring's last packets are delivered."""

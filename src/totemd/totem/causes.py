@@ -1,4 +1,4 @@
-"""Why a node gathers: a kind for programs, and the one place that puts it into words for people."""
+"""The causes of a membership change, as machine-readable kinds and as text for people."""
 
 from collections.abc import Mapping
 from enum import Enum
@@ -9,9 +9,9 @@ from totemd.record import record
 
 
 class CauseKind(Enum):
-    """The values are names that clients are given (protocol/, chapter "Native socket"): they stay."""
+    """The kind of a cause. Clients see the values, so they must not change (protocol/, chapter "Native socket")."""
 
-    # what joins and leaves say
+    # Learned from joins and leaves
     JOINS = "joins"
     LEFT = "left"
     CRASHED = "crashed"
@@ -20,7 +20,7 @@ class CauseKind(Enum):
     MEMBER_LOST_NODES = "member_lost_nodes"
     MEMBER_LOST_TOKEN = "member_lost_token"
     OWN_JOIN = "own_join"
-    # what this node notices
+    # Detected by this node
     STARTED = "started"
     OTHER_RING = "other_ring"
     NODE_HEARD = "node_heard"
@@ -42,7 +42,7 @@ class CauseKind(Enum):
     ADDRESS_UP = "address_up"
     MTU_CHANGED = "mtu_changed"
     MTU_TRIED = "mtu_tried"
-    # what is wanted
+    # Requested by the operator or the configuration
     REQUESTED = "requested"
     EXCLUDED = "excluded"
     UNLISTED = "unlisted"
@@ -90,43 +90,45 @@ _WORDS: Final = {
 
 @record
 class Cause:
-    """Why a node gathers."""
+    """The reason why a node enters GATHER."""
 
     kind: CauseKind
     nodes: tuple[NodeId, ...] = ()
-    """Whom it is about, if not this node alone."""
+    """The nodes concerned, unless the cause concerns only this node."""
     details: tuple[object, ...] = ()
-    """What else the sentence names, in its order."""
+    """Positional arguments for the message template."""
 
     def __str__(self) -> str:
-        """In words for people."""
+        """Describe the cause for people."""
         return _WORDS[self.kind].format(*self.details, nodes=", ".join(map(str, self.nodes)))
 
 
 class Departure(Enum):
-    """How a member went, as far as the others can tell. The values are names that clients are given (protocol/, chapter
-    "History"): they stay."""
+    """The way in which a member departed, as far as the other members can tell.
+
+    Clients see the values, so they must not change (protocol/, chapter "History").
+    """
 
     LEFT = "left"
-    """In order, with a goodbye."""
+    """The node shut down cleanly and sent a leave."""
     CRASHED = "crashed"
-    """Its daemon ended without one, as its last will says."""
+    """The daemon exited without a leave, and its last will was received."""
     CUT_OFF = "cut_off"
-    """It is there, and a link is broken: no ring is possible with it."""
+    """The node is running, but a broken link makes a ring with it impossible."""
     QUARANTINED = "quarantined"
-    """It is running, and its links are lossy, slow, flapping or drop some packets."""
+    """The node is running, but its links are lossy, slow or flapping, or drop certain packets."""
     NO_DAEMON = "no_daemon"
-    """Its machine answers that it has no daemon."""
+    """The host reports that no daemon is listening."""
     UNRESPONSIVE = "unresponsive"
-    """Its machine answers, and its daemon does not."""
+    """The host responds, but the daemon does not."""
     MACHINE_SILENT = "machine_silent"
-    """Nor does its machine answer, though it did before."""
+    """Neither the daemon nor the host responds, although the host did before."""
     SILENT = "silent"
-    """Nothing is known of its machine."""
+    """The daemon does not respond, and the state of the host is unknown."""
 
 
 def describe(cause: Cause, joined: tuple[NodeId, ...], departures: Mapping[NodeId, Departure]) -> str:
-    """The reason of a membership change in one line: the first cause, then who came and who went, and how."""
+    """Describe a membership change in one line: the first cause, the nodes that joined, and how others departed."""
     parts = [str(cause)]
     if joined:
         parts.append(f"joined: {', '.join(map(str, joined))}")

@@ -1,7 +1,7 @@
-"""The ring's four parts, and the few primitives that they share.
+"""The state of the ring's four parts, and the few primitives that they share.
 
-The modules of the parts are functions over one `Core`; `ring.Ring` dispatches to them. Nothing here reads a clock:
-`Ring` sets `now` from its caller at every input.
+The modules of each part are functions that take a `Core`; `ring.Ring` dispatches to them. No code here reads a clock:
+`Ring` sets `now` from its caller's argument on every input.
 """
 
 from collections import deque
@@ -23,12 +23,12 @@ from totemd.totem.stats import RingStats
 __all__ = ["RING_SEQ_MARGIN", "RING_SEQ_MAX", "Core", "Random", "State"]
 
 Random: TypeAlias = Callable[[], float]
-"""A source of numbers in [0, 1); randomness comes from outside, like time."""
+"""A source of random numbers in [0, 1). Like time, randomness is injected by the caller."""
 
 LOAN_RETRANSMITS: Final = 10
-"""How often a lent token is sent again within the token's retransmit timeout."""
+"""Number of times a lent token is retransmitted within one token retransmit timeout."""
 LOAN_ANSWER_S: Final = 0.05
-"""The longest wait for a sign that it has arrived."""
+"""Maximum wait for evidence that a lent token has arrived."""
 
 
 class Core:
@@ -49,7 +49,8 @@ class Core:
         self.random = random
         self.now = 0.0
         self.emit = emit
-        # A node handles its own joins and hold cancels like everybody's; tokens to itself never touch the network.
+        # A node processes its own joins and hold cancels like those of its peers. Tokens that it sends to itself bypass
+        # the network.
         self.loopback: deque[bytes] = deque()
         self.stats = RingStats()
         self.recorder = Recorder(self.stats)
@@ -60,7 +61,7 @@ class Core:
         self.set_parameters(parameters)
 
     def set_parameters(self, parameters: TotemParameters) -> None:
-        """Take (new) timeouts and constants; running timers keep their deadlines."""
+        """Apply new timeouts and constants. Running timers keep their deadlines."""
         self.parameters = parameters
         self.payload_size = parameters.netmtu_bytes - 2 * MCAST_HEADER_SIZE
         self.queue_max = SEND_QUEUE_BYTES // self.payload_size
@@ -68,7 +69,7 @@ class Core:
             parameters.heartbeat_failures_allowed * parameters.token_retransmit_timeout_s
             + parameters.max_network_delay_s
         )
-        # A heartbeat slower than the token timeout could never be the first to notice.
+        # A heartbeat timeout longer than the token timeout would never expire first.
         usable = parameters.heartbeat_failures_allowed > 0 and heartbeat < parameters.token_timeout_s
         self.heartbeat_timeout_s = heartbeat if usable else None
         self.loan_answer_s = min(parameters.token_retransmit_timeout_s / LOAN_RETRANSMITS, LOAN_ANSWER_S)
@@ -86,11 +87,11 @@ class Core:
 
     @property
     def rest_s(self) -> float:
-        """How long the token of an idle ring rests."""
+        """The time for which the token of an idle ring rests."""
         hold_s = self.parameters.token_hold_timeout_s
         if not self.detector.guards:
             return hold_s
-        # A retransmission must not release it: the lease counts from the end of the rest.
+        # A retransmission must not release the token, because the lease is counted from the end of the rest.
         return min(min(self.detector.timing.rest_s, hold_s), self.parameters.token_retransmit_timeout_s)
 
     def log(self, level: str, text: str) -> None:
@@ -98,15 +99,19 @@ class Core:
         self.emit(Log(level, "TOTEM", text))
 
     def broadcast(self, data: bytes, *, to_self: bool) -> None:
-        """Send to all others and, where the protocol has a node hear itself, to this node."""
+        """Send to all other nodes and, if `to_self` is set, to this node through the loopback queue."""
         if not self.membership.silent:
             self.emit(Broadcast(data))
         if to_self:
             self.loopback.append(data)
 
     def unicast(self, nodeid: NodeId, data: bytes) -> None:
-        """Send to one node. A token to this node itself takes the loopback, so that a lone node needs no network. It
-        waits for the disk like any packet: else a lone node could reuse its ring's number after a crash."""
+        """Send to one node.
+
+        A token addressed to this node goes through the loopback queue, so a single node needs no network. Like any
+        packet, it is held until the ring number is on disk; otherwise a single node could reuse that number after a
+        crash.
+        """
         if nodeid != self.me:
             self.emit(Unicast(nodeid, data))
         elif self.membership.storing:

@@ -1,5 +1,8 @@
-"""What the ring wants done, in this order. The order is the safety argument: while the disk lacks a ring's number,
-`PersistRingSeq` stands before the packet that claims the ring (protocol/, chapter "Membership")."""
+"""The effects that the ring asks its driver to perform, strictly in order.
+
+Safety depends on the order: if a ring number is not on disk yet, `PersistRingSeq` precedes the packet that uses the
+number (protocol/, chapter "Membership").
+"""
 
 from typing import TypeAlias
 
@@ -9,14 +12,14 @@ from totemd.record import record
 
 @record
 class Broadcast:
-    """Send `data` to every other node: one multicast, or one unicast for each nodelist entry but ourselves."""
+    """A request to send `data` to all other nodes: one multicast, or one unicast to each other nodelist entry."""
 
     data: bytes
 
 
 @record
 class Unicast:
-    """Send `data` (a token) to one other node."""
+    """A request to send `data` (such as a token) to one other node."""
 
     nodeid: NodeId
     data: bytes
@@ -24,9 +27,12 @@ class Unicast:
 
 @record
 class PersistRingSeq:
-    """Have the disk hold `seq` in place of what it holds; `ahead`: at its leisure, else before any later effect is
-    performed. An `emit` that cannot do so at once returns True, and the ring is told by `effects_performed` when this
-    and all effects after it are done."""
+    """A request to replace the ring sequence number on disk with `seq`.
+
+    With `ahead`, the write may happen in the background; otherwise it must complete before any later effect is
+    performed. If `emit` cannot complete the write immediately, it returns True, and the driver calls
+    `effects_performed` when this effect and all later ones are done.
+    """
 
     seq: int
     ahead: bool = False
@@ -34,8 +40,10 @@ class PersistRingSeq:
 
 @record
 class LastWill:
-    """From here on `data` is to be said to every other node once the node's process has ended; empty: nothing. In place
-    of all earlier ones. `repeat`: it may be said again."""
+    """The packet to send to all other nodes when this daemon's process exits.
+
+    It replaces any earlier last will. Empty `data` means send nothing. `repeat` allows sending it more than once.
+    """
 
     data: bytes
     repeat: bool
@@ -43,8 +51,11 @@ class LastWill:
 
 @record
 class AskMachines:
-    """Find out whether the machines of these nodes are there, whatever their daemons do, and tell
-    `Ring.machine_answered`. With `data`, a packet, also whether they have a daemon that could take it."""
+    """A request to probe the hosts of these nodes, independently of their daemons.
+
+    Replies are reported to `Ring.machine_answered`. If `data` holds a packet, also check whether a daemon is listening
+    for it.
+    """
 
     nodes: tuple[NodeId, ...]
     data: bytes = b""
@@ -52,7 +63,7 @@ class AskMachines:
 
 @record
 class Log:
-    """A line for people; `level` is a syslog priority's name."""
+    """A log line. `level` is the name of a syslog priority."""
 
     level: str
     subsystem: str

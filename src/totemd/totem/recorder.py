@@ -1,6 +1,7 @@
-"""A flight recorder: the visits of the token in the last minutes, second by second.
+"""A flight recorder with per-second token statistics for the last few minutes.
 
-The token's way adds a number and compares two; once in a second a line is made of it. Plain messages do not come by.
+Each token visit costs one addition and two comparisons, and a row is stored once a second. The fast path for messages
+does not touch the recorder.
 """
 
 from collections import deque
@@ -9,16 +10,18 @@ from typing import Final, TypeAlias
 from totemd.totem.stats import RingStats
 
 SECONDS_MAX: Final = 600
-"""Seconds in which the token was here that are remembered."""
+"""Number of rows kept. Only seconds with a token visit get a row."""
 
 Second: TypeAlias = tuple[float, int, int, int, int, int]
-"""When it ended, by the node's clock; visits of the token; its longest absence, in tenths of a millisecond; packets of
-messages sent, received, and asked for because they were missing."""
+"""One row: end time by the node's clock; token visits; longest token absence in tenths of a millisecond; and message
+packets sent, received and requested for retransmission."""
 
 
 class Recorder:
-    """Of one node. Whoever sees the token counts it in `visits`, and keeps `longest_s`; when `ends_at` is over, `turn`
-    is called before that."""
+    """One node's flight recorder.
+
+    On each token visit, the caller first calls `turn` if `ends_at` has passed, then updates `visits` and `longest_s`.
+    """
 
     __slots__ = ("_counted", "_stats", "ends_at", "longest_s", "seconds", "visits")
 
@@ -31,7 +34,7 @@ class Recorder:
         self.longest_s = 0.0
 
     def turn(self, now: float) -> None:
-        """Another second begins."""
+        """Store the row for the second that has ended, and start the next."""
         stats = self._stats
         before, self._counted = self._counted, (stats.mcast_tx, stats.mcast_rx, stats.retransmits_requested)
         if self.visits:

@@ -1,8 +1,8 @@
 """The ring: packets, requests and time in, effects and upcalls out (protocol/, "Ordering" to "Recovery").
 
-Driven by `start`, `receive`, `submit`, `handle_timer` and a few requests. Effects are given to `emit`, to be performed
-strictly in that order once the input has been handled; then the driver sleeps until `next_deadline()`. `receive` never
-raises on account of a packet's content.
+The driver calls `start`, `receive`, `submit`, `handle_timer` and a few other requests. The ring passes effects to
+`emit`. After each input, the driver performs them strictly in order and sleeps until `next_deadline()`. `receive` never
+raises because of a packet's content.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -43,11 +43,11 @@ from totemd.wire.packets import (
 )
 
 LOOPBACK_STEPS = 4
-"""Own packets handled per input; a lone node's token would otherwise keep the caller for its whole idle time."""
+"""Maximum loopback packets handled per input. Otherwise a single node's token would block the caller until it parks."""
 
 
 class Ring:
-    """One node's part in the ring. `stored_ring_seq` is what the last life persisted (0 for a first one)."""
+    """One node's ring protocol. `stored_ring_seq` is the number that the previous incarnation stored, or 0."""
 
     def __init__(
         self,
@@ -62,21 +62,21 @@ class Ring:
         self._core = Core(nodeid, parameters, stored_ring_seq, upper, random, emit, ring_seq_margin)
         self._farewell: Farewell | None = None
 
-    # What the layers above may know
+    # State visible to the upper layers
 
     @property
     def nodeid(self) -> NodeId:
-        """This node."""
+        """This node's id."""
         return self._core.me
 
     @property
     def state(self) -> State:
-        """The paper's state."""
+        """The membership state, as named in the Totem paper."""
         return self._core.membership.state
 
     @property
     def ring(self) -> RingId:
-        """The ring installed or being tried."""
+        """The id of the ring that is installed or being formed."""
         return self._core.membership.ring
 
     @property
@@ -86,22 +86,22 @@ class Ring:
 
     @property
     def stats(self) -> RingStats:
-        """Counters."""
+        """The ring's counters."""
         return self._core.stats
 
     @property
     def core(self) -> Core:
-        """All variables, for invariant checks and status; not to be changed."""
+        """The internal state, for invariant checks and status reports. Callers must not modify it."""
         return self._core
 
     @property
     def payload_size(self) -> int:
-        """Largest packet that `submit` takes, bytes."""
+        """The largest packet that `submit` accepts, in bytes."""
         return self._core.payload_size
 
     @property
     def send_queue_free(self) -> int:
-        """Packets that the current queue still takes."""
+        """The number of packets that still fit into the current send queue."""
         core = self._core
         return 0 if core.membership.state is State.LEFT else max(0, core.queue_max - len(core.ordering.current_queue()))
 
@@ -113,14 +113,14 @@ class Ring:
     # Inputs
 
     def start(self, now: float) -> None:
-        """Begin life: look for others."""
+        """Start the protocol by looking for other nodes."""
         core = self._core
         core.now = now
         gather.start(core)
         self._run_loopback()
 
     def receive(self, packet: Packet, now: float) -> None:
-        """A packet from another node."""
+        """Handle a packet from another node."""
         self._core.now = now
         self._handle(packet)
         self._run_loopback()
@@ -132,8 +132,11 @@ class Ring:
         node_of: Callable[[NodeId | str], NodeId | None],
         now: float,
     ) -> int:
-        """Datagrams with their sources from `begin` on, as far as they are new messages of members, next in order;
-        gives how many. The first that is left has changed nothing. `node_of` gives the node of a source."""
+        """Handle `datagrams` from index `begin` on the fast path, and return how many were consumed.
+
+        Stop, without side effects, at the first datagram that is not a member's next message in sequence. `node_of`
+        maps a datagram's source to its node.
+        """
         core = self._core
         core.now = now
         taken = take_in_order(core, datagrams, begin, node_of)
@@ -142,8 +145,10 @@ class Ring:
         return taken
 
     def receive_plain_token(self, data: bytes, sender: NodeId, now: float) -> bool:
-        """A datagram of the member `sender`, if it is a token that needs no more than to be passed on; False, and
-        nothing has changed, if it is anything else."""
+        """Handle a datagram from member `sender` on the fast path, if it is a token that only needs forwarding.
+
+        For any other datagram, return False without changing anything.
+        """
         core = self._core
         if core.loopback:
             return False
@@ -154,8 +159,10 @@ class Ring:
         return True
 
     def submit(self, payload: bytes, safe: bool, goes_on: bool = False) -> bool:
-        """Queue a packet for the total order; False if the queue is full. The layer above has one packet per
-        `payload_size` bytes at most. `goes_on`: the next packet continues its message."""
+        """Queue a packet for totally ordered delivery. Return False if the queue is full.
+
+        `payload` must not exceed `payload_size` bytes. `goes_on` means that the next packet continues the same message.
+        """
         core = self._core
         queue = core.ordering.current_queue()
         if len(queue) >= core.queue_max or core.membership.state is State.LEFT:
@@ -165,17 +172,21 @@ class Ring:
         return True
 
     def restart_unfinished(self, preface: bytes) -> None:
-        """Send a message that has been sent in part from its first packet on again, after the packet `preface`. For
-        the change of rings: the new members have not heard the first part."""
+        """Resend a partly sent message from its first packet, preceded by the packet `preface`.
+
+        This is needed after a membership change, because new members have not received the first part.
+        """
         self._core.ordering.restart_unfinished(preface)
 
     def request_token(self) -> None:
-        """Something waits for the token's next visit: do not leave it parked."""
+        """Request a token visit, so that an idle token does not stay parked."""
         direct.want_token(self._core)
 
     def use_token(self, now: float) -> None:
-        """To be called when a batch of inputs has been handled: the token is used, or asked for, if that is needed. A
-        driver that does not call it is given a deadline."""
+        """Use or request the token if needed. Call this after each batch of inputs.
+
+        If the driver does not call it, `next_deadline` asks for an immediate timer instead.
+        """
         core = self._core
         if core.lending.wanted:
             core.now = now
@@ -183,16 +194,20 @@ class Ring:
             self._run_loopback()
 
     def synchronized(self) -> None:
-        """Synchronization is complete: ordinary packets may flow. What the transitional queue still holds goes first,
-        rather than to wait for the next membership change."""
+        """Let ordinary packets flow again, now that synchronization is complete.
+
+        Packets left in the transitional queue are sent first, instead of waiting for the next membership change.
+        """
         core = self._core
         core.ordering.synchronized()
         if core.ordering.queue:
             direct.want_token(core)
 
     def leave(self, now: float, gone: Callable[[], None] = lambda: None) -> None:
-        """Say goodbye; from here on the ring does nothing else. `gone` is called when the others have heard it, or have
-        had the time to."""
+        """Send a leave and stop taking part in the ring.
+
+        `gone` is called when the other nodes have acknowledged the leave, or the wait for them has timed out.
+        """
         core = self._core
         core.now = now
         if core.membership.state is State.LEFT:
@@ -203,8 +218,10 @@ class Ring:
 
     @property
     def recovers_with_real_nodes(self) -> bool:
-        """Whether members that are no totemd nodes may be in RECOVERY now. What has them gather then also has them end,
-        if the token of that ring still gets to them."""
+        """Whether corosync members may currently be in RECOVERY.
+
+        A packet that makes such a node gather also crashes it, if the token of that ring still reaches it.
+        """
         core = self._core
         forming = core.membership.state in (State.COMMIT, State.RECOVERY) or (
             core.membership.state is State.OPERATIONAL and not core.membership.settled
@@ -212,13 +229,13 @@ class Ring:
         return forming and not all(core.membership.features.get(nodeid) for nodeid in core.membership.new_memb)
 
     def abandon(self) -> None:
-        """Stop without a word, as a crash would."""
+        """Stop without notifying the other nodes, as in a crash."""
         core = self._core
         if core.membership.state is not State.LEFT:
             self._stop()
 
     def gather_again(self, cause: Cause, now: float) -> None:
-        """Renew the membership on request (interface up again, operator's wish)."""
+        """Form a new ring on request, for example when an interface comes back up or the operator asks for it."""
         core = self._core
         core.now = now
         if core.membership.state is State.OPERATIONAL:
@@ -226,21 +243,21 @@ class Ring:
             self._run_loopback()
 
     def renounce_grants(self, now: float) -> None:
-        """Give back all grants of this ring, which is about to go on without this node."""
+        """Give back all lease grants of this ring, which is about to continue without this node."""
         core = self._core
         core.now = now
         if not core.membership.has_left:
             heartbeats.renounce_all(core)
 
     def note_release(self, join: Join, now: float) -> None:
-        """Take a join or leave of a node that may not be in the ring only as a release of this node's grant."""
+        """Process a join or leave from a node that is barred from the ring, only to release this node's grant to it."""
         core = self._core
         core.now = now
         if not core.membership.has_left:
             gather.note_release(core, join)
 
     def set_watchdog_nodes(self, nodes: Collection[NodeId]) -> None:
-        """Name the nodes that are fenced by a watchdog. Their crashes are noticed no sooner than by corosync."""
+        """Set the nodes that are fenced by a watchdog. Their crashes are detected no sooner than with corosync."""
         self._core.detector.set_watchdog_nodes(nodes)
         if not self._core.membership.has_left:
             last_will.renew_will(self._core)
@@ -251,20 +268,21 @@ class Ring:
             self._core.emit(self._core.membership.will)
 
     def exclude(self, nodes: Collection[NodeId], now: float) -> None:
-        """Form no ring with these nodes from here on; one that is installed goes on."""
+        """Bar these nodes from future rings. The installed ring is not affected."""
         core = self._core
         core.now = now
         gather.exclude(core, nodes)
         self._run_loopback()
 
     def show(self) -> None:
-        """Have nodes in other rings know of this one at once, if this node speaks for it."""
+        """Announce this ring to nodes in other rings immediately, if this node is its representative."""
         packet = self.shown()
         if packet is not None:
             self._core.broadcast(packet, to_self=False)
 
     def shown(self) -> bytes | None:
-        """The packet that shows the ring and its nodelist; None if another node speaks for it."""
+        """Return the merge detect that announces the ring and its nodelist, or None if this node is not the
+        representative of an operational ring."""
         core = self._core
         if core.membership.state is not State.OPERATIONAL or not core.membership.is_representative:
             return None
@@ -280,38 +298,38 @@ class Ring:
         return self._core.detector.guards
 
     def check_lease(self, now: float) -> None:
-        """Withdraw quorum if the lease has lapsed. To be called before other inputs: the node may have been stalled."""
+        """Withdraw quorum if the lease has expired. Call this before other inputs: the node may have been stalled."""
         core = self._core
         if now >= core.detector.lease_deadline:
             core.now = now
             grants.report(core)
 
     def assume_previous_grants(self, bound_s: float, now: float) -> None:
-        """Honour what the previous incarnation may have granted, for a failure timeout and pause of `bound_s`."""
+        """Honour any grants of the previous incarnation. `bound_s` bounds its failure timeout plus announced pause."""
         self._core.now = now
         grants.assume_previous_grants(self._core, bound_s)
 
     def needed_bound_s(self, now: float) -> float:
-        """Return the failure timeout and pause that a restarted daemon would have to wait for."""
+        """Return the failure timeout plus announced pause that a restarted daemon would have to wait out."""
         self._core.now = now
         return grants.needed_bound_s(self._core)
 
     def bound_stored(self, seconds: float, now: float) -> None:
-        """Note that a restarted daemon will wait for a failure timeout and pause of so many seconds."""
+        """Record that `seconds` is on disk as the failure timeout plus pause that a restarted daemon will wait out."""
         self._core.now = now
         grants.bound_stored(self._core, seconds)
 
     def expect_silence(self, nodeid: NodeId, seconds: float, now: float) -> None:
-        """Wait for a node that says it may be silent for so long."""
+        """Tolerate silence from a node that has announced a pause of up to `seconds`."""
         self._core.now = now
         grants.expect_pause(self._core, nodeid, seconds)
 
     def pause_is_granted(self) -> bool:
-        """Whether the leases cover the pause that this node has announced."""
+        """Return whether the leases cover the pause that this node has announced."""
         return grants.pause_is_granted(self._core)
 
     def is_quarantined(self, nodeid: NodeId) -> bool:
-        """Whether a node has to pass a probation before it may join."""
+        """Return whether a node has to pass a probation before it may join."""
         return nodeid in self._core.detector.quarantine.cases
 
     def readmit(self, nodeid: NodeId, now: float) -> None:
@@ -319,28 +337,28 @@ class Ring:
         self._core.detector.quarantine.readmit(nodeid, now)
 
     def machine_answered(self, nodeid: NodeId, now: float, *, has_daemon: bool) -> None:
-        """The machine of a node is there; one without a daemon says so only when it is given something for it."""
+        """Record a reply from a node's host. A host reports a missing daemon only if the probe carried a packet."""
         self._core.detector.hosts.answered(nodeid, has_daemon=has_daemon)
 
     def effects_performed(self, now: float) -> None:
-        """The disk has answered, and nothing waits for it any more."""
+        """Resume after the disk write has completed and all effects queued after it have been performed."""
         core = self._core
         core.now = now
         stored_number.is_durable(core)
         self._run_loopback()
 
     def set_parameters(self, parameters: TotemParameters) -> None:
-        """Take over reloaded timeouts; they count from the next time each timer starts."""
+        """Apply reloaded timeouts. Each takes effect the next time its timer starts."""
         core = self._core
         core.set_parameters(parameters)
         core.lending.reconsider()
 
     def next_deadline(self) -> float:
-        """When `handle_timer` wants to be called; -inf for at once, inf for never."""
+        """Return when `handle_timer` is due: -inf for immediately, inf for never."""
         core = self._core
         if core.loopback or core.lending.wanted:
             return -inf
-        # Two at a time: compiled code compares them in place, and this is asked for after most inputs.
+        # This runs after most inputs, and min() with two arguments compiles to an inline comparison.
         ring = min(
             min(core.ordering.retransmit_deadline, core.ordering.token_deadline),
             min(core.lending.hold_deadline, core.membership.merge_deadline),
@@ -354,7 +372,7 @@ class Ring:
         return min(min(ring, forming), min(token, others))
 
     def handle_timer(self, now: float) -> None:
-        """Do what is due at `now`."""
+        """Run the timers that are due at `now`."""
         core = self._core
         membership, ordering, lending, detector = core.membership, core.ordering, core.lending, core.detector
         core.now = now

@@ -1,11 +1,11 @@
-"""Counters of the ring, most of them named as corosync's stats.srp keys; `node.metrics` says what they mean."""
+"""The ring's counters, mostly named after corosync's stats.srp keys. `node.metrics` describes each of them."""
 
 from dataclasses import dataclass, field
 
 
 @dataclass(slots=True)
 class RingStats:
-    """Monotonic counters since start; `continuous_gather` alone goes back to zero."""
+    """Counters since startup. All are monotonic except `continuous_gather`, which is reset to zero."""
 
     orf_token_tx: int = 0
     orf_token_rx: int = 0
@@ -42,4 +42,4 @@ class RingStats:
     direct_mcast_tx: int = 0
     laps: int = 0
     gather_causes: dict[str, int] = field(default_factory=dict)
-    """How often each kind of cause had the node gather."""
+    """The number of gathers for each kind of cause."""

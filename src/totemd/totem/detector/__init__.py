@@ -2,22 +2,22 @@
 
 Classes and pure functions:
 
-    lease       who may claim quorum: the only part that safety depends on
-    timing      every window, derived from the failure timeout
-    link        what has been measured of the path from one peer
-    probing     which nodes are sent probes
-    blame       which node to go on without, given the faulty links
+    lease       decides which votes count towards quorum; the only part that safety depends on
+    timing      all intervals and timeouts, derived from the failure timeout
+    link        measurements of the path from one peer
+    probing     selects the nodes to probe
+    blame       selects the nodes to exclude, given the faulty links
     quarantine  the record of excluded nodes
-    hosts       ICMP hints
-    roll_call   broken links that the ring can live with
+    hosts       hints from ICMP
+    roll_call   finds broken links that the ring tolerates
 
 Functions over the ring's core:
 
     watch       the timer
     heartbeats  the packets that renew leases and carry the measurements
     grants      connects the lease to the ring and the quorum service
-    evidence    all nodes' measurements, put together
-    verdicts    gives up nodes that are down or sick, or isolates this one
-    admission   when an excluded node may return
-    rings       what happens when a ring ends or begins
+    evidence    combines the measurements of all nodes
+    verdicts    evicts nodes that are down or sick, or isolates this node
+    admission   decides when an excluded node may return
+    rings       hooks for the end and the start of a ring
 """

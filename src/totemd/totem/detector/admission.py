@@ -1,6 +1,7 @@
-"""Who is kept out of the ring, and when it may return (protocol/, chapter "Quarantine").
+"""Admission control: which nodes stay excluded, and when they may return (protocol/, chapter "Quarantine").
 
-Both sides of a split keep a case for each node of the other. Neither starts a gather until nobody objects.
+After a partition, each side keeps a quarantine case for every node of the other side. Neither side starts a gather
+while any node objects.
 """
 
 from collections.abc import Collection
@@ -16,37 +17,38 @@ from totemd.wire.heartbeat import OBJECTS, PROBED, REFUSES, WAITING, Condition
 from totemd.wire.packets import JOIN_FRESH, JOIN_LEASE, Join
 
 IDLE_S: Final = 1.0
-"""How often heartbeats tell an excluded node that it has to wait."""
+"""Interval of the heartbeats that tell an excluded node to keep waiting."""
 
 _BROKEN: Final = (Condition.SILENT, Condition.DEAF, Condition.NO_UNICAST)
-"""No ring works over such a link, however much a vote is needed."""
+"""Link conditions under which no ring can work, even if the node's vote is needed."""
 _NOTHING_ARRIVES: Final = (Reason.SILENT, Reason.CUT)
 
 
 def is_strict(core: Core) -> bool:
-    """Whether this ring has quorum without the excluded nodes. If not, their votes are needed and nobody waits."""
+    """Return whether this ring has quorum without the excluded nodes. If not, their votes are needed and quarantine
+    waits do not apply."""
     return core.detector.is_majority(core.membership.memb) and core.detector.voting.claims_quorum()
 
 
 def is_waiting(core: Core, case: Case) -> bool:
-    """Whether the quarantine wait of a node still applies."""
+    """Return whether the quarantine wait of a node still applies."""
     return core.now < case.not_before and is_strict(core)
 
 
 def is_on_probation(core: Core, nodeid: NodeId, case: Case) -> bool:
-    """Whether the links of an excluded node are to be tested now."""
+    """Return whether the links of an excluded node are to be tested now."""
     if not case.is_present(core.now) or is_waiting(core, case):
         return False
     return not is_refused_by(core, nodeid, core.now, WAITING)
 
 
 def is_refused_by(core: Core, nodeid: NodeId, now: float, flag: int = REFUSES) -> bool:
-    """Whether a node of another ring has recently said that it objects to this one."""
+    """Return whether a node of another ring has recently reported that it refuses this node."""
     return _has_said(core, nodeid, core.me, now, flag)
 
 
 def is_kept_out_by_others(core: Core, nodeid: NodeId) -> bool:
-    """Whether a member has recently said that it objects to a node."""
+    """Return whether a member has recently said that it objects to a node."""
     return any(_has_said(core, member, nodeid, core.now, OBJECTS) for member in core.membership.memb)
 
 
@@ -57,7 +59,7 @@ def _has_said(core: Core, sender: NodeId, about: NodeId, now: float, flag: int) 
 
 
 def bars(core: Core, nodeid: NodeId) -> bool:
-    """Whether this node refuses a ring with a node that others propose: it has to wait, or fails its probation."""
+    """Return whether this node rejects a node that others propose, because it must still wait or fails probation."""
     case = core.detector.quarantine.cases.get(nodeid)
     if case is None or case.admitted or core.now < case.passed_until:
         return False
@@ -68,7 +70,7 @@ def bars(core: Core, nodeid: NodeId) -> bool:
 
 
 def objects(core: Core, nodeid: NodeId) -> bool:
-    """Whether this node has a reason of its own to keep an excluded node out."""
+    """Return whether this node has its own reason to keep a node excluded."""
     case = core.detector.quarantine.cases.get(nodeid)
     if case is None or case.admitted or core.now < case.passed_until:
         return False
@@ -76,7 +78,7 @@ def objects(core: Core, nodeid: NodeId) -> bool:
 
 
 def refuses(core: Core, nodeid: NodeId) -> bool:
-    """Whether this node or another member objects to an excluded node."""
+    """Return whether this node or another member objects to an excluded node."""
     case = core.detector.quarantine.cases.get(nodeid)
     if case is None or case.admitted:
         return False
@@ -85,13 +87,13 @@ def refuses(core: Core, nodeid: NodeId) -> bool:
 
 
 def ignores(core: Core, sender: NodeId, join: Join | None = None) -> bool:
-    """Whether a packet from outside the ring must not start or change a gather."""
+    """Return whether a packet from outside the ring must be ignored instead of starting or changing a gather."""
     detector = core.detector
     case = detector.quarantine.cases.get(sender)
     if case is None or case.admitted:
         return False
     if join is not None and not join.flags & JOIN_LEASE:
-        # It could not take part in a probation.
+        # A node without a failure detector cannot take part in a probation.
         detector.quarantine.close(sender, core.now)
         return False
     if join is not None and join.flags & JOIN_FRESH and case.reason is Reason.SILENT:
@@ -105,7 +107,7 @@ def ignores(core: Core, sender: NodeId, join: Join | None = None) -> bool:
 
 
 def admit(core: Core, nodeid: NodeId) -> bool:
-    """Accept a node that another one has made a candidate, unless it is barred."""
+    """Admit a node that a peer has proposed as a candidate. Return False if this node bars it."""
     if bars(core, nodeid):
         return False
     if nodeid in core.detector.quarantine.cases:
@@ -122,8 +124,10 @@ def note_present(core: Core, nodeid: NodeId) -> None:
 
 
 def judge_probations(core: Core, probed: Collection[NodeId]) -> None:
-    """Update the probation of every excluded node that is present. Those not `probed` are judged by heartbeats alone:
-    other members probe them."""
+    """Update the probation of every reachable excluded node.
+
+    Nodes not in `probed` are judged by heartbeats alone, because other members probe them.
+    """
     detector, now, timing = core.detector, core.now, core.detector.timing
     strict = is_strict(core)
     tested = []
@@ -157,7 +161,7 @@ def _update_evidence(core: Core, tested: list[NodeId]) -> None:
     measured = evidence.paths(core, [nodeid for nodeid in dict.fromkeys([*members, *present]) if nodeid != core.me])
     links: dict[NodeId, dict[Cut, Measurement]] = {nodeid: {} for nodeid in tested}
     for cut, path in measured.items():
-        # Between two excluded nodes a fault says nothing about either, but a good path shows that both are running.
+        # A fault between two excluded nodes is no evidence against either, but a good path shows that both run.
         if not path.is_faulty or cut[0] in members or cut[1] in members:
             for end in cut:
                 if end in links:
@@ -165,7 +169,7 @@ def _update_evidence(core: Core, tested: list[NodeId]) -> None:
     for nodeid in tested:
         case = cases[nodeid]
         faults, reason = evidence.faults_of(nodeid, links[nodeid]), evidence.reason_for(nodeid, links[nodeid])
-        # A node that is heard at times and silent at others keeps the reason for which it was excluded.
+        # A node that is intermittently reachable keeps the reason for which it was excluded.
         is_heard = core.now - core.detector.link(nodeid, core.now).heard_at <= PRESENT_S
         if not faults or (reason in _NOTHING_ARRIVES and case.reason not in _NOTHING_ARRIVES and is_heard):
             continue
@@ -174,7 +178,7 @@ def _update_evidence(core: Core, tested: list[NodeId]) -> None:
 
 
 def take_evidence(core: Core, case: Case, reason: Reason, faults: dict[Cut, Measurement]) -> None:
-    """Record what is wrong with the links of an excluded node, and log broken ones that are new."""
+    """Record the link faults of an excluded node, and log newly broken links."""
     known = case.cuts
     case.reason, case.evidence = reason, faults
     for speaker, listener in sorted(case.cuts - known):
@@ -182,8 +186,10 @@ def take_evidence(core: Core, case: Case, reason: Reason, faults: dict[Cut, Meas
 
 
 def ready_to_return(core: Core) -> list[NodeId]:
-    """Admit and return the excluded nodes to which nobody objects. Those about to pass are waited for, so that a whole
-    partition returns in one membership change."""
+    """Admit and return the excluded nodes to which no node objects.
+
+    Wait for nodes that are about to pass probation, so that a whole partition returns in one membership change.
+    """
     now, timing, cases = core.now, core.detector.timing, core.detector.quarantine.cases
     ready = [nodeid for nodeid, case in cases.items() if now < case.passed_until and _is_welcome(core, nodeid)]
     if not ready:
@@ -199,7 +205,7 @@ def ready_to_return(core: Core) -> list[NodeId]:
 
 def _is_welcome(core: Core, nodeid: NodeId) -> bool:
     said = evidence.report_of(core, nodeid, core.me)
-    # A node that is forming a ring has not decided yet whom it keeps out.
+    # A node that is still forming a ring has not yet decided which nodes it excludes.
     if said is None or said.flags & REFUSES or not core.detector.links[nodeid].operational:
         return False
     return not refuses(core, nodeid)

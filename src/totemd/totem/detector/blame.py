@@ -1,6 +1,6 @@
-"""Which nodes a ring has to go on without, given its faulty links (protocol/, chapter "Quarantine").
+"""Selection of the nodes to exclude from a ring that has faulty links (protocol/, chapter "Quarantine").
 
-A pure function of the measurements, so that all nodes that have them choose alike.
+The choice is a pure function of the measurements, so all nodes with the same measurements choose the same nodes.
 """
 
 from collections.abc import Collection, Mapping
@@ -11,7 +11,7 @@ from totemd.record import record
 from totemd.wire.heartbeat import Condition
 
 Cut: TypeAlias = tuple[NodeId, NodeId]
-"""The path from a speaker to a listener."""
+"""A directed path, as (sender, receiver)."""
 
 CLEARLY_WORSE: Final = 0.1
 """Two nodes' other links count as equally good unless their `strain` differs by this much."""
@@ -19,23 +19,26 @@ CLEARLY_WORSE: Final = 0.1
 
 @record
 class Measurement:
-    """One path, as one of its ends reports it."""
+    """The quality of one path, as reported by one of its ends."""
 
     condition: Condition
     loss: float
     round_trip_s: float
     strain: float
-    """The loss, or the round trip as a share of a slow one, whichever is greater."""
+    """The greater of the loss rate and the round-trip time as a fraction of the slow-link threshold."""
 
     @property
     def is_faulty(self) -> bool:
-        """Whether the path counts against its ends."""
+        """Whether the path counts as evidence against its two ends."""
         return self.condition is not Condition.GOOD
 
 
 def hindrance(nodes: Collection[NodeId], cuts: Collection[Cut]) -> Cut | None:
-    """Return the first cut that a ring of `nodes` cannot live with, or None. The token has to get from each node to the
-    next, and joins to the representative; messages that are lost elsewhere are retransmitted by others."""
+    """Return the first broken path that a ring of `nodes` cannot tolerate, or None.
+
+    The token must get from each node to the next, and joins must reach the representative. Messages lost on other paths
+    are retransmitted by other nodes.
+    """
     ring = sorted(nodes)
     for place, nodeid in enumerate(ring):
         if (ring[place - 1], nodeid) in cuts:
@@ -46,7 +49,7 @@ def hindrance(nodes: Collection[NodeId], cuts: Collection[Cut]) -> Cut | None:
 
 
 def culprits(votes: Mapping[NodeId, int], paths: Mapping[Cut, Measurement]) -> list[NodeId]:
-    """Return the nodes to leave out so that a ring of the others works; `votes` has all candidates."""
+    """Return the nodes to exclude so that the rest can form a working ring. `votes` lists all candidates."""
     ring, found = set(votes), []
     cuts = {cut for cut, path in paths.items() if path.is_faulty}
     while (cut := hindrance(ring, cuts)) is not None:
@@ -56,8 +59,11 @@ def culprits(votes: Mapping[NodeId, int], paths: Mapping[Cut, Measurement]) -> l
 
 
 def _worse(cut: Cut, ring: set[NodeId], votes: Mapping[NodeId, int], paths: Mapping[Cut, Measurement]) -> NodeId:
-    """Choose the end of a faulty link that has faulty links to more nodes, then the one whose other links are clearly
-    worse. Only if the evidence is even, the one with fewer votes goes, and then the one with the higher id."""
+    """Choose which end of a faulty link to exclude.
+
+    Prefer the end with faulty links to more nodes, then the end whose other links are clearly worse. Break a tie by
+    fewer votes, then by the higher node id.
+    """
     others = ring.difference(cut)
     faulty, strain = [], []
     for end in cut:

@@ -1,4 +1,4 @@
-"""What this node and its peers have measured, put together (protocol/, chapter "Failure detection")."""
+"""The combined link measurements of this node and its peers (protocol/, chapter "Failure detection")."""
 
 from collections import Counter
 from collections.abc import Collection, Mapping
@@ -21,7 +21,7 @@ _REASONS: Final = {
 
 
 def peers(core: Core) -> list[NodeId]:
-    """Return the other members, or candidates while a ring forms, but for those known to have no failure detector."""
+    """Return the other members (or candidates, while a ring forms), except those known to have no failure detector."""
     membership = core.membership
     return [
         nodeid
@@ -31,7 +31,7 @@ def peers(core: Core) -> list[NodeId]:
 
 
 def responsive(core: Core, nodes: Collection[NodeId]) -> list[NodeId]:
-    """Return those of the nodes that have recently answered this one, by a heartbeat or by passing the token."""
+    """Return the nodes that have recently responded to this node, by heartbeat or by forwarding the token."""
     detector = core.detector
     since = core.now - detector.timing.responsive_s
     by_token = core.membership.new_memb if detector.lease.lap_begun_at >= since else ()
@@ -39,13 +39,13 @@ def responsive(core: Core, nodes: Collection[NodeId]) -> list[NodeId]:
 
 
 def report_of(core: Core, reporter: NodeId, about: NodeId) -> PeerReport | None:
-    """Return what one node currently says about another."""
+    """Return the current report of node `reporter` on node `about`, if there is one."""
     link = core.detector.links.get(reporter)
     return None if link is None else link.report_on(about, core.now, core.detector.timing)
 
 
 def is_silent_to_all(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> bool:
-    """Whether neither this node nor any of the witnesses hears a node, and the token does not get past it."""
+    """Return whether neither this node nor any of the witnesses hears a node, and the token does not get past it."""
     detector = core.detector
     if core.now - detector.visited_at <= detector.timing.silent_s:
         return False
@@ -56,16 +56,20 @@ def is_silent_to_all(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) 
 
 
 def gets_patience(core: Core, nodeid: NodeId) -> bool:
-    """Whether a silent node is waited for as long as corosync would: its daemon is stalled, or has crashed on a host
-    that runs on until its watchdog expires."""
+    """Return whether a silent node gets corosync's longer timeout.
+
+    This applies if its daemon is stalled, or has crashed on a host that keeps running until its watchdog expires.
+    """
     detector = core.detector
     hosts = detector.hosts
     return hosts.is_up(nodeid) if nodeid in detector.watchdog_nodes else hosts.has_stalled_daemon(nodeid)
 
 
 def paths(core: Core, nodes: Collection[NodeId], ends: Collection[NodeId] = ()) -> dict[Cut, Measurement]:
-    """Return what is known of the paths among this node and `nodes`. With `ends`, the peers' reports are read only for
-    the paths from and to those nodes."""
+    """Return the known measurements of the paths among this node and `nodes`.
+
+    If `ends` is given, read the peers' reports only for paths from and to those nodes.
+    """
     detector, now = core.detector, core.now
     found: dict[Cut, Measurement] = {}
     deaf: list[Cut] = []
@@ -85,7 +89,7 @@ def paths(core: Core, nodes: Collection[NodeId], ends: Collection[NodeId] = ()) 
             if report is not None and about != nodeid:
                 add(about, nodeid, report.condition, report.loss_percent / 100, report.round_trip_ms / 1000)
     for cut in deaf:
-        # The listener's own report says more, if it has one.
+        # Prefer the receiver's own report of a fault, which is more specific.
         if cut not in found or not found[cut].is_faulty:
             found[cut] = Measurement(Condition.SILENT, 1.0, 0.0, 1.0)
     return found
@@ -97,7 +101,7 @@ def faults_of(nodeid: NodeId, measured: Mapping[Cut, Measurement]) -> dict[Cut, 
 
 
 def reason_for(nodeid: NodeId, measured: Mapping[Cut, Measurement]) -> Reason:
-    """Name what is wrong with the links of a node."""
+    """Classify the link faults of a node as a reason for exclusion."""
     faults = faults_of(nodeid, measured).values()
     reasons = Counter([_REASONS[path.condition] for path in faults if path.condition in _REASONS])
     if reasons:

@@ -1,4 +1,4 @@
-"""Connects the lease to the ring and the quorum service (protocol/, chapter "Quorum lease")."""
+"""The glue between the quorum lease, the ring and the quorum service (protocol/, chapter "Quorum lease")."""
 
 from collections.abc import Collection
 from math import inf
@@ -9,13 +9,13 @@ from totemd.totem.core import Core, State
 from totemd.totem.detector.timing import Timing
 
 PAUSE_EXCHANGE_S: Final = 1.0
-"""How long heartbeats are sent after a pause was announced, to exchange the longer grants."""
+"""Time for which heartbeats are sent after a pause is announced, to exchange the longer grants."""
 SHORTEN_HEARTBEATS: Final = 3
-"""So many heartbeats give those grants back when a pause is cut short."""
+"""Number of heartbeats that give the longer grants back when a pause ends early."""
 
 
 def assume_previous_grants(core: Core, bound_s: float) -> None:
-    """Honour the grants that the previous incarnation may have made, for a failure timeout and pause of `bound_s`."""
+    """Honour any grants of the previous incarnation. `bound_s` bounds its failure timeout plus announced pause."""
     listed = core.detector.voting.votes()
     until = core.now + Timing(bound_s, len(listed)).lease_s
     core.detector.lease.restarted(listed.keys(), until, core.membership.ring.seq)
@@ -28,7 +28,8 @@ def report(core: Core) -> None:
     detector.lease_deadline = inf
     if lease.members:
         for nodeid in membership.failed:
-            # This node's join releases a failed member. One that has ended is not released: see `gather.note_release`.
+            # This node's join releases a failed member from its grant, but not a member that has left or crashed: see
+            # `gather.note_release`.
             if nodeid not in membership.leavers and nodeid not in membership.crashed:
                 lease.renounce(nodeid)
         granted = lease.granted(now)
@@ -51,14 +52,17 @@ def report(core: Core) -> None:
 
 
 def may_grant(core: Core, holder: NodeId) -> bool:
-    """Whether a member is still in this node's view: one that is being excluded gets no further grants."""
+    """Return whether a member is still in this node's view. A member that is being excluded gets no more grants."""
     membership = core.membership
     return holder in membership.proc and holder not in membership.failed
 
 
 def length_s(core: Core, holder: NodeId, asked_at: float) -> float:
-    """Return the length of a grant. It covers the holder's announced pause, and this node's own if the others need its
-    vote, as far as a restarted daemon would still honour it."""
+    """Return the duration of a grant to `holder`.
+
+    The grant covers the holder's announced pause, and also this node's own pause if the others need its vote. It never
+    lasts longer than a restarted daemon would honour it.
+    """
     detector = core.detector
     if not detector.pauses:
         return detector.timing.lease_s
@@ -70,19 +74,19 @@ def length_s(core: Core, holder: NodeId, asked_at: float) -> float:
 
 
 def release(core: Core, holder: NodeId, ring_seq: int, *, gone: bool = False) -> None:
-    """End the promise to a node that has left, or has stopped counting on this one, in ring `ring_seq` or later."""
+    """End the grant to a node that has left or stopped counting this node's vote, in ring `ring_seq` or later."""
     detector = core.detector
     released = detector.lease.release(holder, ring_seq)
-    # Others are told, so the leave must not be one of an earlier incarnation.
+    # The departure is reported to other nodes, so it must not come from an earlier incarnation's leave.
     if released and gone and holder in core.membership.memb and ring_seq >= detector.ring.seq:
         detector.gone.add(holder)
 
 
 def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
-    """Return until when this node delays a ring of the candidates.
+    """Return the time until which this node delays forming a ring of `candidates`.
 
-    Safety does not need the wait, because a vote that is owed elsewhere is withheld. But a quorate node that waits
-    stays quorate, and the excluded side has learnt of the split by the time the new ring is installed.
+    Safety does not depend on the delay, because a vote that is still granted elsewhere is withheld. But by waiting, a
+    quorate node stays quorate, and the excluded side learns of the partition before the new ring is installed.
     """
     detector = core.detector
     until = detector.lease.owes(candidates)
@@ -93,14 +97,17 @@ def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
 
 
 def is_covered(core: Core, bound_s: float) -> bool:
-    """Whether grants for a failure timeout and pause of `bound_s` may be made. If not, the disk is asked first."""
+    """Return whether grants are allowed for a failure timeout plus pause of `bound_s`.
+
+    If they are not, first ask for the new bound to be stored on disk.
+    """
     if bound_s > max(core.detector.stored_bound_s, core.parameters.silence_s):
         core.detector.voting.store_bound(bound_s)
     return bound_s <= max(core.detector.stored_bound_s, core.parameters.silence_s)
 
 
 def needed_bound_s(core: Core) -> float:
-    """Return the failure timeout and pause that cover all grants which are outstanding, or can be made now."""
+    """Return the failure timeout plus pause that covers all outstanding grants and any that can be made now."""
     detector = core.detector
     timing = detector.timing
     pause_s = max(0.0, max(detector.pauses.values(), default=0.0) - core.now)
@@ -110,14 +117,14 @@ def needed_bound_s(core: Core) -> float:
 
 
 def bound_stored(core: Core, seconds: float) -> None:
-    """Note what a restarted daemon would wait for."""
+    """Record the bound that is now on disk, which a restarted daemon would wait out."""
     core.detector.stored_bound_s = seconds
     if core.detector.pauses:
         _exchange_longer_grants(core)
 
 
 def expect_pause(core: Core, nodeid: NodeId, seconds: float) -> None:
-    """Wait for a member that may be silent for so long."""
+    """Tolerate silence from a member that has announced a pause of up to `seconds`."""
     detector = core.detector
     if core.now + seconds < detector.pauses.get(nodeid, -inf):
         detector.shorten_until = core.now + SHORTEN_HEARTBEATS * detector.timing.interval_s
@@ -136,8 +143,10 @@ def _exchange_longer_grants(core: Core) -> None:
 
 
 def pause_is_granted(core: Core) -> bool:
-    """Whether this node may pause now without loss of quorum: it holds grants that last until the end of its pause, and
-    all members have received its own."""
+    """Return whether this node can pause now without loss of quorum.
+
+    It must hold grants that last until the end of the pause, and all members must have received its own grants.
+    """
     detector = core.detector
     until = detector.pauses.get(core.me, -inf)
     return core.now >= detector.shorten_until and all(

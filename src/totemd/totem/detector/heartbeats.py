@@ -14,18 +14,18 @@ from totemd.wire.heartbeat import Heartbeat, PeerReport, Probe
 from totemd.wire.packets import HEADER_SIZE, encode_heartbeat, encode_probe
 
 SENT_MAX: Final = 256
-"""Heartbeats whose time is remembered; an echo of an older one is ignored."""
+"""Number of heartbeat send times kept. An echo of an older heartbeat is ignored."""
 FULL_SIZE_MAX: Final = 9000
-"""knet's packets may be far larger than any link's MTU; this much makes it send a full datagram."""
+"""Maximum probe size. knet packets can far exceed any link's MTU; this size makes knet send a full datagram."""
 U16_MAX: Final = 0xFFFF
 HEARD_MS: Final = 1000
-"""A node is running if another one has had a heartbeat from it so recently."""
+"""A node counts as running if a peer has received a heartbeat from it within this time."""
 
 
 def send(core: Core, flags: int, about: Collection[NodeId], probed: Collection[NodeId]) -> None:
-    """Multicast a heartbeat that reports on the nodes `about`. Those in `probed`, and those that ask, get a probe."""
+    """Multicast a heartbeat with reports on the nodes in `about`. Probe the nodes in `probed` and any that ask."""
     detector, now = core.detector, core.now
-    # A random first number keeps echoes that are meant for the previous incarnation from matching.
+    # Start at a random number, so that echoes meant for the previous incarnation do not match.
     detector.number = (detector.number or int(core.random() * HEARTBEAT_NUMBERS)) % (HEARTBEAT_NUMBERS - 1) + 1
     detector.sent[detector.number] = detector.sent_at = now
     if len(detector.sent) > SENT_MAX:
@@ -51,7 +51,7 @@ def send(core: Core, flags: int, about: Collection[NodeId], probed: Collection[N
 
 
 def renounce_all(core: Core) -> None:
-    """Stop counting on the other members for the rest of this ring, and tell them."""
+    """Stop counting the other members' grants for the rest of this ring, and notify them."""
     if core.detector.guards:
         for nodeid in core.detector.lease.members:
             core.detector.lease.renounce(nodeid)
@@ -95,7 +95,7 @@ def _report(core: Core, nodeid: NodeId, link: Link, flags: int) -> PeerReport:
 
 
 def receive(core: Core, heartbeat: Heartbeat) -> None:
-    """Record what a heartbeat shows and grants."""
+    """Record the measurements and grants in a received heartbeat."""
     detector, now, sender = core.detector, core.now, heartbeat.sender
     link = detector.link(sender, now)
     if now - link.heartbeat_at > detector.timing.lease_s:
@@ -109,7 +109,7 @@ def receive(core: Core, heartbeat: Heartbeat) -> None:
             detector.lease.shorten(sender, heartbeat.ring.seq, now + detector.timing.lease_s)
     elif heartbeat.number != link.heartbeats.newest:
         return
-    # Each ring that the sender has installed with this node in it has renewed the promise.
+    # Every ring that the sender installed together with this node has renewed the grant.
     grants.release(core, sender, heartbeat.ring.seq - (0 if heartbeat.flags & wire.RENOUNCES else 1))
     listed = detector.voting.votes()
     for report in heartbeat.reports:

@@ -1,7 +1,7 @@
-"""What other nodes' kernels say by ICMP (protocol/, chapter "Failure detection", section "Hosts").
+"""ICMP replies from the kernels of other hosts (protocol/, chapter "Failure detection", section "Hosts").
 
-Answers are hints: they explain why a node has gone, and earn a stalled daemon more patience. They never make a node
-count as gone sooner, because a packet filter can send them too.
+The replies are only hints: they explain why a node has gone, and extend the timeout for a stalled daemon. They never
+cause an earlier eviction, because a packet filter can send them too.
 """
 
 from collections.abc import Collection
@@ -13,30 +13,30 @@ from totemd.totem.causes import Departure
 
 ASK_AGAIN_S: Final = 0.3
 ASK_TIMES: Final = 4
-"""Kernels answer a few questions from each host at once, and then one a second."""
+"""Kernels rate-limit ICMP: they answer a short burst from each host, and then one request a second."""
 
 SURVEY_AFTER_S: Final = 0.1
 SURVEY_AGAIN_S: Final = 0.35
 SURVEY_TIMES: Final = 5
 SURVEY_EVERY_S: Final = 60.0
-"""While all is well, hosts are asked whether they answer at all: soon after a new ring, again with doubling waits if
-they do not, and then once a minute."""
+"""The survey schedule. In a healthy ring, hosts are probed to learn whether they answer at all: soon after a new ring
+forms, again with exponential backoff if they do not, and then once a minute."""
 
 
 class Hosts:
-    """The hosts of the other members."""
+    """The ICMP probe state of the other members' hosts."""
 
     def __init__(self) -> None:
         self.survey_deadline = inf
         self._usually_answer: set[NodeId] = set()
         self._surveyed: set[NodeId] = set()
-        """Those that have answered in the current survey."""
+        """The hosts that have answered in the current survey."""
         self._survey_times = 0
         self._next_survey_at = -inf
         self._answers: dict[NodeId, bool] = {}
-        """Of hosts that have answered since their daemon was last heard: whether the ring's port is open."""
+        """Whether the ring's port is open, for each host that has answered since its daemon was last heard."""
         self._asked: dict[NodeId, tuple[float, int]] = {}
-        """When, and how often, each host was asked since then."""
+        """Time of the last probe and number of probes, for each host since its daemon was last heard."""
 
     def begin_ring(self, stayed: Collection[NodeId], now: float, *, survey: bool) -> None:
         """Forget the answers about the previous ring."""
@@ -46,7 +46,7 @@ class Hosts:
         self.survey_deadline = now + SURVEY_AFTER_S if survey else inf
 
     def survey(self, others: Collection[NodeId], now: float) -> tuple[NodeId, ...]:
-        """Return the hosts to ask now, and schedule the next round."""
+        """Return the hosts to probe now, and schedule the next round."""
         if now >= self._next_survey_at:
             self._next_survey_at = now + SURVEY_EVERY_S
             self._survey_times, self._surveyed = 0, set()
@@ -60,7 +60,7 @@ class Hosts:
         return ()
 
     def to_ask(self, silent: Collection[NodeId], now: float) -> tuple[NodeId, ...]:
-        """Return those of the silent nodes whose hosts are to be asked now."""
+        """Return the silent nodes whose hosts are due for a probe."""
         due = []
         for nodeid in silent:
             asked_at, times = self._asked.get(nodeid, (-inf, 0))
@@ -70,7 +70,7 @@ class Hosts:
         return tuple(due)
 
     def answered(self, nodeid: NodeId, *, has_daemon: bool) -> None:
-        """Record an answer: the host is up, or it refuses the ring's packets."""
+        """Record a host's reply: either the host is up, or it rejects the ring's packets."""
         if has_daemon:
             self._usually_answer.add(nodeid)
             self._surveyed.add(nodeid)
@@ -78,25 +78,25 @@ class Hosts:
             self._answers[nodeid] = has_daemon and self._answers.get(nodeid, True)
 
     def daemon_heard(self, nodeid: NodeId) -> None:
-        """Forget the answers of a host whose daemon is not silent."""
+        """Discard a host's replies, because its daemon has been heard."""
         if nodeid in self._asked:
             del self._asked[nodeid]
             self._answers.pop(nodeid, None)
 
     def all_heard(self) -> None:
-        """Forget all answers: the token has been everywhere."""
+        """Discard all replies, because the token has visited every member."""
         self._answers, self._asked = {}, {}
 
     def is_up(self, nodeid: NodeId) -> bool:
-        """Whether the host answers, while its daemon is silent or has ended."""
+        """Return whether the host answers, while its daemon is silent or has ended."""
         return nodeid in self._answers
 
     def has_stalled_daemon(self, nodeid: NodeId) -> bool:
-        """Whether the host answers and has the ring's port open, while its daemon is silent."""
+        """Return whether the host answers and has the ring's port open, while its daemon is silent."""
         return self._answers.get(nodeid, False)
 
     def departure(self, nodeid: NodeId) -> Departure:
-        """Say what is known about a node that went silent."""
+        """Classify the departure of a node that went silent, based on its host's replies."""
         if nodeid in self._answers:
             return Departure.UNRESPONSIVE if self._answers[nodeid] else Departure.NO_DAEMON
         return Departure.MACHINE_SILENT if nodeid in self._usually_answer else Departure.SILENT

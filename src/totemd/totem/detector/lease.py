@@ -1,17 +1,18 @@
-"""The quorum lease (protocol/, chapter "Quorum lease"; protocol/lease.pml is its model).
+"""The quorum lease, which prevents split brain (protocol/, chapter "Quorum lease"; modelled in protocol/lease.pml).
 
-A *grant* is a promise by one member to another: "until this time my vote counts for no ring without you".
+A *grant* is a promise by one member to another: "until this time, my vote will not count in any ring without you".
 
     holder   claims quorum only while it holds unexpired grants from enough votes (`granted`)
-    grantor  withholds its vote from a ring, itself included, while a node outside it holds its promise (`owes`)
+    grantor  withholds its vote in a ring, even from itself, while a node outside that ring holds its grant (`owes`)
 
-Why no node claims quorum in a newer ring without a node A that still claims it: both would count a majority, so both
-count some node G. G's vote counts in that ring only from a moment at which G owed nothing to A. A's grant had ended by
-then, because A counts from before G received its packet, and stops counting before it releases G. G grants to A again
-only in a still newer ring with A, and a node that has no quorum while it takes part in forming one cannot regain its
-old claim (`forfeit`). So A does not count G, which is a contradiction.
+No node can claim quorum in a newer ring without node A while A still claims it. Suppose one did: both would count a
+majority, so both would count some node G. G's vote counts in the newer ring only from a moment at which G owed nothing
+to A. A's grant had ended by then, because A measures it from before G received A's packet, and stops counting it before
+releasing G. G grants to A again only in a still newer ring with A, and a node that lacks quorum while it helps to form
+a ring cannot regain its old claim (`forfeit`). So A does not count G, which is a contradiction.
 
-The argument needs clocks whose rates differ by less than DRIFT, and nothing else: no bound on delay, loss or stalls.
+The argument assumes only that clock rates differ by less than DRIFT. It needs no bound on delay, loss or stalls.
+
 The token carries grants implicitly: when it returns, every member has handled it since it left.
 """
 
@@ -22,28 +23,28 @@ from typing import Final
 from totemd.ids import NodeId
 
 DRIFT: Final = 0.01
-"""A holder counts a grant as shorter by this share."""
+"""The fraction by which a holder shortens each grant, to allow for clock drift."""
 
 
 class Lease:
-    """The grants that one node holds and has given. Times are those of its own clock."""
+    """The grants that one node holds and has given. All times are by this node's clock."""
 
     def __init__(self, me: NodeId) -> None:
         self._me = me
         self.members: tuple[NodeId, ...] = ()
-        """Of the installed ring; empty if that ring has no lease."""
+        """The members of the installed ring; empty if that ring has no lease."""
         self.withheld: set[NodeId] = set()
         """Members that owed a grant outside the ring when it formed, and have not granted since."""
         self.forfeited = False
-        """Whether no grant counts until the next ring."""
+        """Whether all grants are void until the next ring."""
         self._ring_seq = 0
         self._held: dict[NodeId, float] = {}
         self._together_since: dict[NodeId, int] = {}
-        """The ring since which each member has been with this node. Its older grants may have been released. A member
-        that this node has given up is missing."""
+        """For each member, the ring number since which it has been in a ring with this node. Its older grants may have
+        been released. Members that this node has given up are omitted."""
         self._truncated_at = self._truncated_to = -inf
         self._given: dict[NodeId, tuple[float, int]] = {}
-        """Until when each holder may count on this node, and the number of the newest ring in which it was granted."""
+        """For each holder, the expiry of this node's grant and the number of the newest ring in which it was made."""
         # The ring whose token circulates: the installed one, or one in recovery.
         self._token_members: tuple[NodeId, ...] = ()
         self._token_ring_seq = 0
@@ -52,7 +53,7 @@ class Lease:
         self._visited_at = -inf
         self._rested_s = 0.0
         self.lap_begun_at = -inf
-        """All members have handled the token since this moment."""
+        """A time since which every member has handled the token."""
 
     def check(self) -> None:
         """Assert the invariants."""
@@ -63,7 +64,7 @@ class Lease:
     # The token
 
     def token_begins(self, members: tuple[NodeId, ...], ring_seq: int, length_s: float) -> None:
-        """Let the token of a new ring carry grants among `members`; none if that is empty."""
+        """Start carrying grants among `members` on a new ring's token. If `members` is empty, it carries none."""
         self._record_token()
         self._token_members, self._token_ring_seq, self._token_length_s = members, ring_seq, length_s
         self._passed_at = self.lap_begun_at = -inf
@@ -75,11 +76,11 @@ class Lease:
         self._rested_s = rested_s
 
     def token_released(self, now: float) -> None:
-        """Note that the token leaves only now, after a rest."""
+        """Record that the token leaves now, after resting here."""
         self._passed_at = now
 
     def _record_token(self) -> None:
-        """Enter the grants of the token's last visit, which is kept cheap, into the tables."""
+        """Enter the grants of the last token visit into the tables. This is deferred to keep the visit cheap."""
         self._record_promises()
         if self._token_ring_seq == self._ring_seq:
             for nodeid in self._together_since:
@@ -101,7 +102,7 @@ class Lease:
             self._promise(nodeid, until, ring_seq)
 
     def grant(self, holder: NodeId, until: float, now: float) -> bool:
-        """Make a promise to a member, if that is allowed."""
+        """Make a grant to a member if that is allowed, and return whether it was made."""
         if holder not in self.members or self._withholds(now):
             return False
         self._promise(holder, until, self._ring_seq)
@@ -118,18 +119,20 @@ class Lease:
             self._given[holder] = max(until, known_until), max(ring_seq, known_seq)
 
     def promised_until(self, holder: NodeId) -> float:
-        """Return until when a node may count on this one."""
+        """Return the time until which `holder` may count this node's vote."""
         self._record_promises()
         return self._given[holder][0] if holder in self._given else -inf
 
     def owes(self, ring: Collection[NodeId]) -> float:
-        """Return until when a node outside `ring` may count on this one."""
+        """Return the time until which any node outside `ring` may count this node's vote."""
         self._record_promises()
         return max([until for holder, (until, _) in self._given.items() if holder not in ring], default=-inf)
 
     def release(self, holder: NodeId, ring_seq: int) -> bool:
-        """End the promise to a node that no longer counts on this one, as it has said in ring `ring_seq`. Return False
-        for a statement that is older than the promise."""
+        """End the grant to a holder that said, in ring `ring_seq`, that it no longer counts this node's vote.
+
+        Return False, and keep the grant, if that statement is older than the grant.
+        """
         self._record_promises()
         if holder in self._given and ring_seq < self._given[holder][1]:
             return False
@@ -139,14 +142,16 @@ class Lease:
         return True
 
     def shorten(self, holder: NodeId, ring_seq: int, until: float) -> None:
-        """End a promise at `until` at the latest: the holder has called `truncate`, in ring `ring_seq`."""
+        """Make a grant expire by `until`, because the holder has called `truncate` in ring `ring_seq`."""
         self._record_token()
         if holder in self._given and ring_seq >= self._given[holder][1]:
             self._given[holder] = min(until, self._given[holder][0]), ring_seq
 
     def release_outsiders(self) -> None:
-        """End the promises to nodes outside the ring. Allowed when the other members' grants alone are a majority,
-        which proves that no outsider has one."""
+        """End all grants to nodes outside the ring.
+
+        This is allowed when the other members' grants alone form a majority, which proves that no outside node has one.
+        """
         self._record_token()
         self._given = {holder: promise for holder, promise in self._given.items() if holder in self.members}
 
@@ -164,7 +169,7 @@ class Lease:
         self.forfeited = False
 
     def receive_grant(self, grantor: NodeId, ring_seq: int, asked_at: float, length_s: float) -> None:
-        """Take a grant, made in ring `ring_seq`, that answers the heartbeat which this node sent at `asked_at`."""
+        """Record a grant, made in ring `ring_seq`, in reply to the heartbeat that this node sent at `asked_at`."""
         if grantor in self._together_since and ring_seq >= self._together_since[grantor]:
             self._hold(grantor, asked_at, length_s)
             if ring_seq >= self._ring_seq:
@@ -177,12 +182,12 @@ class Lease:
         self._held[grantor] = max(until, self._held.get(grantor, -inf))
 
     def truncate(self, now: float, length_s: float) -> None:
-        """Count on no grant that was asked for before `now` for longer than `length_s` from now."""
+        """Make every grant requested before `now` expire at most `length_s` from now."""
         self._truncated_at, self._truncated_to = now, now + length_s * (1 - DRIFT)
         self._held = {nodeid: min(until, self._truncated_to) for nodeid, until in self._held.items()}
 
     def renounce(self, grantor: NodeId) -> None:
-        """Stop counting on a member until the next ring. This has to happen before the member is told."""
+        """Stop counting a member's vote until the next ring. Call this before notifying the member."""
         self._together_since.pop(grantor, None)
         self._held.pop(grantor, None)
 
@@ -200,6 +205,8 @@ class Lease:
         return (valid | {self._me}) - self.withheld
 
     def forfeit(self) -> None:
-        """Give up the claim for this ring: the lease has lapsed while the next ring forms, and others may have had a
-        quorum in between."""
+        """Give up the claim to quorum in this ring.
+
+        The lease has expired while the next ring forms, and other nodes may have had quorum in the meantime.
+        """
         self.forfeited = True

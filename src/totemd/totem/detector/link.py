@@ -1,4 +1,4 @@
-"""What one node has measured of the path from one peer (protocol/, chapter "Failure detection")."""
+"""One node's measurements of the path from one peer (protocol/, chapter "Failure detection")."""
 
 from math import inf
 from typing import Final
@@ -8,28 +8,28 @@ from totemd.totem.detector.timing import Timing
 from totemd.wire.heartbeat import Condition, PeerReport
 
 SAMPLES: Final = 32
-"""Loss is measured over so many heartbeats, and as many probes."""
+"""Number of heartbeats, and of probes, over which loss is measured."""
 LOSSY_SHARE: Final = 0.15
 LOSSY_BURSTS: Final = 3
-"""A lossy link loses that share in at least so many separate bursts: one outage is not loss."""
+"""A link is lossy if it loses LOSSY_SHARE in at least this many separate bursts. A single outage does not count."""
 PROBES_JUDGED: Final = 4
-"""A kind of probe does not get through if so many in a row are lost."""
+"""A probe size counts as blocked after this many consecutive losses."""
 REORDERED_MAX: Final = 1024
-"""A number that is further from the newest one belongs to another incarnation."""
+"""A packet number further than this from the newest belongs to another incarnation."""
 
 HEARTBEAT_NUMBERS: Final = 1 << 32
 PROBE_NUMBERS: Final = 1 << 16
 
 
 class Arrivals:
-    """Which of the last numbered packets have arrived."""
+    """A sliding window that records which of the most recent numbered packets have arrived."""
 
     def __init__(self, numbers: int) -> None:
         """Numbers wrap around at `numbers`."""
         self._numbers = numbers
         self.newest = 0
         self._arrived: list[bool] = []
-        """Ends with the newest number."""
+        """One flag per packet number, ending with the newest."""
 
     def note(self, number: int, *, arrived: bool) -> bool:
         """Record that a packet has arrived, or only that it was sent. Return whether it is the newest so far."""
@@ -72,31 +72,31 @@ def _all_lost(samples: list[bool]) -> bool:
 
 
 class Link:
-    """One peer, as its heartbeats, probes and joins show it."""
+    """The link from one peer, as measured by its heartbeats, probes and joins."""
 
     def __init__(self, now: float) -> None:
         self.heard_at = now
-        """When its last heartbeat or join arrived; at first, when it became known."""
+        """Arrival time of the peer's last heartbeat or join; initially the time at which it became known."""
         self.heartbeat_at = -inf
-        """When its newest heartbeat arrived."""
+        """Arrival time of the peer's newest heartbeat."""
         self.answered_at = -inf
         """When this node sent the newest heartbeat that the peer has echoed."""
         self.asked_since = inf
-        """Since when it has been asked for heartbeats; inf while it is not."""
+        """The time since which the peer has been asked for heartbeats; inf while it is not being asked."""
         self.wants_grant = True
         self.operational = False
-        """Whether its newest heartbeat was sent from an installed ring, not while one was formed."""
+        """Whether the peer sent its newest heartbeat from an installed ring, rather than while forming one."""
         self.round_trip_s = 0.0
         self.heartbeats = Arrivals(HEARTBEAT_NUMBERS)
         self.probes = Arrivals(PROBE_NUMBERS)
         self.probes_sent = 0
         self._announced = -1
-        """The number of its last probe, by its previous heartbeat."""
+        """The number of the peer's last probe, according to its previous heartbeat."""
         self.reports: dict[NodeId, PeerReport] = {}
-        """What its newest heartbeat says about each node."""
+        """The reports in the peer's newest heartbeat, by node."""
 
     def ask(self, now: float) -> None:
-        """Start measuring, unless that is going on."""
+        """Start measuring, unless a measurement is already running."""
         if self.asked_since == inf:
             self.asked_since = now
             self.forget()
@@ -108,8 +108,11 @@ class Link:
         self._announced = -1
 
     def probes_announced(self, number: int) -> None:
-        """Record which probe the peer has sent last. It counts as lost only from the next heartbeat on, because probes
-        arrive on another socket and may be read later."""
+        """Record the number of the last probe that the peer has sent.
+
+        The probe counts as lost only from the next heartbeat on, because probes use another socket and may be read
+        later.
+        """
         if self._announced not in (-1, number):
             self.probes.expect(self._announced)
         self._announced = number
@@ -120,11 +123,11 @@ class Link:
         self.round_trip_s += (max(round_trip_s, 0.0) - self.round_trip_s) / 2
 
     def is_silent(self, now: float, timing: Timing) -> bool:
-        """Whether nothing has arrived for a while, although the peer is asked."""
+        """Return whether nothing has arrived for a while, although the peer is asked."""
         return now - max(self.heard_at, self.asked_since) > timing.silent_s
 
     def report_on(self, nodeid: NodeId, now: float, timing: Timing) -> PeerReport | None:
-        """Return what the peer says about a node, if that is current."""
+        """Return the peer's report on a node, or None if there is no recent one."""
         return self.reports.get(nodeid) if now - self.heartbeat_at <= timing.silent_s else None
 
     @property
@@ -134,11 +137,11 @@ class Link:
         return samples.count(False) / len(samples) if samples else 0.0
 
     def carries(self, *, full_size: bool) -> bool:
-        """Whether one of the last probes of that size has arrived."""
+        """Return whether one of the last probes of that size has arrived."""
         return any(self.probes.samples(0 if full_size else 1)[-PROBES_JUDGED:])
 
     def condition(self, now: float, timing: Timing) -> Condition:
-        """Judge the link."""
+        """Classify the link from its measurements."""
         if self.asked_since == inf:
             return Condition.UNKNOWN
         if self.is_silent(now, timing):

@@ -1,7 +1,7 @@
-"""Which nodes are sent probes (protocol/, chapter "Failure detection").
+"""Selection of the nodes to probe (protocol/, chapter "Failure detection").
 
-Probes share a socket with the token. If every pair of a large ring exchanged them, they would cause the stalls that
-they are meant to explain, so each node probes a few others.
+Probes share a socket with the token. If every pair in a large ring exchanged probes, they would cause the very stalls
+that they are meant to diagnose, so each node probes only a few others.
 """
 
 from collections.abc import Collection
@@ -14,13 +14,13 @@ FAN_OUT: Final = 4
 
 
 def neighbours(me: NodeId, nodes: Collection[NodeId]) -> list[NodeId]:
-    """Return those of the other nodes that are nearest in ring order, on both sides: the token passes among them."""
+    """Return the nearest nodes in ring order on both sides of `me`, since those links carry the token."""
     after_me = sorted(nodes, key=lambda nodeid: (nodeid < me, nodeid))
     return after_me if len(after_me) <= FAN_OUT else after_me[: FAN_OUT // 2] + after_me[-FAN_OUT // 2 :]
 
 
 def share(me: NodeId, members: Collection[NodeId], tested: Collection[NodeId]) -> list[NodeId]:
-    """Return the nodes on probation that member `me` probes. A majority covers every one of them."""
+    """Return the nodes on probation that member `me` probes. A majority of members together covers all of them."""
     place = sum([nodeid < me for nodeid in members])
     mine = [nodeid for at, nodeid in enumerate(sorted(tested)) if (place - at) % max(1, len(members)) < FAN_OUT]
     return neighbours(me, mine)

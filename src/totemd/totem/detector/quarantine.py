@@ -1,4 +1,4 @@
-"""The record of nodes that a ring went on without, and when they may return (protocol/, chapter "Quarantine")."""
+"""The record of excluded nodes, and when each may return (protocol/, chapter "Quarantine")."""
 
 from enum import Enum
 from math import inf
@@ -11,19 +11,20 @@ from totemd.wire.heartbeat import Condition
 
 FIRST_WAIT_S: Final = 5.0
 WAIT_MAX_S: Final = 300.0
-"""The wait doubles with each strike. It is shorter in proportion where the failure timeout is below a second."""
+"""The quarantine wait doubles with each strike. It is scaled down if the failure timeout is below one second."""
 FORGIVEN_AFTER_S: Final = 300.0
-"""One strike is forgiven for every such time that a node has been back."""
+"""One strike is forgiven for each such period that a node has been back in the ring."""
 PROBATION_HEARTBEATS: Final = 10
-"""The length of a first probation."""
+"""Length of a first probation, in heartbeat intervals."""
 LONG_PROBATION_S: Final = 12.0
-"""After flapping or a repeated eviction: longer than the good phase of a link that flaps often enough to matter."""
+"""Probation after flapping or a repeated eviction. It outlasts the good phase of any link that flaps often enough to
+matter."""
 PRESENT_S: Final = 5.0
-"""A running node shows itself within this time: an idle ring sends a merge detect every 2 s."""
+"""A running node is heard within this time, because even an idle ring sends a merge detect every 2 s."""
 
 
 class Reason(Enum):
-    """Why a node is excluded. Clients see the values."""
+    """The reason why a node is excluded. Clients see the values."""
 
     SILENT = "silent"
     FLAPPING = "flapping"
@@ -35,40 +36,40 @@ class Reason(Enum):
 
 
 class Case:
-    """One excluded node."""
+    """The quarantine record of one excluded node."""
 
     def __init__(self, reason: Reason, now: float) -> None:
         self.reason = reason
         self.evidence: dict[Cut, Measurement] = {}
-        """Its faulty links: at the eviction, and later those that fail its probation."""
+        """The node's faulty links: first those at its eviction, later those that fail its probation."""
         self.since = now
         self.strikes = 0
         self.not_before = now
         self.heard_at = -inf
-        """When this node or another member last heard it."""
+        """When this node or another member last heard the node."""
         self.clean_since = inf
-        """Since when its probation has been without a fault."""
+        """The time since which the probation has seen no fault."""
         self.passed_until = -inf
-        """Until when its probation counts as passed."""
+        """The time until which the probation counts as passed."""
         self.admitted = False
-        """Whether it is a candidate for the ring that is being formed."""
+        """Whether the node is a candidate for the ring that is being formed."""
 
     @property
     def cuts(self) -> set[Cut]:
-        """The links over which nothing passes, if that is why the node is excluded."""
+        """The completely broken links, if they are the reason for the exclusion."""
         broken = {cut for cut, path in self.evidence.items() if path.condition is Condition.SILENT}
         return broken if self.reason is Reason.CUT else set()
 
     def is_present(self, now: float) -> bool:
-        """Whether the node is running and can be heard."""
+        """Return whether the node is running and can be heard."""
         return now - self.heard_at <= PRESENT_S
 
     def repeat_probation(self) -> None:
-        """Start the probation again: the node was admitted, and is not in the ring that came of it."""
+        """Restart the probation of a node that was admitted but did not make it into the resulting ring."""
         self.admitted, self.clean_since, self.passed_until = False, inf, -inf
 
     def probation_s(self, timing: Timing) -> float:
-        """Return how long its links have to be clean."""
+        """Return how long the node's links must be free of faults."""
         first_s = PROBATION_HEARTBEATS * timing.interval_s
         if self.strikes > 1 or (self.strikes and self.reason is Reason.FLAPPING):
             return max(first_s, LONG_PROBATION_S * min(1.0, timing.timeout_s))
@@ -81,10 +82,10 @@ class Quarantine:
     def __init__(self) -> None:
         self.cases: dict[NodeId, Case] = {}
         self._records: dict[NodeId, tuple[int, float]] = {}
-        """Of nodes that have returned: their strikes, and when they returned."""
+        """The strikes and the time of return of each node that has returned."""
 
     def exclude(self, nodeid: NodeId, reason: Reason, now: float) -> Case:
-        """Keep a node out until it has passed a probation."""
+        """Exclude a node until it has passed a probation."""
         case = Case(reason, now)
         if nodeid in self.cases:
             case.strikes = self.cases[nodeid].strikes
@@ -95,7 +96,7 @@ class Quarantine:
         return case
 
     def strike(self, nodeid: NodeId, now: float, timing: Timing) -> None:
-        """Make an excluded node wait. Falling silent once costs no wait: it may be a reboot, or a cable."""
+        """Give an excluded node a strike and a wait. A first silence costs no wait: it may be a reboot or a cable."""
         case = self.cases[nodeid]
         case.strikes += 1
         if case.strikes > 1 or case.reason is not Reason.SILENT:

@@ -1,4 +1,4 @@
-"""What the detector does when a ring ends, is recovered, and is installed (protocol/, chapter "Failure detection")."""
+"""The failure detector's hooks for gather, recovery and installation (protocol/, chapter "Failure detection")."""
 
 from collections.abc import Mapping
 from math import inf
@@ -17,7 +17,7 @@ def gather_begins(core: Core) -> None:
     """Start watching the formation of a ring."""
     detector = core.detector
     if detector.lease.members and not detector.guards and core.membership.state is State.OPERATIONAL:
-        # A lone node has no token to show progress.
+        # A single-node ring has no token to show progress.
         detector.progress_at = core.now
         detector.deadline = min(detector.deadline, core.now + detector.timing.late_s)
 
@@ -31,13 +31,13 @@ def recovery_begins(core: Core) -> None:
 
 
 def exclude_failed(core: Core) -> dict[NodeId, Departure]:
-    """Open a case for the nodes that were given up for the ring that is being installed. Return how members went."""
+    """Open a quarantine case for each node given up while forming the new ring. Return how each member departed."""
     membership, detector, now = core.membership, core.detector, core.now
     quarantine = detector.quarantine
     ways = {nodeid: detector.hosts.departure(nodeid) for nodeid in membership.memb}
     said_goodbye = membership.leavers | membership.crashed | detector.gone
-    # A member that was dropped without a stall has done no harm, and may come back at once. An outsider that was
-    # refused needs a case here too, or its next packet would start another gather.
+    # A member that was dropped without a stall has done no harm, and may return immediately. A refused outside node
+    # needs a case here too, or its next packet would start another gather.
     stalled = bool(detector.lease.members) and now - detector.progress_at > detector.timing.stall_s
     accused = [
         nodeid
@@ -54,7 +54,7 @@ def exclude_failed(core: Core) -> dict[NodeId, Departure]:
             if reason is not Reason.SILENT:
                 ways[nodeid] = Departure.CUT_OFF if reason is Reason.CUT else Departure.QUARANTINED
         if set(reasons.values()) == {Reason.SILENT} and not detector.pauses:
-            # The stall is explained. More heartbeats would only compete with the new ring's synchronization.
+            # The cause of the stall is known. More heartbeats would only compete with the new ring's synchronization.
             detector.measure_until = detector.answer_until = -inf
     listed = detector.voting.votes()
     for nodeid, case in list(quarantine.cases.items()):
@@ -66,9 +66,9 @@ def exclude_failed(core: Core) -> dict[NodeId, Departure]:
 
 
 def _open_case(core: Core, nodeid: NodeId, measured: Mapping[Cut, Measurement]) -> Reason:
-    """Exclude a node. It gets a strike if there is evidence against it, and a majority goes on without it."""
+    """Exclude a node. It gets a strike if there is evidence against it and a majority continues without it."""
     detector, ring = core.detector, core.membership.new_memb
-    # Faults between two excluded nodes say nothing about either.
+    # A fault between two excluded nodes is no evidence against either.
     links = {cut: path for cut, path in measured.items() if nodeid in cut and (cut[0] in ring or cut[1] in ring)}
     marks = detector.recent_marks(nodeid, core.now)
     reason = evidence.reason_for(nodeid, links)
@@ -82,7 +82,7 @@ def _open_case(core: Core, nodeid: NodeId, measured: Mapping[Cut, Measurement]) 
 
 
 def ring_installed(core: Core) -> None:
-    """Take over the members and the failure timeout of a new ring."""
+    """Adopt the members and the failure timeout of a new ring."""
     membership, detector, now = core.membership, core.detector, core.now
     members = membership.memb if membership.tried_timeouts else ()
     detector.ring = membership.ring
@@ -101,7 +101,7 @@ def ring_installed(core: Core) -> None:
         detector.deadline = now + detector.timing.late_s if detector.guards else inf
     detector.hosts.begin_ring(membership.trans, now, survey=detector.guards)
     detector.roll_call.begin(membership.memb, now)
-    # The same set can mean something else in another ring.
+    # Force a report: the same set of votes can mean something else in another ring.
     detector.counted = frozenset([0])
     grants.report(core)
     for nodeid, case in detector.quarantine.cases.items():
@@ -111,7 +111,7 @@ def ring_installed(core: Core) -> None:
 
 
 def survey_hosts(core: Core) -> None:
-    """Find out which hosts answer while all is well."""
+    """Probe the members' hosts while the ring is healthy, to learn which ones answer at all."""
     hosts = core.detector.hosts.survey([nodeid for nodeid in core.membership.memb if nodeid != core.me], core.now)
     if hosts:
         core.emit(AskMachines(hosts))

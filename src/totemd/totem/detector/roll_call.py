@@ -1,5 +1,8 @@
-"""Members of a ring that goes on show themselves now and then, and say whom they hear so (protocol/, chapter "Partial
-connectivity"): a broken link that a ring can live with may keep a node out of the next one."""
+"""The roll call, which finds broken links in a working ring (protocol/, chapter "Partial connectivity").
+
+Members take turns to multicast the list of members that they hear. A broken link that the current ring tolerates may
+keep a node out of the next ring.
+"""
 
 from math import inf
 from typing import Final
@@ -8,47 +11,47 @@ from totemd.ids import NodeId
 from totemd.totem.detector.blame import Cut
 
 INTERVAL_PER_MEMBER_S: Final = 10.0
-"""So one packet in ten seconds is on the wire, however many members there are."""
+"""The ring sends one roll call packet every ten seconds, regardless of its size."""
 
 UNHEARD_AFTER: Final = 3.5
-"""Whoever is not heard for so many intervals is not heard at all: three packets in a row do not get lost by chance."""
+"""A member unheard for this many intervals is unreachable: three packets in a row are not lost by chance."""
 
 
 class RollCall:
-    """What one member knows of its present ring."""
+    """One member's view of reachability within its current ring."""
 
     def __init__(self, me: NodeId) -> None:
         self._me = me
         self.begin((), 0.0)
 
     def begin(self, members: tuple[NodeId, ...], now: float) -> None:
-        """A ring is installed: members speak one after the other."""
+        """Start the roll call of a newly installed ring, in which members take turns."""
         self._members = members
         self._begun_at = now
         self._interval_s = INTERVAL_PER_MEMBER_S * len(members)
         self._heard_at: dict[NodeId, float] = {}
         self._told: dict[NodeId, frozenset[NodeId]] = {}
-        """Whom each member hears, by its last word."""
+        """The members that each member hears, according to its last report."""
         first_s = INTERVAL_PER_MEMBER_S * (members.index(self._me) + 1) if len(members) > 1 else inf
         self.deadline = now + first_s
 
     def speak(self, now: float) -> tuple[NodeId, ...] | None:
-        """It is this node's turn. Whom it hears; None: it is too early to tell."""
+        """Take this node's turn. Return the members that it hears, or None if it is too early to tell."""
         self.deadline = now + self._interval_s
         return self._heard(now) if self._knows(now) else None
 
     def note(self, member: NodeId, now: float) -> None:
-        """A member's merge detect came here."""
+        """Record a merge detect received from a member."""
         if member in self._members:
             self._heard_at[member] = now
 
     def told(self, member: NodeId, heard: tuple[NodeId, ...]) -> None:
-        """A member has said whom it hears."""
+        """Record a member's report of the members that it hears."""
         if member in self._members:
             self._told[member] = frozenset(heard).intersection(self._members)
 
     def cuts(self, now: float) -> list[Cut]:
-        """Members that speak, with members that do not hear them."""
+        """Return the broken paths, as pairs of a member known to be sending and a member that does not hear it."""
         heard = dict(self._told)
         if self._knows(now):
             heard[self._me] = frozenset(self._heard(now))

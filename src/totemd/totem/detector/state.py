@@ -1,4 +1,4 @@
-"""The variables of the failure detector, and what it needs to know about votes."""
+"""The failure detector's state, and its interface to the quorum service."""
 
 from collections.abc import Collection, Mapping
 from math import inf
@@ -28,15 +28,17 @@ class Voting(Protocol):
         """Return whether this node claims quorum now."""
 
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
-        """Count only the votes of the `granted` members from now on; None: those of all members."""
+        """Count only the votes of the `granted` members from now on, or those of all members if it is None."""
 
     def store_bound(self, seconds: float) -> None:
-        """Store durably that this node may make grants for a failure timeout and pause of so many seconds, and call
-        `Ring.bound_stored` then."""
+        """Store on disk that this node may make grants for a failure timeout plus pause of `seconds`.
+
+        Call `Ring.bound_stored` when the write is durable.
+        """
 
 
 class NoVoting:
-    """For a ring without a quorum service above it."""
+    """A no-op `Voting` for a ring without a quorum service."""
 
     def votes(self) -> Mapping[NodeId, int]:
         return {}
@@ -48,14 +50,14 @@ class NoVoting:
         return False
 
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
-        """Nobody counts."""
+        """Do nothing: no votes are counted."""
 
     def store_bound(self, seconds: float) -> None:
-        """Nothing is stored."""
+        """Do nothing: no bound is stored."""
 
 
 class Detector:
-    """Deadlines are inf while their timer is off."""
+    """The failure detector's state. A deadline is inf while its timer is off."""
 
     def __init__(self, me: NodeId, timeout_s: float) -> None:
         self.voting: Voting = NoVoting()
@@ -65,31 +67,31 @@ class Detector:
         self.roll_call = RollCall(me)
         self.links: dict[NodeId, Link] = {}
         self.watchdog_nodes: frozenset[NodeId] = frozenset()
-        """Nodes that are fenced by a watchdog. The others time that fencing from their membership change."""
+        """Nodes that are fenced by a watchdog. Their peers time the fencing from the membership change."""
         # The installed ring
         self.ring = NO_RING
         self.timeouts: dict[NodeId, float] = {}
-        """The failure timeout that each member wants; empty in a ring without a lease."""
+        """The failure timeout that each member requests; empty in a ring without a lease."""
         self.timing = Timing(timeout_s, 1)
         self.guards = False
         """Whether the ring has a lease and more than one member."""
         self.pauses: dict[NodeId, float] = {}
-        """Until when members may be silent that have announced a pause."""
+        """The end of each member's announced pause."""
         self.pause_granted_at = inf
-        """Since when this node's grants cover the announced pauses."""
+        """The time since which this node's grants cover the announced pauses."""
         self.shorten_until = -inf
-        """Until when heartbeats give back the longer grants of a pause that was cut short."""
+        """The time until which heartbeats give back the longer grants of a pause that ended early."""
         self.renounced = False
         """Whether this node has given back all grants of the ring."""
         self.gone: set[NodeId] = set()
         """Members whose leave or last will has released this node's grant."""
         # The lease
         self.counted: frozenset[NodeId] | None = None
-        """What the quorum service was told last."""
+        """The set of counted votes that was last reported to the quorum service."""
         self.lease_deadline = inf
-        """No grant that is counted expires before this."""
+        """A lower bound on the expiry of every counted grant."""
         self.stored_bound_s = 0.0
-        """The longest failure timeout and pause that a restarted daemon would wait for."""
+        """The longest failure timeout plus pause that a restarted daemon would wait out."""
         # Progress
         self.progress_at = 0.0
         """When the token last showed that the ring works."""
@@ -97,17 +99,17 @@ class Detector:
         """When the token last visited a settled ring."""
         self.token_aru = 0
         self.token_seq = 0
-        """The highest message of the installed ring that the token has shown."""
+        """The highest message number that the installed ring's token has carried."""
         self.slow_laps = 0
-        """How many rotations in a row have been slow."""
+        """The number of consecutive slow rotations."""
         self.assessed_at = -inf
-        """When the cause of a stall was last looked for."""
+        """When the cause of a stall was last assessed."""
         self.judge_evidence_at = -inf
         """When the evidence against excluded nodes is updated next."""
         self.marks: dict[NodeId, list[tuple[float, bool]]] = {}
-        """When each node was found to be the cause of a stall, and whether by being silent."""
+        """For each node, the times at which it was blamed for a stall, and whether it was silent then."""
         self.suspects: list[NodeId] = []
-        """The nodes that explain the current stall."""
+        """The nodes suspected of causing the current stall."""
         # Heartbeats
         self.deadline = inf
         self.active = False
@@ -116,12 +118,12 @@ class Detector:
         self.measure_until = -inf
         """Heartbeats and probes continue for a while after a stall, to collect evidence."""
         self.judge_after = -inf
-        """Nobody is given up before this: peers need time to answer, also after this node has been stalled."""
+        """No node is given up before this time: peers need time to reply, also after this node has been stalled."""
         self.send_at = -inf
         self.sent_at = -inf
         self.number = 0
         self.sent: dict[int, float] = {}
-        """When the last heartbeats were sent, by their numbers."""
+        """Send times of the most recent heartbeats, by number."""
 
     def check(self, members: tuple[NodeId, ...], *, operational: bool) -> None:
         """Assert the invariants; they hold between any two inputs."""
@@ -143,17 +145,19 @@ class Detector:
         return self.links[nodeid]
 
     def recent_marks(self, nodeid: NodeId, now: float) -> list[tuple[float, bool]]:
-        """Return when a node has lately been found to cause a stall."""
+        """Return the recent stalls for which a node was blamed."""
         return [mark for mark in self.marks.get(nodeid, ()) if now - mark[0] <= self.timing.memory_s]
 
     def is_majority(self, nodes: Collection[NodeId]) -> bool:
-        """Whether the nodes have more than half of the configured votes, so that no other vote is needed."""
+        """Return whether the nodes have more than half of the configured votes, so that no other vote is needed."""
         votes = self.voting.votes()
         return 2 * sum([votes.get(nodeid, 0) for nodeid in nodes]) > sum(votes.values())
 
     def note_progress(self, now: float, aru: int, seq: int, rested_s: float) -> None:
-        """Note what the token of a settled ring shows. The ring works if messages become stable, and the
-        token is not persistently slow."""
+        """Record a token visit in a settled ring.
+
+        The ring is making progress if messages become stable and the token is not persistently slow.
+        """
         self.visited_at = now
         self.token_seq = seq
         is_slow = now - self.lease.lap_begun_at - rested_s > self.timing.slow_lap_s
@@ -161,7 +165,7 @@ class Detector:
         if (aru == seq or aru != self.token_aru) and self.slow_laps < SLOW_LAPS:
             self.token_aru = aru
             self.progress_at = now
-            # A timer that is already due has to run: this node may have been stalled, and its lease may have lapsed.
+            # An overdue timer must still run: this node may have been stalled, and its lease may have expired.
             if self.guards and not self.active and now < self.deadline:
                 self.deadline = self.lease_deadline = now + self.timing.late_s
 
@@ -170,7 +174,7 @@ class Detector:
         self.watchdog_nodes = frozenset(nodes)
 
     def wake(self, now: float) -> None:
-        """Run the detector at once, unless it is running."""
+        """Schedule the detector to run immediately, unless it is already active."""
         if not self.active:
             self.deadline = now
 

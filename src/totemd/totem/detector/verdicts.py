@@ -1,10 +1,10 @@
-"""When nodes are given up (protocol/, chapters "Failure detection" and "Quarantine").
+"""The failure detector's decisions to give up nodes (protocol/, chapters "Failure detection" and "Quarantine").
 
 There are three verdicts, in any state of the ring:
 
-    isolated  this node's lease has lapsed: it goes on with those that still answer
-    down      nobody has heard a node for the length of a lease
-    sick      a node has caused several stalls, by the measurements of its links
+    isolated  this node's lease has expired, so it continues with the nodes that still respond
+    down      no member has heard a node for the length of a lease
+    sick      link measurements show that a node has caused several stalls
 """
 
 from collections.abc import Collection
@@ -22,17 +22,19 @@ from totemd.wire import heartbeat as wire
 from totemd.wire.heartbeat import Condition
 
 MARKS: Final = 3
-"""A node is sick when it has been found to cause a stall so many times. They are half a failure timeout apart within
-one stall, so a single outage shorter than the failure timeout is never enough."""
+"""A node is sick after being blamed for a stall this many times. Within one stall, marks are half a failure timeout
+apart, so a single outage shorter than the failure timeout is never enough."""
 MEASURE_TIMEOUTS: Final = 5
-"""For so many failure timeouts after a stall, links are measured."""
+"""Links are measured for this many failure timeouts after a stall."""
 PATIENCE_LEASES: Final = 3
-"""Totem's own timers are held up for so many leases at most, beyond the longest wait for a silent node."""
+"""Totem's own timers are postponed by at most this many leases beyond the longest wait for a silent node."""
 
 
 def _contacts(core: Core) -> dict[NodeId, float]:
-    """Return until when this node is in touch with each member that it has not given up: as long as a grant lasts,
-    whether the member makes one or withholds its vote."""
+    """Return the time until which each member that has not been given up counts as in contact.
+
+    Contact lasts as long as a grant, whether the member made one or withholds its vote.
+    """
     detector = core.detector
     length_s = detector.timing.lease_s * (1 - DRIFT)
     return {
@@ -43,7 +45,8 @@ def _contacts(core: Core) -> dict[NodeId, float]:
 
 
 def loses_quorum_by(core: Core, time: float) -> bool:
-    """Whether the ring has the votes for quorum, and this node is out of touch with too many of them at `time`."""
+    """Return whether the ring has enough votes for quorum, but this node will have lost contact with too many of them
+    by `time`."""
     contacts = _contacts(core)
     left = [nodeid for nodeid, until in contacts.items() if until > time]
     voting = core.detector.voting
@@ -51,7 +54,7 @@ def loses_quorum_by(core: Core, time: float) -> bool:
 
 
 def judge(core: Core, peers: list[NodeId], *, late: bool) -> float:
-    """Give up nodes if it is time to. Return when a verdict is due next, if only time is missing."""
+    """Give up the nodes whose verdict is due. Return the time at which the next verdict could be due."""
     detector, now = core.detector, core.now
     answering = evidence.responsive(core, peers)
     lost = [nodeid for nodeid in peers if nodeid not in answering]
@@ -83,7 +86,7 @@ def judge(core: Core, peers: list[NodeId], *, late: bool) -> float:
 
 
 def give_up(core: Core, cause: Cause) -> None:
-    """Go on without the nodes of `cause`. Others follow only if this node is in touch with a majority of the rest."""
+    """Continue without the nodes of `cause`. Peers follow only if this node reaches a majority without them."""
     rest = [nodeid for nodeid in evidence.peers(core) if nodeid not in cause.nodes]
     backed = core.detector.is_majority([core.me, *evidence.responsive(core, rest)])
     gather.give_up(core, cause, unilateral=bool(core.detector.lease.members) and not backed)
@@ -116,18 +119,18 @@ def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
     if not culprits and _recover_loan(core, peers):
         return
     rest = [nodeid for nodeid in gather.candidates(core) if nodeid not in culprits]
-    # A sick node whose vote is needed stays, unless no ring can work with it at all. If most nodes seem to be sick, the
-    # cause is a common one, such as overload, and no eviction helps.
+    # A sick node whose vote is needed stays, unless no ring can work with it at all. If most nodes appear sick, they
+    # share a cause such as overload, and evicting them does not help.
     hopeless = len(culprits) == 1 and evidence.reason_for(culprits[0], measured) is Reason.UNICAST
     is_needed = detector.is_majority([*rest, *culprits]) and not hopeless
     if not detector.is_majority(rest) and (is_needed or len(culprits) > len(rest)):
         detector.suspects = silent
         return
-    # A node that does not hear another lacks its report, and leaves the verdict to those that have it.
+    # A node that cannot hear a peer lacks that peer's report, and leaves the verdict to nodes that have it.
     unheard = [nodeid for nodeid in peers if detector.link(nodeid, now).is_silent(now, timing)]
     detector.suspects = culprits or (unheard if len(unheard) < len(peers) else [])
     sick = [nodeid for nodeid in culprits if _mark(core, nodeid, is_silent=bool(silent)) >= MARKS]
-    # Nodes without a faulty link hear everybody's reports, so they decide if there are any.
+    # Nodes without a faulty link receive all reports, so they make the decision if there are any such nodes.
     involved = {nodeid for cut, path in measured.items() if path.is_faulty for nodeid in cut}
     if sick and core.me in rest and (core.me not in involved or involved.issuperset(rest)):
         reasons = ", ".join([evidence.reason_for(nodeid, measured).value for nodeid in sick])
@@ -136,8 +139,10 @@ def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
 
 
 def _recover_loan(core: Core, peers: list[NodeId]) -> bool:
-    """Stop lending the token over broken links that the ring can live with. If it was lost on one, form a new ring with
-    the same members and return True."""
+    """Stop lending the token over broken links that the ring otherwise tolerates.
+
+    If the token was lost on such a link, form a new ring with the same members and return True.
+    """
     answering, lending = evidence.responsive(core, peers), core.lending
     cut_off = [nodeid for nodeid in peers if nodeid not in answering]
     lending.avoid(cut_off)
@@ -150,7 +155,10 @@ def _recover_loan(core: Core, peers: list[NodeId]) -> bool:
 
 
 def _mark(core: Core, nodeid: NodeId, *, is_silent: bool) -> int:
-    """Hold a stall against a node, and return its recent marks. One silence counts once, an announced pause never."""
+    """Blame a node for a stall, and return its number of recent marks.
+
+    A continuous silence counts only once, and an announced pause never counts.
+    """
     detector, now = core.detector, core.now
     marks = detector.marks[nodeid] = detector.recent_marks(nodeid, now)
     if now < detector.pauses.get(nodeid, -inf):
@@ -162,7 +170,7 @@ def _mark(core: Core, nodeid: NodeId, *, is_silent: bool) -> int:
 
 
 def postpones(core: Core) -> bool:
-    """Whether the token and consensus timers have to wait: the detector knows the cause of the stall and will act."""
+    """Return whether to postpone the token and consensus timers, because the detector is handling the stall."""
     detector = core.detector
     if not detector.lease.members:
         return False
@@ -174,8 +182,10 @@ def postpones(core: Core) -> bool:
 
 
 def blames_another(core: Core) -> bool:
-    """Whether a node that misses messages has to stay in the ring: their sender may be the one whose links are faulty.
-    With a long failure timeout, Totem's count of rotations would run out before the detector has judged."""
+    """Return whether this node should stay in the ring although it misses messages: the sender may be at fault.
+
+    With a long failure timeout, Totem's rotation count would otherwise run out before the detector reaches a verdict.
+    """
     detector = core.detector
     measuring = detector.guards and core.now < detector.progress_at + PATIENCE_LEASES * detector.timing.lease_s
     return (measuring or postpones(core)) and core.me not in detector.suspects

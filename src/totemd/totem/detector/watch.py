@@ -1,6 +1,6 @@
-"""The detector's timer: when heartbeats are sent and verdicts are due (protocol/, chapter "Failure detection").
+"""The failure detector's timer, which sends heartbeats and reaches verdicts (protocol/, chapter "Failure detection").
 
-While the token shows progress, and no excluded node is around, none of this runs.
+None of this runs while the token makes progress and no excluded node is reachable.
 """
 
 from math import inf
@@ -18,11 +18,11 @@ from totemd.wire.heartbeat import Heartbeat, Probe
 from totemd.wire.packets import encode_probe
 
 ANSWER_INTERVALS: Final = 3
-"""Peers get so many intervals, and two round trips, to answer before anything is concluded from their silence."""
+"""Peers get this many heartbeat intervals, plus two round trips, to reply before their silence counts."""
 
 
 def run(core: Core) -> None:
-    """Do what is due, and set the timer again."""
+    """Send heartbeats and reach verdicts that are due, then reschedule the timer."""
     detector, now, timing = core.detector, core.now, core.detector.timing
     was_stalled = now - detector.deadline > timing.interval_s
     if not detector.active or was_stalled:
@@ -67,7 +67,7 @@ def run(core: Core) -> None:
 
 
 def _is_late(core: Core) -> bool:
-    """Whether the ring should have made progress by now. A lone node's ring only waits while it meets others."""
+    """Return whether the ring should have made progress by now. A single-node ring can be late only while merging."""
     detector = core.detector
     if not detector.guards and core.membership.state is State.OPERATIONAL:
         return False
@@ -75,7 +75,7 @@ def _is_late(core: Core) -> bool:
 
 
 def _lease_is_old(core: Core) -> bool:
-    """Whether a grant may expire before the token is next found to be late."""
+    """Return whether a grant may expire before the token is next found to be late."""
     detector = core.detector
     return detector.guards and detector.lease_deadline < core.now + 2 * detector.timing.late_s
 
@@ -100,7 +100,7 @@ def _send(core: Core, peers: list[NodeId], probed: list[NodeId], *, asks: bool, 
         interval_s /= 4
     detector.send_at = now + interval_s
     unheard = [nodeid for nodeid in peers if now - detector.link(nodeid, now).heard_at > 2 * timing.interval_s]
-    # Silence explains a stall without probes.
+    # If a peer is silent, that already explains the stall, and probes are not needed.
     if now < detector.measure_until and not unheard:
         probed = [*probed, *probing.neighbours(core.me, peers)]
     heard = [nodeid for nodeid, link in detector.links.items() if now - link.heartbeat_at <= timing.lease_s]
@@ -113,14 +113,14 @@ def _send(core: Core, peers: list[NodeId], probed: list[NodeId], *, asks: bool, 
 
 
 def handle_heartbeat(core: Core, heartbeat: Heartbeat) -> None:
-    """Take a heartbeat. One from another ring that objects to this node ends the attempt to join that ring."""
+    """Handle a heartbeat. If it comes from another ring that refuses this node, stop trying to join that ring."""
     if not core.parameters.silence_s:
         return
     detector, sender = core.detector, heartbeat.sender
     heartbeats.receive(core, heartbeat)
     said = evidence.report_of(core, sender, core.me)
     refused = said is not None and said.flags & wire.REFUSES and heartbeat.flags & wire.OPERATIONAL
-    # A refusal may cross an invitation, so an attempt to join is given some time first.
+    # A refusal may cross an invitation in flight, so give a join attempt some time first.
     joining = core.membership.state is not State.OPERATIONAL
     if refused and detector.lease.members and sender not in core.membership.memb and (not joining or _is_late(core)):
         if sender not in detector.quarantine.cases:

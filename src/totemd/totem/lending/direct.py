@@ -1,9 +1,9 @@
-"""The direct token: what rests is lent to who asks for it (protocol/, chapter "The direct token").
+"""Lending the resting token to the node that asks for it (protocol/, chapter "The direct token").
 
-In a ring whose members all know how, the token of an idle ring rests with the representative after one rotation without
-news. Who has the resting token multicasts at once, within the representative's visit, which has not ended; who does not
-have it asks for it. The token rotates again before anything depends on that: to show what everybody has, to repair, to
-make SAFE messages safe, and whenever several nodes want to send.
+If all members support the direct token, it rests at the representative after one rotation without new messages. The
+node that holds the resting token multicasts immediately, as part of the representative's unfinished visit; any other
+node asks for a loan. The token rotates again whenever a rotation is needed: to learn what all members have received, to
+retransmit, to make SAFE messages safe, and when several nodes want to send.
 """
 
 from math import inf
@@ -32,35 +32,35 @@ from totemd.wire.packets import (
 )
 
 PACKETS_MAX: Final = 512
-"""Multicasts between two rotations."""
+"""Maximum multicasts between two rotations."""
 
 BYTES_MAX: Final = 1 << 20
-"""And bytes: every receiver's buffer holds so much."""
+"""Maximum bytes between two rotations. Every receiver's buffer holds this much."""
 
 ASKS_MAX: Final = 3
-"""After so many without an answer the token is made to rotate."""
+"""After this many unanswered loan requests, the node forces a rotation."""
 
 HOPS_MAX: Final = 2
-"""How often an ask is passed on."""
+"""Maximum number of times a loan request is forwarded."""
 
 
 def packets_max(core: Core) -> int:
-    """Multicasts between two rotations."""
+    """Return the maximum number of multicasts between two rotations."""
     return min(PACKETS_MAX, BYTES_MAX // core.payload_size)
 
 
 def want_token(core: Core) -> None:
-    """Note that something here waits for the token."""
+    """Record that this node needs the token."""
     lending = core.lending
     if core.parameters.direct_token and (lending.parked or lending.holding or lending.called):
-        # The token is asked for when the whole input has been handled: there may be more to send.
+        # Defer the request until the whole input has been handled, because there may be more to send.
         lending.wanted = True
     else:
         cancel_hold(core)
 
 
 def cancel_hold(core: Core) -> None:
-    """Make the token rotate, if it rests."""
+    """Make a resting token rotate, by sending a hold cancel."""
     lending = core.lending
     if not lending.held:
         return
@@ -78,7 +78,7 @@ def handle_hold_cancel(core: Core, packet: HoldCancel) -> None:
 
 
 def use_token(core: Core) -> None:
-    """Something here waits for the token: use it if it rests here, else ask for it if that is needed."""
+    """Use the token if it rests here; otherwise request it if this node needs it."""
     ordering, lending = core.ordering, core.lending
     lending.wanted = False
     if core.membership.state is not State.OPERATIONAL or ordering.token_deadline <= core.now:
@@ -87,7 +87,7 @@ def use_token(core: Core) -> None:
         _use(core)
     elif ordering.current_queue() or core.upper.waits_for_token():
         if lending.parked:
-            # It asks for messages, and cannot rest.
+            # The parked token carries retransmit requests, so it must rotate.
             ordering.expect_traffic()
             release(core)
         else:
@@ -95,7 +95,7 @@ def use_token(core: Core) -> None:
 
 
 def _use(core: Core) -> None:
-    """Send what waits, deliver it, and decide where the token goes."""
+    """Send and deliver the queued packets, then decide where the token goes next."""
     lending = core.lending
     upper = core.upper
     awaited = upper.waits_for_token()
@@ -104,7 +104,7 @@ def _use(core: Core) -> None:
     queue = core.ordering.current_queue()
     is_rare = has_rested(core)
     sent = _send(core) if queue else 0
-    # What came into the queue just now has been sent, or is `left`.
+    # Packets that were queued just now have either been sent or are covered by `left`.
     lending.wanted = False
     left = bool(queue)
     if sent:
@@ -133,13 +133,13 @@ def _use(core: Core) -> None:
     elif lending.parked and lending.favourite and lending.favourite not in lending.unreached:
         _give(core, lending.favourite)
     elif sent or lending.hold_deadline == inf:
-        # What was delivered may have been answered.
+        # The delivered messages may have triggered replies.
         lending.wanted = lending.wanted or left
         set_rest_timer(core, is_rare=is_rare)
 
 
 def _send(core: Core) -> int:
-    """Multicast from the queue with the next numbers; gives how many."""
+    """Multicast queued packets with the next sequence numbers, and return how many were sent."""
     ordering, lending = core.ordering, core.lending
     parameters = core.parameters
     allowed = min(
@@ -148,7 +148,7 @@ def _send(core: Core) -> int:
         ordering.window.released + SEQUENCE_WINDOW // 2 - lending.seq,
     )
     if not lending.in_ring:
-        # Others count what this visit sends.
+        # The other members count this visit's packets against the standard flow control limits.
         allowed = min(
             allowed, parameters.max_messages_packets - ordering.trc, parameters.window_size_packets - lending.fcc
         )
@@ -163,8 +163,10 @@ def _send(core: Core) -> int:
 
 
 def _account(core: Core, seq: int) -> None:
-    """The parked token counts mcasts up to `seq` as this visit's. Its fcc stays within the window, for a greater one
-    would keep everybody from sending for a rotation."""
+    """Count the mcasts up to `seq` as part of the parked token's current visit.
+
+    The token's fcc is capped at the window size, because a larger value would block all senders for one rotation.
+    """
     lending = core.lending
     window = window_packets(core.parameters, wide=lending.in_ring)
     counted = min(seq - lending.seq, max(0, window - lending.fcc))
@@ -173,7 +175,7 @@ def _account(core: Core, seq: int) -> None:
 
 
 def rest_ends(core: Core) -> None:
-    """It is time for a rotation."""
+    """Start a rotation, because the rest timer has expired."""
     lending = core.lending
     lending.hold_deadline = inf
     if lending.parked:
@@ -184,7 +186,7 @@ def rest_ends(core: Core) -> None:
 
 
 def request_lap(core: Core) -> None:
-    """Somebody wants a rotation after the one that goes on, or as soon as the resting token can."""
+    """Request one more rotation: after the current one, or as soon as the resting token can start it."""
     lending = core.lending
     lending.cancelled = True
     if lending.parked:
@@ -195,7 +197,7 @@ def request_lap(core: Core) -> None:
 
 
 def note_gap(core: Core) -> None:
-    """A message is missing here: without a rotation nobody would know, but for a member that was just asked."""
+    """Request a rotation to recover a missing message, unless a direct retransmit request is still pending."""
     if core.now < core.ordering.gap_awaited_until:
         return
     if core.lending.holding or core.lending.parked:
@@ -212,7 +214,7 @@ def _rotate(core: Core) -> None:
 
 
 def _give(core: Core, nodeid: NodeId) -> None:
-    """Lend the token, hand it over or give it back."""
+    """Send the resting token to a node: as a loan, as a handover, or back to the representative."""
     lending = core.lending
     token_seq = (core.ordering.my_token_seq + 1) & MASK
     rested_s = core.now + core.rest_s - lending.rest_end
@@ -233,7 +235,7 @@ def _give(core: Core, nodeid: NodeId) -> None:
 
 
 def handle_loan(core: Core, loan: TokenLoan) -> None:
-    """The resting token comes here."""
+    """Handle the arrival of a lent or returned token."""
     membership, ordering, lending = core.membership, core.ordering, core.lending
     core.stats.token_loan_rx += 1
     if ordering.discard_tokens or loan.ring != membership.ring or membership.state is not State.OPERATIONAL:
@@ -279,7 +281,7 @@ def handle_loan(core: Core, loan: TokenLoan) -> None:
 
 
 def handle_taken(core: Core, taken: TokenTaken) -> None:
-    """The lent token has arrived, so it need not be retransmitted."""
+    """Stop retransmitting a lent token whose arrival has been acknowledged."""
     lending = core.lending
     if (
         taken.ring == core.membership.ring
@@ -291,7 +293,7 @@ def handle_taken(core: Core, taken: TokenTaken) -> None:
 
 
 def note_message(core: Core, sender: NodeId, seq: int) -> None:
-    """A message that is new here, and the last one so far: whoever sent it had the token then."""
+    """Record a new message with the highest number so far. Its sender held the token at the time."""
     lending = core.lending
     if sender not in core.membership.memb:
         return
@@ -299,7 +301,7 @@ def note_message(core: Core, sender: NodeId, seq: int) -> None:
     if lending.loan_out and seq > lending.given_seq:
         _has_arrived(core)
     if lending.holding and seq > lending.seq:
-        # Who has the token gives the numbers: it cannot be here, whoever said that it is.
+        # Only the token holder assigns numbers, so the loan that this node holds cannot be genuine.
         lending.holding = False
         core.stats.implausible_tokens += 1
         lending.hold_deadline = inf
@@ -311,7 +313,7 @@ def _has_arrived(core: Core) -> None:
     core.ordering.retransmit_at(inf)
 
 
-# Asking for it
+# Requesting the token
 
 
 def _ask(core: Core) -> None:
@@ -340,7 +342,7 @@ def _send_ask(core: Core, nodeid: NodeId) -> None:
 
 
 def ask_again(core: Core) -> None:
-    """No answer yet."""
+    """Retry an unanswered loan request, or fall back to a rotation."""
     lending = core.lending
     lending.ask_deadline = inf
     if not core.ordering.current_queue() and not core.upper.waits_for_token():
@@ -353,7 +355,7 @@ def ask_again(core: Core) -> None:
 
 
 def handle_ask(core: Core, ask: TokenAsk) -> None:
-    """Somebody wants the resting token."""
+    """Handle a request for the resting token."""
     membership, lending = core.membership, core.lending
     core.stats.token_ask_rx += 1
     if ask.ring != membership.ring or membership.state is not State.OPERATIONAL or ask.asker == core.me:
@@ -369,14 +371,14 @@ def handle_ask(core: Core, ask: TokenAsk) -> None:
             lending.asks[ask.asker] = ask.token_seq
             lending.wanted = True
     elif (at_home and not lending.lent) or (ask.sender == membership.ring.rep and lending.ask_deadline != inf):
-        # It rotates; or it is on its way here.
+        # The token is rotating, or is on its way here.
         lending.asks[ask.asker] = ask.token_seq
     else:
         _forward(core, ask)
 
 
 def _forward(core: Core, ask: TokenAsk) -> None:
-    """Pass an ask on to who has the token; if it runs after the token in vain, a rotation serves the asker."""
+    """Forward a loan request to the token holder. If it cannot catch up with the token, force a rotation instead."""
     membership = core.membership
     rep = membership.ring.rep
     target = core.lending.holder

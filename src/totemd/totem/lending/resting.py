@@ -1,7 +1,7 @@
-"""Where the direct token rests: the representative's side of its rotations (protocol/, chapter "The direct token").
+"""The representative's side of the direct token: parking and releasing it (protocol/, chapter "The direct token").
 
-The token of an idle ring rests with the representative after one rotation without news. Released, it says what has been
-sent meanwhile as if the representative had sent it.
+The token of an idle ring rests at the representative after one rotation without new messages. When it is released, it
+accounts for everything sent in the meantime as if the representative had sent it.
 """
 
 from math import inf
@@ -24,33 +24,33 @@ from totemd.wire.packets import DIRECT_LAP, PLAIN_TOKEN_SIZE, Lap, pack_plain_to
 US_PER_S: Final = 1_000_000
 
 QUIET_S: Final = 0.005
-"""How long messages that no rotation has shown may wait for more of them."""
+"""Time for which messages not yet confirmed by a rotation may wait for further messages."""
 
 RARE_QUIET_S: Final = 0.001
-"""The same for the first ones after a rest of the difference or more: where messages are so rare each gets a rotation
-anyway, and that is what mends its loss."""
+"""The same for the first messages after a rest of at least QUIET_S - RARE_QUIET_S. Messages that rare each get their
+own rotation anyway, and the rotation is what recovers a lost one."""
 
 QUIET_MEMBERS: Final = 16
 QUIET_PER_MEMBER_S: Final = 0.003
-"""With more members they wait that much longer for each: a rotation then takes as long as QUIET_S, and one behind every
-message would leave no processor to the messages."""
+"""Additional wait per member beyond QUIET_MEMBERS. A rotation then takes as long as QUIET_S, and a rotation after every
+message would leave no CPU time for the messages."""
 
 RESTING_SEQ_MAX: Final = 0x70000000 - 2 * SEQUENCE_WINDOW
-"""Near the end of the numbers the token only rotates: a visit then renews the ring."""
+"""Above this sequence number the token never rests, so that a regular visit renews the ring before numbers run out."""
 
 BUSY_LAPS: Final = 4
-"""The token goes on rotating until so many rotations in a row were not worth it."""
+"""The token keeps rotating until this many consecutive rotations were not worth their cost."""
 
 HURRIED_LAPS: Final = 2
-"""Rotations without a rest after a token that was held up: it takes two to renew the leases."""
+"""Rotations without a rest after a delayed token. Renewing the leases takes two."""
 
 VISITS_PER_LOAN: Final = 4
-"""To ask for the token and get it costs about as much as so many visits: a rotation pays if it has more packets than
-that would have sent, of several senders."""
+"""Approximate cost of requesting and receiving a loan, in token visits. A rotation is worthwhile if several nodes sent,
+and it carried more packets than loans would have at the same cost."""
 
 
 def in_force(core: Core) -> bool:
-    """Whether this node may use the resting token so. All members know how, and none is being synchronized here."""
+    """Return whether this node may use the direct token: all members support it, and synchronization is done here."""
     return (
         core.lending.in_ring
         and core.parameters.direct_token
@@ -61,12 +61,12 @@ def in_force(core: Core) -> bool:
 
 
 def is_busy(core: Core) -> bool:
-    """Whether the token could rest, but rotates: several members send."""
+    """Return whether the token could rest but keeps rotating, because several members are sending."""
     return not core.lending.called and in_force(core)
 
 
 def note_visit(core: Core, target: int) -> int:
-    """The rotating token is here, has been used, and says `target`; gives what it says from here on."""
+    """Record a completed visit of the rotating token. Take its `target` field and return the value to forward."""
     membership, lending = core.membership, core.lending
     if membership.state is not State.OPERATIONAL:
         return target
@@ -107,7 +107,7 @@ def pass_on(core: Core, data: bytes, seq: int, aru: int, *, asks_nothing: bool =
 
 
 def _hurries(core: Core) -> bool:
-    """Whether the token has to rotate again at once, because the last rotation was slow and the leases are old."""
+    """Return whether the token must rotate again immediately, because a slow rotation has left the leases old."""
     lending, detector = core.lending, core.detector
     slow_s = detector.timing.late_s - detector.timing.rest_s
     was_held_up = detector.guards and core.now - detector.lease.lap_begun_at > slow_s
@@ -116,8 +116,11 @@ def _hurries(core: Core) -> bool:
 
 
 def _stays(core: Core, seq: int, aru: int) -> bool:
-    """Whether nothing needs the next rotation: nobody lacks what was there when the last one began, all SAFE messages
-    are safe everywhere, and nobody has more to send, but for one."""
+    """Return whether the token can rest instead of starting another rotation.
+
+    All members must have the messages sent before the last rotation began, all SAFE messages must be safe everywhere,
+    and at most one node may have more to send.
+    """
     ordering, lending = core.ordering, core.lending
     lending.safe_laps = lending.safe_laps + 1 if ordering.window.released >= lending.safe_high else 0
     if not lending.called or lending.cancelled or not in_force(core):
@@ -129,7 +132,7 @@ def _stays(core: Core, seq: int, aru: int) -> bool:
         or lending.safe_laps < 2
     ):
         return False
-    # Who asked before its visit has been served.
+    # A node that asked before its visit in this rotation has already been served.
     for asker in [asker for asker, seen in lending.asks.items() if precedes(seen, lending.lap_token_seq)]:
         del lending.asks[asker]
     wanting = len(lending.asks) + bool(ordering.current_queue())
@@ -144,12 +147,12 @@ def _keep(core: Core, data: bytes, seq: int, aru: int) -> None:
     lending.holder = core.me
     lending.seq, lending.base = seq, min(ordering.last_seq, aru)
     lending.lap_due = Lap.NONE
-    # The first members have been waiting since the rotation began.
+    # The first members in the ring have been waiting since the rotation began.
     begin = min(core.now, ordering.lap_begun_at + LAP_ANSWER_S) if core.detector.guards else core.now
     lending.rest_end = begin + core.rest_s
     lending.hold_deadline = inf
     set_rest_timer(core)
-    # Somebody may have asked for it; and its timers are news to the driver.
+    # A loan request may be pending, and the driver has to learn of the new timers.
     lending.wanted = lending.wanted or in_force(core)
     lending.restable = len(data) == PLAIN_TOKEN_SIZE
     if lending.restable:
@@ -171,7 +174,7 @@ def _start_lap(core: Core, data: bytes, seq: int) -> None:
 
 
 def release(core: Core) -> None:
-    """The representative has its parked token rotate: its visit ends here."""
+    """Send the parked token on a rotation, which ends the representative's visit."""
     lending = core.lending
     if core.ordering.token_copy is None:
         return
@@ -187,7 +190,7 @@ def release(core: Core) -> None:
 
 
 def show_aru(core: Core, aru: int, aru_addr: NodeId, seq: int) -> tuple[int, NodeId]:
-    """What a token with the last number `seq` says of who has what, from this node's visit on: [ORD-13]."""
+    """Return the token's aru and aru_addr after this node's visit, given its highest number `seq` [ORD-13]."""
     if precedes(core.ordering.aru, aru) or aru_addr in (core.me, 0) or aru_addr not in core.membership.new_memb:
         aru = core.ordering.aru
         aru_addr = 0 if aru == seq else core.me
@@ -195,7 +198,7 @@ def show_aru(core: Core, aru: int, aru_addr: NodeId, seq: int) -> tuple[int, Nod
 
 
 def _made_anew(core: Core) -> bytes:
-    """The parked token with all that has been sent since, as if this node had sent it."""
+    """Rebuild the parked token to include everything sent since, as if this node had sent it."""
     lending = core.lending
     target = lending.target
     if in_force(core):
@@ -215,13 +218,13 @@ def _made_anew(core: Core) -> bytes:
 
 
 def has_rested(core: Core) -> bool:
-    """Whether the last rotation was a while ago, and nothing was sent since."""
+    """Return whether the last rotation was a while ago and nothing has been sent since."""
     lending = core.lending
     return lending.seq == lending.base and core.now + core.rest_s - lending.rest_end >= QUIET_S - RARE_QUIET_S
 
 
 def set_rest_timer(core: Core, *, is_rare: bool = False) -> None:
-    """When the token has to rotate at the latest."""
+    """Set the deadline by which the resting token must rotate."""
     lending = core.lending
     quiet_s = max(
         RARE_QUIET_S if is_rare else QUIET_S, QUIET_PER_MEMBER_S * (len(core.membership.memb) - QUIET_MEMBERS)

@@ -1,4 +1,4 @@
-"""The variables of the resting and the lent token, with their invariants."""
+"""The state of the resting and the lent token, with its invariants."""
 
 from collections.abc import Collection
 from math import inf
@@ -8,18 +8,18 @@ from totemd.wire.packets import Lap
 
 
 class Lending:
-    """The resting token, who has it, and who wants it. Only `unreached` outlives a ring."""
+    """The resting token, its holder and the pending requests for it. Only `unreached` outlives a ring."""
 
     def __init__(self) -> None:
         self.unreached: set[NodeId] = set()
-        """Nodes that have lost a loan or stopped answering, and have not answered since. Rotations serve them."""
+        """Nodes that lost a loan or stopped responding, and have not responded since. They get rotations, not loans."""
         self.hurried_laps = 0
         self.held = False
         """Whether the token of an idle ring rests, as far as this node knows."""
         self.parked = False
-        """Whether it rests here, at the representative."""
+        """Whether the token rests at this node, which is the representative."""
         self.wanted = False
-        """Whether something here has asked for the token since it was last used."""
+        """Whether this node has needed the token since it last used it."""
         self.hold_deadline = inf
         self.reset()
 
@@ -31,63 +31,63 @@ class Lending:
         assert operational or not (self.parked or self.holding or self.lent), "the token rests while a ring forms"
 
     def reset(self, *, in_ring: bool = False) -> None:
-        """Forget the token: a ring ends, or begins."""
+        """Reset the token state when a ring ends or begins."""
         self.in_ring = in_ring
-        """Whether all members of the ring know how."""
+        """Whether all members of the ring support the direct token."""
         self.called = False
-        """Whether the rotation that goes on, or went on last, is one after which the token rests: then ask for it."""
+        """Whether the token rests after the current or most recent rotation, so that senders must request it."""
         self.cancelled = False
-        """Whether somebody has asked for one more rotation since."""
-        # The token that rests here, or with the representative what it gave away.
+        """Whether a node has requested another rotation since then."""
+        # The token that rests here or, at the representative, the token that it has lent out
         self.holding = False
-        """Whether the token is on loan here."""
+        """Whether this node holds the token on loan."""
         self.lent = False
-        """Whether this representative has given its resting token away."""
+        """Whether this node, as the representative, has lent out its resting token."""
         self.restable = False
-        """Whether the parked token asks for nothing, so that it can be made anew."""
+        """Whether the parked token has no retransmit requests, so that it can be rebuilt from the fields below."""
         self.seq = 0
-        """The resting token's."""
+        """The seq field of the resting token."""
         self.base = 0
-        """Everybody has the messages up to here, as a rotation has shown."""
+        """The highest sequence number up to which a rotation has confirmed that all members have every message."""
         self.kept_at = inf
         """When the representative parked the token."""
         self.rest_end = inf
         """When the token has to rotate again."""
         self.lap_due = Lap.NONE
-        """Whether it has to rotate as soon as it can."""
+        """Whether the token must rotate as soon as possible."""
         self.target = 0
         self.aru = 0
         self.aru_addr = 0
         self.backlog = 0
         self.fcc = 0
         self.retrans_flg = 0
-        # Who wants it
+        # Loan requests
         self.asks: dict[NodeId, int] = {}
-        """Who has asked here, and the last visit of the token that each had seen."""
+        """The nodes that have requested a loan here, each with the token_seq of the last visit that it saw."""
         self.holder = 0
-        """Who has the resting token, as far as is known here."""
+        """The holder of the resting token, as far as this node knows."""
         self.ask_deadline = inf
         self.asks_sent = 0
-        # What was given away last
+        # The most recent loan sent by this node
         self.loan_out = False
-        """Whether nothing shows yet that it arrived."""
+        """Whether the arrival of the loan is still unconfirmed."""
         self.given_to = 0
         self.given_seq = 0
         self.given_token_seq = 0
         # The representative's view of the last rotation
         self.favourite = 0
-        """Who alone has sent since the rotation before: it gets the resting token unasked."""
+        """The only sender since the previous rotation, which is lent the resting token without asking."""
         self.lap_base = 0
-        """The token's seq when it began."""
+        """The token's seq at the start of the rotation."""
         self.lap_token_seq = 0
         self.senders: set[NodeId] = set()
-        """Who has multicast since."""
+        """The nodes that have multicast since the start of the rotation."""
         self.busy_laps = 0
-        """How many rotations have to follow before the token may rest: several nodes wanted to send."""
+        """Rotations left before the token may rest, after several nodes wanted to send."""
         self.safe_high = 0
         """The highest number of a SAFE message."""
         self.safe_laps = 0
-        """Rotations since all of them were shown to be everywhere."""
+        """Rotations since all SAFE messages were confirmed to have reached every member."""
 
     def suspend(self) -> None:
         """Drop the token: the node gathers, or has left."""
@@ -112,7 +112,7 @@ class Lending:
         self.senders.add(nodeid)
 
     def note_holder(self, nodeid: NodeId) -> None:
-        """Record who has sent the newest message, and so had the token."""
+        """Record the sender of the newest message as the token holder."""
         self.holder = nodeid
 
     def reconsider(self) -> None:

@@ -1,4 +1,4 @@
-"""COMMIT: the representative's token collects what everybody has of the old ring (protocol/, chapter "Membership")."""
+"""COMMIT: the commit token collects each member's position in its old ring (protocol/, chapter "Membership")."""
 
 from math import inf
 from typing import Final
@@ -18,13 +18,13 @@ RING_SEQ_STEP = 4
 
 COPY_S: Final = 0.025
 COPY_PER_MEMBER_S: Final = 0.001
-"""How long after it was passed on the commit token is sent again at first."""
+"""Initial retransmit timeout of the commit token: a base time plus a time per member."""
 
 _EMPTY = CommitEntry(NO_RING, 0, 0, 0)
 
 
 def propose(core: Core) -> None:
-    """Make the commit token of a new ring of all candidates; only its representative may."""
+    """Create the commit token for a new ring of all candidates. Only the new representative may call this."""
     membership = core.membership
     members = tuple(sorted(nodeid for nodeid in membership.proc if nodeid not in membership.failed))
     ring = RingId(core.me, membership.token_ring_seq + RING_SEQ_STEP)
@@ -33,7 +33,7 @@ def propose(core: Core) -> None:
 
 
 def handle_commit_token_in_gather(core: Core, token: CommitToken) -> None:
-    """Accept a proposal that is newer than all we know and has exactly the members that we agreed on."""
+    """Accept a proposed ring if it is newer than ours and has exactly the members that we agreed on."""
     membership = core.membership
     members = {nodeid for nodeid in membership.proc if nodeid not in membership.failed}
     proposed = set(token.members)
@@ -44,7 +44,7 @@ def handle_commit_token_in_gather(core: Core, token: CommitToken) -> None:
     if token.members[token.memb_index] != core.me:
         return
     if proposed == members:
-        # A token that is ignored is sent again.
+        # Ignoring the token is safe, because it is retransmitted.
         if grants.waits_until(core, members) <= core.now:
             enter_commit(core, token)
     elif (members - proposed or proposed & membership.failed.keys()) and token.ring.seq > membership.refused_ring_seq:
@@ -52,8 +52,10 @@ def handle_commit_token_in_gather(core: Core, token: CommitToken) -> None:
 
 
 def _refuse(core: Core, token: CommitToken) -> None:
-    """We see nodes that the proposal lacks, or know some of its nodes to be gone, and views only grow. Those who wait
-    in COMMIT for the proposal listen to no join that is older than it, so ours is to be as new."""
+    """Reject a proposal that omits nodes we see or includes nodes we know have failed; views only grow.
+
+    Nodes that wait in COMMIT for the proposal ignore joins older than it, so our join must carry its ring number.
+    """
     membership = core.membership
     membership.refused_ring_seq = token.ring.seq
     membership.token_ring_seq = max(membership.token_ring_seq, token.ring.seq)
@@ -61,12 +63,12 @@ def _refuse(core: Core, token: CommitToken) -> None:
 
 
 def enter_commit(core: Core, token: CommitToken) -> None:
-    """Fill in our entry, see that the ring's number is durable, pass the token on."""
+    """Fill in this node's entry, make the ring number durable, and forward the token."""
     membership = core.membership
     core.stats.commit_entered += 1
     membership.change_state(State.COMMIT)
     if not membership.saved:
-        # The attempt is about the last installed ring, however many attempts fail.
+        # Recovery always refers to the last installed ring, however many attempts fail.
         membership.saved = True
         membership.old_ring = membership.ring
         core.ordering.save()
@@ -84,14 +86,14 @@ def enter_commit(core: Core, token: CommitToken) -> None:
     membership.join_deadline = membership.consensus_deadline = inf
     membership.ring = token.ring
     membership.token_ring_seq = max(membership.token_ring_seq, token.ring.seq)
-    # Before the token leaves: a restart must never claim this number again.
+    # Do this before the token leaves: a restarted daemon must never reuse this number.
     stored_number.claim(core, token.ring.seq)
     pass_on(core, filled)
     renew_will(core)
 
 
 def pass_on(core: Core, token: CommitToken) -> None:
-    """Send it to the next member; and again soon, if nobody minds copies."""
+    """Send the commit token to the next member. Retransmit it early if all members tolerate duplicates."""
     membership = core.membership
     core.stats.memb_commit_token_tx += 1
     send_token(core, membership.successor(token.members), encode_commit_token(token))
@@ -103,7 +105,7 @@ def pass_on(core: Core, token: CommitToken) -> None:
 
 
 def is_complete(core: Core, token: CommitToken) -> bool:
-    """Whether this is the proposal that we know, filled in by all, with what we said ourselves."""
+    """Return whether `token` is our current proposal, filled in by all members, with our own entry unchanged."""
     membership = core.membership
     if token.ring != membership.ring or token.memb_index != len(token.members) or token.members != membership.new_memb:
         return False
@@ -116,7 +118,8 @@ def is_complete(core: Core, token: CommitToken) -> bool:
 
 
 def _fill_in_lease(core: Core, token: CommitToken) -> tuple[int, ...]:
-    """Add this node's failure timeout, and whether it withholds its vote. Without one the ring has no lease."""
+    """Add this node's failure timeout and whether it withholds its vote. If it has no timeout, the ring gets no
+    lease."""
     if not token.leases or not core.parameters.silence_s:
         return ()
     own = round(core.parameters.silence_s * 1000)
@@ -132,7 +135,7 @@ def timeouts_of(token: CommitToken) -> tuple[float, ...]:
 
 
 def _fill_in(core: Core, entries: tuple[CommitEntry, ...], index: int) -> tuple[CommitEntry, ...]:
-    """Our entry at `index`; among those of our old ring, whoever has less than the best is marked as lacking."""
+    """Put our entry at `index`. Clear received_flg for members of our old ring whose aru is below the highest."""
     membership, ordering = core.membership, core.ordering
     membership.received_flg = ordering.old_aru == ordering.old_high
     mine = CommitEntry(membership.old_ring, ordering.old_aru, ordering.high_delivered, int(membership.received_flg))

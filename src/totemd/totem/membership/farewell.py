@@ -1,6 +1,6 @@
-"""The end of a node's part in the ring: it says goodbye until it has been heard (protocol/, chapter "Membership").
+"""Leaving the ring: the node repeats its leave until it is acknowledged (protocol/, chapter "Membership").
 
-Whoever hears a leave gathers without its sender, and the join that begins this is the answer that we wait for.
+A node that receives a leave gathers without the sender, and its first join serves as the acknowledgement.
 """
 
 from collections.abc import Callable
@@ -14,18 +14,17 @@ from totemd.totem.membership.last_will import counts, encode_leave, renew_will
 from totemd.wire.packets import JOIN_WAITS, Join, Packet
 
 ANSWER_S: Final = 0.01
-"""How long an answer to the first farewell may take; to each further one twice as long as to the one before."""
+"""Timeout for acknowledging the first leave. It doubles with each retry."""
 
 TIMES: Final = 3
-"""How often it is said. After that the others have to notice by the token."""
+"""Maximum number of leaves sent. After that, the other nodes have to notice from the loss of the token."""
 
 
 class Farewell:
-    """What is known of who has heard us."""
+    """A leave in progress, with the nodes that have and have not acknowledged it."""
 
     def __init__(self, core: Core, others: set[NodeId], gone: Callable[[], None]) -> None:
-        """Say it for the first time to `others`, who still count on us; `gone` is called once, when nothing is left to
-        be said."""
+        """Send the first leave to `others`, which still count this node as a member. Call `gone` once when done."""
         self._core = core
         self._unheard = others
         self._heard: set[NodeId] = set()
@@ -34,7 +33,7 @@ class Farewell:
         self._say_or_end()
 
     def receive(self, packet: Packet) -> None:
-        """What the others say, as far as it shows that they have heard us."""
+        """Check whether a packet acknowledges the leave."""
         core = self._core
         if not isinstance(packet, Join) or self._gone is None or (packet.is_will and not counts(core, packet)):
             return
@@ -42,11 +41,11 @@ class Farewell:
         if core.membership.is_credible(packet.ring_seq):
             core.membership.token_ring_seq = max(core.membership.token_ring_seq, packet.ring_seq)
         if packet.is_leave:
-            # It goes, too, and perhaps has told nobody of us.
+            # The sender is leaving too, and may not have passed our leave on.
             self._unheard.discard(sender)
             self._heard.discard(sender)
         elif packet.flags & JOIN_WAITS:
-            # It may know of the leave only from others, and wait for this node's grant to expire.
+            # The sender may know of the leave only from others, and still wait for its grant to this node to expire.
             return
         elif core.me in packet.failed_list or core.me not in packet.proc_list:
             self._unheard.discard(sender)
@@ -55,9 +54,10 @@ class Farewell:
             self._end()
 
     def handle_timer(self) -> None:
-        """The time for an answer is over."""
+        """Retry or finish when the acknowledgement timeout expires."""
         if self._heard:
-            # They tell the others. A real node that has a new ring already would leave it to hear us again.
+            # The nodes that acknowledged will tell the rest. Another leave would make a corosync node abandon its new
+            # ring.
             self._end()
         else:
             self._say_or_end()
@@ -69,8 +69,8 @@ class Farewell:
             return
         core.membership.join_deadline = core.now + ANSWER_S * (1 << self._times)
         self._times += 1
-        # The number is that of a proposal that may be on its way: whoever waits for its commit token listens to nothing
-        # older.
+        # Use the ring number of a proposal that may be in flight: nodes that wait for its commit token ignore older
+        # joins.
         core.broadcast(encode_leave(core, core.membership.token_ring_seq + RING_SEQ_STEP), to_self=False)
 
     def _end(self) -> None:

@@ -1,4 +1,4 @@
-"""GATHER: tell everybody whom one sees, until all who are seen see the same (protocol/, chapter "Membership")."""
+"""GATHER: nodes exchange joins until all candidates have the same view (protocol/, chapter "Membership")."""
 
 from collections.abc import Collection
 from math import inf
@@ -23,7 +23,7 @@ from totemd.wire.packets import (
 )
 
 JOIN_CROWD: Final = 8
-"""For every so many nodes in sight, joins are repeated by one join timeout more seldom."""
+"""The join interval grows by one join timeout for every JOIN_CROWD known nodes."""
 
 
 def start(core: Core) -> None:
@@ -34,9 +34,9 @@ def start(core: Core) -> None:
 
 
 def enter_gather(core: Core, cause: Cause) -> None:
-    """Start (again) to agree on a membership. What was learnt so far of who is there is kept.
+    """Enter or restart GATHER, keeping the proc and failed sets collected so far.
 
-    Who reads of the new membership is told the first cause since the last one.
+    The cause reported with the new membership is the first one since the previous membership.
     """
     membership, ordering, lending = core.membership, core.ordering, core.lending
     rings.gather_begins(core)
@@ -64,10 +64,10 @@ def enter_gather(core: Core, cause: Cause) -> None:
     # The votes of failed nodes stop counting before the join releases their grants.
     grants.report(core)
     if core.parameters.send_join_timeout_s > 0:
-        # Spreads the joins of large rings out in time.
+        # A random delay spreads out the joins of a large ring.
         membership.join_deadline = core.now + core.random() * core.parameters.send_join_timeout_s
     elif again:
-        # Sent when all that came with it has been handled: there may be more that is new.
+        # Send the join after the current batch of packets, which may change the view further.
         membership.join_deadline = core.now
     else:
         send_join(core)
@@ -79,7 +79,7 @@ def join_interval_s(core: Core) -> float:
 
 
 def send_join(core: Core) -> None:
-    """Multicast our view, to ourselves too: that is how a lone node agrees with itself."""
+    """Multicast our view. This node receives it too, which is how a single node reaches consensus."""
     membership = core.membership
     membership.join_deadline = core.now + join_interval_s(core)
     core.stats.memb_join_tx += 1
@@ -106,7 +106,7 @@ def _flags(core: Core) -> int:
 
 
 def resume(core: Core) -> float:
-    """Agree at once if the grants that this node waited for have ended. Otherwise return when they expire."""
+    """Resume consensus immediately if the grants that this node waited for have ended; else return their expiry."""
     membership = core.membership
     if membership.state is not State.GATHER or not membership.waiting:
         return inf
@@ -118,7 +118,7 @@ def resume(core: Core) -> float:
 
 
 def give_up(core: Core, cause: Cause, *, unilateral: bool) -> None:
-    """Agree on a ring without the nodes of `cause`; `unilateral`: no majority backs that."""
+    """Gather without the nodes of `cause`. `unilateral` means that no majority backs the decision."""
     membership = core.membership
     if not cause.nodes:
         return
@@ -130,7 +130,7 @@ def give_up(core: Core, cause: Cause, *, unilateral: bool) -> None:
 
 
 def _overtake_proposal(core: Core) -> None:
-    """Make this node's joins as new as a proposal that may have got lost: those that wait for it ignore older ones."""
+    """Raise the ring number in our joins to that of a possibly lost proposal, whose recipients ignore older joins."""
     membership = core.membership
     membership.refused_ring_seq = max(membership.refused_ring_seq, membership.token_ring_seq + commit.RING_SEQ_STEP)
 
@@ -151,15 +151,15 @@ def readmit(core: Core, nodes: list[NodeId]) -> None:
 
 
 def candidates(core: Core) -> set[NodeId]:
-    """The nodes of the membership that is being agreed on."""
+    """Return the nodes of the membership that is being agreed on."""
     return {nodeid for nodeid in core.membership.proc if nodeid not in core.membership.failed}
 
 
 def meet(core: Core, sender: NodeId, cause: Cause) -> None:
-    """A node of another ring was heard in OPERATIONAL: gather with it, once all members have installed this ring.
+    """Gather with a node of another ring that was heard in OPERATIONAL, once all members have installed this ring.
 
-    Before that a join of ours would find members in RECOVERY, where real nodes stop (assert) when a join arrives
-    together with the token.
+    An earlier join could reach members in RECOVERY, where corosync fails an assertion if a join arrives together with
+    the token.
     """
     membership = core.membership
     if membership.settled:
@@ -170,7 +170,7 @@ def meet(core: Core, sender: NodeId, cause: Cause) -> None:
 
 
 def settle(core: Core) -> None:
-    """The token came round once after the installation: all members have installed the ring. Meet who waits."""
+    """Mark the ring as installed by all members, after its first rotation, and gather with any waiting newcomers."""
     membership = core.membership
     membership.settled = True
     newcomers, membership.newcomers = membership.newcomers, {}
@@ -181,7 +181,7 @@ def settle(core: Core) -> None:
 
 
 def handle_join(core: Core, join: Join) -> None:
-    """A join or leave arrived (our own, too)."""
+    """Handle a join or leave, including this node's own."""
     membership = core.membership
     core.stats.memb_join_rx += 1
     if join.is_will and not counts(core, join):
@@ -197,7 +197,7 @@ def handle_join(core: Core, join: Join) -> None:
         return
     if _is_stale(core, join):
         if join.is_leave and sender in membership.memb and membership.state is not State.OPERATIONAL:
-            # Others were quicker, and a ring without it is being tried.
+            # Other nodes saw the leave first, and a ring without the sender is already being formed.
             (membership.crashed if join.is_will else membership.leavers).add(sender)
         return
     if not join.is_leave and (
@@ -205,7 +205,7 @@ def handle_join(core: Core, join: Join) -> None:
     ):
         membership.shown_seqs[join.system_from] = join.ring_seq
     if join.is_leave and len(membership.farewells) < PROCESSOR_COUNT_MAX:
-        # All that a node said before its will has the same number at most.
+        # Every packet that a node sent before its last will has at most the will's ring number.
         membership.farewells[join.system_from] = join.ring_seq + join.is_will, core.now + core.parameters.join_timeout_s
     if membership.state is State.OPERATIONAL and not membership.settled and sender not in membership.memb:
         meet(core, sender, _cause(core, join))
@@ -217,7 +217,7 @@ def handle_join(core: Core, join: Join) -> None:
             _overtake_proposal(core)
     if changed or membership.state is not State.GATHER:
         enter_gather(core, _cause(core, join))
-    # A sender whose view equals ours (now) has agreed, also when its join is what made us equal.
+    # A sender whose view now equals ours has agreed, even if its own join is what made the views equal.
     if join.is_leave or join.clipped:
         return
     if join.flags & JOIN_WAITS and sender != core.me:
@@ -229,15 +229,17 @@ def handle_join(core: Core, join: Join) -> None:
 
 
 def note_release(core: Core, join: Join) -> None:
-    """End the promise to the sender of a leave, or of a member's join that has given this node up. After a restart
-    the sender is no member, and may still count the grant of the previous incarnation."""
+    """End the grant to the sender of a leave, or of a member's join that lists this node as failed.
+
+    After this node restarts, the sender is not a member, and may still count the previous incarnation's grant.
+    """
     if join.is_leave or (core.me in join.failed_list and join.system_from in core.membership.memb):
         grants.release(core, join.system_from, join.ring_seq, gone=join.is_leave)
         resume(core)
 
 
 def _note_sender(core: Core, join: Join) -> bool:
-    """Tell the detector what another node's join or leave shows. Return False if the sender is kept in quarantine."""
+    """Pass another node's join or leave to the failure detector. Return False if the sender stays quarantined."""
     membership, sender = core.membership, join.system_from
     note_release(core, join)
     if join.is_leave:
@@ -253,7 +255,7 @@ def _note_sender(core: Core, join: Join) -> bool:
 
 
 def is_late(core: Core, sender: NodeId, ring_seq: int) -> bool:
-    """Whether a packet was sent before the goodbye that has overtaken it. A new life says all that again."""
+    """Return whether a packet was overtaken by its sender's later leave. A new incarnation resends such packets."""
     seq, until = core.membership.farewells.get(sender, (0, 0.0))
     if core.now >= until:
         core.membership.farewells.pop(sender, None)
@@ -262,7 +264,10 @@ def is_late(core: Core, sender: NodeId, ring_seq: int) -> bool:
 
 
 def note_installed(core: Core, sender: NodeId, ring_seq: int) -> None:
-    """From now on its joins have at least this number. Of a ring that comes to nothing that would not be so."""
+    """Record that `sender` has installed ring `ring_seq`, so its later joins have at least that number.
+
+    That does not hold for a ring that was only attempted.
+    """
     membership = core.membership
     if ring_seq >= membership.installed_seqs.get(sender, (0, 0.0))[0] and (
         sender in membership.installed_seqs or len(membership.installed_seqs) < PROCESSOR_COUNT_MAX
@@ -271,13 +276,16 @@ def note_installed(core: Core, sender: NodeId, ring_seq: int) -> None:
 
 
 def _is_late_join(core: Core, join: Join) -> bool:
-    """A new life begins with a join that names nobody else: its ring number may be lower than that of the goodbye."""
+    """Return whether a join has been overtaken by its sender's leave or by a ring that the sender installed since.
+
+    A new incarnation's first join lists no other node, and its ring number may be lower than that of the leave.
+    """
     if join.is_leave:
         return False
     if len(join.proc_list) == 1:
         core.membership.farewells.pop(join.system_from, None)
     elif core.me in join.failed_list:
-        # Who has installed another ring since may have given this node up before that, and does not any more.
+        # A sender that has since installed another ring may no longer consider this node failed.
         seq, until = core.membership.installed_seqs.get(join.system_from, (0, 0.0))
         if join.ring_seq < seq and core.now < until:
             return True
@@ -304,7 +312,7 @@ def _cause(core: Core, join: Join) -> Cause:
 
 
 def _is_stale(core: Core, join: Join) -> bool:
-    """Whether the join says nothing to a node in our state (state table rows MEM-JOIN)."""
+    """Return whether to ignore the join in the current state (state table rows MEM-JOIN)."""
     membership = core.membership
     sender = join.system_from
     if membership.state is State.OPERATIONAL:
@@ -312,31 +320,30 @@ def _is_stale(core: Core, join: Join) -> bool:
             return True
         if sender in membership.memb and join.ring_seq < membership.ring.seq:
             return True
-        # In a ring with a lease, a node that is excluded acts at once: the others wait for its answer.
+        # In a ring with a lease, an excluded node reacts immediately, because the others wait for its reply.
         return core.me in join.failed_list and sender not in core.detector.lease.members
     if membership.state not in (State.COMMIT, State.RECOVERY):
         return False
     if sender not in membership.new_memb:
         return True
     if join.is_leave:
-        # It may not have seen the proposal yet, and never will; but it must be the same life that takes part in it.
+        # The sender may never see the proposal, but the leave must come from the incarnation that is part of it.
         return join.ring_seq < min(membership.ring.seq, membership.shown_seqs.get(sender, membership.ring.seq))
     return join.ring_seq < membership.ring.seq and not (membership.state is State.COMMIT and _will_refuse(core, join))
 
 
 def _will_refuse(core: Core, join: Join) -> bool:
-    """Whether its sender sees other nodes than the commit token says, and so will refuse the token whenever that comes:
-    views only grow."""
+    """Return whether the sender's view differs from the commit token. Views only grow, so it will reject the token."""
     membership = core.membership
     if not set(join.proc_list) <= membership.proc.keys():
         return True
-    # Of a member that may also be news from before the last ring.
+    # A member's failed list may also date from before the last ring.
     is_news = join.system_from in membership.memb and join.ring_seq >= membership.old_ring.seq
     return is_news and not membership.failed.keys() >= set(membership.new_memb) & set(join.failed_list)
 
 
 def _absorb(core: Core, join: Join) -> bool:
-    """Take what the join adds to our view; False if that is nothing."""
+    """Merge a join into our view, and return whether the view changed."""
     membership = core.membership
     sender = join.system_from
     if sender in membership.failed:
@@ -355,22 +362,24 @@ def _absorb(core: Core, join: Join) -> bool:
 def _merge(core: Core, join: Join) -> None:
     membership = core.membership
     sender = join.system_from
-    # Two sides that have given each other up would tell each other of a dead node in turns, and wait for it for ever.
+    # Two sides that have given each other up would keep reintroducing a dead node to each other, and wait for it
+    # forever.
     is_apart = core.me in join.failed_list and sender != core.me
     for nodeid in (sender,) if is_apart else join.proc_list:
         if nodeid not in membership.proc and len(membership.proc) < PROCESSOR_COUNT_MAX:
             add_candidate(core, nodeid)
-            # Until it speaks itself: somebody who starts may hear an old will of it before.
-            # Not so if the sender has given it up: that raises the sender's number above the will's.
+            # Use the sender's ring number until the node sends its own join: a starting node might otherwise accept an
+            # old last will. Skip this if the sender lists the node as failed, which raises the sender's number above
+            # the will's.
             if nodeid not in join.failed_list:
                 membership.shown_seqs.setdefault(nodeid, join.ring_seq)
             if nodeid != sender and is_late(core, nodeid, 0):
-                # It has said goodbye since the sender saw it.
+                # The node has left since the sender saw it.
                 membership.failed[nodeid] = None
             elif nodeid not in join.failed_list and not admission.admit(core, nodeid):
                 membership.failed[nodeid] = None
     if core.me in join.failed_list:
-        # It gave us up, so the two of us cannot be in one ring now. Whoever has no majority behind it yields.
+        # The sender has given us up, so we cannot share a ring now. The side without a majority yields.
         if sender != core.me and sender in membership.proc:
             membership.failed[sender] = None
             if sender in membership.memb and not join.flags & JOIN_UNILATERAL:
@@ -378,21 +387,22 @@ def _merge(core: Core, join: Join) -> None:
     elif join.flags & JOIN_UNILATERAL and sender in membership.memb and _is_outvoted(core, join):
         membership.failed[sender] = None
     elif sender in membership.memb or (join.flags & JOIN_QUORATE and not admission.is_strict(core)):
-        # Only a member knows who of the old ring has gone; a stranger's list is about another ring, but a
-        # quorate one decides whom it takes in.
-        # A leave names none but its sender as failed, and leaves the others out; a will may know less than we do.
+        # Only a member knows which nodes of the old ring have failed. An outside node's failed list is about another
+        # ring, but a quorate ring decides which nodes it admits. A leave lists only its sender as failed and omits
+        # other failed nodes; a last will may know less than we do.
         leaves_out = join.is_leave and not join.is_will
         gone = set(membership.memb).difference(join.proc_list) if leaves_out else join.failed_list
         for nodeid in gone:
             if nodeid != core.me and nodeid in membership.proc:
                 membership.failed.setdefault(nodeid)
                 if leaves_out and not is_late(core, nodeid, 0):
-                    # Its own goodbye may be lost, and what it said in this ring may still be on its way.
+                    # That node's own leave may be lost, and its packets from this ring may still be in flight.
                     membership.farewells[nodeid] = membership.ring.seq + 1, core.now + core.parameters.join_timeout_s
 
 
 def _is_outvoted(core: Core, join: Join) -> bool:
-    """Whether the sender alone has given up nodes that answer this one, and a majority is left without the sender."""
+    """Return whether the sender alone has given up nodes that answer this one, and a majority is left without the
+    sender."""
     others = [nodeid for nodeid in evidence.peers(core) if nodeid != join.system_from]
     answering = evidence.responsive(core, others)
     if set(answering).isdisjoint(join.failed_list):
@@ -409,10 +419,10 @@ def _commit_if_agreed(core: Core) -> None:
     if not nodes <= membership.consensus:
         return
     if len(membership.proc) == 1 and core.now < membership.look_around_until:
-        # Those who are there have not had the time to answer; our next join lets us go on.
+        # Other nodes have not had time to reply yet. Our next join triggers this check again.
         return
     if membership.failed_to_receive:
-        # We could not get the ring's messages: start alone, with a clean slate, and merge again.
+        # We failed to receive the ring's messages, so form a single-node ring and merge again from there.
         membership.failed_to_receive = False
         membership.proc = {core.me: None}
         membership.failed = {}
@@ -424,11 +434,11 @@ def _commit_if_agreed(core: Core) -> None:
 
 
 def exclude(core: Core, nodes: Collection[NodeId]) -> None:
-    """These may not be in a ring with this node: forget that they were seen, and agree on a ring without them."""
+    """Bar `nodes` from any ring with this node: remove them from the view, and restart a gather that includes them."""
     membership = core.membership
     before, membership.barred = membership.barred, frozenset(nodes).intersection(membership.memb)
     if membership.state is State.OPERATIONAL:
-        # Members that may be in the ring after all: their leaves must not be taken for a stranger's.
+        # Restore members that are no longer barred, so that their leaves are not mistaken for an outside node's.
         membership.proc.update(dict.fromkeys(sorted(before.intersection(membership.memb) - membership.barred)))
     here = [nodeid for nodeid in nodes if nodeid in membership.proc or nodeid in membership.newcomers]
     for nodeid in here:
@@ -443,7 +453,7 @@ def exclude(core: Core, nodes: Collection[NodeId]) -> None:
 
 
 def fail_to_receive(core: Core) -> None:
-    """We hold the whole ring up and cannot get what we lack: go, and come back with a clean slate."""
+    """Leave the ring and rejoin with fresh state: this node cannot get its missing messages and blocks all others."""
     membership = core.membership
     core.log("err", "FAILED TO RECEIVE: messages that others have do not get here; leaving this ring to start again")
     membership.failed_to_receive = True

@@ -1,4 +1,4 @@
-"""Installing a ring: old messages, the two memberships, OPERATIONAL (protocol/, chapter "Recovery")."""
+"""Installing a ring: deliver old messages and both memberships, enter OPERATIONAL (protocol/, chapter "Recovery")."""
 
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.totem.causes import Departure, describe
@@ -10,15 +10,18 @@ from totemd.wire.packets import FEATURE_DIRECT_TOKEN
 
 
 def install_ring(core: Core) -> None:
-    """End recovery: deliver, in order, old messages, transitional membership, old messages that only its members
-    can vouch for, regular membership."""
+    """End recovery and install the new ring.
+
+    Deliver, in order: the old ring's messages, the transitional membership, the old messages that can only be
+    guaranteed within the transitional membership, and the regular membership.
+    """
     membership = core.membership
     membership.consensus = set()
     membership.saved = False
     last_recovered = old_ring.take_over_recovered(core)
     contiguous = old_ring.deliver_in_old_configuration(core)
     if membership.has_left:
-        # An old message was the order to stop.
+        # One of the old messages was a shutdown request.
         return
     left = tuple(nodeid for nodeid in membership.memb if nodeid not in membership.trans)
     joined = tuple(nodeid for nodeid in membership.new_memb if nodeid not in membership.trans)

@@ -1,8 +1,7 @@
-"""What is said for a node whose process has ended without a leave (protocol/, chapter "Membership", section "The last
-will").
+"""The last will: a leave sent on behalf of a crashed daemon (protocol/, chapter "Membership", section "The last will").
 
-Somebody who outlives the process keeps it. It has to be as new as what the node itself says: members that are about to
-try a ring listen to nothing older.
+The crash notifier, which outlives the daemon's process, holds the will. Its ring number must be as new as that in the
+node's own joins, because members that are about to try a ring ignore anything older.
 """
 
 from typing import Final
@@ -16,8 +15,10 @@ NO_WILL: Final = LastWill(b"", repeat=False)
 
 
 def encode_leave(core: Core, ring_seq: int, features: int = 0) -> bytes:
-    """This node's leave. Only itself stands in the failed list, because peers stop (assert) when a list leaves nobody
-    over."""
+    """Encode this node's leave.
+
+    The failed list holds only this node, because corosync fails an assertion if a list leaves no node over.
+    """
     proc = tuple(
         nodeid for nodeid in core.membership.proc if nodeid != core.me and nodeid not in core.membership.failed
     )
@@ -25,7 +26,7 @@ def encode_leave(core: Core, ring_seq: int, features: int = 0) -> bytes:
 
 
 def renew_will(core: Core) -> None:
-    """Hand the will over anew if what this node says of the membership has changed."""
+    """Give the crash notifier a new will if this node's view of the membership has changed."""
     will = _will(core)
     if will != core.membership.will:
         core.membership.will = will
@@ -36,7 +37,7 @@ def _will(core: Core) -> LastWill:
     membership = core.membership
     others = [nodeid for nodeid in membership.proc if nodeid != core.me and nodeid not in membership.failed]
     is_alone = membership.state is not State.GATHER and not others
-    # Before its first ring a node knows too little of the others, and its number may be that of its next life.
+    # Before its first ring, a node knows too little about its peers, and its next incarnation may use the same number.
     if is_alone or membership.silent or membership.state is State.LEFT or not (membership.saved or membership.memb):
         return NO_WILL
     if core.me in core.detector.watchdog_nodes:
@@ -44,13 +45,15 @@ def _will(core: Core) -> LastWill:
         return NO_WILL
     features = FEATURE_LAST_WILL | (FEATURE_DIRECT_TOKEN if core.parameters.direct_token else 0)
     data = encode_leave(core, membership.shown_seq, features)
-    # A real node that has a new ring already would leave it to hear us again.
+    # A repeated will would make a corosync node abandon its new ring.
     return LastWill(data, repeat=all(membership.features.get(nodeid) for nodeid in others))
 
 
 def counts(core: Core, will: Join) -> bool:
-    """Whether a will is of a node that is in sight, of the life that spoke last, and new. A node that starts again
-    begins with a higher ring number than it had: so a copy that comes late cannot harm it."""
+    """Return whether a will is new, and comes from the latest incarnation of a node in our view.
+
+    A restarted node begins with a higher ring number than before, so a late duplicate cannot evict it.
+    """
     membership = core.membership
     sender = will.system_from
     newest = max(membership.shown_seqs.get(sender, 0), membership.wills.get(sender, -1) + 1)

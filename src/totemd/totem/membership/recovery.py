@@ -1,4 +1,4 @@
-"""RECOVERY: members of one old ring give each other its missing messages (protocol/, chapter "Recovery")."""
+"""RECOVERY: members of the same old ring exchange its missing messages (protocol/, chapter "Recovery")."""
 
 from totemd.errors import BadPacket
 from totemd.ids import NodeId, RingId
@@ -21,10 +21,10 @@ UNSET_ARU = 0xFFFFFFFF
 
 
 def enter_recovery(core: Core, token: CommitToken) -> None:
-    """Pass the complete commit token on and queue every old message that somebody may lack."""
+    """Forward the complete commit token, and queue every old message that a member may be missing."""
     timeouts = commit.timeouts_of(token)
     if not grants.is_covered(core, max(timeouts, default=0.0)):
-        # Another member wants a longer failure timeout, which has to be on the disk first. The token is sent again.
+        # Another member wants a longer failure timeout, which must be on disk first. The token will be retransmitted.
         return
     membership = core.membership
     core.stats.recovery_entered += 1
@@ -75,12 +75,12 @@ def _plan(core: Core, entries: dict[int, CommitEntry]) -> None:
 
 
 def handle_commit_token_in_recovery(core: Core, token: CommitToken) -> None:
-    """The commit token came back to the representative: everybody is in recovery, the ordering token may start."""
+    """Start the regular token when the commit token returns to the representative: all members are now in RECOVERY."""
     membership = core.membership
     if not membership.is_representative or membership.originated or token.ring != membership.ring:
         return
     if precedes(token.token_seq, membership.commit_seq):
-        # A copy of the one that began this: others have yet to enter recovery, and would have no token to do it with.
+        # This is a duplicate from the previous rotation. Other members still need the commit token to enter RECOVERY.
         return
     membership.originated = True
     membership.set_retrans_flg = bool(membership.recovery_queue)
@@ -91,15 +91,18 @@ def handle_commit_token_in_recovery(core: Core, token: CommitToken) -> None:
 
 
 def note_recovered(core: Core, message: Mcast) -> None:
-    """An old message has a number on the new ring: all will get it, so nobody need send it once more."""
+    """Record that an old message has been resent on the new ring. All members will get it, so we need not resend it."""
     inner = unwrap(message)
     if inner is not None and inner.ring == core.membership.old_ring:
         core.membership.recovered.add(inner.seq)
 
 
 def next_to_recover(core: Core) -> Mcast | None:
-    """The next old message that has not been sent again yet. If every survivor sent all it has, what one of many nodes
-    missed of a busy ring would be more than a window holds, and the recovery could not end."""
+    """Return the next old message that no member has resent yet, or None.
+
+    If every survivor resent all its messages, the duplicates could exceed the window in a large, busy ring, and
+    recovery would never finish.
+    """
     membership = core.membership
     while membership.recovery_queue:
         message = membership.recovery_queue.popleft()
@@ -110,7 +113,7 @@ def next_to_recover(core: Core) -> Mcast | None:
 
 
 def unwrap(message: Mcast) -> Mcast | None:
-    """The old message inside a recovery message; None if there is none."""
+    """Return the old message encapsulated in a recovery message, or None."""
     try:
         inner = decode_packet(message.payload)
     except BadPacket:
@@ -119,9 +122,11 @@ def unwrap(message: Mcast) -> Mcast | None:
 
 
 def count_rotations(core: Core, retrans_flg: int, token_seq_high: int, token_aru: int) -> tuple[int, bool]:
-    """One visit's bookkeeping of who still has old messages to send: gives the token's new retrans_flg, and whether
-    this is the visit in which the ring is installed. All members must count alike, or one would send ordinary messages
-    to others that are not ready for them."""
+    """Update the recovery counters for one token visit.
+
+    Return the token's new retrans_flg, and whether to install the ring at this visit. All members must count
+    identically, or one would send ordinary messages to others that are not ready for them.
+    """
     membership = core.membership
     if membership.recovery_queue:
         if not retrans_flg:

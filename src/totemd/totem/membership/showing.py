@@ -1,4 +1,4 @@
-"""Merge detects: how rings find each other, and the roll call within one (protocol/, chapter "Membership")."""
+"""Merge detects, which let rings discover each other and carry the roll call (protocol/, chapter "Membership")."""
 
 from typing import Final
 
@@ -12,11 +12,11 @@ from totemd.wire.hearing import ROLL, decode_heard, encode_heard
 from totemd.wire.packets import MergeDetect, encode_merge_detect
 
 SHOW_S: Final = 2.0
-"""The longest time between merge detects where the token rests only briefly."""
+"""Maximum interval between merge detects in a ring whose token rests only briefly."""
 
 
 def merge_detect(core: Core, heard: bytes = b"") -> bytes:
-    """Return a packet that shows this node's ring and nodelist."""
+    """Return a merge detect that announces this node's ring and nodelist."""
     core.stats.memb_merge_detect_tx += 1
     return encode_merge_detect(MergeDetect(core.me, core.me, core.membership.ring, core.membership.nodelist, heard))
 
@@ -31,14 +31,14 @@ def show_idle_ring(core: Core) -> None:
 
 
 def answer_roll_call(core: Core) -> None:
-    """Show this node to the other members, with the members that it hears."""
+    """Take this node's turn in the roll call: multicast the list of members that it hears."""
     heard = core.detector.roll_call.speak(core.now)
     if core.membership.state is State.OPERATIONAL:
         core.broadcast(merge_detect(core, b"" if heard is None else encode_heard(ROLL, heard)), to_self=False)
 
 
 def handle_merge_detect(core: Core, packet: MergeDetect) -> None:
-    """Take a merge detect of this ring or of another."""
+    """Handle a merge detect from this ring or another."""
     core.stats.memb_merge_detect_rx += 1
     sender, roll_call = packet.system_from, core.detector.roll_call
     if packet.ring != core.membership.ring:
@@ -62,10 +62,10 @@ def handle_other_ring(core: Core, sender: NodeId, ring: RingId, what: str, *, in
     if membership.state not in (State.OPERATIONAL, State.GATHER) or sender in membership.barred:
         return
     if sender in membership.memb and ring.seq < membership.ring.seq:
-        # A member of this ring was in that one before: the packet is late.
+        # A delayed packet from a current member's previous ring is ignored.
         return
     if ring == membership.over[0] and core.now < membership.over[1]:
-        # Its sender may have left since. If not, it will send more.
+        # The sender may have left since. If it has not, it will send more packets.
         return
     if gather.is_late(core, sender, ring.seq) or admission.ignores(core, sender):
         return

@@ -1,4 +1,4 @@
-"""The variables of the membership protocol, with their invariants."""
+"""The state of the membership protocol, with its invariants."""
 
 from collections import deque
 from collections.abc import Iterable
@@ -13,16 +13,16 @@ from totemd.totem.effects import LastWill
 from totemd.wire.packets import Mcast
 
 RING_SEQ_USUAL: Final = 1 << 48
-"""No cluster gets this far: a membership change uses four ring numbers."""
+"""A ring number that no cluster reaches in practice, since a membership change uses four numbers."""
 
 RING_SEQ_STRIDE: Final = 1 << 32
-"""How far a number beyond that may lie above all that were seen; 2**30 such steps lead to the end of the numbers."""
+"""Maximum jump of a ring number beyond RING_SEQ_USUAL. It takes 2**30 such jumps to exhaust the numbers."""
 
 RING_SEQ_MAX: Final = 1 << 62
-"""No honest ring number is near this; accepting one would use the numbers up for good."""
+"""The upper limit of ring numbers. No legitimate number comes close, and accepting one would exhaust them for good."""
 
 RING_SEQ_MARGIN: Final = 1024
-"""How far ahead of their use numbers are stored: the disk may take as long as a hundred attempts to form a ring."""
+"""Number of ring numbers reserved on disk in advance, so a write may take as long as a hundred attempts at a ring."""
 
 
 class State(Enum):
@@ -45,25 +45,25 @@ TRANSITIONS: Final = {
 
 
 class Membership:
-    """Names follow the specification. Deadlines are inf while their timer is off."""
+    """The membership state. Names follow the specification. A deadline is inf while its timer is off."""
 
     def __init__(self, me: NodeId, stored_ring_seq: int, ring_seq_margin: int) -> None:
         self.me = me
         self.state = State.OPERATIONAL
         self.cause = Cause(CauseKind.STARTED)
-        # The installed ring. The +1 tells a restarted node from its previous incarnation.
+        # The installed ring. The +1 distinguishes a restarted node from its previous incarnation.
         self.ring = RingId(me, stored_ring_seq + 1)
         self.old_ring = NO_RING
         self.memb: tuple[NodeId, ...] = ()
         self.settled = True
         """Whether all members are known to have installed the ring, as the token's next visit shows."""
         self.barred: frozenset[NodeId] = frozenset()
-        """Members that may not be in another ring with this node."""
+        """Current members that are barred from any future ring with this node."""
         self.over: tuple[RingId, float] = NO_RING, 0.0
         """The previous ring, and until when its packets may still be in flight."""
         self.newcomers: dict[NodeId, Cause] = {}
         """Nodes heard in other rings before this one settled, with the cause to report."""
-        # Gather. Sets that are sent keep their order of arrival, as dict keys.
+        # Gather. Sets that go on the wire are dict keys, to keep their order of arrival.
         self.proc: dict[NodeId, None] = {}
         self.failed: dict[NodeId, None] = {}
         self.consensus: set[NodeId] = set()
@@ -71,7 +71,8 @@ class Membership:
         self.crashed: set[NodeId] = set()
         """Nodes whose last will was heard since the last installation."""
         self.look_around_until = 0.0
-        """A node that has just started forms no ring of its own before this: the others may be about to answer."""
+        """A newly started node forms no single-node ring before this time, because other nodes may be about to
+        reply."""
         self.waiting = False
         """Whether this node's last join said that it waits for a grant to expire."""
         self.waited_at = -inf
@@ -82,7 +83,7 @@ class Membership:
         """Whether this incarnation has not yet been in a ring with others."""
         self.failed_to_receive = False
         self.failures_to_receive = 0
-        # What other nodes have said
+        # Information received from other nodes
         self.features: dict[NodeId, int] = {}
         """The features in each node's last join."""
         self.without_lease: set[NodeId] = set()
@@ -94,29 +95,31 @@ class Membership:
         self.farewells: dict[NodeId, tuple[int, float]] = {}
         """The ring number in each node's last leave, and until when an older packet from it counts as late."""
         self.installed_seqs: dict[NodeId, tuple[int, float]] = {}
-        """The number of another ring that a node has installed, and until when an earlier join may still arrive."""
-        # What this node says
+        """For each node, the number of another ring that it installed, and until when an earlier join may still
+        arrive."""
+        # Information sent by this node
         self.nodelist = b""
         """The nodelist that is appended to joins."""
         self.announced = 0
         """Features that the layers above the ring announce in joins."""
         self.silent = False
-        """Whether nothing is multicast: the others would look for this node, which cannot be in their ring."""
+        """Whether multicasts are suppressed. They would make peers gather with this node, which cannot join their
+        ring."""
         self.will: LastWill | None = None
         """The last will that the crash notifier holds."""
         # Ring numbers
         self.token_ring_seq = self.ring.seq
         self.refused_ring_seq = 0
-        """The newest proposal that arrived with other members than were agreed on."""
+        """The number of the newest proposal that was rejected because its members differed from the agreed ones."""
         self.ring_seq_margin = ring_seq_margin
         self.durable_ring_seq = stored_ring_seq
-        """What the disk holds at least, whatever happens."""
+        """A lower bound on the ring number on disk, even after a crash."""
         self.asked_ring_seq = stored_ring_seq
-        """What the disk will hold when it has answered."""
+        """The ring number that will be on disk when the pending write completes."""
         self.storing = False
-        """Whether the ring's number is not on the disk yet."""
+        """Whether the current ring's number is still waiting to be written to disk."""
         self.withheld_token: bytes | None = None
-        """A token that this node has sent to itself meanwhile."""
+        """A token that this node sent to itself during that write."""
         # Commit and recovery
         self.saved = False
         """Whether a ring has been tried since the last installation."""
@@ -128,14 +131,14 @@ class Membership:
         self.commit_seq = 0
         """The token_seq with which the complete commit token was passed on."""
         self.commit_answer_s = inf
-        """How soon the commit token is sent again; inf: only after the usual retransmit timeout."""
+        """The commit token's retransmit timeout; inf means the usual token retransmit timeout."""
         self.tried_timeouts: tuple[float, ...] = ()
         """The failure timeout of each node of `new_memb`; empty if that ring has no lease."""
         self.tried_withheld: tuple[NodeId, ...] = ()
-        """Those that withhold their votes at first."""
+        """The nodes of `new_memb` that initially withhold their votes."""
         self.recovery_queue: deque[Mcast] = deque()
         self.recovered: set[int] = set()
-        """Old messages that have been sent again on the ring that is being tried."""
+        """Sequence numbers of the old messages that have been resent on the ring being formed."""
         self.install_seq = 0
         self.retrans_flg_count = 0
         self.set_retrans_flg = False
@@ -147,7 +150,7 @@ class Membership:
         self.consensus_deadline = inf
         self.merge_deadline = inf
         self.shown_until = 0.0
-        """This representative sends its next merge detect no sooner."""
+        """The earliest time at which this representative sends its next merge detect."""
 
     def check(self) -> None:
         """Assert the invariants; they hold between any two inputs."""
@@ -173,7 +176,7 @@ class Membership:
 
     @property
     def has_left(self) -> bool:
-        """Whether the node has stopped; a delivered message may be the order to."""
+        """Whether the node has stopped. Delivering a message can cause this, if it is a shutdown request."""
         return self.state is State.LEFT
 
     @property
@@ -182,11 +185,12 @@ class Membership:
         return max(self.ring.seq, self.refused_ring_seq)
 
     def is_credible(self, ring_seq: int) -> bool:
-        """Whether a peer may mean this ring number. Believing any would let one packet use the numbers up for good."""
+        """Return whether a peer's ring number is plausible. Without this check, one packet could exhaust the
+        numbers."""
         return ring_seq < max(self.token_ring_seq, RING_SEQ_USUAL) + RING_SEQ_STRIDE
 
     def all_announced(self, feature: int, nodes: Iterable[NodeId]) -> bool:
-        """Whether the last join of each of the nodes announced the feature."""
+        """Return whether the last join of each of the nodes announced the feature."""
         return all(self.features.get(nodeid, 0) & feature for nodeid in nodes)
 
     def successor(self, members: tuple[NodeId, ...]) -> NodeId:
@@ -218,7 +222,7 @@ class Membership:
         self.silent = silent
 
     def withhold_token(self, data: bytes) -> None:
-        """Keep a token to this node itself until the ring's number is on the disk."""
+        """Hold back a token addressed to this node until the ring number is on disk."""
         self.withheld_token = data
 
     def back_off_commit(self) -> float:
@@ -232,7 +236,7 @@ class Membership:
             self.merge_deadline = max(show_at, self.shown_until)
 
     def ring_is_busy(self) -> None:
-        """Cancel the merge detect: messages show the ring to other nodes."""
+        """Cancel the merge detect, since multicast messages already reveal the ring to other nodes."""
         self.merge_deadline = inf
 
     def ring_was_shown(self, until: float) -> None:

@@ -1,6 +1,6 @@
 """Totem's own timers: the token and the consensus timeout (protocol/, chapter "Membership").
 
-In a ring with a failure detector they are the last resort, for a stall that its measurements do not explain.
+In a ring with a failure detector they are the last resort, for stalls that the detector cannot explain.
 """
 
 from math import inf
@@ -12,7 +12,7 @@ from totemd.totem.membership.gather import candidates, enter_gather
 
 
 def token_expired(core: Core) -> None:
-    """Gather, because the token has not come in time."""
+    """Handle the expiry of the token timeout, normally by entering GATHER."""
     membership, ordering, stats = core.membership, core.ordering, core.stats
     if verdicts.postpones(core):
         ordering.expect_token_by(core.now + core.detector.timing.interval_s)

@@ -1,4 +1,4 @@
-"""Sending the token, its timers, and the search for a lost one (protocol/, chapter "Ordering", [ORD-34])."""
+"""Sending the token, its timers, and the search for a lost token (protocol/, chapter "Ordering", [ORD-34])."""
 
 from math import inf
 from typing import Final
@@ -9,12 +9,12 @@ from totemd.totem.ordering.state import LAP_ANSWER_S, LAP_PATIENCE
 from totemd.wire.packets import PacketType
 
 LAP_GROWS: Final = 2
-"""The expected rotation time grows by this factor at most: one stalled node says nothing about the next rotation."""
+"""Maximum growth factor of the expected rotation time. A single stall does not predict the next rotation."""
 SEARCHES_ALIKE: Final = 4
 SEARCHES_DOUBLED: Final = 10
 """The wait between searches doubles after every SEARCHES_ALIKE of them, at most SEARCHES_DOUBLED times."""
 SEARCH_S: Final = 0.1
-"""The longest wait in a ring with a failure detector: the ring has to resume as soon as a short outage ends."""
+"""Maximum wait between searches in a ring with a failure detector, which must resume promptly after a short outage."""
 
 
 def send_token(core: Core, nodeid: NodeId, data: bytes) -> None:
@@ -54,7 +54,7 @@ def resend_token(core: Core) -> None:
 
 
 def _search_again_s(core: Core) -> float:
-    """A search gets lost as easily as the token did: in a large ring it takes several."""
+    """Return the wait before the next search. A search can be lost like the token, so a large ring needs several."""
     answer_s = _lap_answer_s(core)
     again_s: float = answer_s * (1 << min(core.ordering.searches // SEARCHES_ALIKE, SEARCHES_DOUBLED))
     return min(again_s, max(SEARCH_S, answer_s)) if core.detector.guards else again_s
@@ -77,25 +77,25 @@ def end_lap(core: Core) -> None:
     """Note that the token is back at the representative."""
     ordering = core.ordering
     ordering.found_at = core.now if ordering.searches else -inf
-    # A token that was searched for may have been lost, so its time says nothing about the next rotation.
+    # A token that needed a search may have been lost, so this rotation's time does not predict the next.
     if ordering.lap_begun_at != inf and not ordering.searches:
         took_s = min(core.now - ordering.lap_begun_at, ordering.lap_s * LAP_GROWS)
         ordering.lap_s = max(LAP_ANSWER_S / LAP_PATIENCE, took_s)
 
 
 def handle_copy(core: Core) -> None:
-    """Handle a copy of the token that was here last: a search, which members forward until it is back at the
+    """Handle a duplicate of the last token. It is a search, which members forward until it reaches the
     representative."""
     ordering = core.ordering
     if core.membership.is_representative:
-        # A copy soon after a search shows that the token was only slow. Later ones come from members that wait for the
-        # next token, or that were stalled and forward all that queued up.
+        # A duplicate soon after a search shows that the token was only slow. Later duplicates come from members that
+        # are waiting for the next token, or that were stalled and now forward their backlog.
         retransmit_s = core.parameters.token_retransmit_timeout_s
         if core.now - ordering.found_at < retransmit_s / 2:
             ordering.found_at = -inf
             ordering.lap_s = min(ordering.lap_s * LAP_GROWS, retransmit_s)
     elif ordering.token_copy is not None and core.now - ordering.copied_at > LAP_ANSWER_S / 2:
-        # A member that was stalled finds many copies; forwarding one is enough.
+        # A member that was stalled finds many duplicates; forwarding one is enough.
         ordering.copied_at = core.now
         core.unicast(*ordering.token_copy)
 
@@ -103,7 +103,7 @@ def handle_copy(core: Core) -> None:
 def _warn_of_late_token(core: Core) -> None:
     """Warn once when the token has been away for the configured part of its timeout."""
     ordering = core.ordering
-    # The timer that runs, not the one that a new configuration wants.
+    # Use the timeout of the running timer, which a reload may have made differ from the configured one.
     timeout_s = ordering.token_deadline - ordering.token_seen_at
     away_s = core.now - ordering.token_seen_at
     percent = core.parameters.token_warning_percent
@@ -114,7 +114,7 @@ def _warn_of_late_token(core: Core) -> None:
 
 
 def start_token_timers(core: Core) -> None:
-    """Count the token's absence from now."""
+    """Restart the token timers, and record the visit in the flight recorder."""
     now, ordering, recorder = core.now, core.ordering, core.recorder
     if now >= recorder.ends_at:
         recorder.turn(now)

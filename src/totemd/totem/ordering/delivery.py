@@ -1,4 +1,4 @@
-"""Delivery in the agreed order, SAFE delivery, and release of what everybody has (protocol/, chapter "Ordering")."""
+"""Agreed and SAFE delivery, and release of messages that all members have (protocol/, chapter "Ordering")."""
 
 from typing import Final
 
@@ -10,8 +10,10 @@ _LEFT: Final = State.LEFT
 
 
 def deliver(core: Core) -> None:
-    """Hand up all that is next in order. A SAFE message, and with it all that follows, waits until two successive
-    visits of the token have shown that every member has it."""
+    """Deliver all messages that are next in the total order.
+
+    A SAFE message, and everything after it, waits until two successive token visits show that every member has it.
+    """
     ordering = core.ordering
     items, packet_delivered = ordering.window.items, core.upper.packet_delivered
     while True:
@@ -23,12 +25,12 @@ def deliver(core: Core) -> None:
         ordering.high_delivered += 1
         packet_delivered(message.sender, message.raw[MCAST_HEADER_SIZE:])
         if core.membership.state is _LEFT:
-            # That message was the order to stop.
+            # The message was a shutdown request.
             return
 
 
 def note_received_by_all(core: Core, token_aru: int) -> None:
-    """What two successive visits showed as received by all is safe; what is also delivered here may be forgotten."""
+    """Mark messages as safe once two successive visits show that all members have them, and free delivered ones."""
     ordering = core.ordering
     shown = min(ordering.last_aru, token_aru)
     ordering.safe_up_to = max(ordering.safe_up_to, shown)
@@ -36,6 +38,6 @@ def note_received_by_all(core: Core, token_aru: int) -> None:
 
 
 def advance_aru(core: Core) -> None:
-    """Move aru over what has become contiguous."""
+    """Advance aru over the messages that are now contiguous."""
     ordering = core.ordering
     ordering.aru = ordering.window.contiguous_from(ordering.aru)

@@ -1,7 +1,7 @@
-"""Who lacks a few messages asks one member for them (protocol/, chapter "The direct token").
+"""Direct retransmit requests: a node asks one member for a few missing messages (protocol/, "The direct token").
 
-That takes a packet there and back. The token's requests take several rotations and wake all members; they remain for
-whatever is not mended here.
+This takes one round trip, whereas requests in the token take several rotations and wake all members. The token remains
+the fallback for anything that is not recovered here.
 """
 
 from typing import Final
@@ -13,16 +13,15 @@ from totemd.totem.ordering.flow import BURST_PACKETS
 from totemd.wire.packets import FEATURE_GAPS, Gap, encode_gap
 
 PACKETS_MAX: Final = BURST_PACKETS
-"""Of a gap that is mended so: as many may get lost together. Who lacks more cannot keep up, and the token's flow
-control has to know."""
+"""The largest gap that is requested directly: one burst, which may be lost as a whole. A node that misses more cannot
+keep up, and the token's flow control must learn of that."""
 
 ANSWER_S: Final = 0.005
-"""How long the answer is waited for before the token is made to rotate."""
+"""Time to wait for the retransmission before forcing a rotation."""
 
 
 def ask(core: Core, nodeid: NodeId, up_to: int) -> None:
-    """That member has shown that there are messages up to here, beyond the highest one that has come. Each is asked for
-    once."""
+    """Ask member `nodeid` for the messages above our highest one, through `up_to`. Each is requested only once."""
     membership, ordering = core.membership, core.ordering
     first = max(ordering.high, ordering.gap_high) + 1
     count = up_to + 1 - first
@@ -35,7 +34,7 @@ def ask(core: Core, nodeid: NodeId, up_to: int) -> None:
     ):
         return
     if ordering.aru + 1 == first:
-        # Else an older gap is open, and must not be waited for any longer because of this one.
+        # Extend the wait only if no older gap is open: this gap must not delay the recovery of that one.
         ordering.gap_awaited_until = core.now + ANSWER_S
     ordering.gap_high = up_to
     core.stats.retransmits_requested += count
@@ -43,7 +42,7 @@ def ask(core: Core, nodeid: NodeId, up_to: int) -> None:
 
 
 def handle_gap(core: Core, gap: Gap) -> None:
-    """Send a member what it lacks, as far as it is here."""
+    """Retransmit the requested messages to a member, as far as this node has them."""
     membership = core.membership
     if gap.ring != membership.ring or membership.state is not State.OPERATIONAL or gap.sender not in membership.memb:
         return

@@ -6,7 +6,7 @@ from totemd.wire.packets import ENCAPSULATED, GUARANTEE_SAFE
 
 
 def take_over_recovered(core: Core) -> int:
-    """Put recovered messages into the old ring's window; gives the last recovery message's number on the new ring."""
+    """Move recovered messages into the old ring's window. Return the new ring's number of the last recovery message."""
     ordering = core.ordering
     last = 0
     for seq, message in ordering.recovery_window.held(0, ordering.aru):
@@ -20,8 +20,10 @@ def take_over_recovered(core: Core) -> int:
 
 
 def deliver_in_old_configuration(core: Core) -> int:
-    """Deliver what the old configuration can still vouch for: all up to the first hole, except from the first SAFE
-    message on that was never shown to be everywhere. Gives the last number before the first hole."""
+    """Deliver the messages that the old configuration can still guarantee, and return the last number before a gap.
+
+    Delivery stops at the first gap, or at the first SAFE message that was never confirmed to have reached every member.
+    """
     ordering = core.ordering
     contiguous = min(ordering.window.contiguous_from(ordering.high_delivered), ordering.old_high)
     while ordering.high_delivered < contiguous:
@@ -38,8 +40,10 @@ def deliver_in_old_configuration(core: Core) -> int:
 
 
 def deliver_in_transitional_configuration(core: Core, contiguous: int) -> None:
-    """Deliver the rest: all up to the first hole, and beyond it what members of the transitional membership sent
-    (a message of somebody else might depend on one that is lost)."""
+    """Deliver the remaining messages up to the first gap, and after it only those sent by transitional members.
+
+    A message from any other node might depend on one that was lost.
+    """
     ordering = core.ordering
     for seq, message in ordering.window.held(ordering.high_delivered, ordering.old_high):
         if seq <= contiguous or message.system_from in core.membership.deliver_from:

@@ -1,8 +1,8 @@
-"""The plain visit: a token that asks for nothing comes to a node that lacks nothing.
+"""The token fast path: the token has no retransmit requests, and this node is missing no message.
 
-Nearly every visit is one, and each is in the way of all messages of the ring: so it works on the bytes, without records
-and without the steps of `token.handle_token` that would find nothing to do. What is left is that function's arithmetic
-(protocol/, chapter "Ordering"); whatever may need more is left to it.
+Nearly all visits qualify, and each delays every message of the ring. So this code works on raw bytes, creates no
+records, and skips the steps of `token.handle_token` that would do nothing. The remaining arithmetic is the same as in
+that function (protocol/, chapter "Ordering"), which handles all other cases.
 """
 
 from totemd.ids import NodeId
@@ -18,7 +18,7 @@ from totemd.wire.packets import PLAIN_TOKEN_HEAD, PLAIN_TOKEN_SIZE, pack_plain_t
 
 
 def visit_plainly(core: Core, data: bytes, sender: NodeId) -> bool:
-    """Take the datagram `data` of the member `sender` if it is such a token; False, and nothing is changed, if not."""
+    """Handle a datagram from member `sender` if it is a fast-path token. Otherwise change nothing and return False."""
     membership, ordering = core.membership, core.ordering
     if len(data) != PLAIN_TOKEN_SIZE or data[:4] != PLAIN_TOKEN_HEAD or membership.state is not State.OPERATIONAL:
         return False
@@ -79,7 +79,7 @@ def visit_plainly(core: Core, data: bytes, sender: NodeId) -> bool:
 
 
 class NextToken:
-    """What the next token of a ring is like at a node that only has to pass it on."""
+    """A template of the next token, for a node that only has to forward it."""
 
     __slots__ = ("fcc_max", "like", "me", "sender", "target")
 
@@ -87,16 +87,19 @@ class NextToken:
         self.me = me
         self.sender = sender
         self.target = target
-        """Whose it is before, and whose after."""
+        """`sender` is this node's predecessor in the ring, and `target` its successor."""
         self.like = like
-        """Its datagram, but for the numbers in it: token_seq is that of the last one."""
+        """The expected datagram, apart from its counters. Its token_seq is that of the previous token."""
         self.fcc_max = fcc_max
 
 
 def next_token(core: Core) -> NextToken | None:
-    """For who passes the token on by itself, as long as nothing else happens, and has `visit_plainly` know of it later:
-    which sends then what has gone, the same token but for its sender, the next token_seq, and seq as aru. None: it may
-    need more, as it does if it says that somebody lacks something (aru_addr)."""
+    """Return a template that lets the caller forward the next token itself, or None if it may need full handling.
+
+    The template is valid until any other input arrives. The forwarded token differs only in its sender, the incremented
+    token_seq, and aru set to seq. The caller later passes the received token to `visit_plainly`, which emits the same
+    packet. A token whose aru_addr shows that a member is missing messages always needs full handling.
+    """
     membership, ordering = core.membership, core.ordering
     ring, members = membership.ring, membership.new_memb
     if (
@@ -123,12 +126,12 @@ def next_token(core: Core) -> NextToken | None:
 
 
 def _send(core: Core, seq: int, backlog: int, fcc: int) -> int:
-    """Multicast what the queue holds and the token allows; gives how many that were."""
+    """Multicast as many queued packets as flow control allows, and return their number."""
     ordering = core.ordering
     allowed = share(core, backlog, fcc)
     reserve = allowed + window_packets(core.parameters, wide=core.lending.in_ring)
     if ordering.window.released + SEQUENCE_WINDOW - reserve < seq:
-        # Peers stop (assert) when a token is further ahead of what they have than the window is long.
+        # corosync fails an assertion if a token is more than one window ahead of the messages that it has.
         return 0
     _, sent = send_queued(core, ordering.window, seq, allowed, operational=True)
     ordering.aru = ordering.window.contiguous_from(ordering.aru)

@@ -1,8 +1,8 @@
-"""Plain messages: new ones, next in order, on an operational ring.
+"""The message fast path: new messages that arrive in sequence on an operational ring.
 
-Nearly every message is one, and they come in runs: so their header is read from the bytes, and what is alike for all of
-a run (delivery above all) is done once. What is left is the arithmetic of `Ring.receive` (protocol/, chapter
-"Ordering"); whatever may need more is left to it.
+Nearly all messages qualify, and they arrive in batches. So this code reads headers from raw bytes, and does the common
+work, above all delivery, once per batch. The remaining arithmetic is the same as in `Ring.receive` (protocol/, chapter
+"Ordering"), which handles all other cases.
 """
 
 from collections.abc import Callable, Sequence
@@ -28,8 +28,11 @@ def take_in_order(
     begin: int,
     node_of: Callable[[NodeId | str], NodeId | None],
 ) -> int:
-    """Take as many of `datagrams` from `begin` on as are such messages of members, each from its sender's own address
-    (`node_of`); gives how many. The first that is left has changed nothing."""
+    """Consume consecutive fast-path messages from `datagrams`, starting at `begin`, and return their number.
+
+    Each must come from its sender's own address, according to `node_of`. The first datagram that does not qualify has
+    no effect.
+    """
     membership, ordering = core.membership, core.ordering
     if membership.state is not State.OPERATIONAL:
         return 0
@@ -80,8 +83,10 @@ def take_in_order(
 
 
 def room_in_a_row(core: Core) -> int:
-    """How many messages in a row `take_next` would take if nothing else happened, and nothing would follow from them
-    but their delivery."""
+    """Return how many consecutive messages `take_next` would accept with no effect other than their delivery.
+
+    The result is valid until any other input arrives.
+    """
     ordering = core.ordering
     lending, aru = core.lending, ordering.aru
     if (
@@ -97,9 +102,11 @@ def room_in_a_row(core: Core) -> int:
 
 
 def take_next(core: Core, sender: NodeId, data: bytes, now: float) -> bool:
-    """Take one message as `take_in_order` does, but have the caller deliver it. All that may be wrong with it are its
-    numbers: the rest is known to be plain, of this ring and that member. False, and nothing has changed, if it is not
-    the next, or something before it is not delivered yet."""
+    """Accept one message as `take_in_order` does, but leave its delivery to the caller.
+
+    The caller has checked everything except the sequence numbers: it is a fast-path message of this ring from `sender`.
+    Return False without changing anything if it is not the next message, or an earlier one is still undelivered.
+    """
     membership, ordering = core.membership, core.ordering
     window, lending, seq = ordering.window, core.lending, ordering.aru + 1
     number, this_seqno = unpack_mcast_numbers(data)

@@ -1,4 +1,4 @@
-"""Messages that arrive for the ring that is installed or being recovered (protocol/, chapter "Ordering")."""
+"""Receiving messages of the ring that is installed or being recovered (protocol/, chapter "Ordering")."""
 
 from totemd.totem.core import Core, State
 from totemd.totem.lending import direct

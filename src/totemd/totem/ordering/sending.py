@@ -1,4 +1,4 @@
-"""From the send queue to the network (protocol/, chapter "Ordering", [ORD-11])."""
+"""Multicasting packets from the send queue (protocol/, chapter "Ordering", [ORD-11])."""
 
 from totemd.totem.core import Core
 from totemd.totem.membership.recovery import next_to_recover
@@ -14,7 +14,7 @@ from totemd.wire.packets import (
 
 
 def send_queued(core: Core, window: Window, seq: int, allowed: int, *, operational: bool) -> tuple[int, int]:
-    """Give queued packets the next numbers and multicast them; gives the last number and how many were sent."""
+    """Assign sequence numbers to queued packets and multicast them. Return the last number and the count sent."""
     ordering = core.ordering
     sent = 0
     queue = ordering.current_queue()

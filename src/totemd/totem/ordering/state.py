@@ -1,4 +1,4 @@
-"""The variables of the total order and of the token, with their invariants."""
+"""The state of the total order and the token, with its invariants."""
 
 from collections import deque
 from math import inf
@@ -11,7 +11,7 @@ from totemd.totem.ordering.window import Window
 LAP_ANSWER_S: Final = 0.025
 """The shortest time that the representative waits for a rotating token before it sends it again [ORD-34]."""
 LAP_PATIENCE: Final = 2
-"""It waits this many times as long as it expects a rotation to take."""
+"""The representative waits for this multiple of the expected rotation time."""
 
 UNSET_TOKEN_SEQ: Final = 0xFFFFFFFF
 
@@ -20,7 +20,7 @@ Outgoing: TypeAlias = tuple[bytes, bool, bool]
 
 
 class Ordering:
-    """Names follow the specification. Deadlines are inf while their timer is off."""
+    """The ordering state. Names follow the specification. A deadline is inf while its timer is off."""
 
     def __init__(self) -> None:
         # Received messages
@@ -38,11 +38,12 @@ class Ordering:
         # Retransmission
         self.miss_counts: dict[int, int] = {}
         self.unserved: dict[int, tuple[float, int]] = {}
-        """Requests in the token for messages that this node lacks too: since when, and in how many visits in a row."""
+        """Requests in the token for messages that this node also lacks, each with its start time and count of
+        visits."""
         self.resent: set[int] = set()
         """The messages that were retransmitted at the last visit with requests."""
         self.gap_high = 0
-        """The last message that a member was asked for directly."""
+        """The highest sequence number that was requested directly from a member."""
         self.gap_awaited_until = -inf
         # Sending and flow control
         self.queue: deque[Outgoing] = deque()
@@ -75,13 +76,13 @@ class Ordering:
         self.lap_begun_at = inf
         """When this representative last started a rotation."""
         self.searches = 0
-        """How often it has sent the token again since."""
+        """The number of times it has resent the token in this rotation."""
         self.lap_s = LAP_ANSWER_S / LAP_PATIENCE
         """How long the next rotation is expected to take."""
         self.copied_at = -inf
         """When this member last forwarded a search."""
         self.found_at = -inf
-        """When a token that was searched for came back; reset when a copy of it arrives too."""
+        """When the token came back after a search; reset when a duplicate also arrives."""
         # Timers
         self.token_deadline = inf
         self.retransmit_deadline = inf
@@ -108,7 +109,7 @@ class Ordering:
             self.current_queue().extendleft(reversed([(preface, False, False), *self.started]))
             self.started = []
 
-    # Changes of the ring
+    # Membership changes
 
     def suspend(self) -> None:
         """Stop handling tokens: the node gathers, or has left."""
@@ -162,16 +163,16 @@ class Ordering:
     # The token
 
     def expect_token_by(self, deadline: float) -> None:
-        """Move the token loss timer, and stop the heartbeat timer if that is due sooner."""
+        """Set the token loss deadline, and stop the heartbeat timer."""
         self.token_deadline = deadline
         self.heartbeat_deadline = inf
 
     def retransmit_at(self, deadline: float) -> None:
-        """Set when the stored token is sent again; inf: never."""
+        """Set when the stored token is retransmitted; inf means never."""
         self.retransmit_deadline = deadline
 
     def keep_token(self, successor: NodeId, data: bytes) -> None:
-        """Store the token without sending it: it rests here."""
+        """Store the token without sending it, because it rests at this node."""
         self.token_copy = successor, data
         self.heartbeat_deadline = inf
 

@@ -1,6 +1,6 @@
-"""The ordering token's visit, in OPERATIONAL and RECOVERY (protocol/, chapter "Ordering").
+"""Handling of the regular token in OPERATIONAL and RECOVERY (protocol/, chapter "Ordering").
 
-The order of the steps is normative: peers compute from the token what we did with it.
+The order of the steps is part of the protocol: peers infer from the token what this node did with it.
 """
 
 from typing import Final
@@ -23,20 +23,21 @@ from totemd.totem.ordering.window import Window
 from totemd.wire.packets import OrfToken, encode_orf_token
 
 RING_SEQ_END = 0x70000000
-"""A ring is renewed when its message numbers get here, long before their comparison could wrap."""
+"""A ring is renewed when its message numbers reach this value, long before their comparison could wrap."""
 
 CALM_VISITS = 3
-"""After so many visits without a message or a request every node's count of mcasts is 0."""
+"""After this many visits without a message or a retransmit request, every node's mcast count is 0."""
 
 VAIN_VISITS: Final = 20
-"""After so many visits a message that is still asked for was not just lost again: long ones in many parts often are."""
+"""A message still requested after this many visits has not merely been lost again, as long, fragmented ones often
+are."""
 
 SLOWER_S: Final = 0.005
-"""A multicast that is missing at two visits so far apart is lost, not merely slower than the token."""
+"""A multicast that is missing at two visits this far apart is lost, not merely slower than the token."""
 
 
 def handle_token(core: Core, token: OrfToken) -> None:
-    """Take the token: serve and ask for retransmissions, send, account, deliver, pass it on."""
+    """Handle the token: serve and add retransmit requests, send, update flow control, forward it, and deliver."""
     membership, ordering = core.membership, core.ordering
     core.stats.orf_token_rx += 1
     if (
@@ -53,7 +54,7 @@ def handle_token(core: Core, token: OrfToken) -> None:
     operational = membership.state is State.OPERATIONAL
     window = ordering.window if operational else ordering.recovery_window
     if not ordering.passed_seq <= token.seq <= window.released + 2 * SEQUENCE_WINDOW:
-        # Every sender keeps the token within one window of what it knows to be everywhere, and nobody sets it back.
+        # Senders keep seq within one window of the messages that all members have, and never decrease it.
         core.stats.implausible_tokens += 1
         return
     note_idleness(core, token.seq)
@@ -78,7 +79,7 @@ def handle_token(core: Core, token: OrfToken) -> None:
     allowed -= served
     reserve = allowed + window_packets(core.parameters, wide=core.lending.in_ring)
     if precedes(window.released + SEQUENCE_WINDOW - reserve, token.seq):
-        # Peers stop (assert) when a token is further ahead of what they have than the window is long.
+        # corosync fails an assertion if a token is more than one window ahead of the messages that it has.
         allowed = 0
     seq, sent = send_queued(core, window, token.seq, allowed, operational=operational)
     ordering.aru = window.contiguous_from(ordering.aru)
@@ -119,8 +120,11 @@ def handle_token(core: Core, token: OrfToken) -> None:
 
 
 def note_rotation(core: Core, retrans_flg: int, aru: int, seq: int) -> int:
-    """Tell the detector of a visit, and return the retrans_flg to pass on. Once a ring with a lease has settled, that
-    field says for how many microseconds the token has rested at the representative before this rotation."""
+    """Report a visit to the failure detector, and return the retrans_flg to forward.
+
+    In a settled ring with a lease, that field holds the microseconds for which the token rested at the representative
+    before this rotation.
+    """
     membership, detector = core.membership, core.detector
     if membership.state is not State.OPERATIONAL or not membership.settled or not detector.guards:
         detector.lease.token_arrived(core.now, 0.0)
@@ -134,7 +138,7 @@ def note_rotation(core: Core, retrans_flg: int, aru: int, seq: int) -> int:
 
 
 def note_idleness(core: Core, seq: int) -> None:
-    """Count rotations without a new message; a long idle ring's token is parked at the representative."""
+    """Count rotations without a new message. After enough of them, the representative parks the token."""
     membership, ordering, lending = core.membership, core.ordering, core.lending
     if seq == ordering.last_seq:
         membership.ring_is_idle(core.now + core.parameters.merge_timeout_s)
@@ -147,7 +151,8 @@ def note_idleness(core: Core, seq: int) -> None:
     ordering.last_seq = ordering.passed_seq = seq
     limit = core.parameters.seqno_unchanged_const_rotations
     if membership.is_representative:
-        # One more here: when it parks the token, all others know already. While a ring forms everybody waits for it.
+        # The representative waits one more rotation, so that all other members already expect the token to be parked.
+        # It never parks the token while a ring forms, because all members are waiting for it.
         lending.note_idleness(held=ordering.seq_unchanged > limit and membership.state is State.OPERATIONAL)
     else:
         lending.note_idleness(held=ordering.seq_unchanged >= limit)
@@ -161,7 +166,7 @@ def _allowance(core: Core, token: OrfToken, operational: bool) -> int:
 
 
 def share(core: Core, token_backlog: int, fcc: int) -> int:
-    """Packets that this node may send at this visit; its own backlog has been counted."""
+    """Return how many packets this node may send at this visit. Its own backlog must already be counted."""
     return allowance(
         max_messages=visit_packets(core.parameters, wide=core.lending.in_ring),
         window_size=window_packets(core.parameters, wide=core.lending.in_ring),
@@ -173,8 +178,11 @@ def share(core: Core, token_backlog: int, fcc: int) -> int:
 
 
 def _mcasts_of_last_rotation(core: Core, token: OrfToken) -> int:
-    """The token's fcc; but after some rotations without any mcast it is nothing, so a greater one is a mistake, which
-    would keep everybody from sending for good."""
+    """Return the token's fcc, correcting an impossible value.
+
+    After several rotations without an mcast, fcc must be zero. A value above the window would block all senders
+    forever.
+    """
     calm = core.ordering.calm_visits >= CALM_VISITS and token.fcc > window_packets(
         core.parameters, wide=core.lending.in_ring
     )
@@ -184,9 +192,11 @@ def _mcasts_of_last_rotation(core: Core, token: OrfToken) -> int:
 def _serve_retransmits(
     core: Core, window: Window, token: OrfToken, allowed: int
 ) -> tuple[list[tuple[RingId, int]], int]:
-    """Re-send what is asked for and held here; gives the requests that remain and how many were served. Requests that
-    nobody could mean are dropped: they would take the place of others for good. One that comes again at once remains:
-    who asks may not hear this node, but another."""
+    """Retransmit the requested messages that this node has. Return the remaining requests and the number served.
+
+    Invalid requests are dropped, or they would occupy slots forever. A request that returns right after being served
+    stays in the token, because the requester may be unable to hear this node but able to hear another.
+    """
     ordering = core.ordering
     if not token.rtr_list:
         return [], 0
@@ -210,7 +220,7 @@ def _serve_retransmits(
 
 
 def _request_is_in_vain(core: Core, window: Window, rtr_list: list[tuple[RingId, int]]) -> bool:
-    """Whether a request for a message that we lack as well has come by again and again: nobody has it."""
+    """Return whether a message that this node also lacks has been requested for so long that no member can have it."""
     ordering = core.ordering
     if not rtr_list and not ordering.unserved:
         return False
@@ -226,7 +236,7 @@ def _request_is_in_vain(core: Core, window: Window, rtr_list: list[tuple[RingId,
 
 
 def _request_retransmits(core: Core, window: Window, rtr_list: list[tuple[RingId, int]], token_seq: int) -> None:
-    """Ask for what has been missing for some visits; a multicast may merely be slower than the token."""
+    """Request messages that have been missing for several visits. A multicast may merely be slower than the token."""
     ordering = core.ordering
     if ordering.aru >= token_seq or len(rtr_list) >= RETRANSMIT_ENTRIES_MAX:
         return

@@ -1,7 +1,7 @@
 """The live messages of one ring, by sequence number (protocol/, chapter "Ordering").
 
-A message stays from its arrival until every member is known to have it. The window never spans more than
-SEQUENCE_WINDOW numbers above what has been released: real nodes stop (assert) beyond that.
+A message is kept from its arrival until every member is known to have it. The window never extends more than
+SEQUENCE_WINDOW numbers above the last released message, because corosync fails an assertion beyond that.
 """
 
 from collections.abc import Iterator
@@ -17,7 +17,7 @@ class Window:
 
     def __init__(self) -> None:
         self.items: dict[int, Mcast] = {}
-        """Who adds here makes sure of `in_range` and that the number is new."""
+        """The messages by number. Code that inserts directly must check `in_range` and that the number is new."""
         self.released = 0
 
     def __len__(self) -> int:
@@ -27,22 +27,22 @@ class Window:
         return seq in self.items
 
     def in_range(self, seq: int) -> bool:
-        """Whether `seq` may be stored."""
+        """Return whether `seq` may be stored."""
         return self.released < seq < self.released + SEQUENCE_WINDOW
 
     def get(self, seq: int) -> Mcast | None:
-        """The message with number `seq`, if it is held."""
+        """Return the message with number `seq`, or None."""
         return self.items.get(seq)
 
     def add(self, seq: int, message: Mcast) -> bool:
-        """Store a message; False if it is out of range or already there."""
+        """Store a message. Return False if it is out of range or a duplicate."""
         if seq in self.items or not self.released < seq < self.released + SEQUENCE_WINDOW:
             return False
         self.items[seq] = message
         return True
 
     def contiguous_from(self, seq: int) -> int:
-        """The highest number reached from `seq` (which counts as held) without a hole."""
+        """Return the highest number up to which all messages after `seq` are present."""
         items = self.items
         seq += 1
         while seq in items:
@@ -50,21 +50,21 @@ class Window:
         return seq - 1
 
     def missing(self, above: int, up_to: int) -> Iterator[int]:
-        """Numbers in (above, up_to] that are not held, as far as the window reaches."""
+        """Yield the missing numbers in (above, up_to] that lie within the window."""
         items = self.items
         for seq in range(above + 1, min(up_to, self.released + SEQUENCE_WINDOW - 1) + 1):
             if seq not in items:
                 yield seq
 
     def held(self, above: int, up_to: int) -> Iterator[tuple[int, Mcast]]:
-        """Held messages with numbers in (above, up_to], ascending."""
+        """Yield the stored messages with numbers in (above, up_to], in ascending order."""
         for seq in range(max(above, self.released) + 1, min(up_to, self.released + SEQUENCE_WINDOW - 1) + 1):
             message = self.items.get(seq)
             if message is not None:
                 yield seq, message
 
     def release(self, up_to: int) -> int:
-        """Forget messages up to `up_to`; gives how many numbers the window moved."""
+        """Discard the messages up to `up_to`, and return how far the window advanced."""
         moved = up_to - self.released
         if moved <= 0:
             return 0
