@@ -1,4 +1,4 @@
-"""corosync.conf: its text read, checked and turned into the `Configuration` that the rest of totemd works from."""
+"""Parsing and validation of corosync.conf into the `Configuration` that the rest of totemd uses."""
 
 from totemd.config.load import load
 from totemd.config.model import (

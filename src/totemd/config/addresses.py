@@ -1,6 +1,6 @@
-"""Arithmetic on numeric addresses: the multicast address of a cluster's name, node ids, which address is local.
+"""Calculations on numeric addresses: a cluster's multicast address, derived node ids, and which address is local.
 
-Names are resolved by whoever calls `load`; here is no look-up of any kind.
+This module does no lookups. The caller of `load` resolves names.
 """
 
 from collections.abc import Iterable
@@ -11,20 +11,20 @@ from totemd.config.encoding import octets
 from totemd.ids import NodeId
 
 IpVersion: TypeAlias = Literal["ipv4", "ipv6", "ipv4-6", "ipv6-4"]
-"""`totem.ip_version`: one family alone, or both with the first one preferred."""
+"""The values of `totem.ip_version`: a single family, or both with the first preferred."""
 
 Address: TypeAlias = IPv4Address | IPv6Address
 
 
 def multicast_address(cluster_name: str | bytes, link: int = 0, ipv6: bool = False) -> str:
-    """The multicast address of a cluster when mcastaddr is absent (protocol/, chapter "Packets").
+    """Derive a cluster's multicast address from its name, for when mcastaddr is unset (protocol/, chapter "Packets").
 
-    Different names can have the same address: 16 bits of the name's last bytes decide, and of those IPv4 merges the
-    lower 00 and ff.
+    Different names can collide: the address depends on 16 bits computed from the name's last bytes, and for IPv4 the
+    low bytes 00 and ff give the same address.
     """
     folded = 0
     for byte in cluster_name if isinstance(cluster_name, bytes) else octets(cluster_name):
-        folded = 2 * folded + (byte - 256 if byte > 127 else byte)  # characters are signed on corosync's machines
+        folded = 2 * folded + (byte - 256 if byte > 127 else byte)  # corosync's chars are signed
     identity = (folded + link) & 0xFFFF
     if ipv6:
         return str(ip_address(f"ff15::{identity:x}"))
@@ -32,7 +32,7 @@ def multicast_address(cluster_name: str | bytes, link: int = 0, ipv6: bool = Fal
 
 
 def numeric(text: str) -> Address | None:
-    """`text` as an address, or None when it is a name (or nothing)."""
+    """Parse `text` as a numeric address. Return None if it is a name or empty."""
     try:
         return ip_address(text)
     except ValueError:
@@ -45,24 +45,24 @@ def without_zone(address: str) -> str:
 
 
 def needs_zone(address: str) -> bool:
-    """Whether `address` is an IPv6 link-local one, which is unique only together with an interface."""
+    """Return whether `address` is an IPv6 link-local one, which is unique only together with an interface."""
     parsed = numeric(address) if ":" in address else None
     return parsed is not None and parsed.is_link_local
 
 
 def is_loopback(address: str) -> bool:
-    """Whether `address` (numeric) never leaves its machine."""
+    """Return whether the numeric `address` is a loopback address."""
     return ip_address(address).is_loopback
 
 
 def same_address(one: str, other: str) -> bool:
-    """Whether two numeric addresses are the same, however they are spelt; an IPv6 zone is not compared."""
+    """Return whether two numeric addresses are equal, regardless of notation and IPv6 zone."""
     first, second = numeric(one), numeric(other)
     return first is not None and second is not None and _identity(first) == _identity(second)
 
 
 def is_local(address: str, local_addresses: Iterable[str]) -> bool:
-    """Whether `address` is one of this machine's. All loopback addresses are: Linux accepts the whole 127.0.0.0/8."""
+    """Return whether `address` belongs to this host. All loopback addresses do: Linux accepts all of 127.0.0.0/8."""
     return is_loopback(address) or any(same_address(address, local) for local in local_addresses)
 
 
@@ -71,10 +71,10 @@ def _identity(address: Address) -> tuple[int, int]:
 
 
 def choose(addresses: Iterable[str], ip_version: IpVersion) -> str | None:
-    """The first address of the wanted family in the order the resolver gave them (corosync.conf(5), ip_version).
+    """Return the first address of the preferred family, in resolver order (corosync.conf(5), ip_version).
 
-    A loopback address only if there is no other: Debian's installer gives the host's name 127.0.1.1 in /etc/hosts, and
-    that stays there when the administrator adds the real address.
+    A loopback address is chosen only if there is no other. Debian's installer maps the host name to 127.0.1.1 in
+    /etc/hosts, and that entry stays when the administrator adds the real address.
     """
     families = {"ipv4": (4,), "ipv6": (6,), "ipv4-6": (4, 6), "ipv6-4": (6, 4)}[ip_version]
     found = [address for address in map(numeric, addresses) if address is not None and address.version in families]
@@ -83,9 +83,9 @@ def choose(addresses: Iterable[str], ip_version: IpVersion) -> str | None:
 
 
 def nodeid_of(address: str, clear_high_bit: bool) -> NodeId:
-    """The node id of a node without one: its IPv4 address as a number, most significant byte first.
+    """Derive a node id from an IPv4 address, read as a big-endian number.
 
-    Raises ValueError for IPv6, where corosync demands an explicit id.
+    Raise ValueError for IPv6, for which corosync requires an explicit id.
     """
     parsed = ip_address(address)
     if parsed.version != 4:
@@ -94,7 +94,7 @@ def nodeid_of(address: str, clear_high_bit: bool) -> NodeId:
 
 
 def may_be_network_of(network: str, address: str) -> bool:
-    """Whether `network` (numeric) is `address` or could be its network's address under some netmask."""
+    """Return whether `network` (numeric) is `address` or could be its network's address under some netmask."""
     base, own = numeric(network), numeric(address)
     if base is None or own is None or base.version != own.version:
         return False

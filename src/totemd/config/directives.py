@@ -151,7 +151,7 @@ _TOTEM = (
         harmless=("none",),
         note=_HASH_NOTE,
     ),
-    # Corosync takes all but "on" for off; who writes yes, true or 1 wants to be told.
+    # corosync treats anything but "on" as off. Reject yes, true and 1, whose authors expect encryption.
     _text("totem", "secauth", "off", _TOGETHER, ("on", "off", "no"), aliases=(("false", "off"), ("0", "off"))),
     _text("totem", "keyfile", "/etc/corosync/authkey", _RESTART),
     _knet("totem", "key", "none", note="the key is read from totem.keyfile alone; remove it"),
@@ -270,7 +270,7 @@ _QUORUM = (
     _integer("quorum.device", "votes", "nodes - 1", _EFFECTIVE),
     _integer("quorum.device", "timeout", "10000 ms", _EFFECTIVE, span=(1, 2**32 - 1)),
     _integer("quorum.device", "sync_timeout", "30000 ms", _EFFECTIVE, span=(1, 2**32 - 1)),
-    # For the device's own eyes, like its sections net and heuristics.
+    # Only the quorum device reads this key, as it does the sections net and heuristics.
     _integer("quorum.device", "master_wins", "0", _EFFECTIVE, CmapType.U8),
 )
 

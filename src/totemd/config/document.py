@@ -1,6 +1,6 @@
-"""A parsed file with every value checked against the schema: tables of typed values that remember their lines.
+"""A parsed file whose values are checked against the schema, as tables of typed values with their line numbers.
 
-Rules that join several values (a node's address, the timeouts, quorum) are in the modules named after them.
+Rules that involve several values (node addresses, timeouts, quorum) are in the modules named after them.
 """
 
 import re
@@ -15,17 +15,17 @@ from totemd.limits import PROCESSOR_COUNT_MAX, REMOVED_NODES_MAX
 from totemd.record import record
 
 WARNINGS_MAX = 200
-"""Warnings kept of one file; a file of another kind altogether would otherwise bury the log."""
+"""Maximum warnings kept for one file. A completely unrelated file would otherwise flood the log."""
 
 
 @record
 class Value:
-    """One setting with its type and place."""
+    """One setting's typed value and line number."""
 
     entry: CmapEntry
     line: int
     octets: bytes | None = None
-    """What the file has, if that is no UTF-8 and `entry` only says it legibly."""
+    """The raw bytes, if they are not UTF-8. `entry` then holds an escaped version."""
 
 
 class Table:
@@ -38,45 +38,45 @@ class Table:
         self.values: dict[str, Value] = {}
 
     def text(self, key: str) -> str | None:
-        """The string `key`, or None when it is absent."""
+        """Return the string value of `key`, or None if it is absent."""
         value = self.values.get(key)
         return None if value is None else str(value.entry.value)
 
     def octets(self, key: str) -> bytes:
-        """The bytes of the string `key` as the file has them."""
+        """Return the raw bytes of the string `key`, as they are in the file."""
         value = self.values.get(key)
         return b"" if value is None else value.octets or octets(str(value.entry.value))
 
     def number(self, key: str) -> int | None:
-        """The integer `key`, or None when it is absent."""
+        """Return the integer value of `key`, or None if it is absent."""
         value = self.values.get(key)
         return value.entry.value if value is not None and isinstance(value.entry.value, int) else None
 
     def flag(self, key: str, default: bool = False) -> bool:
-        """The boolean `key`, which the file spells yes/no, on/off, or 0 and any other number."""
+        """Return the boolean value of `key`, which may be written as yes/no, on/off, or nonzero/0."""
         value = self.values.get(key)
         return default if value is None else value.entry.value not in ("no", "off", 0)
 
     def line_of(self, key: str) -> int:
-        """Where `key` stands, or where its section begins."""
+        """Return the line number of `key` or, if it is absent, of the start of its section."""
         return self.values[key].line if key in self.values else self.line
 
     def error(self, key: str, text: str) -> ConfigError:
-        """An error at `key`, for the caller to raise."""
+        """Return an error located at `key`, for the caller to raise."""
         return ConfigError(text, file=self.file, line=self.line_of(key), key=f"{self.path}.{key}" if key else self.path)
 
     def warning(self, key: str, text: str) -> ConfigWarning:
-        """A warning at `key`."""
+        """Return a warning located at `key`."""
         return ConfigWarning(self.file, self.line_of(key), f"{self.path}.{key}" if key else self.path, text)
 
 
 class Document:
-    """A whole file. Sections that repeat and mean one thing (two `totem`) are merged, the last value winning."""
+    """A whole configuration file. Repeated singleton sections (two `totem`) are merged, and the last value wins."""
 
     def __init__(self, text: str, file: str, *, running: bool = False) -> None:
-        """Raises ConfigError for bad syntax, for values outside their ranges and for what is refused by itself.
+        """Parse `text`. Raise ConfigError for bad syntax, out-of-range values and refused directives.
 
-        `running`: for a daemon that runs, see `refuse_start`.
+        `running` means that a running daemon is reloading the file; see `refuse_start`.
         """
         self.file = file
         self._running = running
@@ -89,11 +89,11 @@ class Document:
         self._unknown_sections: set[str] = set()
         root = parse(text, file)
         self.is_knet = _transport(root) in (None, "knet")
-        """Whether the transport is knet, as it is where none is named."""
+        """Whether the transport is knet, which is the default."""
         self._read(root)
 
     def table(self, path: str) -> Table:
-        """The table of a section that exists once; an absent one is empty."""
+        """Return the table of a singleton section, or an empty table if the section is absent."""
         return self.tables.get(path) or Table(self.file, path)
 
     @property
@@ -102,21 +102,22 @@ class Document:
         return [*self.tables.values(), *self.nodes, *self.removed]
 
     def warn(self, warning: ConfigWarning) -> None:
-        """Keep a warning, up to a bound."""
+        """Record a warning, up to WARNINGS_MAX."""
         if len(self.warnings) < WARNINGS_MAX:
             self.warnings.append(warning)
         elif len(self.warnings) == WARNINGS_MAX:
             self.warnings.append(ConfigWarning(self.file, 0, warning.key, "further warnings are left out"))
 
     def refuse_start(self, error: ConfigError) -> None:
-        """Raise `error`. A daemon that runs takes the rest of the file, as corosync's do, and keeps the warning."""
+        """Raise `error` at startup. On reload, record it as a warning and accept the rest of the file, as corosync
+        does."""
         if not self._running:
             raise error
         text = f"{error.text}. This daemon goes on with what fits together, but none starts with this file"
         self.warn(ConfigWarning(error.file, error.line, error.key, text))
 
     def _read(self, root: Section) -> None:
-        # Depth first in the order of the file, without recursion: depth is bounded by the path's length only.
+        # Traverse depth first in file order, without recursion: only the path length limits the depth.
         pending = [root]
         while pending:
             section = pending.pop()
@@ -154,7 +155,7 @@ class Document:
 
     def _begin_nodelist(self, section: Section) -> None:
         if self._nodelist_line:
-            # corosync counts nodes from 0 again, so that the second list overwrites the first one's nodes.
+            # corosync would number the nodes from 0 again, so the second list would overwrite the first.
             raise ConfigError(
                 f"a second nodelist (the first begins at line {self._nodelist_line}); put all nodes in one",
                 file=self.file,
@@ -204,7 +205,7 @@ class Document:
 
     def _link(self, section: Section) -> int:
         number = self._last(section, "linknumber") or "0"
-        return int(number) if re.fullmatch(r"[0-9]{1,3}", number) else 0  # anything else is an error of its own
+        return int(number) if re.fullmatch(r"[0-9]{1,3}", number) else 0  # invalid values are reported later
 
     @staticmethod
     def _last(section: Section, key: str) -> str | None:
@@ -219,7 +220,7 @@ class Document:
                 raise ConfigError("only uid and gid are allowed here", file=self.file, line=setting.line, key=key)
             known = SCHEMA.is_free(section.path) or self._is_ignored(section.path)
             if not known and section.path not in self._unknown_sections:
-                # Advice costs time in proportion to the table, so it is sought only while warnings are still kept.
+                # Finding a suggestion scans the whole schema, so skip it once warnings are no longer kept.
                 advice = SCHEMA.nearest_key(section.path, setting.key) if len(self.warnings) < WARNINGS_MAX else ""
                 text = f"unknown key, not obeyed{'; ' + advice if advice else ''}"
                 self.warn(ConfigWarning(self.file, setting.line, key, text))
@@ -248,7 +249,7 @@ class Document:
         if self._is_ignored(directive.section):
             return
         if directive.key == "key":
-            text = directive.note  # the value is a secret; a log is no place for it
+            text = directive.note  # the value is a secret and must not be logged
         self.warn(ConfigWarning(self.file, setting.line, key, f"not obeyed: {text}"))
 
     def _is_ignored(self, path: str) -> bool:
@@ -269,7 +270,7 @@ class Document:
 
 
 def _transport(root: Section) -> str | None:
-    """What is written last, before anything is checked."""
+    """Return the last value of totem.transport, before any validation."""
     words = [
         setting.value
         for section in root.sections

@@ -1,4 +1,4 @@
-"""The cmap image of a configuration: its own keys, and those that corosync computes from them (cmap_keys(7))."""
+"""The cmap keys of a configuration: those in the file, and those that corosync derives from them (cmap_keys(7))."""
 
 import re
 from collections.abc import Mapping, Sequence
@@ -10,7 +10,7 @@ from totemd.errors import ConfigError
 from totemd.limits import CMAP_KEY_MAX, CMAP_KEY_MIN, CMAP_KEYS_MAX
 
 FILE_KEYS_MAX = CMAP_KEYS_MAX // 10
-"""Keys that one file may bring; the cmap holds those of programs as well."""
+"""Maximum keys from one file. The cmap also has to hold clients' keys."""
 
 _RUNTIME_KEYS = (
     "cancel_token_hold_on_retransmit",
@@ -34,7 +34,7 @@ _RUNTIME_KEYS = (
 )
 
 _LINK_NUMBER = re.compile(r"totem\.interface\.\d+\.linknumber")
-"""It is part of the path already."""
+"""Matches linknumber keys, which are omitted because the number is already part of the path."""
 
 
 def read_entries(
@@ -45,7 +45,10 @@ def read_entries(
     times: Mapping[str, int],
     access: AccessSettings,
 ) -> dict[str, CmapEntry]:
-    """All keys with corosync's types; `times` as `timing.derive` gives them. ConfigError: too many keys."""
+    """Return all cmap keys with corosync's types. Raise ConfigError if there are too many.
+
+    `times` is the result of `timing.derive`.
+    """
     entries = _from_file(document)
     for node in nodes:
         entries[f"nodelist.node.{node.position}.nodeid"] = CmapEntry(CmapType.U32, node.nodeid)
@@ -86,7 +89,7 @@ def _from_file(document: Document) -> dict[str, CmapEntry]:
 
 
 def lines_of(document: Document) -> tuple[tuple[str, int], ...]:
-    """Which line gave which key, for messages."""
+    """Return the line number of each key, for error messages."""
     return tuple(
         (f"{table.path}.{key}" if table.path else key, value.line)
         for table in document.all_tables

@@ -1,4 +1,4 @@
-"""Who the nodes of a managed cluster are: cluster id, uuids, public keys, and the tombstones of removed nodes."""
+"""Identities in a managed cluster: the cluster id, node uuids, public keys, and the tombstones of removed nodes."""
 
 import base64
 import binascii
@@ -24,14 +24,14 @@ LOW_ORDER_POINTS: Final = frozenset(
         2**255 - 18,
     )
 )
-"""Public keys with which X25519 gives zero whatever the private key is (RFC 7748, section 6.1; the points in D. J.
-Bernstein's list), with the highest bit, which does not count, clear."""
+"""Public keys for which X25519 yields zero with any private key (RFC 7748, section 6.1; the points in D. J. Bernstein's
+list), with the ignored top bit cleared."""
 
 _IDENT: Final = re.compile(r"[0-9a-fA-F]{32}")
 
 
 def read_ident(table: Table, key: str) -> str | None:
-    """The 16 bytes `key` as 32 hex digits in small letters, or None if it is absent. ConfigError."""
+    """Return the 16-byte id in `key` as 32 lowercase hex digits, or None if absent. Raise ConfigError if invalid."""
     text = table.text(key)
     if text is None:
         return None
@@ -41,7 +41,7 @@ def read_ident(table: Table, key: str) -> str | None:
 
 
 def read_public_key(table: Table) -> bytes | None:
-    """`public_key`, or None if it is absent. ConfigError."""
+    """Return the decoded `public_key`, or None if it is absent. Raise ConfigError if it is invalid."""
     text = table.text("public_key")
     if text is None:
         return None
@@ -57,14 +57,16 @@ def read_public_key(table: Table) -> bytes | None:
 
 
 def read_cluster_id(document: Document) -> bytes | None:
-    """The id that makes the cluster a managed one. ConfigError."""
+    """Return the cluster id, which marks a managed cluster, or None. Raise ConfigError if it is invalid."""
     ident = read_ident(document.table("totem"), "cluster_id")
     return None if ident is None else bytes.fromhex(ident)
 
 
 def read_removed(document: Document, nodes: Sequence[NodeEntry], override: str | None) -> tuple[RemovedNode, ...]:
-    """The tombstones, held against the nodelist. ConfigError: an id or uuid that is there twice, or this node, which
-    was said to be `override`, is under them."""
+    """Return the tombstones, checked against the nodelist.
+
+    Raise ConfigError if an id or uuid occurs twice, or if `override`, which names this node, matches a removed node.
+    """
     ids: dict[NodeId, Table] = {}
     uuids: dict[str, tuple[str, Table]] = {}
     removed = tuple(_read_tombstone(table) for table in document.removed)
@@ -123,5 +125,5 @@ def _warn_of_nameless(document: Document, nodes: Sequence[NodeEntry]) -> None:
 
 
 def is_low_order(public_key: bytes) -> bool:
-    """Whether nothing can be put into a box for the key."""
+    """Return whether the key is a low-order point, for which nothing can be encrypted."""
     return public_key[:-1] + bytes([public_key[-1] & 0x7F]) in LOW_ORDER_POINTS

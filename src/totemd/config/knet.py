@@ -1,4 +1,4 @@
-"""Transport knet: its links, keys and habits, from the sections totem and totem.interface (corosync.conf(5))."""
+"""The knet transport's links, keys and options, from the sections totem and totem.interface (corosync.conf(5))."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -8,10 +8,10 @@ from totemd.config.model import KnetSettings, LinkMode, LinkSettings, NodeEntry
 from totemd.config.sealing import DEFAULT_KEYFILE
 
 DEFAULT_PORT: Final = 5405
-"""Of link 0; each further link has the next one."""
+"""The default port of link 0. Each further link uses the next port."""
 
 _PING_MIN_MS: Final = 30
-"""Like the ring's own times (`timing.TIMEOUT_MIN_MS`): with none at all a node would do nothing but ping."""
+"""Minimum ping interval, as for the ring's timeouts (`timing.TIMEOUT_MIN_MS`). At zero, a node would only ping."""
 _PONG_COUNT: Final = 2
 _PRECISION: Final = 2048
 _PMTUD_INTERVAL_S: Final = 30
@@ -19,7 +19,7 @@ _CIPHERS: Final = ("none", "aes128", "aes192", "aes256")
 
 
 def read_knet(document: Document, local: NodeEntry, times: Mapping[str, int]) -> KnetSettings:
-    """What the file says. ConfigError."""
+    """Read the knet settings. Raise ConfigError if they are invalid."""
     totem = document.table("totem")
     if "nozzle" in document.tables:
         text = "totemd makes no network interface of the ring; remove this section"
@@ -78,7 +78,7 @@ def _link(document: Document, number: int, token_ms: int, *, ipv6: bool) -> Link
 
 
 def _ping_time(document: Document, section: Table, key: str, derived_ms: int, least_ms: int) -> float:
-    """In seconds. corosync takes any, so that a file is not refused for one that is too short."""
+    """Return a ping time in seconds. corosync accepts any value, so one that is too short is raised with a warning."""
     found = section.number(key) or derived_ms
     if found < least_ms:
         how = "" if section.number(key) else ", derived from token and knet_pong_count,"
@@ -87,7 +87,7 @@ def _ping_time(document: Document, section: Table, key: str, derived_ms: int, le
 
 
 def _protection(document: Document, totem: Table) -> tuple[str, str]:
-    """Cipher and hash."""
+    """Return the names of the cipher and the hash."""
     secure = totem.text("secauth") == "on"
     cipher = totem.text("crypto_cipher") or ("aes256" if secure else "none")
     hash_name = totem.text("crypto_hash") or ("sha256" if secure else "none")
@@ -110,7 +110,7 @@ def _protection(document: Document, totem: Table) -> tuple[str, str]:
 
 
 def _key(document: Document, cipher: str, hash_name: str) -> tuple[str | None, bytes]:
-    """The key file, or the key itself."""
+    """Return either the path of the key file, or the key given in the configuration."""
     totem = document.table("totem")
     if hash_name == "none":
         for key in ("keyfile", "key"):

@@ -1,10 +1,10 @@
-"""What corosync publishes of knet's settings, given or not (cmap_keys(7), runtime.config)."""
+"""The knet settings that corosync publishes in the cmap, including defaults (cmap_keys(7), runtime.config)."""
 
 from totemd.config.model import CmapEntry, CmapType, KnetSettings
 
 
 def knet_keys(knet: KnetSettings) -> dict[str, CmapEntry]:
-    """The keys."""
+    """Return the runtime.config keys for knet's settings."""
     first = knet.links[0]
     numbers = {
         "knet_compression_threshold": knet.compression_threshold,

@@ -1,7 +1,7 @@
-"""A configuration from a file's text: syntax, schema, and the rules between values, in that order.
+"""Loading a configuration from text, checking syntax, schema, and the rules between values, in that order.
 
-No IO: the text, the resolver of names and the machine's addresses are arguments, so that the daemon, `totemd -t`, tests
-and simulations run the same checks.
+There is no IO here. The text, the name resolver and the host's addresses are arguments, so that the daemon, `totemd
+-t`, tests and simulations all run the same checks.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -22,7 +22,7 @@ from totemd.limits import NET_MTU_DEFAULT, NET_MTU_DEFAULT_IPV6, NET_MTU_DEFAULT
 
 NETMTU_MIN = 256
 NETMTU_MAX = 65507
-"""Bytes of `totem.netmtu`: two headers and a useful payload; what one UDP datagram carries over IPv4."""
+"""The range of `totem.netmtu` in bytes: from two headers plus a useful payload, to the largest UDP payload in IPv4."""
 
 SILENCE_MIN_S: Final = 0.5
 
@@ -43,16 +43,20 @@ def load(
     resolve_group: Callable[[str], int] | None = None,
     is_guest: bool = False,
 ) -> Configuration:
-    """Read and check `text`, the contents of `file`. Raises ConfigError: file, line, key, what is wrong, what to do.
+    """Parse and validate `text`, the contents of `file`.
 
-    `resolve(name, ip_version)` gives the numeric addresses of a name (ip_version as in corosync.conf(5)) or raises
-    OSError; numeric addresses are not looked up. `local_addresses` are the numeric addresses of this machine's
-    interfaces. `local_override` (--node) names this node by its name, id or address where that is ambiguous.
-    `running_at` is the address of a daemon that reads its file again: it is the node with that address, if one has it,
-    and options that only keep a daemon from starting become warnings.
-    `uidgid_files` maps names of files in uidgid.d to their texts; `resolve_user` and `resolve_group` give a name's
-    number or raise KeyError, and without them only numbers are accepted.
-    `is_guest`: this is a virtual machine, which its host may pause.
+    Raise ConfigError with the file, line and key, what is wrong, and what to do.
+
+    - `resolve(name, ip_version)` returns the numeric addresses of a name (ip_version as in corosync.conf(5)) or raises
+      OSError. It is not called for numeric addresses.
+    - `local_addresses` are the numeric addresses of this host's interfaces.
+    - `local_override` (--node) identifies this node by name, id or address, if it would otherwise be ambiguous.
+    - `running_at` is the address of a daemon that is reloading its file. The node with that address, if any, is the
+      local node, and errors that would only prevent a start become warnings.
+    - `uidgid_files` maps the names of the files in uidgid.d to their contents.
+    - `resolve_user` and `resolve_group` return the id for a name or raise KeyError. Without them, only numeric ids are
+      accepted.
+    - `is_guest` means that this host is a virtual machine, which its hypervisor may pause.
     """
     document = Document(text, file, running=running_at is not None)
     check_version(document)
@@ -101,8 +105,10 @@ def _nobody(name: str) -> int:
 
 
 def _count_nodes(document: Document) -> int:
-    """How many nodes the token's time is for. Corosync counts those on link 0, and twice those of which the file has
-    the address alone."""
+    """Return the node count for token_coefficient.
+
+    Like corosync, count the nodes on link 0, and count a node twice if its section has only an address.
+    """
     bare = [table for table in document.nodes if table.values.keys() == {"ring0_addr"}]
     count = sum("ring0_addr" in table.values for table in document.nodes) + len(bare)
     if bare and count > 2:

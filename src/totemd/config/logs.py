@@ -1,4 +1,4 @@
-"""Sections logging and system."""
+"""The sections logging and system."""
 
 from collections.abc import Mapping
 
@@ -14,12 +14,12 @@ NICE_WORST = 19
 
 
 def names_log_file(key: str) -> bool:
-    """Whether the cmap's key `key` is a path that log lines are written to."""
+    """Return whether the cmap key `key` holds the path of a log file."""
     return key.startswith("logging.") and key.endswith(".logfile")
 
 
 def read_logging(document: Document) -> LoggingSettings:
-    """Where log lines go and which. Raises ConfigError."""
+    """Read the log destinations and levels. Raise ConfigError if they are invalid."""
     logging = document.table("logging")
     usual = _places(logging, LogPlaces(to_stderr=True, to_syslog=True, to_logfile=False, logfile=None))
     if usual.to_logfile and not usual.logfile:
@@ -54,8 +54,10 @@ def read_logging(document: Document) -> LoggingSettings:
 
 
 def logging_of(entries: Mapping[str, CmapEntry]) -> LoggingSettings:
-    """The settings that the cmap's keys logging.* ask for. ConfigError, with the key, if one of them asks for nothing
-    that the file could say."""
+    """Build logging settings from the cmap's logging.* keys.
+
+    Raise ConfigError, naming the key, for a value that would be invalid in the file.
+    """
     document = Document("", "")
     for key, entry in entries.items():
         section, _, name = key.rpartition(".")
@@ -71,7 +73,7 @@ def logging_of(entries: Mapping[str, CmapEntry]) -> LoggingSettings:
 
 
 def _places(table: Table, otherwise: LogPlaces) -> LogPlaces:
-    """Where the lines of a section go, and `otherwise` where it says nothing."""
+    """Return a section's log destinations, with defaults from `otherwise`."""
     return LogPlaces(
         to_stderr=table.flag("to_stderr", otherwise.to_stderr),
         to_syslog=table.flag("to_syslog", otherwise.to_syslog),
@@ -81,8 +83,7 @@ def _places(table: Table, otherwise: LogPlaces) -> LogPlaces:
 
 
 def _levels(table: Table, general: Table) -> tuple[str, str]:
-    """The least urgent lines of a section that go to syslog and stderr, and those that go to the log file. What it does
-    not say itself `general` says."""
+    """Return a section's log level for syslog and stderr, and for the log file, with defaults from `general`."""
     if (table.text("debug") or general.text("debug")) in ("on", "trace"):
         return "debug", "debug"
     syslog, logfile = (
@@ -92,7 +93,7 @@ def _levels(table: Table, general: Table) -> tuple[str, str]:
 
 
 def read_system(document: Document) -> SystemSettings:
-    """The part of section system that totemd acts on. Raises ConfigError."""
+    """Read the settings of section system that totemd uses. Raise ConfigError if they are invalid."""
     system = document.table("system")
     state_dir = system.text("state_dir")
     if state_dir is not None and not state_dir.startswith("/"):
@@ -108,7 +109,7 @@ def read_system(document: Document) -> SystemSettings:
 
 
 def _nice(document: Document, system: Table) -> int | None:
-    """The nice value that `priority` asks for. A number out of range is clamped, as the kernel does for corosync."""
+    """Return the nice value for `priority`. A number out of range is clamped, as the kernel does for corosync."""
     text = system.text("priority")
     if text is None:
         return None

@@ -1,7 +1,7 @@
-"""What a checked corosync.conf means: the records that the rest of totemd reads.
+"""The records that describe a validated corosync.conf to the rest of totemd.
 
-Times are seconds (`_s`) although the file has milliseconds. Nothing here refers to the file's text except
-`Configuration.entries`, the key/value image that becomes the cmap.
+Times are in seconds (`_s`), although the file uses milliseconds. Nothing here refers to the file's text except
+`Configuration.entries`, the keys and values that populate the cmap.
 """
 
 from enum import Enum
@@ -61,7 +61,7 @@ SYSLOG_FACILITIES: Final = {
 
 @record
 class NodeEntry:
-    """One `nodelist.node` section. `addresses[0]` is ring0_addr as written; `address` is it resolved (numeric)."""
+    """One `nodelist.node` section. `addresses[0]` is ring0_addr as written, and `address` is its numeric form."""
 
     position: int
     nodeid: NodeId
@@ -70,27 +70,27 @@ class NodeEntry:
     address: str
     quorum_votes: int = 1
     uuid: str | None = None
-    """Of a managed cluster's node: 32 hex digits, in small letters."""
+    """The node's uuid in a managed cluster, as 32 lowercase hex digits."""
     public_key: bytes | None = None
-    """X25519, 32 bytes."""
+    """The node's 32-byte X25519 public key."""
     votes_later: bool = False
-    """It joins: it has no vote until it has been a member."""
+    """Whether the node is still joining, and gets its votes only after it has been a member."""
     links: tuple[tuple[int, str], ...] = ()
-    """Of transport knet: the numbers of its links, ascending, each with the node's numeric address there."""
+    """The node's link numbers in ascending order, each with its numeric address on that link."""
     zones: tuple[tuple[int, str], ...] = ()
-    """Link numbers with the interface that the file names after a link-local address (fe80::1%eth0). A zone has a
-    meaning only on the node's own host, so `address` and `links` never have one."""
+    """Link numbers with the zone that the file gives for a link-local address (fe80::1%eth0). A zone is meaningful only
+    on the node's own host, so `address` and `links` never include one."""
 
     @property
     def bind_addresses(self) -> dict[int, str]:
-        """The addresses by link number for the node's own sockets: with their zones."""
+        """The addresses, including zones, to which the node binds its sockets, by link number."""
         zones = dict(self.zones)
         return {number: f"{address}%{zones[number]}" if number in zones else address for number, address in self.links}
 
 
 @record
 class RemovedNode:
-    """One `removed.node` section: a node that was taken out for good in configuration version `version`."""
+    """One `removed.node` section: a node that was permanently removed in configuration version `version`."""
 
     nodeid: NodeId
     name: str | None
@@ -100,7 +100,7 @@ class RemovedNode:
 
 @record
 class SealSettings:
-    """How the ring's datagrams are sealed."""
+    """The encryption settings of a udp or udpu ring."""
 
     suite: str
     """aes128, aes192, aes256 or chacha20."""
@@ -108,7 +108,7 @@ class SealSettings:
 
 
 class TimeoutSource(Enum):
-    """Where the failure timeout comes from. Clients see the values."""
+    """The origin of the failure timeout. Clients see the values."""
 
     SILENCE = "silence"
     TOKEN = "token"
@@ -141,13 +141,13 @@ class TotemParameters:
     cancel_token_hold_on_retransmit: bool = False
     direct_token: bool = True
     silence_s: float = 0.0
-    """The failure timeout: how long a node may be silent before the others go on without it. 0: there is no failure
-    detector and no quorum lease, and the token and consensus timeouts decide as in corosync."""
+    """The failure timeout: how long a node may be silent before the others continue without it. With 0, there is no
+    failure detector or quorum lease, and the token and consensus timeouts apply as in corosync."""
     silence_source: TimeoutSource = TimeoutSource.SILENCE
 
 
 class TransportKind(Enum):
-    """`totem.transport` as far as totemd speaks it."""
+    """The values of `totem.transport` that totemd supports."""
 
     UDP = "udp"
     UDPU = "udpu"
@@ -155,7 +155,7 @@ class TransportKind(Enum):
 
 
 class LinkMode(Enum):
-    """`totem.link_mode`: over which of its links a node gets a packet."""
+    """The values of `totem.link_mode`, which selects the links over which a packet is sent."""
 
     PASSIVE = "passive"
     ACTIVE = "active"
@@ -164,7 +164,7 @@ class LinkMode(Enum):
 
 @record
 class LinkSettings:
-    """One link of transport knet: section `totem.interface` with its number."""
+    """The settings of one link, from the `totem.interface` section with its number."""
 
     number: int
     port: int
@@ -174,20 +174,20 @@ class LinkSettings:
     pong_count: int = 2
     precision: int = 2048
     mtu_bytes: int = 0
-    """`knet_mtu`; 0: it is found out."""
+    """`knet_mtu`; 0 enables path MTU discovery."""
     mtu_interval_s: float = 30.0
 
 
 @record
 class KnetSettings:
-    """What transport knet needs besides the nodelist."""
+    """The settings of the knet transport, apart from the nodelist."""
 
     links: tuple[LinkSettings, ...]
     mode: LinkMode = LinkMode.PASSIVE
     cipher: str = "none"
     hash: str = "none"
     keyfile: str | None = None
-    """None: there is no key, or `key` has it."""
+    """The path of the key file; None if no key is used or `key` holds it."""
     key: bytes = b""
     compression: str = "none"
     compression_threshold: int = 0
@@ -196,25 +196,25 @@ class KnetSettings:
 
 @record
 class TransportSettings:
-    """Where datagrams go. All addresses are numeric."""
+    """The network settings. All addresses are numeric."""
 
     kind: TransportKind
     local_address: str
-    """With the zone, if the file gives one for a link-local address."""
+    """This node's address, including the zone if the file gives one for a link-local address."""
     ipv6: bool
     port: int
-    """mcastport: everything is received here and sent from one below (udp) or from here (udpu's tokens)."""
+    """mcastport. All packets arrive here; they are sent from the port below (udp) or from this one (udpu's tokens)."""
     mcast_address: str | None
-    """None for udpu."""
+    """The multicast or broadcast address; None unless the transport is udp."""
     broadcast: bool
     ttl: int
     block_unlisted_ips: bool
     dscp: int = 0
-    """Of the datagrams' IP headers: how routers and switches are to treat them (RFC 2474)."""
+    """The DSCP value in the IP header, which tells routers and switches how to prioritize datagrams (RFC 2474)."""
     links: tuple[LinkSettings, ...] = ()
-    """Of a managed ring on several networks, all of them."""
+    """All links of a managed ring that has more than one."""
     knet: KnetSettings | None = None
-    """Of transport knet alone; the fields above are then those of its first link."""
+    """The knet settings, if the transport is knet. The fields above then describe its first link."""
 
 
 class TieBreaker(Enum):
@@ -231,11 +231,11 @@ class QuorumSettings:
     """Section `quorum` after the consistency rules of votequorum(5)."""
 
     provider: str | None = None
-    """None, or "corosync_votequorum"."""
+    """Either "corosync_votequorum" or None."""
     expected_votes: int = 1
-    """Given, or the sum of the nodelist's votes."""
+    """The configured value, or by default the sum of the nodelist's votes."""
     votes: int = 1
-    """This node's own."""
+    """This node's own votes."""
     two_node: bool = False
     wait_for_all: bool = False
     last_man_standing: bool = False
@@ -243,20 +243,21 @@ class QuorumSettings:
     tie_breaker: TieBreaker = TieBreaker.NONE
     tie_breaker_nodes: tuple[NodeId, ...] = ()
     breaks_ties: bool = False
-    """auto_tie_breaker is set, obeyed or not: that depends on the votes, and others may count other votes."""
+    """Whether auto_tie_breaker is set, even if it has no effect. That depends on the votes, which may differ by
+    node."""
     allow_downscale: bool = False
     expected_votes_tracking: bool = False
     device_model: str | None = None
     device_votes: int = 0
     uncast_votes: int = 0
-    """Of a quorum device that cannot be used; they are expected all the same."""
+    """The votes of a quorum device that cannot be used. They still count as expected votes."""
     device_timeout_s: float = 10.0
     device_sync_timeout_s: float = 30.0
 
 
 @record
 class LogPlaces:
-    """Where lines go."""
+    """A set of log destinations."""
 
     to_stderr: bool
     to_syslog: bool
@@ -277,18 +278,18 @@ class LoggingSettings:
     syslog_facility: str = "daemon"
     timestamp: bool = True
     subsystems: tuple[tuple[str, str, str], ...] = ()
-    """Upper-cased names with what `level` and `logfile_level` are for their lines."""
+    """Uppercase subsystem names, each with its own `level` and `logfile_level`."""
     places: tuple[tuple[str, LogPlaces], ...] = ()
-    """Of subsystems, by upper-cased name, whose lines go elsewhere."""
+    """Uppercase names of the subsystems that have their own log destinations, with those destinations."""
     logfile_level: str = "info"
-    """The same as `level` for the log file, which has a priority of its own."""
+    """The equivalent of `level` for the log file."""
     debug: bool = False
-    """Write debug lines, whatever `level` and `logfile_level` say."""
+    """Whether debug lines are written regardless of `level` and `logfile_level`."""
 
 
 @record
 class SystemSettings:
-    """Section `system` as far as totemd acts on it."""
+    """The settings of section `system` that totemd uses."""
 
     state_dir: str | None = None
     qb_ipc: bool = True
@@ -296,9 +297,9 @@ class SystemSettings:
     qb_ipc_type: str = "native"
     sched_rr: bool = True
     nice: int | None = None
-    """`priority`, for when sched_rr is off or not permitted; None: as started."""
+    """The nice value from `priority`, used if sched_rr is off or not permitted. None leaves it unchanged."""
     busy_poll_us: int = 0
-    """For how long after each input the daemon keeps its processor, waiting for the next."""
+    """Time for which the daemon busy-polls for the next input instead of yielding the CPU."""
 
 
 @record
@@ -309,14 +310,14 @@ class AccessSettings:
     gids: tuple[int, ...] = ()
     reader_uids: tuple[int, ...] = ()
     reader_gids: tuple[int, ...] = ()
-    """Readers: they may look, and change nothing."""
+    """Read-only users and groups."""
     alerts_uid: int | None = None
-    """The one among them who tells alerts, if this machine has that user."""
+    """The read-only user that runs the alert service, if that user exists on this host."""
 
 
 @record
 class ConfigWarning:
-    """A line of the file that is accepted but not obeyed, or doubtful, and what to do about it."""
+    """A warning about a line that is accepted but ignored or questionable, with advice on what to do."""
 
     file: str
     line: int
@@ -330,7 +331,7 @@ class ConfigWarning:
 
 @record
 class Configuration:
-    """A whole, checked configuration."""
+    """A complete, validated configuration."""
 
     file: str
     cluster_name: str
@@ -347,31 +348,32 @@ class Configuration:
     """The cmap keys that the file yields, including computed ones (nodelist.local_node_pos ...)."""
     warnings: tuple[ConfigWarning, ...]
     lines: tuple[tuple[str, int], ...] = ()
-    """Which line of `file` gave which key of `entries`."""
+    """The line of `file` for each key of `entries`."""
     cluster_id: bytes | None = None
-    """16 bytes; None: the cluster is not managed, its configuration is kept alike by hand."""
+    """The 16-byte cluster id. None means an unmanaged cluster, whose files the administrator keeps in sync."""
     seal: SealSettings | None = None
-    """None: datagrams are neither secret nor authenticated."""
+    """The encryption settings for udp and udpu. None if the ring is unencrypted or uses knet, which has its own."""
     removed: tuple[RemovedNode, ...] = ()
     after_restart: tuple[str, ...] = ()
-    """Keys to which the file, read again since the start, gives values that wait for the next start."""
+    """Keys whose reloaded values take effect only at the next restart."""
     all_at_once: tuple[str, ...] = ()
-    """Those among them that a node must not change alone."""
+    """The keys in `after_restart` that all nodes must change at the same time."""
     join_port: int = JOIN_PORT_DEFAULT
-    """TCP, where nodes with a ticket knock."""
+    """The TCP port to which new nodes connect with a ticket."""
     token_node_count: int = 0
-    """How many nodes token_coefficient counts."""
+    """The node count to which token_coefficient applies."""
     objections: tuple[str, ...] = ()
-    """Why this machine does not agree to have it in force in a managed cluster. What the others have decided holds
-    all the same."""
+    """This host's reasons to vote against the configuration in a managed cluster. If the other nodes have already
+    committed it, it applies anyway."""
 
     def node(self, nodeid: NodeId) -> NodeEntry | None:
-        """The nodelist's entry of `nodeid`, if it has one."""
+        """Return the nodelist entry for `nodeid`, or None."""
         return next((node for node in self.nodes if node.nodeid == nodeid), None)
 
     @property
     def uses_several_networks(self) -> bool:
-        """Whether the ring goes on while this node lacks its address on the first one. An open ring uses no other."""
+        """Whether the ring can continue without this node's address on the first link. Unencrypted udp and udpu
+        cannot."""
         return self.transport.knet is not None or (self.seal is not None and len(self.transport.links) > 1)
 
     @property

@@ -1,4 +1,4 @@
-"""The nodelist: every node's address and id, and which of the nodes this machine is."""
+"""The nodelist: each node's addresses and id, and identification of the local node."""
 
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import TypeAlias, cast
@@ -23,23 +23,24 @@ from totemd.ids import NodeId
 from totemd.limits import LINKS_MAX
 
 Resolve: TypeAlias = Callable[[str, str], list[str]]
-"""(name, ip_version) -> numeric addresses in the resolver's order; OSError or LookupError when there are none."""
+"""A function from (name, ip_version) to numeric addresses in resolver order. It raises OSError or LookupError if there
+are none."""
 
 NODEID_MAX = 65535
-"""Of transport knet, whose packets have 16 bits for it."""
+"""The highest node id with knet, whose datagrams have a 16-bit field for it."""
 
 _SHOWN_MAX = 16
 
 
 def ip_version_of(document: Document) -> IpVersion:
-    """`totem.ip_version` with the default of the transport."""
+    """Return `totem.ip_version`, or the transport's default."""
     totem = document.table("totem")
     default = "ipv4" if totem.text("transport") == "udp" else "ipv6-4"
     return cast(IpVersion, totem.text("ip_version") or default)
 
 
 def read_nodes(document: Document, resolve: Resolve) -> tuple[NodeEntry, ...]:
-    """The nodes in the order of the file. Raises ConfigError for whatever makes the list unusable."""
+    """Return the nodes in file order. Raise ConfigError if the nodelist is unusable."""
     if not document.nodes:
         where = document.tables.get("nodelist", Table(document.file, "nodelist"))
         raise where.error("", "there is no node; list all nodes: nodelist { node { ring0_addr: ... nodeid: ... } ... }")
@@ -70,7 +71,7 @@ def _read_node(document: Document, position: int, ip_version: IpVersion, resolve
 
 
 def _read_managed_node(document: Document, position: int, ip_version: IpVersion, resolve: Resolve) -> NodeEntry:
-    """In a managed cluster a ring may have several networks whatever its transport."""
+    """Read a node of a managed cluster, which may have several links with any transport."""
     table = document.nodes[position]
     if not table.text("ring0_addr"):
         raise table.error("ring0_addr", "missing; give the node's IP address or a name that resolves to it")
@@ -95,7 +96,7 @@ def _read_knet_node(document: Document, position: int, ip_version: IpVersion, re
 def _addresses(
     table: Table, ip_version: IpVersion, resolve: Resolve
 ) -> tuple[tuple[str, ...], tuple[tuple[int, str], ...]]:
-    """The node's addresses as written, and its links: their numbers, ascending, with the numeric addresses."""
+    """Return the node's addresses as written, and its (link number, numeric address) pairs in ascending order."""
     numbers = sorted(number for key in table.values if (number := link_number(key)) is not None and table.text(key))
     written = tuple(table.text(f"ring{number}_addr") or "" for number in numbers)
     if numbers and numbers[-1] >= LINKS_MAX:
@@ -198,7 +199,7 @@ def _check_families(document: Document, nodes: Sequence[NodeEntry]) -> None:
 
 
 def _check_same_links(document: Document, nodes: Sequence[NodeEntry]) -> None:
-    """All nodes have the same links, each of one address family."""
+    """Check that all nodes have the same links, and that each link uses a single address family."""
     first = nodes[0]
     numbers = [number for number, _ in first.links]
     for node, table in zip(nodes, document.nodes, strict=True):
@@ -241,7 +242,7 @@ def _check_distinct(document: Document, nodes: Sequence[NodeEntry]) -> None:
 
 
 def _check_loopback(document: Document, nodes: Sequence[NodeEntry]) -> None:
-    """A name that /etc/hosts binds to 127.0.1.1 gives a node that nobody else can reach, itself excepted."""
+    """Reject a mix of loopback and other addresses, as when /etc/hosts maps a node's name to 127.0.1.1."""
     if len({is_loopback(node.address) for node in nodes}) < 2:
         return
     for node, table in zip(nodes, document.nodes, strict=True):
@@ -260,9 +261,9 @@ def find_local(
     hostname: str,
     override: str | None,
 ) -> NodeEntry:
-    """The node that this machine is: by `override`, else by its addresses, else (of several) by its host name.
+    """Identify the local node by `override`, else by this host's addresses, and among several by its host name.
 
-    Raises ConfigError that names what was compared with what; AddressAway if only the address is missing.
+    Raise ConfigError that lists what was compared, or AddressAway if the node is known but its address is missing.
     """
     if override is not None:
         chosen = _overridden(document, nodes, override)
@@ -280,7 +281,7 @@ def find_local(
 
 
 def _is_here(node: NodeEntry, local_addresses: Collection[str]) -> bool:
-    """Whether this machine has an address of the node; others may come later."""
+    """Return whether this host has at least one of the node's addresses. The others may come up later."""
     return any(is_local(address, local_addresses) for _, address in node.links)
 
 
@@ -330,7 +331,10 @@ def _overridden(document: Document, nodes: Sequence[NodeEntry], override: str) -
 
 
 def _by_hostname(nodes: Sequence[NodeEntry], hostname: str) -> list[NodeEntry]:
-    """Nodes that the host name fits best: whole, then without its domain, then both without (corosync.conf(5))."""
+    """Return the nodes whose names best match the host name (corosync.conf(5)).
+
+    Try the full host name, then the host name without its domain, then both names without their domains.
+    """
     if not hostname:
         return []
     host = hostname.lower()
@@ -345,12 +349,12 @@ def _by_hostname(nodes: Sequence[NodeEntry], hostname: str) -> list[NodeEntry]:
 
 
 def describe(node: NodeEntry) -> str:
-    """A node for people: name or id, and address."""
+    """Format a node for messages, as its name or id and its address."""
     return f"{node.name or node.nodeid} ({node.address})"
 
 
 def shown(items: Iterable[str]) -> str:
-    """A list for people, cut when it is long."""
+    """Format a list for messages, truncating it if it is long."""
     words = sorted(items, key=lambda word: (len(word), word))
     rest = f" and {len(words) - _SHOWN_MAX} more" if len(words) > _SHOWN_MAX else ""
     return (", ".join(words[:_SHOWN_MAX]) or "none") + rest

@@ -1,8 +1,8 @@
-"""The syntax of corosync.conf: text -> sections and settings with their line numbers (corosync.conf(5)).
+"""The parser for corosync.conf, which yields sections and settings with their line numbers (corosync.conf(5)).
 
-A line is, tried in this order: a comment (`#` first) or blank; a section's start when it contains `{`; a setting
-`key: value` when it contains `:`; a section's end when it contains `}`. So a value cannot contain `{`, and a comment
-cannot follow anything on its line. Meaning is given to the result by `schema` and `document`.
+Each line is tried, in this order, as: blank or a comment (starts with `#`); the start of a section (contains `{`); a
+setting `key: value` (contains `:`); the end of a section (contains `}`). So a value cannot contain `{`, and a comment
+must be on its own line. `schema` and `document` interpret the result.
 """
 
 import re
@@ -12,23 +12,23 @@ from totemd.errors import ConfigError
 from totemd.record import record
 
 FILE_SIZE_MAX = 1024 * 1024
-"""Characters of a file; 384 nodes with every option need a tenth of it."""
+"""Maximum characters in a file. 384 nodes with every option need a tenth of that."""
 
 LINE_SIZE_MAX = 510
-"""Bytes of a line without its newline: corosync reads lines into a buffer of 512."""
+"""Maximum bytes in a line, excluding the newline. corosync reads lines into a 512-byte buffer."""
 
 PATH_SIZE_MAX = 255
-"""Characters of a dotted path, because it becomes a cmap key."""
+"""Maximum characters in a dotted path, which becomes a cmap key."""
 
 _BLANKS = " \t\r\v\f"
 NAME = re.compile(r"[A-Za-z0-9_/-]+")
-"""Names of keys and sections: what a cmap key allows, without the dot that joins them."""
+"""Valid key and section names: the characters of a cmap key, except the separating dot."""
 
 _CONTROL = re.compile(r"[\x00-\x08\x0e-\x1f\x7f]")
 _COMMENT_BEHIND = re.compile(r"[ \t](#.*)")
 _QUOTED = re.compile(r"[\"'\u201c\u201e\u2018\xab].*[\"'\u201c\u201d\u2019\xbb]")
 _WIDE = {"\uff1a": ":", "\uff5b": "{", "\uff5d": "}"}
-"""What East Asian keyboards write for the signs of the syntax."""
+"""The full-width forms of the syntax characters, as East Asian keyboards produce them."""
 
 
 @record
@@ -51,7 +51,7 @@ class Section:
 
 
 def parse(text: str, file: str) -> Section:
-    """The tree of a configuration file. Raises ConfigError naming file and line for everything that is no syntax."""
+    """Parse a configuration file into a tree. Raise ConfigError, with the file and line, for a syntax error."""
     if len(text) > FILE_SIZE_MAX:
         raise ConfigError(f"the file has {len(text)} characters; at most {FILE_SIZE_MAX} are allowed", file=file)
     if "\r" in text.strip(_BLANKS) and "\n" not in text:
@@ -80,7 +80,7 @@ def parse(text: str, file: str) -> Section:
 
 
 def remark(value: str) -> str:
-    """What people overlook in `value` and it was not meant to have, as the end of a sentence, or ""."""
+    """Return a hint to append to a message if `value` has an easily overlooked mistake, or ""."""
     hidden = next((character for character in value if _is_hidden(character)), None)
     if hidden is not None:
         import unicodedata
@@ -96,7 +96,7 @@ def remark(value: str) -> str:
 
 
 def _swallowed_brace(text: str, begin: int) -> str:
-    """The first } behind a value after line `begin`, which closes nothing, as the end of a sentence, or ""."""
+    """Return a hint about the first } after line `begin` that was read as part of a value, or ""."""
     for number, line in enumerate(text.split("\n")[begin:], begin + 1):
         line = line.strip(_BLANKS)
         if line.endswith("}") and ":" in line and "{" not in line and not line.startswith("#"):
@@ -106,14 +106,14 @@ def _swallowed_brace(text: str, begin: int) -> str:
 
 def _is_hidden(character: str) -> bool:
     if character.isprintable() or character == "\t" or _CONTROL.match(character):
-        # Control characters are an error of their own.
+        # Control characters are reported as a separate error.
         return False
-    # Surrogates stand for bytes of other encodings, which are letters.
+    # Surrogates stand for bytes in other encodings, which are visible letters.
     return not "\ud800" <= character <= "\udfff"
 
 
 class _SyntaxError(Exception):
-    """A line that breaks the rules; becomes a ConfigError with its place."""
+    """A syntax error in one line. `parse` converts it to a ConfigError with the location."""
 
 
 def _cleaned(raw: str) -> str:
@@ -153,7 +153,7 @@ def _open_section(line: str, number: int, parent: Section) -> Section:
     if rest.strip(_BLANKS):
         hint = "; a value cannot contain {" if ":" in name else "; begin a new line after {"
         raise _SyntaxError(f'found "{rest.strip(_BLANKS)}" after {{{hint}')
-    # corosync drops a colon between name and brace as well.
+    # corosync also ignores a colon between the name and the brace.
     name = _checked_name(name.strip(_BLANKS + ":"), parent.path, "section name")
     return Section(f"{parent.path}.{name}" if parent.path else name, number, [], [])
 
@@ -162,7 +162,7 @@ def _checked_name(name: str, path: str, what: str) -> str:
     if not name:
         raise _SyntaxError(f"a {what} is missing")
     if not NAME.fullmatch(name):
-        # corosync lets a dot through, which would be a way to name an inner section's key without its section's rules.
+        # corosync allows dots, but they could set a nested section's key while bypassing that section's rules.
         raise _SyntaxError(f'"{name}" is no {what}: only letters, digits, _ - and / are allowed')
     if len(path) + 1 + len(name) > PATH_SIZE_MAX:
         raise _SyntaxError(f"the path of this {what} exceeds {PATH_SIZE_MAX} characters")
@@ -170,7 +170,7 @@ def _checked_name(name: str, path: str, what: str) -> str:
 
 
 def value_of(root: Section, path: str, key: str) -> str | None:
-    """What `key` of the section `path` says in the whole file: the last one counts. None: nothing does."""
+    """Return the last value of `key` in any section `path` of the file, or None."""
     settings = (setting for section in root.sections if section.path == path for setting in section.settings)
     found = [setting.value for setting in settings if setting.key == key]
     return found[-1] if found else None

@@ -1,4 +1,4 @@
-"""Section quorum: which options go together, and what follows from the nodelist (votequorum(5))."""
+"""Section quorum: valid combinations of options, and the values derived from the nodelist (votequorum(5))."""
 
 from collections.abc import Sequence
 
@@ -8,15 +8,16 @@ from totemd.errors import ConfigError
 from totemd.ids import NodeId
 
 PEER_EXPECTED_VOTES_MAX = 509
-"""Above it the quorum exceeds 255, and corosync 3.1 keeps its quorum in eight bits."""
+"""The most expected votes that corosync 3.1 handles. Above it the quorum exceeds 255 and overflows an 8-bit field."""
 
 
 def read_quorum(
     document: Document, nodes: Sequence[NodeEntry], local: NodeEntry, *, has_device: bool = False
 ) -> QuorumSettings:
-    """The quorum options after all rules. Raises ConfigError for combinations that corosync refuses as well.
+    """Return the effective quorum options. Raise ConfigError for combinations that corosync also rejects.
 
-    `has_device`: a running daemon has a quorum device in force. Then that stays, and else two_node, if both are given.
+    `has_device` means that the running daemon already uses a quorum device. If both a device and two_node are
+    configured, the device then wins; otherwise two_node does.
     """
     quorum = document.table("quorum")
     provider = quorum.text("provider")
@@ -30,14 +31,14 @@ def read_quorum(
     keeps_device = has_device and problem is not None and problem.key == "quorum.two_node"
     tie_breaker, tie_breaker_nodes = _tie_breaker(document, nodes)
     two_node = _two_node(document, nodes, tie_breaker) and not keeps_device
-    # As with corosync also when two_node itself is not obeyed: members must agree on whether they wait.
+    # As in corosync, two_node implies wait_for_all even if it is itself ignored: members must agree on waiting.
     wait_for_all = quorum.flag("wait_for_all", two_node if _is_managed(nodes) else quorum.flag("two_node"))
     last_man_standing = _last_man_standing(document, nodes)
     tie_breaker = _odd_votes(document, nodes, tie_breaker, wait_for_all)
     device_model, device_votes, expected_votes = _votes(document, nodes)
     uncast_votes = 0
     if problem is not None and not keeps_device:
-        # Its votes are still expected, as by corosync, but it cannot cast them.
+        # As in corosync, the device's votes are still expected, but it cannot cast them.
         uncast_votes, device_model, device_votes = device_votes, None, 0
     allow_downscale = quorum.flag("allow_downscale")
     window_ms = quorum.number("last_man_standing_window") or 10_000
@@ -64,7 +65,7 @@ def read_quorum(
 
 
 def _device_problem(document: Document, nodes: Sequence[NodeEntry]) -> ConfigError | None:
-    """Why the quorum device cannot be used."""
+    """Return the error that makes the quorum device unusable, or None."""
     quorum, device = document.table("quorum"), document.table("quorum.device")
     if not device.text("model"):
         return None
@@ -112,7 +113,10 @@ def _tie_breaker(document: Document, nodes: Sequence[NodeEntry]) -> tuple[TieBre
 
 
 def _warn_unlisted(document: Document, chosen: tuple[NodeId, ...], known: set[NodeId]) -> None:
-    """No error: a node may be taken out of the list before it is taken out here, and corosync goes on, too."""
+    """Warn about tie-breaker nodes that are not in the nodelist.
+
+    As in corosync, this is not an error: a node may be removed from the nodelist before it is removed here.
+    """
     unlisted = {nodeid for nodeid in chosen if nodeid not in known}
     if not unlisted:
         return
@@ -143,7 +147,10 @@ def _two_node(document: Document, nodes: Sequence[NodeEntry], tie_breaker: TieBr
 
 
 def _is_managed(nodes: Sequence[NodeEntry]) -> bool:
-    """Whether no member is corosync. Clusters that have grown from two nodes may still have the option."""
+    """Return whether the cluster is managed, and so has no corosync member.
+
+    A managed cluster that has grown from two nodes may still have two_node set.
+    """
     return any(node.uuid is not None for node in nodes)
 
 
@@ -161,7 +168,8 @@ def _last_man_standing(document: Document, nodes: Sequence[NodeEntry]) -> bool:
 def _odd_votes(
     document: Document, nodes: Sequence[NodeEntry], tie_breaker: TieBreaker, wait_for_all: bool
 ) -> TieBreaker:
-    """With an odd number of votes the smaller half could break a tie that is none, unless all nodes were seen first."""
+    """Disable the tie breaker for an odd number of votes without wait_for_all, where a minority could win a false
+    tie."""
     if tie_breaker is TieBreaker.NONE or wait_for_all or sum(node.quorum_votes for node in nodes) % 2 == 0:
         return tie_breaker
     quorum = document.table("quorum")
@@ -175,10 +183,10 @@ def _odd_votes(
 
 
 def _votes(document: Document, nodes: Sequence[NodeEntry]) -> tuple[str | None, int, int]:
-    """Quorum device, its votes, and the expected votes with them."""
+    """Return the quorum device's model, its votes, and the expected votes including them."""
     quorum, device = document.table("quorum"), document.table("quorum.device")
     listed = sum(node.quorum_votes for node in nodes)
-    # 0 is as if it were not there.
+    # A value of 0 counts as unset.
     given = quorum.number("expected_votes") or None
     model = device.text("model") or None
     device_votes = 0

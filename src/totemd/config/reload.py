@@ -1,10 +1,10 @@
-"""What a configuration file that is read again changes in a running daemon, and what it may not change.
+"""Configuration reload: which changes a running daemon applies, defers or rejects.
 
-Some keys are read only at start: their old value stays in force and the operator is told, also of those that all nodes
-must change at once. The rest of the file is taken, as by corosync: a refusal would leave the members of a mixed ring
-with different nodelists, and would not keep a node that is restarted from reading the file. A change that would
-contradict the running ring (another address for a listed node) makes the whole reload fail, so that nothing of it is
-done (corosync.conf(5), votequorum(5)).
+Some keys are read only at startup. Their old values stay in force, and the operator is warned, including about keys
+that all nodes must change at once. The rest of the file is applied, as in corosync: rejecting it would leave a mixed
+ring with different nodelists, and a restarted node would read the file anyway. A change that contradicts the running
+ring, such as a new address for a listed node, fails the whole reload, and nothing is applied (corosync.conf(5),
+votequorum(5)).
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -31,12 +31,12 @@ from totemd.ids import NodeId
 from totemd.record import record
 
 KNET_PROTECTION = ("totem.crypto_cipher", "totem.crypto_hash", "totem.keyfile", "totem.secauth")
-"""With transport knet these change while the ring goes on."""
+"""The encryption settings, which knet can change while the ring is running."""
 
 
 @record
 class Change:
-    """One key with its value before and after; None: absent."""
+    """One key with its old and new value. None means that the key is absent."""
 
     key: str
     old: CmapValue | None
@@ -52,18 +52,18 @@ def _shown(value: CmapValue | None) -> str:
 
 @record
 class ReloadPlan:
-    """What a reload does. With `errors` it must not be carried out at all."""
+    """The effects of a reload. If there are `errors`, none of it may be applied."""
 
     configuration: Configuration
-    """What is in force afterwards: the new file with the old values of everything in `kept`."""
+    """The resulting configuration: the new file, with the old values of the keys in `kept`."""
     effective: tuple[Change, ...]
     kept: tuple[Change, ...]
-    """Changes that wait for a restart of the daemon, or of all."""
+    """Changes that are deferred until this daemon, or all daemons, restart."""
     added: tuple[NodeEntry, ...]
     removed: tuple[NodeEntry, ...]
     errors: tuple[ConfigError, ...]
     warnings: tuple[ConfigWarning, ...]
-    """What is doubtful about the new file, if it was not said of the old one, and about the way to it."""
+    """Warnings about the reload itself, and those about the new file that did not apply to the old one."""
 
     @property
     def accepted(self) -> bool:
@@ -72,9 +72,9 @@ class ReloadPlan:
 
 
 def compare(old: Configuration, new: Configuration, members: Collection[NodeId] | None = None) -> ReloadPlan:
-    """The way from `old` (in force) to `new` (the file now). Raises nothing: problems are in the plan.
+    """Plan a reload from the running configuration `old` to `new`. Problems are reported in the plan, not raised.
 
-    `members` are the nodes of the ring as it is now; None: any node may run.
+    `members` are the ring's current members. If it is None, any node may be running.
     """
     errors = _node_errors(old, new, members)
     links = _links_in_force(old.transport, new.transport)
@@ -87,7 +87,7 @@ def compare(old: Configuration, new: Configuration, members: Collection[NodeId] 
     warnings = [*_kept_warnings(new, kept), *_version_warnings(old, new)]
     quorum = old.quorum
     try:
-        # Kept values may not go with the new ones.
+        # Deferred values may conflict with the new ones.
         quorum, notes = judge_quorum(new, entries, old.quorum)
         warnings += _unsaid(notes, new)
     except ConfigError as error:
@@ -126,19 +126,18 @@ def compare(old: Configuration, new: Configuration, members: Collection[NodeId] 
 
 
 def takes_effect(key: str) -> bool:
-    """Whether a changed value of cmap key `key` takes effect without a restart."""
+    """Return whether a changed value of cmap key `key` takes effect without a restart."""
     return _reload(key) is Reload.EFFECTIVE
 
 
 def _reload(key: str) -> Reload:
     directive = SCHEMA.of_key(key)
-    # Keys nobody knows are data.
+    # Unknown keys are plain data, and take effect immediately.
     return Reload.EFFECTIVE if directive is None else directive.reload
 
 
 def _knet_in_force(old: TransportSettings, new: TransportSettings) -> TransportSettings:
-    """With knet's new links and keys, and what is said of the first link; who listens on a link that there was keeps
-    its port."""
+    """Apply knet's new links and keys, and the settings taken from its first link. Existing links keep their ports."""
     if old.knet is None or new.knet is None:
         return old
     ports = {link.number: link.port for link in old.knet.links}
@@ -148,13 +147,15 @@ def _knet_in_force(old: TransportSettings, new: TransportSettings) -> TransportS
 
 
 def _links_in_force(old: TransportSettings, new: TransportSettings) -> tuple[LinkSettings, ...]:
-    """The new networks of a managed ring, at ports that go with the one that stays in force."""
+    """Return a managed ring's new links, with ports derived from the base port that stays in force."""
     return tuple(replace(link, port=link.port - new.port + old.port) for link in new.links)
 
 
 def _free_keys(old: Configuration, new: Configuration) -> tuple[str, ...]:
-    """How keys begin that are taken from a running file, though usually they are not: those of links that come or go,
-    and with knet those about encryption."""
+    """Return the prefixes of keys that normally need a restart but can be applied in this reload.
+
+    These are the keys of links that are added or removed and, with knet, the encryption settings.
+    """
     numbers = {number for number, _ in old.local.links} ^ {number for number, _ in new.local.links}
     protection = KNET_PROTECTION if old.transport.knet is not None and new.transport.knet is not None else ()
     return (*protection, *(f"totem.interface.{number}." for number in sorted(numbers)))
@@ -211,7 +212,7 @@ def _node_errors(old: Configuration, new: Configuration, members: Collection[Nod
 
 
 def _moved(new: Configuration, earlier: NodeEntry, node: NodeEntry) -> Iterator[ConfigError]:
-    """Links on which a node that is listed already would have another address."""
+    """Yield an error for each link on which an existing node's address would change."""
     addresses = dict(earlier.links)
     what = "remove the node" if new.transport.knet is None or len(node.links) < 2 else "take the link out"
     remedy = f"{what}, reload, add it again, reload, or restart all nodes"
@@ -230,7 +231,7 @@ def _moved(new: Configuration, earlier: NodeEntry, node: NodeEntry) -> Iterator[
 def _renumbered(
     old: Configuration, new: Configuration, members: Collection[NodeId] | None
 ) -> list[tuple[NodeEntry, NodeEntry]]:
-    """Nodes that run under one id and are listed under another: whoever took such a list would throw them out."""
+    """Return the running nodes that `new` lists under a different id. Applying that list would evict them."""
     listed = {node.address: node for node in new.nodes} | {old.local.address: new.local}
     running = [node for node in old.nodes if members is None or node.nodeid in members or node == old.local]
     pairs = [(node, listed[node.address]) for node in running if node.address in listed]
@@ -244,9 +245,10 @@ def _error(new: Configuration, key: str, text: str) -> ConfigError:
 def judge_quorum(
     configuration: Configuration, entries: Mapping[str, CmapEntry], before: QuorumSettings
 ) -> tuple[QuorumSettings, list[ConfigWarning]]:
-    """The rules of votequorum(5) again, with the options in `entries` instead of the configuration's, after `before`.
+    """Reapply the rules of votequorum(5) to the options in `entries`. `before` holds the settings currently in force.
 
-    ConfigError: it cannot be. In a managed cluster it cannot either if no daemon would start with it.
+    Raise ConfigError if the options are invalid. In a managed cluster, that includes options that would prevent a
+    daemon from starting.
     """
     document = Document("", configuration.file, running=configuration.cluster_id is None)
     lines = dict(configuration.lines)
@@ -261,7 +263,7 @@ def judge_quorum(
 
 
 def _unsaid(warnings: Iterable[ConfigWarning], configuration: Configuration) -> list[ConfigWarning]:
-    """Those that `configuration` has not got, maybe at other lines."""
+    """Return the warnings that `configuration` does not already have, ignoring line numbers."""
     said = {(warning.key, warning.text) for warning in configuration.warnings}
     return [warning for warning in warnings if (warning.key, warning.text) not in said]
 

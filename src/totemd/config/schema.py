@@ -1,7 +1,7 @@
-"""What each directive of corosync.conf(5) and votequorum(5) may say, and what totemd does about it.
+"""The valid values of each directive of corosync.conf(5) and votequorum(5), and how totemd treats it.
 
-The table is in `directives`; here are its vocabulary, the check of one value, and the search for the key that an
-unknown one was meant to be.
+The table itself is in `directives`. This module has its types, the validation of a single value, and suggestions for
+misspelled keys.
 """
 
 import difflib
@@ -13,7 +13,7 @@ from totemd.record import record
 
 
 class Status(Enum):
-    """What totemd does with a directive."""
+    """The way in which totemd treats a directive."""
 
     OBEYED = "obeyed"
     BY_KNET = "obeyed with transport knet, else as IGNORED"
@@ -22,7 +22,7 @@ class Status(Enum):
 
 
 class Reload(Enum):
-    """What a changed value does when the file is read again."""
+    """The effect of changing a directive's value on reload."""
 
     EFFECTIVE = "takes effect"
     RESTART = "kept until the daemon is restarted"
@@ -37,23 +37,23 @@ class Directive:
     key: str
     type: CmapType
     default: str
-    """What absence means, for people."""
+    """A description of the default, for people."""
     minimum: int = 0
     maximum: int = 0
     """Inclusive range of integers."""
     choices: tuple[str, ...] = ()
     """All allowed words, or () for any text."""
     otherwise: str = ""
-    """What corosync, and so every member of the ring, takes any other word for; "": other words are refused."""
+    """The value that corosync, and so every member, assumes for any other word. If "", other words are rejected."""
     transports: tuple[str, ...] = ("udp", "udpu", "knet")
     status: Status = Status.OBEYED
     harmless: tuple[str, ...] = ()
-    """Values of an ignored or refused directive that ask for nothing but what totemd does anyway."""
+    """Values of an ignored or refused directive that only ask for what totemd does anyway."""
     note: str = ""
-    """For ignored and refused ones: why, and what to do."""
+    """For an ignored or refused directive, the reason and what to do."""
     reload: Reload = Reload.RESTART
     by_commands: bool = False
-    """Written by `totemctl cluster` alone: nobody who types has meant it."""
+    """Whether only `totemctl cluster` writes this key, so that it is never suggested for a typo."""
     aliases: tuple[tuple[str, str], ...] = ()
     """Other valid spellings in lower case, each with the value that it stands for. They match in any case."""
     aliases_text: str = ""
@@ -73,13 +73,14 @@ _USUAL_NAMES = {
     },
     "totem": dict.fromkeys(("authkey", "auth_key", "authfile", "authkeyfile", "keypath", "key_path"), "keyfile"),
 }
-"""What people call some keys, by section; no spelling is near enough to find those."""
+"""Common wrong names for keys, by section. They are too different from the right ones for fuzzy matching."""
 
 _NEVER_SUGGESTED = ("key",)
-"""Following such a hint would turn a path, or any other value, into the cluster's secret."""
+"""Keys that are never suggested. Following the hint would turn a path, or any other value, into the cluster's
+secret."""
 
 _NUMBERED_SECTIONS = ("nodelist.node", "removed.node", "totem.interface", "logging.logger_subsys")
-"""Those whose cmap path has a number or a name behind it, for there may be several."""
+"""Sections that can repeat, whose cmap path therefore ends in a number or a name."""
 
 INTEGER_RANGES = {
     CmapType.U8: (0, 2**8 - 1),
@@ -88,16 +89,16 @@ INTEGER_RANGES = {
     CmapType.U32: (0, 2**32 - 1),
     CmapType.U64: (0, 2**63 - 1),
 }
-"""Integer types of the file; corosync reads every number as a signed 64-bit one."""
+"""The range of each integer type in the file. corosync parses every number as a signed 64-bit integer."""
 
 WORD_SIZE_MAX = 60
-"""Longer unknown words are not compared with known ones: comparing costs time, and they are nobody's typing error."""
+"""Longer unknown words get no spelling suggestion: matching is slow, and they are not typos."""
 
 _INTEGER = re.compile(r"[+-]?[0-9]{1,19}")
 
 
 def typed(directive: Directive, text: str) -> CmapEntry:
-    """`text` as the directive's type. Raises ValueError with what was found and what is allowed."""
+    """Convert `text` to the directive's type. Raise ValueError that says what was found and what is allowed."""
     text = directive.canonical(text)
     if directive.type is CmapType.STRING:
         if directive.choices and text not in directive.choices:
@@ -122,43 +123,43 @@ _LINK_ADDRESS = re.compile(r"ring([0-9]{1,3})_addr")
 
 
 def link_number(key: str) -> int | None:
-    """X of `ringX_addr`, or None for another key."""
+    """Return the X of `ringX_addr`, or None for any other key."""
     found = _LINK_ADDRESS.fullmatch(key)
     return int(found.group(1)) if found else None
 
 
 class Schema:
-    """The table of directives, searchable."""
+    """The table of directives, with lookup methods."""
 
     def __init__(self, directives: tuple[Directive, ...], free_sections: tuple[str, ...]) -> None:
         self.directives = directives
         self.free_sections = free_sections
-        """Sections whose keys belong to other programs (the quorum device's): kept as strings, not judged."""
+        """Sections that belong to other programs (the quorum device). Their keys are kept as unchecked strings."""
         self._by_place = {(directive.section, directive.key): directive for directive in directives}
         self._sections = {directive.section for directive in directives} | set(free_sections)
 
     def find(self, section: str, key: str) -> Directive | None:
-        """The directive of `key` in `section`, or None when nobody knows it."""
+        """Return the directive for `key` in `section`, or None if it is unknown."""
         if section == "nodelist.node" and link_number(key) is not None:
             key = "ring#_addr"
         return self._by_place.get((section, key))
 
     def of_key(self, key: str) -> Directive | None:
-        """The directive of which the cmap's key is, or None when it is of none."""
+        """Return the directive for a cmap key, or None if there is none."""
         section, _, name = key.rpartition(".")
         around = section.rpartition(".")[0]
         return self.find(around if around in _NUMBERED_SECTIONS else section, name)
 
     def is_free(self, section: str) -> bool:
-        """Whether `section` (or one around it) holds keys of other programs."""
+        """Return whether `section`, or a section that contains it, belongs to another program."""
         return any(section == free or section.startswith(free + ".") for free in self.free_sections)
 
     def knows_section(self, section: str) -> bool:
-        """Whether any directive lives in `section` or below."""
+        """Return whether `section` or any of its subsections has a known directive."""
         return self.is_free(section) or any(s == section or s.startswith(section + ".") for s in self._sections)
 
     def nearest_key(self, section: str, key: str) -> str:
-        """Advice about an unknown key: the same key elsewhere, the closest spelling here, or ""."""
+        """Return a hint for an unknown key: the section where it belongs, the closest spelling, or ""."""
         key = key.lower()
         here_in_small_letters = self.find(section, key)
         if here_in_small_letters is not None and not here_in_small_letters.by_commands:
@@ -179,7 +180,7 @@ class Schema:
         return _closest(key, here, "did you mean {}?")
 
     def nearest_section(self, section: str) -> str:
-        """Advice about an unknown section, or ""."""
+        """Return a spelling hint for an unknown section, or ""."""
         return _closest(section.lower(), tuple(sorted(self._sections)), "did you mean {}?")
 
 

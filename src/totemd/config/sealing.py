@@ -1,4 +1,4 @@
-"""Whether the ring's datagrams are sealed, by which cipher and with whose key (secauth, crypto_cipher, keyfile)."""
+"""The encryption settings of a udp or udpu ring: secauth, crypto_cipher and keyfile."""
 
 from typing import Final
 
@@ -10,9 +10,9 @@ DEFAULT_KEYFILE: Final = "/etc/corosync/authkey"
 
 
 def read_seal(document: Document) -> SealSettings | None:
-    """The seal, or None for an open ring. ConfigError where the file says both, or half of it.
+    """Return the encryption settings, or None if unencrypted. Raise ConfigError if contradictory or incomplete.
 
-    A managed cluster (cluster_id) is sealed unless `crypto_cipher: none` says otherwise.
+    A managed cluster (one with a cluster_id) is encrypted unless it sets `crypto_cipher: none`.
     """
     totem = document.table("totem")
     managed = "cluster_id" in totem.values
@@ -36,7 +36,7 @@ def read_seal(document: Document) -> SealSettings | None:
 
 
 def _check_open(document: Document) -> None:
-    """What asks for protection without giving a cipher must not be passed over."""
+    """Reject or warn about security settings that have no effect without a cipher."""
     totem = document.table("totem")
     crypto_hash = totem.text("crypto_hash")
     if crypto_hash not in (None, "none"):

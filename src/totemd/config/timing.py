@@ -1,6 +1,6 @@
 """Timeouts and constants of the ring, derived as corosync derives them (corosync.conf(5), section totem).
 
-All numbers here are those of the file: milliseconds and counts. `parameters` turns them into seconds.
+All numbers here use the file's units, milliseconds and counts. `parameters` converts times to seconds.
 """
 
 from collections.abc import Iterator, Mapping
@@ -25,10 +25,10 @@ DEFAULTS = {
     "max_messages": 17,
     "miss_count_const": 5,
 }
-"""Defaults of what is not derived from other values."""
+"""Defaults of the settings that are not derived from other values."""
 
 ZERO_IS_ZERO = {"token_coefficient", "token_warning", "send_join", "heartbeat_failures_allowed"}
-"""Keys whose 0 is meant; any other 0 stands for the default."""
+"""Keys for which 0 means zero. For all other keys, 0 selects the default."""
 
 TIMEOUT_MIN_MS = 30
 HOLD_MIN_MS = 14
@@ -43,9 +43,9 @@ _MESSAGES_BYTES_MAX = 256000
 
 
 def derive(raw: Mapping[str, int], node_count: int) -> dict[str, int]:
-    """All values by their key in section totem (token with its coefficient applied). Unknown keys of `raw` are ignored.
+    """Return all effective values by key, with token_coefficient applied to token. Ignore unknown keys in `raw`.
 
-    Never raises; `problems` says what is wrong with the result.
+    This never raises; use `problems` to validate the result.
     """
     values = {key: _given(raw, key) or (0 if key in ZERO_IS_ZERO and key in raw else DEFAULTS[key]) for key in DEFAULTS}
     if node_count > 2:
@@ -63,8 +63,8 @@ def failure_timeout(
 ) -> tuple[float, TimeoutSource]:
     """Return the failure timeout in seconds, and its source, for a file without `silence`.
 
-    It is the effective token timeout, so that a file means what it means to corosync. Only a managed cluster has a
-    `default` of its own, which an explicit `token` overrides.
+    It is the effective token timeout, so that a file means the same as it does to corosync. Only a managed cluster has
+    its own `default`, which an explicit `token` overrides.
     """
     if default in MANAGED_FAILURE_TIMEOUT_S and not _given(raw, "token"):
         return MANAGED_FAILURE_TIMEOUT_S[default], default
@@ -76,7 +76,7 @@ def _given(raw: Mapping[str, int], key: str) -> int:
 
 
 def problems(values: Mapping[str, int], raw: Mapping[str, int]) -> Iterator[tuple[str, str]]:
-    """What makes a derived set unusable: pairs of key and text."""
+    """Yield (key, text) for each error in the derived values."""
     for key in _WITH_MINIMUM:
         if values[key] < TIMEOUT_MIN_MS:
             yield key, _too_small(key, values[key], TIMEOUT_MIN_MS, raw)
@@ -99,7 +99,7 @@ def _too_small(key: str, value: int, minimum: int, raw: Mapping[str, int]) -> st
 
 
 def warnings(values: Mapping[str, int], netmtu: int, node_count: int) -> Iterator[tuple[str, str]]:
-    """What is allowed and still unwise: pairs of key and text."""
+    """Yield (key, text) for each derived value that is allowed but unwise."""
     if node_count > 2 and values["consensus"] < values["token"]:
         text = (
             f"{values['consensus']} ms is less than token ({values['token']} ms with its coefficient), "
@@ -123,7 +123,7 @@ def parameters(
     silence_s: float = 0.0,
     silence_source: TimeoutSource = TimeoutSource.SILENCE,
 ) -> TotemParameters:
-    """The ring's parameters from a derived set; `netmtu` in bytes, 0 for the default."""
+    """Build the ring's parameters from the derived values. `netmtu` is in bytes, or 0 for the default."""
     return TotemParameters(
         token_timeout_s=values["token"] / 1000,
         token_retransmit_timeout_s=values["token_retransmit"] / 1000,

@@ -14,18 +14,18 @@ PORT_MAX = 65535
 PORTS_PER_LINK = 2
 PING_INTERVAL_S = 0.5
 PING_TIMEOUT_S = 1.5
-"""How managed rings on several networks look whether these work."""
+"""Ping interval and timeout for monitoring the links of a managed ring that has several."""
 
 
 def check_version(document: Document) -> None:
-    """`totem.version` must be given. Raises ConfigError; what it may be is the schema's business."""
+    """Raise ConfigError if `totem.version` is missing. The schema checks its value."""
     totem = document.table("totem")
     if "version" not in totem.values:
         raise totem.error("version", "missing; write version: 2 in section totem")
 
 
 def transport_kind(document: Document) -> TransportKind:
-    """The transport. ConfigError: the file is no cluster's."""
+    """Return the transport. Raise ConfigError if the file is only a package's example configuration."""
     word = document.table("totem").text("transport")
     if document.nodes and is_pattern(document):
         text = (
@@ -37,8 +37,8 @@ def transport_kind(document: Document) -> TransportKind:
 
 
 def is_pattern(document: Document) -> bool:
-    """Whether a file is one that came with a package, as Debian's corosync has it: a pattern, with which no node could
-    find another one."""
+    """Return whether the file is a package's example, like Debian's for corosync, with which no node can find
+    another."""
     addresses = [numeric(table.text("ring0_addr") or "") for table in document.nodes]
     alone = len(addresses) < 2 and all(address is not None and address.is_loopback for address in addresses)
     chosen = {"transport", "cluster_id"} & document.table("totem").values.keys()
@@ -48,7 +48,7 @@ def is_pattern(document: Document) -> bool:
 def read_transport(
     document: Document, kind: TransportKind, local: NodeEntry, times: Mapping[str, int]
 ) -> TransportSettings:
-    """Where datagrams go; `times` as `timing.derive` gives them. Raises ConfigError."""
+    """Read the network settings. Raise ConfigError if they are invalid. `times` is the result of `timing.derive`."""
     if kind is TransportKind.KNET:
         return _read_knet(document, local, times)
     _check_links(document)
@@ -81,7 +81,7 @@ def _first_bind_address(local: NodeEntry) -> str:
 
 
 def link_port(port: int, number: int) -> int:
-    """Of a network of a managed ring whose first one has `port`; each takes two, as the first does (udp)."""
+    """Return the port of link `number` in a managed ring whose first link uses `port`. Each link takes two (udp)."""
     return port + PORTS_PER_LINK * number
 
 

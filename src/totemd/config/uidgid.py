@@ -1,8 +1,8 @@
-"""Who else may use the sockets: sections uidgid, in corosync.conf and in the files of uidgid.d beside it, and section
-readers.
+"""Access to the sockets: the uidgid sections in corosync.conf and in uidgid.d, and the readers section.
 
-Readers have a section of their own, since corosync and earlier versions refuse unknown keys in uidgid. It exists once,
-with all names in one line: a second one would be no change to members of an earlier version (`cluster.text.digest`).
+Read-only users have their own section, because corosync and earlier versions reject unknown keys in uidgid. There is a
+single readers section with all names on one line, because members of an earlier version would not see a second one as a
+change (`cluster.text.digest`).
 """
 
 from collections.abc import Callable, Mapping
@@ -13,21 +13,21 @@ from totemd.config.model import AccessSettings, ConfigWarning
 from totemd.errors import ConfigError
 
 ResolveId: TypeAlias = Callable[[str], int]
-"""Name of a user or group -> its number; KeyError (LookupError) when there is none."""
+"""A function from a user or group name to its id. It raises KeyError (LookupError) if there is none."""
 
 ENTRIES_MAX = 1000
 
 PAGE_USER: Final = "totemd-web"
-"""Who serves this node's page."""
+"""The user that runs this node's web UI."""
 
 ALERTS_USER: Final = "totemd-alerts"
-"""Who has programs told of alerts."""
+"""The user that runs the alert service."""
 
 
 def read_access(
     document: Document, files: Mapping[str, str], resolve_user: ResolveId, resolve_group: ResolveId
 ) -> AccessSettings:
-    """Users and groups, resolved, without repetition. Raises ConfigError, naming the file it means."""
+    """Return the allowed user and group ids, without duplicates. Raise ConfigError that names the faulty file."""
     tables = list(document.uidgid)
     for name in sorted(files):
         tables += _tables_of(name, files[name])
@@ -40,7 +40,7 @@ def read_access(
                 numbers[_number(table, key, text, resolve)] = None
         if len(uids) + len(gids) > ENTRIES_MAX:
             raise table.error("", f"more than {ENTRIES_MAX} users and groups; use a group")
-    # They can do nothing else, and need not be listed.
+    # totemd's own service users always get read-only access, and need not be listed.
     own = {user: _existing(user, resolve_user) for user in (PAGE_USER, ALERTS_USER)}
     services = [uid for uid in own.values() if uid is not None]
     return AccessSettings(
@@ -53,7 +53,7 @@ def read_access(
 
 
 def _existing(user: str, resolve: ResolveId) -> int | None:
-    """None: this machine has no such user."""
+    """Return the user's id, or None if this host has no such user."""
     try:
         return resolve(user)
     except (LookupError, OSError, ValueError):
@@ -61,8 +61,10 @@ def _existing(user: str, resolve: ResolveId) -> int | None:
 
 
 def _readers(document: Document, key: str, resolve: ResolveId) -> tuple[int, ...]:
-    """Numbers of the users or groups in section readers. One that this machine does not have keeps no daemon from
-    starting: it may have gone with the monitoring that it was for."""
+    """Return the ids of the users or groups in section readers.
+
+    An unknown name causes only a warning: the account may have been removed along with its monitoring software.
+    """
     table = document.table("readers")
     numbers: dict[int, None] = {}
     for word in (table.text(key) or "").split():

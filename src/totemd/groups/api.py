@@ -1,4 +1,4 @@
-"""The two sides of the groups layer: the ring below it and the node above it (protocol/, chapter "Groups")."""
+"""The interfaces of the groups layer to the ring below it and the node above it (protocol/, chapter "Groups")."""
 
 from enum import IntEnum
 from typing import Protocol
@@ -8,56 +8,58 @@ from totemd.totem.api import RingMembership
 
 
 class RingPort(Protocol):
-    """What the groups layer asks of the ring.
+    """The ring, as the groups layer uses it.
 
-    The ring has two send queues: the transitional one, from the start and from every installation of a ring until
-    `synchronized()`, and the regular one. It calls the upper layer's `membership_changed` with the transitional
-    configuration while `submit` still goes to the queue in use before.
+    The ring has two send queues. The transitional queue is in use from startup, and from each ring installation, until
+    `synchronized()`; the regular queue is in use otherwise. When the ring delivers a transitional configuration to
+    `membership_changed`, `submit` still uses the previous queue.
     """
 
     @property
     def send_queue_free(self) -> int:
-        """Packets that the send queue in use still takes."""
+        """The number of packets that still fit into the current send queue."""
 
     def submit(self, payload: bytes, safe: bool, goes_on: bool) -> bool:
-        """Put a packet into the send queue in use; False if it is full, or the ring has been left for good.
+        """Add a packet to the current send queue. Return False if the queue is full or the node has left the ring.
 
-        `goes_on`: the next packet continues its message.
+        `goes_on` means that the next packet continues the same message.
         """
 
     def restart_unfinished(self, preface: bytes) -> None:
-        """If a message of the send queue in use has been sent in part, send it from its first packet on again, with the
-        packet `preface` before it."""
+        """Resend any partly sent message in the current queue from its first packet, preceded by the packet
+        `preface`."""
 
     def synchronized(self) -> None:
-        """Synchronization has completed: use the regular send queue."""
+        """Switch to the regular send queue, because synchronization has completed."""
 
     def request_token(self) -> None:
-        """There is something to send: a token that is being held should come round now."""
+        """Request a token visit, so that an idle token does not stay parked."""
 
 
 class GroupsUpper(Protocol):
-    """What the groups layer calls, always at the same place in the total order on every node."""
+    """The callbacks of the groups layer. They run at the same position in the total order on every node."""
 
     def message_delivered(self, group: bytes, sender: NodeId, body: bytes) -> None:
-        """A message for `group`. A BadPacket that it raises is counted; the messages after it are delivered."""
+        """Handle a message for `group`. If this raises BadPacket, the error is counted and delivery continues."""
 
     def messages_delivered(self, sender: NodeId, bodies: list[bytes]) -> bool:
-        """All messages of one packet, for SERVICE_GROUP. False: nothing has been done with them, and each is given to
-        `message_delivered`."""
+        """Handle all SERVICE_GROUP messages of one packet as a batch.
+
+        Return False, without processing any of them, to have each passed to `message_delivered` instead.
+        """
 
     def membership_changed(self, change: RingMembership) -> None:
-        """A transitional or regular membership."""
+        """Handle a transitional or regular membership."""
 
     def token_sent(self) -> None:
-        """The token went on: a step of synchronization may run."""
+        """Run a synchronization step, if one is due: the token has been forwarded."""
 
     def waits_for_token(self) -> bool:
-        """Whether `token_sent` would do anything."""
+        """Return whether `token_sent` has work to do."""
 
 
 class QueueLevel(IntEnum):
-    """How full the send queue is, as corosync's rate limiter counts it."""
+    """The fill level of the send queue, as defined by corosync's rate limiter."""
 
     LOW = 0
     GOOD = 1

@@ -1,23 +1,27 @@
-"""The groups layer: messages for named groups above, the ring's packets below (protocol/, chapter "Groups").
+"""The groups layer, which carries messages for named groups in the ring's packets (protocol/, chapter "Groups").
 
     upper.message_delivered <- Reassembly <- packet_delivered        multicast -> Packer -> ring.submit
 
-A new ring is used in two phases, and each has a send queue and a set of unfinished messages of its own. Until the
-services are synchronized, their messages go through the transitional queue and set; what was half sent on the old ring
-waits in the regular ones, and goes on after `synchronization_completed`. Senders and receivers switch at the same
-place of the total order, so the packets of one queue meet one set:
+A new ring goes through two phases, each with its own send queue and its own set of reassembly buffers. Until the
+services are synchronized, their messages use the transitional queue and set. Messages left over from the old ring wait
+in the regular ones, and continue after `synchronization_completed`. Senders and receivers switch at the same position
+in the total order, so the packets from one queue always reach the matching set:
 
-- to transitional: a sender when the ring is installed, a receiver after the old ring's last packet
+- to transitional: a sender when the ring is installed; a receiver after the old ring's last packet
   (`switch_reassembly`), before which nothing of the new ring is delivered;
-- to regular: both at the delivery of the last barrier of synchronization.
+- to regular: both when the last synchronization barrier is delivered.
 
-Four things could still go wrong, and do in corosync. A message could be cut by the sender's switch: the packer never
-keeps a part of one. A message could be sent half on one ring and half on the next, whose new members never hear its
-head: it is sent again as a whole, behind a packet that makes the old members forget their half. A packet could be left
-in the transitional queue when the last barrier comes: there it would stay until the next synchronization. And a node
-that is slow to deliver the last barrier could put a transitional packet behind it, which others then meet with their
-regular set. Messages that do not belong to synchronization avoid both by waiting for its end:
-`multicast(..., after_sync=True)`.
+Four things could still go wrong, and do in corosync:
+
+- The sender's switch could split a message between the queues. So the packer never holds part of a message.
+- A message could be sent partly on one ring and partly on the next, whose new members never get its start. So it is
+  resent whole, after a packet that makes the old members discard their part.
+- A packet could still be in the transitional queue at the last barrier, and stay there until the next synchronization.
+- A node that delivers the last barrier late could send a transitional packet after it, which the others would
+  reassemble in their regular set.
+
+Messages that are not part of synchronization avoid the last two by waiting for its end: `multicast(...,
+after_sync=True)`.
 """
 
 from collections import Counter, deque
@@ -43,38 +47,38 @@ from totemd.wire.groups import (
 )
 
 HELD_BYTES_MAX: Final = SEND_QUEUE_BYTES // 2
-"""Messages that wait for the end of synchronization, bytes."""
+"""Maximum total size of the messages that wait for the end of synchronization."""
 
 _RESTART: Final = encode_group_packet(0, 0, [group_header(b"void")])
-"""Begins no message and continues none, so it ends what is unfinished at every receiver; its message is for nobody."""
+"""A packet that makes every receiver discard the sender's partial message. Its own message is for an unused group."""
 
 _SPARE_PACKETS: Final = 2
 _FLOW_CONTROL_OVERHEAD: Final = 24
-"""The flow control rule counts a message as if each packet had that many bytes less."""
+"""Flow control counts a message's packets as if each held this many bytes less."""
 
 
 @dataclass(slots=True)
 class GroupsStats:
-    """Counters since the start."""
+    """Counters since startup."""
 
     messages_sent: int = 0
     messages_refused: int = 0
-    """Refused for want of room in the send queue."""
+    """Messages rejected because the send queue was full."""
     messages_held: int = 0
-    """Kept back until synchronization completed."""
+    """Messages held back until synchronization completed."""
     packets_sent: int = 0
     packets_refused: int = 0
-    """Packets that the ring did not take although its queue has room: it has left, and sends nothing any more."""
+    """Packets that the ring rejected although its queue had room, because the node has left the ring."""
     messages_delivered: int = 0
     packets_delivered: int = 0
     dropped: Counter[str] = field(default_factory=Counter)
-    """Packets and messages that were not valid, or for unknown groups, by reason."""
+    """Packets and messages that were malformed or for unknown groups, by reason."""
 
 
 class Groups:
-    """Implements `totem.api.Upper`; sits on a `RingPort` and serves a `GroupsUpper`.
+    """The groups layer. It implements `totem.api.Upper`, sends through a `RingPort` and calls a `GroupsUpper`.
 
-    Begins in the transitional phase, as the ring does. Its user calls `synchronization_completed` when the last
+    Like the ring, it starts in the transitional phase. The owner calls `synchronization_completed` when the last
     barrier of the current regular membership is delivered.
     """
 
@@ -86,7 +90,8 @@ class Groups:
         *,
         groups: tuple[bytes, ...] = (SERVICE_GROUP, SYNC_GROUP),
     ) -> None:
-        """`payload_size`: bytes of an mcast's payload at most; `groups`: messages for others are not delivered."""
+        """Create the layer for mcast payloads of up to `payload_size` bytes. Only messages for `groups` are
+        delivered."""
         self.stats = GroupsStats()
         self.reassembly = Reassembly()
         self._ring = ring
@@ -102,17 +107,17 @@ class Groups:
         self._held_bytes = 0
         self._level = QueueLevel.LOW
         self._level_free = -1
-        """The room in the queue when the level was last looked at: it depends on nothing else."""
+        """The free space when the level was last computed. The level is recomputed only if this changes."""
         self._left: tuple[NodeId, ...] = ()
 
-    # What the layer above calls
+    # Called by the layer above
 
     def multicast(self, group: bytes, body: bytes, *, safe: bool = False, after_sync: bool = False) -> bool:
-        """Send `body` to `group` on every member, this one too; False: there is no room for all of it now.
+        """Send `body` to `group` on all members, including this node. Return False if the queue has no room for it.
 
-        With `after_sync` a message waits for the end of synchronization if that is going on. All else would overtake
-        what waits in the regular queue, so it is for the messages of synchronization itself.
-        ValueError if the body is longer than MESSAGE_SIZE_MAX.
+        With `after_sync`, the message is held until any running synchronization ends. Without it, the message could
+        overtake those in the regular queue, so only synchronization's own messages should omit it. Raise ValueError if
+        the body is longer than MESSAGE_SIZE_MAX.
         """
         if len(body) > MESSAGE_SIZE_MAX:
             raise ValueError(f"a message of {len(body)} bytes, more than {MESSAGE_SIZE_MAX}")
@@ -131,10 +136,12 @@ class Groups:
         return accepted
 
     def multicast_all(self, heads: Sequence[bytes], data: Sequence[Buffer], *, fill: bool) -> int:
-        """Send messages, each a head and data, to SERVICE_GROUP on every member, in agreed order, as `multicast` does
-        it; gives how many. It stops before the first that finds no room (or, if it shall not `fill` the queue, finds it
-        CRITICAL), or synchronization going on, and leaves it to `multicast` to say what becomes of that. None may be
-        longer than MESSAGE_SIZE_MAX."""
+        """Send a batch of messages, each a head plus data, to SERVICE_GROUP in agreed order. Return how many were sent.
+
+        Stop at the first message that does not fit or, unless `fill` is set, when the queue level is CRITICAL. Send
+        nothing during synchronization. The caller passes the next message to `multicast`, which decides what happens to
+        it. No message may be longer than MESSAGE_SIZE_MAX.
+        """
         if not self._synchronized or (self._held and not self._has_turn()):
             return 0
         ring, packer, per_packet = self._ring, self._packer, self._per_packet
@@ -164,9 +171,9 @@ class Groups:
         return count
 
     def synchronization_completed(self) -> None:
-        """The last barrier is delivered: back to the regular send queue and set.
+        """Switch back to the regular send queue and reassembly set, because the last barrier has been delivered.
 
-        What the packer holds is whole, so it need not stay in the transitional queue, where it would be stuck.
+        The packer holds only whole messages, so they can go to the regular queue instead of getting stuck in the other.
         """
         self._ring.synchronized()
         self.reassembly.switch(transitional=False)
@@ -175,7 +182,7 @@ class Groups:
 
     @property
     def queue_level(self) -> QueueLevel:
-        """How full the send queue in use is: 40, 60 and 75 % raise the level; below 30, to 50 and to 70 % lower it."""
+        """The fill level of the current queue. It rises at 40, 60 and 75 %, and falls below 30, at 50 and at 70 %."""
         return self._level_at(self._ring.send_queue_free)
 
     def _level_at(self, free: int) -> QueueLevel:
@@ -201,7 +208,7 @@ class Groups:
             **dict(sorted(self.stats.dropped.items())),
         }
 
-    # What the ring calls
+    # Called by the ring
 
     def packet_delivered(self, sender: NodeId, payload: bytes) -> None:
         self.stats.packets_delivered += 1
@@ -228,11 +235,11 @@ class Groups:
     def membership_changed(self, change: RingMembership) -> None:
         if change.kind is MembershipKind.TRANSITIONAL:
             self._synchronized = False
-            # The old ring's last packets follow, of those who left as well: they may end what is unfinished.
+            # Keep their buffers for now: the old ring's last packets follow, and may complete their messages.
             self._left = change.left
         self._upper.membership_changed(change)
         if change.kind is MembershipKind.TRANSITIONAL:
-            # The last chance to join what waits in the old queue; now it would still be sent in order.
+            # This is the last chance to add packed messages to the old queue, which keeps them in order.
             self._flush()
             self._ring.restart_unfinished(_RESTART)
 
@@ -254,12 +261,12 @@ class Groups:
     # Sending
 
     def _has_room(self, size: int) -> bool:
-        """The flow control rule. It never counts fewer packets than the packer makes, the open one included."""
+        """Return whether a message fits the queue. This never underestimates the packets, including the open one."""
         available = self._ring.send_queue_free - _SPARE_PACKETS
         return available >= size // self._per_packet + 1
 
     def _has_turn(self) -> bool:
-        """Outside of synchronization, messages that were held go first."""
+        """Return whether a new message may be packed. Outside synchronization, held messages must go first."""
         if self._held and self._synchronized:
             self._release()
         return not (self._held and self._synchronized)
@@ -282,7 +289,7 @@ class Groups:
         self._ring.request_token()
 
     def _flush(self) -> None:
-        """Queue what is being packed. A full queue (the ring has just changed it) leaves it where it is, whole."""
+        """Queue the open packet. If the queue is full (the ring has just switched queues), it stays in the packer."""
         if not self._packer.empty and self._ring.send_queue_free:
             payload = self._packer.flush()
             if payload is not None:

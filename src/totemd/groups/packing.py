@@ -1,13 +1,13 @@
-"""Sender's half of the groups layer: whole messages into packets (protocol/, chapter "Groups").
+"""The sending half of the groups layer, which packs messages into packets (protocol/, chapter "Groups").
 
-Small messages share a packet, large ones are cut into pieces. Beyond what every receiver demands, the packer keeps two
-rules. Their price is some room in packets; what they buy is that nobody loses a message for the way it was packed:
+Small messages share a packet, and large ones are fragmented. The packer follows two rules beyond what receivers
+require. They waste some space in packets, but ensure that no message is lost because of how it was packed:
 
-- Between two calls it holds whole messages only: `add` gives out all of a message that has to be cut. So whenever the
-  ring changes from one send queue to the other, no message has its head in one queue and its tail in the other.
-- A message that fits into one packet is never cut, and the packets of one that was hold nothing else. A corosync that
-  joins the ring in the middle of a message throws away the packet with the message's tail, and all that is in it; and a
-  message of which only a part could be sent before a ring ended can be sent again from its first packet on.
+- Between calls, the packer holds only whole messages: `add` returns all fragments of a large message. So a message is
+  never split between two send queues when the ring switches queues.
+- A message that fits into one packet is never fragmented, and fragments never share a packet. A corosync node that
+  joins in the middle of a message discards the whole packet with the message's tail. And a message that was only partly
+  sent when a ring ended can be resent from its first packet.
 """
 
 from typing import Final
@@ -23,18 +23,18 @@ from totemd.wire.groups import (
 )
 
 FRAGMENT_NUMBER_MAX: Final = 255
-"""After it comes 1: 0 means that nothing follows."""
+"""The highest fragment number. It wraps to 1, because 0 means that no fragment follows."""
 
 PAYLOAD_SIZE_MIN: Final = 48
-"""Bytes; less, and the flow control rule (which counts with 24 less) would not let a message of 1 MiB into a queue."""
+"""Minimum payload size in bytes. Below it, flow control (which subtracts 24) would never admit a 1 MiB message."""
 
 PAYLOAD_SIZE_MAX: Final = 65535
-"""Bytes; the length of a piece is a 16-bit number, and a datagram is no longer either."""
+"""Maximum payload size in bytes. A piece's length is a 16-bit field, and no datagram is longer anyway."""
 
 
 @record
 class Payload:
-    """A finished packet for the ring's send queue; `goes_on`: the next one continues its message."""
+    """A finished packet for the ring's send queue. `goes_on` means that the next packet continues its message."""
 
     data: bytes
     safe: bool
@@ -42,12 +42,12 @@ class Payload:
 
 
 class Packer:
-    """Packs the messages of this node. Neither queues nor counts: what it returns must be queued, in order."""
+    """The packer for this node's messages. The caller must queue the packets that it returns, in order."""
 
     __slots__ = ("_pieces", "_safe", "_size", "payload_size")
 
     def __init__(self, payload_size: int) -> None:
-        """`payload_size`: bytes of the largest packet to make (1410 for the default netmtu of 1500)."""
+        """Create a packer for packets of up to `payload_size` bytes (1410 with the default netmtu of 1500)."""
         if not PAYLOAD_SIZE_MIN <= payload_size <= PAYLOAD_SIZE_MAX:
             raise ValueError(f"payload size {payload_size} is not in {PAYLOAD_SIZE_MIN}..{PAYLOAD_SIZE_MAX}")
         self.payload_size = payload_size
@@ -57,23 +57,23 @@ class Packer:
 
     @property
     def empty(self) -> bool:
-        """True when `flush` has nothing to give."""
+        """Whether there is nothing to flush."""
         return not self._pieces
 
     def packets_needed(self, size: int) -> int:
-        """At most this many packets come of adding `size` bytes, the one that stays open after it included."""
+        """Return an upper bound on the packets that adding `size` bytes produces, including the one left open."""
         largest_piece = self.payload_size - PART_OVERHEAD
         return 1 - (-size // largest_piece)
 
     def add(self, head: bytes, data: Buffer, safe: bool) -> list[Payload]:
-        """Pack the whole message that is `head` and `data`, not empty; returns the packets that are complete now."""
+        """Pack the non-empty message `head` + `data`, and return the packets that are now complete."""
         size = len(head) + len(data)
         if not size:
             raise ValueError("a message has at least its group header")
         needed = PIECE_OVERHEAD + size
         joins = self._size + needed <= self.payload_size and safe == self._safe
         complete = [self._close()] if self._pieces and not joins else []
-        # What is being packed, if anything still is, has room for it.
+        # If a packet is still open at this point, the message fits into it.
         if self._size + needed <= self.payload_size:
             self._pieces.append(head + data)
             self._size += needed
@@ -83,7 +83,7 @@ class Packer:
         return complete
 
     def flush(self) -> Payload | None:
-        """Give out what is waiting for company, if anything is."""
+        """Close and return the open packet, or return None if there is none."""
         return self._close() if self._pieces else None
 
     def _close(self) -> Payload:
@@ -93,7 +93,7 @@ class Packer:
         return payload
 
     def _cut(self, head: bytes, data: Buffer, safe: bool, complete: list[Payload]) -> None:
-        """Fill packets with a message. Each of its bytes is copied once, into its packet."""
+        """Fragment a message into packets, copying each byte only once."""
         room = self.payload_size - PART_OVERHEAD
         if len(head) >= room:
             head, data = b"", head + data

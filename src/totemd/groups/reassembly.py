@@ -1,11 +1,11 @@
-"""Receiver's half of the groups layer: packets into whole messages (protocol/, chapter "Groups").
+"""The receiving half of the groups layer, which reassembles messages (protocol/, chapter "Groups").
 
-Packets of one sender come in the order in which it made them, so one unfinished message per sender is all there can
-be. Yet a ring change may come between its packets: what synchronization multicasts is then sent first, from a queue of
-its own. Therefore there are two sets of unfinished messages, and `transitional` says which one is in use.
+A sender's packets arrive in order, so each sender has at most one partial message. But a membership change can fall
+between its fragments, and synchronization messages are then sent first, from their own queue. So there are two sets of
+partial messages, and `transitional` says which is in use.
 
-A node that joins hears first the middle of some message. It drops what it has no beginning of, and only that: the
-messages that are packed behind are whole, and the other members deliver them.
+A joining node may first receive the middle of a message. It drops only the fragments whose start it missed: messages
+packed after them are whole, and the other members deliver them.
 """
 
 from collections.abc import Iterable
@@ -17,32 +17,32 @@ from totemd.limits import PROCESSOR_COUNT_MAX, REASSEMBLY_SIZE_MAX
 from totemd.wire.groups import PART_OVERHEAD, continued_as, decode_group_packet
 
 SHORT_BYTES: Final = 512
-"""A shorter piece is not kept by itself: each takes some memory beyond its bytes."""
+"""A piece shorter than this is merged with the next one, because each stored piece has a memory overhead."""
 
 
 @dataclass(slots=True)
 class ReassemblyStats:
-    """What was dropped, and why."""
+    """Counters of dropped fragments and messages, by reason."""
 
     unknown_tails: int = 0
-    """Pieces of messages whose beginning this node has not heard."""
+    """Fragments of messages whose start this node did not receive."""
     unfinished: int = 0
-    """Messages given up because the sender's next packet does not continue them."""
+    """Partial messages dropped because the sender's next packet did not continue them."""
     too_long: int = 0
-    """Messages given up because they outgrew the limit."""
+    """Messages dropped because they exceeded the size limit."""
     too_many_senders: int = 0
-    """Beginnings of messages dropped because too many are unfinished."""
+    """First fragments dropped because there were too many partial messages."""
 
 
 class _Unfinished:
-    """A message of which parts have come; `number` is what the next packet must continue."""
+    """A partial message. `number` is the continuation number that the next packet must have."""
 
     __slots__ = ("number", "pieces", "size")
 
     def __init__(self, number: int, piece: bytes) -> None:
         self.number = number
         self.pieces = [piece]
-        """Joined at the end: a buffer that grows is moved again and again."""
+        """The fragments, joined only at the end: a growing buffer would be copied repeatedly."""
         self.size = len(piece)
 
     def add(self, piece: bytes) -> None:
@@ -57,38 +57,37 @@ _Set: TypeAlias = dict[NodeId, _Unfinished]
 
 
 class Reassembly:
-    """The unfinished messages of all senders. Begins with the transitional set in use."""
+    """The partial messages of all senders. The transitional set is in use initially."""
 
     def __init__(self) -> None:
         self.stats = ReassemblyStats()
         self._regular: _Set = {}
         self._transitional: _Set = {}
         self.current = self._transitional
-        """The set in use: what senders' next packets may continue. Not to be changed from outside."""
+        """The set in use, which the senders' next packets may continue. Callers must not modify it."""
 
     @property
     def transitional(self) -> bool:
-        """Which set is in use."""
+        """Whether the transitional set is in use."""
         return self.current is self._transitional
 
     def switch(self, *, transitional: bool) -> None:
-        """Use the other set from the next packet on; what is unfinished in this one waits for its return."""
+        """Select the set for subsequent packets. Partial messages in the other set are kept until it is used again."""
         self.current = self._transitional if transitional else self._regular
 
     def forget(self, nodes: Iterable[NodeId]) -> None:
-        """Drop what nodes that left have not finished: if they return, they start anew."""
+        """Drop the partial messages of nodes that have left. If they return, they start over."""
         for node in nodes:
             self._regular.pop(node, None)
             self._transitional.pop(node, None)
 
     @property
     def unfinished_bytes(self) -> int:
-        """Memory that unfinished messages take."""
+        """The total size of all partial messages."""
         return sum(one.size for part in (self._regular, self._transitional) for one in part.values())
 
     def take_middle(self, sender: NodeId, payload: bytes) -> bool:
-        """Take a packet that only makes the sender's unfinished message longer. False, and nothing has changed: it is
-        anything else."""
+        """Append a packet that holds only a middle fragment. For any other packet, change nothing and return False."""
         waiting = self.current.get(sender)
         if waiting is None:
             return False
@@ -100,7 +99,8 @@ class Reassembly:
         return True
 
     def receive(self, sender: NodeId, payload: bytes) -> list[bytes]:
-        """The messages that this packet completes, in order. BadPacket if it is not valid; it then changes nothing."""
+        """Return the messages that this packet completes, in order. Raise BadPacket, with no effect, if it is
+        malformed."""
         packet = decode_group_packet(payload)
         current = self.current
         fragmented, continuation, pieces = packet.fragmented, packet.continuation, packet.pieces

@@ -1,7 +1,7 @@
-"""knet, corosync's own transport, in plain Python and without IO (protocol/, chapter "knet").
+"""knet, corosync's default transport, in pure Python and without IO (protocol/, chapter "knet").
 
-`Knet` takes datagrams, the link on which they came and the time; it gives the ring's packets, and says which datagrams
-go over which link. It watches up to eight links to each node and uses those that work.
+`Knet` takes received datagrams with their link and the time, and returns the ring's packets. For sending, it chooses
+the datagrams and their links. It monitors up to eight links to each node and uses those that work.
 """
 
 from totemd.knet.knet import Knet

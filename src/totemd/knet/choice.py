@@ -1,4 +1,4 @@
-"""Which links to a node are used (corosync.conf(5), link_mode)."""
+"""Selection of the links to use for a node (corosync.conf(5), link_mode)."""
 
 from collections.abc import Collection
 
@@ -7,9 +7,10 @@ from totemd.knet.link import Link
 
 
 def choose_ways(links: Collection[Link], mode: LinkMode) -> list[Link]:
-    """The links that are used: in mode passive the one with the highest priority, in mode rr those that take turns.
-    Where one has to do, those that may have failed are passed over as long as there are others. If none is up, all are
-    tried."""
+    """Return the links to use: the highest-priority one in passive mode, those that take turns in rr, all in active.
+
+    In passive and rr mode, suspect links are skipped while others are available. If no link is up, all are tried.
+    """
     up = [link for link in links if link.up]
     if not up:
         return list(links)

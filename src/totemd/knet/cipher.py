@@ -1,7 +1,7 @@
 """knet's encryption and authentication (protocol/, chapter "knet", section "Encryption").
 
-AES in CBC mode under the first bytes of the key, then an HMAC under the whole key. Nothing in it is new each time, so a
-recording is as good as the original: who needs more has the sealed rings of udp.
+Datagrams are encrypted with AES-CBC under the first bytes of the key, then authenticated with an HMAC under the whole
+key. There is no replay protection; for that, use an encrypted udp ring.
 """
 
 from collections.abc import Callable
@@ -11,28 +11,28 @@ from typing import Final, Protocol
 from totemd.record import record
 
 CIPHERS: Final = {"none": 0, "aes128": 16, "aes192": 24, "aes256": 32}
-"""Bytes of the key that each uses, by the names of corosync.conf."""
+"""Key size in bytes of each cipher, by its name in corosync.conf."""
 HASHES: Final = {"none": 0, "md5": 16, "sha1": 20, "sha256": 32, "sha384": 48, "sha512": 64}
-"""Bytes of each one's HMAC."""
+"""HMAC size in bytes of each hash."""
 
 KEY_SIZE_MIN: Final = 128
 KEY_SIZE_MAX: Final = 4096
 _BLOCK: Final = 16
 _PADDINGS: Final = tuple(bytes((_BLOCK - rest,)) * (_BLOCK - rest) for rest in range(_BLOCK))
-"""By how many bytes the last block has."""
+"""The padding to append, indexed by the length of the last block."""
 
 
 class Cipher(Protocol):
-    """Closes and opens datagrams."""
+    """The encryption and authentication of datagrams."""
 
     def close(self, data: bytes, /) -> bytes:
-        """`data` as it goes on the wire."""
+        """Encrypt and authenticate `data` for sending."""
 
     def open(self, data: bytes, /) -> bytes | None:
-        """What was closed; None if this is not it."""
+        """Verify and decrypt a datagram. Return None if it is not authentic."""
 
     def room(self, size: int, /) -> int:
-        """The most bytes that become at most `size` when closed."""
+        """Return the largest plaintext size whose datagram fits into `size` bytes."""
 
 
 class Clear:
@@ -49,15 +49,15 @@ class Clear:
 
 
 class Authenticated:
-    """An HMAC alone: everybody can read it."""
+    """Authentication by HMAC, without encryption."""
 
     def __init__(self, hash_name: str, key: bytes) -> None:
-        # Imported here: loading it takes milliseconds and megabytes, and who uses no key has no use for it.
+        # Import lazily: the library takes milliseconds and megabytes to load, and is not needed without a key.
         from cryptography.hazmat.primitives import hashes
         from cryptography.hazmat.primitives.hmac import HMAC
 
         self._begun = HMAC(key, getattr(hashes, hash_name.upper())())
-        """With the key in it, which takes longer than a short datagram."""
+        """A keyed HMAC that is copied for each datagram: setting the key takes longer than a short datagram does."""
         self._size = HASHES[hash_name]
 
     def _digest(self, data: bytes) -> bytes:
@@ -80,10 +80,11 @@ class Authenticated:
 
 
 class Encrypted:
-    """AES and an HMAC over what it makes.
+    """AES encryption, followed by an HMAC over the ciphertext.
 
-    In CBC mode a block is mixed with the one before it, and the first with the salt. So all datagrams go through one
-    engine, as if they were one: making an engine for each takes ten times as long as using it.
+    In CBC mode each block is chained to the previous one, and the first to the IV (knet's "salt"). So all datagrams can
+    pass through one cipher context as a single stream. Creating a context per datagram takes ten times as long as using
+    it.
     """
 
     def __init__(self, cipher: str, hash_name: str, key: bytes, random_bytes: Callable[[int], bytes]) -> None:
@@ -99,14 +100,14 @@ class Encrypted:
 
     def close(self, data: bytes) -> bytes:
         padding = _PADDINGS[len(data) % _BLOCK]
-        # A random block, encrypted, is as random: it comes out as the salt, and what follows is mixed with it.
+        # An encrypted random block is still random, so it serves as the IV for the blocks after it.
         return self._outer.close(self._encrypt(self._random_bytes(_BLOCK) + data + padding))
 
     def open(self, data: bytes) -> bytes | None:
         body = self._outer.open(data)
         if body is None or len(body) < 2 * _BLOCK or len(body) % _BLOCK:
             return None
-        # What the salt becomes means nothing; it is there for the block after it.
+        # The IV decrypts to garbage, but sets up the chaining for the next block.
         plain = self._decrypt(body)
         padding = plain[-1]
         return plain[_BLOCK:-padding] if 0 < padding <= _BLOCK else None
@@ -118,7 +119,7 @@ class Encrypted:
 
 @record
 class Protection:
-    """What a configuration file and its key ask for."""
+    """The cipher, hash and key that the configuration specifies."""
 
     cipher: str
     hash: str
@@ -129,7 +130,7 @@ OPEN: Final = Protection("none", "none", b"")
 
 
 def make_cipher(protection: Protection, random_bytes: Callable[[int], bytes]) -> Cipher:
-    """What does it."""
+    """Create the cipher that implements `protection`."""
     if protection.hash == "none":
         return Clear()
     if protection.cipher == "none":

@@ -1,5 +1,7 @@
-"""Compression of the ring's packets (protocol/, chapter "knet", section "Compression"). Each sender chooses; a receiver
-has to know what it is sent."""
+"""Compression of the ring's packets (protocol/, chapter "knet", section "Compression").
+
+Each sender chooses its own model, and a receiver must support the models that it is sent.
+"""
 
 from __future__ import annotations
 
@@ -10,29 +12,29 @@ from totemd.errors import BadPacket
 from totemd.knet.packets import PACKET_SIZE_MAX
 
 MODELS: Final = ("none", "zlib", "lz4", "lz4hc", "lzo2", "lzma", "bzip2", "zstd")
-"""`totem.knet_compression_model`, by their numbers in datagrams."""
+"""The values of `totem.knet_compression_model`, indexed by their code in datagrams."""
 
 PACKAGES: Final = {"lz4": "lz4", "lz4hc": "lz4", "lzo2": "python-lzo", "zstd": "zstandard"}
-"""What those need that Python does not have itself, by the name to install."""
+"""The package to install for each model that the standard library lacks."""
 
 THRESHOLD_DEFAULT: Final = 100
-"""Bytes; shorter packets go as they are."""
+"""Default compression threshold in bytes. Shorter packets are sent uncompressed."""
 
 _LEVELS: Final = {"zlib": (1, 9), "lzma": (0, 9), "bzip2": (1, 9), "zstd": (1, 22), "lz4hc": (1, 12)}
 
 
 class Compression(Protocol):
-    """One model."""
+    """A compression model."""
 
     def compress(self, data: bytes, level: int, /) -> bytes:
-        """`data`, shorter as a rule."""
+        """Compress `data`. The result is usually, but not always, shorter."""
 
     def expand(self, data: bytes, /) -> bytes:
-        """What was compressed. Any exception if it is nothing of the kind, or longer than PACKET_SIZE_MAX."""
+        """Decompress `data`. May raise any exception if it is corrupt or expands beyond PACKET_SIZE_MAX."""
 
 
 class _Decompressor(Protocol):
-    """What Python's own modules have for one stream."""
+    """The interface of the standard library's streaming decompressors."""
 
     @property
     def eof(self) -> bool: ...
@@ -53,7 +55,7 @@ class _Zlib:
     def __init__(self) -> None:
         import zlib
 
-        # Not the module itself: no attribute of a compiled class can be one.
+        # Store the functions, because an attribute of a compiled class cannot be a module.
         self._compress = zlib.compress
         self._decompressor = zlib.decompressobj
 
@@ -105,7 +107,7 @@ class _Zstd:
         return made
 
     def expand(self, data: bytes) -> bytes:
-        # The library makes room for as much as the frame says, whatever it is told.
+        # The library allocates the size that the frame declares, regardless of max_output_size.
         size = self._zstd.get_frame_parameters(data).content_size
         if size != self._zstd.CONTENTSIZE_UNKNOWN and size > PACKET_SIZE_MAX:
             raise ValueError(f"{size} bytes")
@@ -142,7 +144,7 @@ class _Lzo:
 
 
 def load(model: str) -> Compression:
-    """The model of that name, one of MODELS but "none". ImportError: its package is not installed."""
+    """Load a model from MODELS other than "none". Raise ImportError if its package is not installed."""
     if model == "zlib":
         return _Zlib()
     if model == "lzma":
@@ -157,19 +159,19 @@ def load(model: str) -> Compression:
 
 
 def usual_level(model: str, level: int) -> int:
-    """`level` if the model makes anything smaller with it, else the nearest such."""
+    """Clamp `level` to the range in which the model actually compresses."""
     least, most = _LEVELS.get(model, (1, 65537))
     return min(max(level, least), most)
 
 
 class Expander:
-    """Opens what others have compressed."""
+    """A decompressor for received packets that loads models on demand."""
 
     def __init__(self) -> None:
         self._loaded: dict[int, Compression | None] = {}
 
     def expand(self, data: bytes, model: int) -> bytes:
-        """What was compressed. BadPacket."""
+        """Decompress a packet. Raise BadPacket if the model is unavailable or the data is corrupt or too long."""
         if model not in self._loaded and 0 < model < len(MODELS):
             try:
                 self._loaded[model] = load(MODELS[model])
@@ -182,12 +184,12 @@ class Expander:
         try:
             return compression.expand(data)
         except Exception as error:
-            # Each library has its own.
+            # Each library raises its own exception types.
             raise BadPacket("compressed, and damaged or too long", str(error)) from None
 
 
 class Shrinkage:
-    """How many packets were compressed, and what that saved."""
+    """Compression statistics: the number of packets, and their total size before and after."""
 
     __slots__ = ("count", "original_bytes", "size_bytes")
 
@@ -195,7 +197,7 @@ class Shrinkage:
         self.count = self.original_bytes = self.size_bytes = 0
 
     def add(self, original: int, size: int) -> None:
-        """One that had `original` bytes and has `size` of them."""
+        """Record a packet that was compressed from `original` to `size` bytes."""
         self.count += 1
         self.original_bytes += original
         self.size_bytes += size

@@ -1,4 +1,4 @@
-"""knet of one node: what stands between the sockets of its links and the ring."""
+"""One node's knet layer, between the sockets of its links and the ring."""
 
 from collections import Counter
 from collections.abc import Callable, Mapping
@@ -46,7 +46,8 @@ from totemd.limits import IP_UDP_HEADERS
 from totemd.wire.packets import DIRECT_LAP, PacketType
 
 COUNT_TOLD_EVERY: Final = SEQUENCE_MAX // 8
-"""So many messages after the last time all nodes are told the number: who gets few of them could lose count."""
+"""After this many messages, ping all nodes with the current sequence number. A node that receives few of the messages
+could otherwise lose track of it."""
 
 _TYPE: Final = 3
 _TARGET: Final = slice(9, 13)
@@ -55,7 +56,7 @@ _TOKENS: Final = (PacketType.ORF_TOKEN, PacketType.COMMIT_TOKEN)
 
 
 class Knet:
-    """One for each node. What it has to say itself is in `outbox`: link, datagram."""
+    """One node's knet layer. Its own control datagrams are queued in `outbox` as (link, datagram)."""
 
     def __init__(
         self,
@@ -64,24 +65,27 @@ class Knet:
         random_bytes: Callable[[int], bytes],
         changed: Callable[[Link], None],
     ) -> None:
-        """`changed` is told of each link that comes, goes, or carries more or less. ImportError: see `configure`."""
+        """Create the layer. `changed` is called when a link goes up or down or its MTU changes.
+
+        See `configure` for ImportError.
+        """
         self.nodeid = nodeid
         self.peers: dict[NodeId, Peer] = {}
         self.outbox: list[tuple[Link, bytes]] = []
         self.dropped: Counter[str] = Counter()
         self._watch = Watch(self, self._choose_ways)
         self.overhead_bytes = 0
-        """Packets may be as large as ever: they are sent in parts."""
+        """Always 0: knet fragments packets, so it does not reduce their maximum size."""
         self._random_bytes = random_bytes
         self._changed = changed
         self.protection = protection
-        """Under which datagrams go out."""
+        """The cipher, hash and key for outgoing datagrams."""
         self.on_strange: Callable[[bytes, str, int], None] = _nobody
-        """Given datagrams that cannot be opened, with source and link."""
+        """Callback for datagrams that cannot be decrypted or parsed, with their source and link."""
         self.on_unlisted: Callable[[str, int, NodeId], None] = _nobody
-        """Given source and link of pings whose sender does not have that address, or is not listed at all."""
+        """Callback for pings from an unlisted node or a wrong address, with their source, link and node id."""
         self.on_next: Callable[[NodeId], None] = _nobody
-        """Told who closes by the protection that is received also."""
+        """Callback with the sender of each datagram that uses the protection set by `receive_also`."""
         self._cipher: Cipher = make_cipher(protection, random_bytes)
         self._open_with(None)
         self._usual_mode = self._mode = LinkMode.PASSIVE
@@ -97,18 +101,18 @@ class Knet:
         self.clear_counts()
 
     def clear_counts(self) -> None:
-        """Count anew what compression does."""
+        """Reset the compression statistics."""
         self.compressed = Shrinkage()
         self.expanded = Shrinkage()
         self.uncompressed = 0
-        """Packets that stayed as they were, though there is a compression."""
+        """Packets sent uncompressed although compression is enabled."""
 
     # Settings
 
     def configure(
         self, settings: KnetSettings, nodes: Mapping[NodeId, Mapping[int, str]], now: float, *, checks_sources: bool
     ) -> None:
-        """Take settings, and the addresses of all nodes by link. ImportError: a package for compression is missing."""
+        """Apply settings and all nodes' addresses by link. Raise ImportError if a compression package is missing."""
         model = settings.compression
         self._compression = None if model == "none" else load(model)
         self._model = MODELS.index(model)
@@ -137,7 +141,7 @@ class Knet:
         self._watch.take(link for peer in self.others() for link in peer.links.values())
 
     def interface_carries(self, number: int, mtu_bytes: int, now: float) -> None:
-        """The MTU of the interface that has this node's address on a link."""
+        """Set the MTU of the local interface that link `number` uses."""
         self._interfaces[number] = mtu_bytes
         for peer in self.others():
             if number in peer.links:
@@ -145,30 +149,29 @@ class Knet:
         self._watch.plan()
 
     def receive_also(self, protection: Protection | None) -> None:
-        """Open datagrams under another protection, too, and call `on_next` for each; None: under the present one
-        alone."""
+        """Also accept datagrams under `protection`, calling `on_next` for each. None accepts only the current one."""
         self._open_with(None if protection is None else make_cipher(protection, self._random_bytes), is_next=True)
 
     def send_with(self, protection: Protection) -> None:
-        """Close datagrams under another protection from here on; those under the former are still opened."""
+        """Send under `protection` from now on. Datagrams under the previous one are still accepted."""
         self.protection = protection
         former, self._cipher = self._cipher, make_cipher(protection, self._random_bytes)
         self._open_with(former)
         self._measure()
 
     def _open_with(self, other: Cipher | None, *, is_next: bool = False) -> None:
-        """Open what the present cipher has closed, and the other one."""
+        """Accept datagrams under the current cipher and, if given, under `other`."""
         ways = [self._cipher.open] if other is None else [self._cipher.open, other.open]
         self._open_next = ways[-1] if is_next and other is not None else None
         if isinstance(self._cipher, Clear):
-            # One that checks nothing takes everything for its own, and so comes last.
+            # The null cipher accepts anything, so it must be tried last.
             ways.reverse()
         self._open, *self._open_too = ways
 
-    # In
+    # Receiving
 
     def open(self, data: bytes, source: str, number: int, now: float) -> tuple[bytes, NodeId] | None:
-        """What a datagram that came on a link completes for the ring: a packet, and who sent it."""
+        """Handle a datagram from link `number`. If it completes a packet, return the packet and its sender."""
         used = self._open
         plain = used(data)
         if plain is None and self._open_too:
@@ -198,7 +201,7 @@ class Knet:
         if plain[1] == DATA:
             return self._open_data(plain, peer, link)
         if plain[1] in (PING, PONG) and len(plain) != PING_SIZE:
-            # Without encryption an HMAC is taken for a part of the datagram: the others have a key by now.
+            # Without a key, an HMAC looks like extra payload. So the sender has switched to using a key.
             self.dropped["not under this key"] += 1
             self.on_strange(data, source, number)
             return None
@@ -206,7 +209,7 @@ class Knet:
         return None
 
     def _tell_of_unlisted(self, plain: bytes, source: str, number: int, sender: NodeId) -> None:
-        # Nodes ask machines that are silent by another socket, which may have another address.
+        # Report only pings: probes of silent hosts come from another socket, which may have a different address.
         if plain[1] == PING:
             self.on_unlisted(source, number, sender)
 
@@ -228,7 +231,7 @@ class Knet:
             if packet is None:
                 return None
         elif not peer.take(number):
-            # The same came over another link.
+            # This is a duplicate that arrived over another link.
             return None
         assert packet is not None
         if model:
@@ -249,7 +252,7 @@ class Knet:
             self._count(link, "ping", plain)
             last = PING_BODY.unpack_from(plain)[5]
             if not last or (not peer.reachable and peer.is_past(last)):
-                # It has sent nothing since its start; or so little that this node must have missed that.
+                # The peer has restarted: it has sent nothing yet, or so little that we must have missed the restart.
                 peer.begins_anew()
             peer.has_sent(last)
             self._say(link, "pong", encode_pong(self.nodeid, plain))
@@ -274,14 +277,17 @@ class Knet:
         link.counts.received[kind] += 1
         link.counts.received_bytes[kind] += len(plain)
 
-    # Out
+    # Sending
 
     def wrap(self, packet: bytes, nodeid: NodeId | None, now: float) -> list[bytes]:
-        """The datagrams with this packet, for a node or for all others; to be sent over each of `Peer.ways`."""
+        """Return the datagrams that carry a packet to one node, or to all if `nodeid` is None.
+
+        The caller sends them over each link in `Peer.ways`.
+        """
         kind = packet[_TYPE]
         self._watch.sends(packet, nodeid, now)
         if nodeid is not None and kind in _TOKENS and packet[_TARGET] != _LAP:
-            # corosync takes a token for its own only if it is named.
+            # corosync accepts a token only if the target field holds its node id.
             packet = packet[: _TARGET.start] + nodeid.to_bytes(4, "little") + packet[_TARGET.stop :]
         self._number = number = self._number % SEQUENCE_MAX + 1
         if (number - self._told) % SEQUENCE_MAX >= COUNT_TOLD_EVERY:
@@ -312,18 +318,20 @@ class Knet:
         ]
 
     def wrap_will(self, packet: bytes, number: int) -> list[bytes]:
-        """Datagrams with a packet that is sent over that link when this node has ended. A ping says that its numbers
-        begin anew, for nobody knows where they will have been."""
+        """Return the datagrams that carry the last will over link `number` after this daemon has exited.
+
+        A ping first resets the sequence numbers, because their final value is not known in advance.
+        """
         head = DATA_HEAD.pack(VERSION, DATA, self.nodeid, 1, 0, True, 1, 0, 0)
         ping = encode_ping(self.nodeid, number, bytes(16), 0, regular=True)
         return [self._cipher.close(ping), self._cipher.close(head + packet)]
 
     def links(self, number: int) -> list[Link]:
-        """The links of that number to all other nodes."""
+        """Return link `number` to each of the other nodes."""
         return [peer.links[number] for peer in self.others() if number in peer.links]
 
     def ways(self, nodeid: NodeId) -> list[Link]:
-        """The links over which a node gets what is for it now."""
+        """Return the links over which to send the next packet to a node."""
         peer = self.peers.get(nodeid)
         if peer is None:
             return []
@@ -339,22 +347,22 @@ class Knet:
                 if link.up:
                     self._say(link, "ping", self._ping(link, now, regular=False))
 
-    # Time
+    # Timers
 
     @property
     def next_deadline(self) -> float:
-        """When `handle_timer` wants to be called."""
+        """The time at which `handle_timer` is due."""
         return self._watch.next_deadline
 
     def handle_timer(self, now: float) -> None:
-        """Do what is due."""
+        """Run the link timers that are due."""
         self._watch.handle_timer(now)
 
     def others(self) -> list[Peer]:
-        """All nodes but this one."""
+        """Return all nodes except this one."""
         return [peer for peer in self.peers.values() if peer.nodeid != self.nodeid]
 
-    # What links have to say
+    # Callbacks from the links
 
     def ping(self, link: Link, now: float) -> None:
         self._say(link, "ping", self._ping(link, now, regular=True))
@@ -387,23 +395,23 @@ class Knet:
         self._measure()
 
     def _measure(self) -> None:
-        """What fits into a datagram on every way that is taken. Nodes that are not there do not count."""
+        """Recompute the largest fragment that fits every link in use. Unreachable nodes are ignored."""
         sizes = [link.mtu_bytes - link.headers_bytes for peer in self.others() if peer.reachable for link in peer.ways]
         size = min(sizes, default=MTU_MIN[False] - IP_UDP_HEADERS[False])
-        # An interface may be set to carry less than any network does: then long packets are dropped, and counted.
+        # An interface's MTU may be set below the minimum of any network. Long packets are then dropped and counted.
         self._room = max(self._room_in(size), 1)
 
     def _room_in(self, size: int) -> int:
-        """What fits of a packet into a datagram of that size."""
+        """Return how many bytes of a packet fit into a datagram of `size` bytes."""
         return self._cipher.room(size) - PING_SIZE
 
     def payload_bytes(self, link: Link) -> int:
-        """What fits of a packet into a datagram on that link; on one that is down, when it was last up."""
+        """Return how many bytes of a packet fit into a datagram on `link`; if it is down, as of when it was last up."""
         return self._room_in((link.mtu_bytes if link.up else link.carried_bytes) - link.headers_bytes)
 
     @property
     def is_protected(self) -> bool:
-        """Whether datagrams have an HMAC at least."""
+        """Whether datagrams are at least authenticated with an HMAC."""
         return not isinstance(self._cipher, Clear)
 
 
@@ -417,4 +425,4 @@ def _time_of(clock: bytes) -> float:
 
 
 def _nobody(*_: object) -> None:
-    """Nobody wants to know."""
+    """Do nothing. This is the default callback."""

@@ -1,7 +1,6 @@
-"""One link to one other node: whether it works, how long datagrams take, and how large they may be (protocol/, chapter
-"knet", sections "Links" and "Sizes").
+"""The state, latency and path MTU of one link to one node (protocol/, chapter "knet", sections "Links" and "Sizes").
 
-`Link` keeps the times and decides; what is to be sent it says to its `Wire`.
+`Link` keeps the timers and makes the decisions. It sends through its `Wire`.
 """
 
 from collections.abc import Sequence
@@ -14,42 +13,42 @@ from totemd.limits import IP_UDP_HEADERS
 from totemd.measures import Latencies, Losses
 
 QUICK_S: Final = 0.2
-"""How often a link is tried that may work any moment, or may have ceased to."""
+"""Ping interval for a link that may be about to come up, or may just have failed."""
 QUICK_FOR_S: Final = 5.0
-"""For so long after the start, or after the other end was heard."""
+"""The fast ping interval applies for this long after startup, or after the peer was last heard."""
 
 DOUBT_S: Final = 0.1
 DOUBT_LATENCIES: Final = 4
-"""After this and so many times the latency a ping should have been answered: the link is not the first choice then."""
+"""A ping that is unanswered after DOUBT_S plus this many latencies makes the link suspect, and others are preferred."""
 
 MTU_MIN: Final = {False: 576, True: 1280}
 MTU_MAX: Final = 65535
-"""Bytes with all headers, by whether it is IPv6. Every network carries the first."""
+"""The range of path MTUs in bytes, including all headers. MTU_MIN, keyed by IPv6, is what every network carries."""
 MTU_USUAL: Final = 1500
 PROBE_S: Final = 0.15
-"""Probes are answered in less, but for the latency; else they are lost, or too large."""
+"""Timeout for an MTU probe, on top of the latency. An unanswered probe was lost or too large."""
 PROBE_TRIES: Final = 2
 GRAIN_BYTES: Final = 8
-"""How exactly the largest size is sought."""
+"""Precision of the path MTU search."""
 
 NO_ANSWER: Final = "the other end does not answer"
 
 
 class Wire(Protocol):
-    """Sends for a link."""
+    """The interface through which a link sends and reports changes."""
 
     def ping(self, link: "Link", now: float) -> None:
-        """Ask whether the other end is there."""
+        """Send a ping over the link."""
 
     def probe(self, link: "Link", size: int) -> None:
-        """Ask whether a packet of `size` bytes, with all headers, gets there."""
+        """Send an MTU probe of `size` bytes, including all headers."""
 
     def changed(self, link: "Link") -> None:
-        """Whether the link is up, doubted, or carries so much has changed."""
+        """Handle a change in whether the link is up or suspect, or in its MTU."""
 
 
 class Link:
-    """One of them."""
+    """One link to one other node."""
 
     def __init__(self, nodeid: NodeId, number: int, address: str, settings: LinkSettings, now: float) -> None:
         self.nodeid = nodeid
@@ -60,27 +59,27 @@ class Link:
         self.headers_bytes = IP_UDP_HEADERS[":" in address]
         self.up = False
         self.doubted = False
-        """A ping was not answered in time; the link may still be up."""
+        """Whether the link is suspect because a ping was not answered in time. It may still be up."""
         self.mtu_bytes = self._least = MTU_MIN[":" in address]
         self.carried_bytes = self.mtu_bytes
-        """The MTU when it was last up."""
+        """The path MTU when the link was last up."""
         self.counts = LinkCounts()
         self.latency_s = 0.0
         self.latencies = Latencies()
         self.losses = Losses()
         self.pongs = 0
-        """In a row."""
+        """The number of consecutive pongs."""
         self.answered = 0
-        """Pings of the other end in a row, as far as they are seen here: it believes in the link after some."""
+        """Consecutive pings received from the peer, which considers the link up after a few replies."""
         self.reason = NO_ANSWER
-        """Why it is down, by the last ping."""
+        """The reason why the link is down, as of the last ping."""
         self.obstacle: str | None = None
-        """What stays in the way whether pings leave or not: this machine has no socket for it, say."""
+        """A persistent reason why the link cannot work, such as this host having no socket for it."""
         self.is_told = False
-        """Whether people have last been told that it is up."""
+        """Whether the link was last reported to the operator as up."""
         self.next_at = now
         self._born = self.heard_at = now
-        """When anything came from the other end last."""
+        """The time at which the peer was last heard on this link."""
         self._pinged_at = -inf
         self._ponged_at = -inf
         self._interface_mtu = MTU_USUAL
@@ -93,16 +92,16 @@ class Link:
 
     @property
     def works_both_ways(self) -> bool:
-        """Whether the other end believes in this link as well, as far as one can tell."""
+        """Whether the link is up and, as far as this node can tell, the peer also considers it up."""
         return self.up and self.answered > self.settings.pong_count
 
     @property
     def was_heard(self) -> bool:
-        """Whether anything has come from the other end."""
+        """Whether anything has ever been received from the peer."""
         return self.heard_at > self._born or self.answered > 0
 
     def configure(self, settings: LinkSettings, now: float, wire: Wire) -> None:
-        """Take other times, another priority or size."""
+        """Apply new timeouts, priority and MTU settings."""
         before, self.settings = self.settings, settings
         self.target = (self.address, settings.port)
         if self.up and settings.mtu_bytes != before.mtu_bytes:
@@ -110,7 +109,7 @@ class Link:
         self._plan()
 
     def handle_timer(self, now: float, wire: Wire) -> None:
-        """Do what is due, and set `next_at` anew."""
+        """Run the timers that are due, and update `next_at`."""
         settings = self.settings
         self._make_up_for_pause(now)
         waiting = self._pinged_at > self._ponged_at
@@ -125,7 +124,7 @@ class Link:
                 self.losses.add(lost=True)
             self._ping(now, wire)
             if self.up and not self._probe and self.counts.sent["data"] != self._verified:
-                # Data has gone over it: does so much still get through?
+                # Data has been sent since the last probe, so verify that the path MTU still holds.
                 self._verified = self.counts.sent["data"]
                 self._ask(self.mtu_bytes, now, wire)
         if now >= self._probe_until:
@@ -135,22 +134,24 @@ class Link:
         self._plan()
 
     def _make_up_for_pause(self, now: float) -> None:
-        """If this node has stood still it has heard nobody meanwhile, and the other end is not to blame. To be called
-        before a ping is noted, for that moves `next_at` away."""
+        """Extend the timeout by the time that this node was stalled, since the peer is not to blame for that silence.
+
+        Call this before recording a ping, which moves `next_at`.
+        """
         late_s = now - self.next_at
         if late_s > DOUBT_S:
             self._ponged_at = min(self._ponged_at + late_s, now)
             self.next_at = now
 
     def doubt(self, now: float, wire: Wire) -> None:
-        """The ring misses something: look at once whether the link works."""
+        """Test the link immediately, because the ring has lost a packet."""
         self._make_up_for_pause(now)
         if self.up and self._pinged_at <= self._ponged_at:
             self._ping(now, wire)
             self._plan()
 
     def was_asked(self, now: float) -> None:
-        """A question to all has gone over this link as well."""
+        """Record that a multicast ping was also sent over this link."""
         self._make_up_for_pause(now)
         if not self.up or self._pinged_at <= self._ponged_at:
             self._note_ping(now)
@@ -162,23 +163,23 @@ class Link:
 
     def _note_ping(self, now: float) -> None:
         self._pinged_at = now
-        # Whoever cannot send it says so then.
+        # If sending the ping fails, the sender overwrites this reason.
         self.reason = self.obstacle or NO_ANSWER
 
     def pinged(self, now: float, wire: Wire, *, begins: bool = False) -> None:
-        """The other end asks; it `begins` if it has sent nothing else yet, and then waits until it is asked."""
+        """Handle a ping from the peer. `begins` means that it has sent no data yet, and waits to be pinged."""
         if now - self.heard_at > 2 * self.settings.ping_timeout_s:
             self.answered = 0
         self.answered += 1
         self.heard_at = now
         asks = not self.up or (begins and self._pinged_at <= self._ponged_at)
         if asks and now >= self._pinged_at + QUICK_S / 2:
-            # It is there, perhaps again. Its own pings may come a little sooner than after QUICK_S.
+            # The peer is up, perhaps again. Its pings may arrive slightly less than QUICK_S apart.
             self._ping(now, wire)
         self._plan()
 
     def ponged(self, sent_at: float, now: float, wire: Wire) -> None:
-        """The other end answers a ping that was sent at `sent_at`."""
+        """Handle the peer's reply to the ping that was sent at `sent_at`."""
         latency_s = now - sent_at
         if not -1e-6 <= latency_s <= self.settings.ping_timeout_s:
             return
@@ -196,7 +197,7 @@ class Link:
         self.pongs += 1
         if not self.up and self.pongs > self.settings.pong_count:
             self.up = True
-            # The first answers wait for daemons that are about to start.
+            # Discard the first samples, which include the wait for a daemon that was still starting.
             self.latencies, self.losses = Latencies(), Losses()
             self.counts.ups += 1
             self._search(now, wire)
@@ -217,7 +218,7 @@ class Link:
 
     @property
     def _ping_at(self) -> float:
-        """When the next regular ping is due."""
+        """The time at which the next regular ping is due."""
         # One lost ping must not take a link down, whatever is configured.
         every_s = min(self.settings.ping_interval_s, self.settings.ping_timeout_s / 2)
         begins = not self.works_both_ways and self._pinged_at < self._born + QUICK_FOR_S
@@ -233,17 +234,17 @@ class Link:
                 at = min(at, self._pinged_at + self._patience_s)
         self.next_at = at
 
-    # How much it carries
+    # Path MTU discovery
 
     def interface_carries(self, mtu_bytes: int, now: float, wire: Wire) -> None:
-        """The MTU of this end's interface."""
+        """Set the MTU of the local interface."""
         before, self._interface_mtu = self._interface_mtu, min(mtu_bytes, MTU_MAX)
         if before != self._interface_mtu and self.up and not self.settings.mtu_bytes:
             self._search(now, wire)
             self._plan()
 
     def probe_answered(self, size: int, now: float, wire: Wire) -> None:
-        """A packet of that size has got through."""
+        """Record that an MTU probe of `size` bytes got through."""
         if not size or size != self._probe:
             return
         self._probe, self._probe_until = 0, inf
@@ -255,7 +256,7 @@ class Link:
         self._plan()
 
     def _search(self, now: float, wire: Wire) -> None:
-        """Find out anew how much gets through."""
+        """Restart path MTU discovery."""
         self._search_at = now + self.settings.mtu_interval_s
         if self.settings.mtu_bytes:
             self._search_at = inf
@@ -280,10 +281,10 @@ class Link:
         wire.probe(self, size)
 
     def _unanswered(self, now: float, wire: Wire) -> None:
-        """Probes of this size are lost, while pings get through: it is too much."""
+        """Handle a probe timeout. If probes of this size keep getting lost while pings get through, it is too large."""
         size, self._probe_until = self._probe, inf
         if not self.up or self.doubted:
-            # Nothing else gets through either.
+            # Pings are not getting through either, so the loss says nothing about the size.
             self._probe = 0
             return
         if self._probe_tries < PROBE_TRIES:
@@ -301,7 +302,7 @@ KINDS: Final = ("data", "ping", "pong", "pmtu")
 
 
 class LinkCounts:
-    """What went over a link, by what it was, and what the machine refused to send; how often it came and went."""
+    """A link's counters: traffic by kind, send errors, missed pings, and transitions up and down."""
 
     __slots__ = ("downs", "errors", "missed", "received", "received_bytes", "sent", "sent_bytes", "ups")
 
@@ -313,6 +314,6 @@ class LinkCounts:
         self.received_bytes: dict[str, int] = dict.fromkeys(KINDS, 0)
 
     def add_data(self, datagrams: Sequence[bytes]) -> None:
-        """These were sent with packets of the ring."""
+        """Count sent datagrams that carried the ring's packets."""
         self.sent["data"] += len(datagrams)
         self.sent_bytes["data"] += sum(map(len, datagrams))

@@ -1,7 +1,7 @@
-"""knet's datagrams: bytes to fields and back (protocol/, chapter "knet", section "Datagrams").
+"""Encoding and decoding of knet's datagrams (protocol/, chapter "knet", section "Datagrams").
 
-Numbers are big-endian, but for the size of a probe. What carries the ring's packets is read field by field where it is
-handled, for there is one for each of them.
+Numbers are big-endian, except for the size of a probe. Data datagrams are on the hot path, so their fields are read
+directly where they are handled.
 """
 
 from struct import Struct
@@ -14,13 +14,13 @@ PING: Final = 0x81
 PONG: Final = 0x82
 PROBE: Final = 0x83
 PROBE_ANSWER: Final = 0x84
-"""Byte 1."""
+"""The datagram types, in byte 1."""
 
 HEAD_SIZE: Final = 6
 DATA_HEAD: Final = Struct(">BBH2xHBxBBBb")
-"""Version, type, sender; sequence number, compression, whether it is for all, how many fragments, which, channel."""
+"""Fields: version, type, sender; sequence number, compression, broadcast flag, fragment count and index, channel."""
 PING_BODY: Final = Struct(">BBH2xB16sHB")
-"""Version, type, sender; link, the pinger's clock, its last sequence number, whether it is a regular one."""
+"""Fields: version, type, sender; link, the sender's clock, its last sequence number, whether the ping is periodic."""
 _PROBE_HEAD: Final = Struct(">BBH2xB")
 
 DATA_HEAD_SIZE: Final = DATA_HEAD.size
@@ -28,32 +28,32 @@ PING_SIZE: Final = PING_BODY.size
 PROBE_ANSWER_SIZE: Final = _PROBE_HEAD.size + 2
 
 SEQUENCE_MAX: Final = 65535
-"""After it comes 1."""
+"""The highest sequence number. It wraps to 1."""
 FRAGMENTS_MAX: Final = 255
 PACKET_SIZE_MAX: Final = 65536
-"""Bytes of one of the ring's packets."""
+"""Maximum size in bytes of one of the ring's packets."""
 
 
 def encode_ping(nodeid: int, link: int, clock: bytes, last: int, *, regular: bool) -> bytes:
-    """Asks whether the node at the other end of `link` is there. `clock` is any 16 bytes."""
+    """Encode a ping for `link`. `clock` is 16 arbitrary bytes, which the pong echoes."""
     return PING_BODY.pack(VERSION, PING, nodeid, link, clock, last, regular)
 
 
 def encode_pong(nodeid: int, ping: bytes) -> bytes:
-    """The answer: the ping as it was, with other names on it."""
+    """Encode a pong: the ping with only its type and sender changed."""
     return bytes((VERSION, PONG)) + nodeid.to_bytes(2, "big") + ping[4:PING_SIZE]
 
 
 def encode_probe(nodeid: int, link: int, size: int, filled_to: int) -> bytes:
-    """Asks whether a datagram of `filled_to` bytes, which becomes a packet of `size` on the wire, gets through."""
+    """Encode an MTU probe, padded to `filled_to` bytes so that it is `size` bytes on the wire."""
     return (_PROBE_HEAD.pack(VERSION, PROBE, nodeid, link) + size.to_bytes(2, "little")).ljust(filled_to, b"\0")
 
 
 def encode_probe_answer(nodeid: int, probe: bytes) -> bytes:
-    """It does."""
+    """Encode the reply to an MTU probe."""
     return bytes((VERSION, PROBE_ANSWER)) + nodeid.to_bytes(2, "big") + probe[4:PROBE_ANSWER_SIZE]
 
 
 def probe_size(data: bytes) -> int:
-    """The size that a probe or its answer names."""
+    """Return the size field of an MTU probe or its reply."""
     return int.from_bytes(data[7:9], "little")

@@ -1,4 +1,4 @@
-"""Another node as knet sees it: its links, the ways that are taken to it, and what it sends, each message once."""
+"""knet's state for another node: its links, the links in use, and deduplication and reassembly of its messages."""
 
 from typing import Final
 
@@ -8,54 +8,57 @@ from totemd.knet.packets import PACKET_SIZE_MAX, SEQUENCE_MAX
 from totemd.seal.window import WINDOW_SIZE, Window
 
 UNFINISHED_MAX: Final = 32
-"""Messages of one node that are being put together; the oldest is given up for a new one."""
+"""Maximum partial messages per node. Beyond that, the oldest is dropped."""
 
 
 class Peer:
-    """One of them; or this node itself, which has one link that is always up."""
+    """Another node, or this node itself, which has a single link that is always up."""
 
     def __init__(self, nodeid: NodeId) -> None:
         self.nodeid = nodeid
         self.links: dict[int, Link] = {}
         self.ways: list[Link] = []
-        """What is sent to it goes over each of these."""
+        """The links over which packets for this peer are sent."""
         self.turn = 0
         self.knows_start = False
-        """It has answered a ping, and so has been told that this node's numbers began anew."""
+        """Whether the peer has answered a ping, and so knows that this node's sequence numbers have restarted."""
         self._highest = SEQUENCE_MAX
-        """The counter of the last message: its number, and SEQUENCE_MAX for each time that numbers began again."""
+        """The last message's counter: its sequence number, plus SEQUENCE_MAX for each wraparound or restart."""
         self._window = Window(0)
         self._unfinished: dict[tuple[int, int], Unfinished] = {}
 
     @property
     def reachable(self) -> bool:
-        """Whether a link to it works."""
+        """Whether any link to the peer is up."""
         return any(link.up for link in self.links.values())
 
     def begins_anew(self) -> None:
-        """It may have started, and then its numbers have begun again: any number is new."""
+        """Treat all sequence numbers as new, because the peer may have restarted."""
         self._highest += SEQUENCE_MAX
         self._unfinished.clear()
 
     def is_past(self, number: int) -> bool:
-        """Whether it has already sent more than that."""
+        """Return whether the peer has already used a higher sequence number than `number`."""
         return 0 < (self._highest - number) % SEQUENCE_MAX <= SEQUENCE_MAX // 2
 
     def has_sent(self, number: int) -> None:
-        """It says which number it has used last; messages before it may still be on their way."""
+        """Record the last sequence number that the peer has used. Earlier messages may still be in flight."""
         ahead = (number - self._highest) % SEQUENCE_MAX
         if ahead <= SEQUENCE_MAX // 2:
             self._highest += ahead
 
     def take(self, number: int) -> bool:
-        """Whether the message of that number is new here."""
+        """Mark a sequence number as seen, and return whether it was new."""
         counter = self._counter(number)
         if counter > self._highest:
             self._highest = counter
         return self._window.take(counter)
 
     def add_fragment(self, number: int, count: int, position: int, data: bytes) -> bytes | None:
-        """A part of a message, from 1; all of it if this was the last that was missing. ValueError: it is too long."""
+        """Add a fragment (numbered from 1), and return the message if it is now complete.
+
+        Raise ValueError if the message is too long.
+        """
         counter = self._counter(number)
         key = counter, count
         unfinished = self._unfinished.get(key)
@@ -76,14 +79,17 @@ class Peer:
         return whole if self.take(number) else None
 
     def _counter(self, number: int) -> int:
-        """The counter of a message. What is further behind the last one than the window reaches is ahead of it: numbers
-        that this node did not get, or those of a start that it has missed."""
+        """Convert a sequence number to a counter.
+
+        A number that is more than a window behind counts as ahead: this node has missed messages, or the peer's
+        restart.
+        """
         behind = (self._highest - number) % SEQUENCE_MAX
         return self._highest - behind if behind < WINDOW_SIZE else self._highest + SEQUENCE_MAX - behind
 
 
 class Unfinished:
-    """A message of which parts are missing."""
+    """A partly received message."""
 
     __slots__ = ("_missing", "_parts", "_size")
 
@@ -93,7 +99,7 @@ class Unfinished:
         self._size = 0
 
     def add(self, position: int, data: bytes) -> bytes | None:
-        """Take the part at `position`, from 1; the whole message if nothing is missing. ValueError: it is too long."""
+        """Add a fragment (numbered from 1), and return the message if complete. Raise ValueError if it is too long."""
         parts = self._parts
         if not 0 < position <= len(parts) or parts[position - 1] is not None:
             return None

@@ -1,6 +1,6 @@
-"""All links of a node to others, looked after together; also those of a sealed ring with several networks.
+"""Monitoring of all of a node's links, for knet and for encrypted rings with several links.
 
-What the ring sends says whether something did not arrive: then all links are used for a while, and each is asked.
+The ring's own retransmissions reveal packet loss. All links are then pinged, and all are used for a while.
 """
 
 from collections.abc import Callable, Iterable
@@ -13,11 +13,11 @@ from totemd.wire.heartbeat import STALLED
 from totemd.wire.packets import PacketType
 
 DOUBT_S: Final = 0.5
-"""How long after the ring has missed something all links are used."""
+"""Time for which all links are used after the ring has lost a packet."""
 
 LOAN_POLLS: Final = 1
-"""Retransmissions of a token loan that are no sign of loss. A borrower acknowledges only a duplicate, so a healthy ring
-repeats a loan once whenever the borrower has nothing to send."""
+"""Retransmissions of a token loan that do not indicate loss. A borrower acknowledges only a duplicate, so a healthy
+ring repeats a loan once whenever the borrower has nothing to send."""
 
 _TYPE: Final = 3
 _FLAGS: Final = 4
@@ -25,12 +25,12 @@ _TOKENS: Final = (PacketType.ORF_TOKEN, PacketType.COMMIT_TOKEN, PacketType.TOKE
 
 
 class Watch:
-    """One for each node."""
+    """The monitor for all links of this node."""
 
     def __init__(self, wire: Wire, choose: Callable[[], None]) -> None:
-        """`wire` sends for the links; `choose` is called when other links are to be used."""
+        """Create a monitor whose links send through `wire`. `choose` is called when links must be selected again."""
         self.next_deadline = inf
-        """When `handle_timer` wants to be called."""
+        """The time at which `handle_timer` is due."""
         self._wire = wire
         self._choose = choose
         self._links: list[Link] = []
@@ -41,16 +41,16 @@ class Watch:
 
     @property
     def misses_something(self) -> bool:
-        """Whether everything goes over all links just now."""
+        """Whether all links are currently in use because of suspected loss."""
         return self._all_until > -inf
 
     def take(self, links: Iterable[Link]) -> None:
-        """These are all there are."""
+        """Replace the set of monitored links."""
         self._links = list(links)
         self.plan()
 
     def sends(self, packet: bytes, nodeid: NodeId | None, now: float) -> None:
-        """To be told of each packet before it leaves."""
+        """Inspect an outgoing packet for signs of loss. Call this before sending each packet."""
         kind = packet[_TYPE]
         if nodeid is None:
             if kind == PacketType.HEARTBEAT and packet[_FLAGS] & STALLED:
@@ -71,7 +71,7 @@ class Watch:
         self.plan()
 
     def handle_timer(self, now: float) -> None:
-        """Do what is due."""
+        """Run the link timers that are due."""
         if now < self.next_deadline:
             return
         if now >= self._all_until > -inf:
@@ -83,7 +83,7 @@ class Watch:
         self.plan()
 
     def plan(self) -> None:
-        """See anew what is due next."""
+        """Recompute `next_deadline`."""
         deadline = self._all_until if self._all_until > -inf else inf
         for link in self._links:
             if link.next_at < deadline:
@@ -91,6 +91,6 @@ class Watch:
         self.next_deadline = deadline
 
     def heard(self, link: Link) -> None:
-        """Something came on that link, which may want to be called sooner."""
+        """Update `next_deadline` after a datagram on `link`, whose timer may now be due sooner."""
         if link.next_at < self.next_deadline:
             self.next_deadline = link.next_at

@@ -1,7 +1,8 @@
-"""The seal around every datagram of a sealed ring (protocol/, chapter "Sealed datagrams").
+"""Encryption and authentication of the ring's datagrams (protocol/, chapter "Sealed datagrams").
 
-`Seal` encrypts what leaves a node, opens what arrives, and has a node that nobody here has met show who it is before
-any of its packets counts. The library that encrypts is imported when a Seal is made: unsealed daemons never load it.
+`Seal` encrypts outgoing datagrams and decrypts incoming ones. An unknown node must authenticate in a handshake before
+any of its packets is accepted. The cryptography library is imported only when a Seal is created, so daemons of an
+unencrypted ring never load it.
 """
 
 from totemd.seal.datagram import OVERHEAD_BYTES, SESSION_SIZE

@@ -1,4 +1,4 @@
-"""The outside of a sealed datagram (chapter "Sealed datagrams", section "The datagram"). Little-endian."""
+"""The little-endian header of an encrypted datagram (chapter "Sealed datagrams", section "The datagram")."""
 
 from enum import IntEnum
 from struct import Struct
@@ -9,22 +9,26 @@ from totemd.ids import NodeId
 from totemd.record import record
 
 MAGIC: Final = b"tSD\x01"
-"""Neither byte order of a ring packet begins so, nor does corosync 2's."""
+"""The magic number. It differs from that of ring packets in either byte order, and from corosync 2's."""
 _HEADER: Final = Struct("<4sB4sI16sQ")
 _PREFIX: Final = Struct("<4sB4sI16s")
 HEADER_SIZE: Final = _HEADER.size
 PREFIX_SIZE: Final = _PREFIX.size
-"""What all datagrams of one session, key and kind have in common: the header but for the counter."""
+"""Size of the header without the counter: the prefix shared by all datagrams of one session, key and kind."""
 NONCE_AT: Final = 25
-"""The nonce is the last 12 bytes of the header: four of the session, which its key has anyway, and the counter."""
+"""Offset of the nonce, the last 12 bytes of the header: four bytes of the session id, which is part of the key
+derivation anyway, and the counter."""
 TAG_SIZE: Final = 16
 OVERHEAD_BYTES: Final = HEADER_SIZE + TAG_SIZE
 SESSION_SIZE: Final = 16
 
 
 class Kind(IntEnum):
-    """Header byte 4: what the ciphertext is, and for whom: a packet of the ring, or a message between seals
-    (`totemd.seal.messages`); for all, or for one node, whose id is bound into the key."""
+    """The datagram type, in header byte 4.
+
+    The content is a ring packet or a control message (`totemd.seal.messages`). It is addressed either to all nodes, or
+    to one node whose id is bound into the key.
+    """
 
     RING = 1
     CONTROL = 2
@@ -33,18 +37,18 @@ class Kind(IntEnum):
 
     @property
     def is_control(self) -> bool:
-        """Whether it is a message between seals."""
+        """Whether the datagram holds a control message."""
         return self in (Kind.CONTROL, Kind.CONTROL_TO_ONE)
 
     @property
     def to_one(self) -> bool:
-        """Whether it is for one node alone."""
+        """Whether the datagram is addressed to a single node."""
         return self in (Kind.RING_TO_ONE, Kind.CONTROL_TO_ONE)
 
 
 @record
 class Header:
-    """What stands in the clear. Nothing of it is true before the datagram has been opened."""
+    """The unencrypted header. None of it can be trusted until the datagram has been authenticated."""
 
     kind: Kind
     key_ident: bytes
@@ -54,17 +58,17 @@ class Header:
 
 
 def encode_prefix(kind: Kind, key_ident: bytes, sender: NodeId, session: bytes) -> bytes:
-    """The header without the counter."""
+    """Encode the header without the counter."""
     return _PREFIX.pack(MAGIC, kind, key_ident, sender, session)
 
 
 def encode_header(header: Header) -> bytes:
-    """The bytes in front of the ciphertext."""
+    """Encode the header that precedes the ciphertext."""
     return _HEADER.pack(MAGIC, header.kind, header.key_ident, header.sender, header.session, header.counter)
 
 
 def decode_header(data: bytes) -> Header:
-    """The header of a sealed datagram. BadPacket if it is none, or shorter than an empty one."""
+    """Decode the header of an encrypted datagram. Raise BadPacket if it is not one, or is truncated."""
     if data[: len(MAGIC)] != MAGIC:
         raise BadPacket("not sealed", f"starts with {data[:4].hex()}")
     if len(data) < OVERHEAD_BYTES:
@@ -76,5 +80,5 @@ def decode_header(data: bytes) -> Header:
 
 
 def is_control(data: bytes) -> bool:
-    """Whether a datagram seems to be a message between seals."""
+    """Return whether a datagram claims to be a control message."""
     return len(data) > len(MAGIC) and data[len(MAGIC)] in (Kind.CONTROL, Kind.CONTROL_TO_ONE)

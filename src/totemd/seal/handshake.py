@@ -1,7 +1,7 @@
-"""Who may talk: challenges, responses, rulings (chapter "Sealed datagrams", sections "The handshake", "Admission").
+"""The challenge-response handshake that admits nodes (chapter "Sealed datagrams", "The handshake" and "Admission").
 
-A session counts only once it has answered a fresh challenge and the judge has admitted it. Challenges go to a node, not
-to a session, so recordings of old sessions cannot crowd out the one that is alive: whoever is there answers.
+A session's packets are accepted only after it has answered a fresh challenge and the `judge` callback has admitted it.
+Challenges are addressed to a node, not to a session, so replays of old sessions cannot crowd out the live one.
 """
 
 from collections import Counter
@@ -19,36 +19,37 @@ from totemd.seal.telling import Telling, who
 from totemd.seal.verdict import Reason, Verdict, refused
 
 ASK_REFUSED_INTERVAL_S: Final = 1.0
-"""Between two challenges to a node whose session was refused before: its configuration or ours may have changed."""
+"""Interval between challenges to a session that was rejected. Its configuration or ours may have changed since."""
 NONCE_LIFE_S: Final = 2.0
-"""How long a challenge may be answered."""
+"""Time within which a challenge must be answered."""
 TAKEOVER_S: Final = 0.3
-"""How long an admitted session has to show that it is alive when another one of its node turns up."""
+"""Time that an admitted session has to prove that it is alive when another session claims the same node id."""
 PROBE_INTERVAL_S: Final = 0.06
-"""Between the challenges meanwhile: a lost one must not cost a live session its place."""
+"""Interval between challenges during that time, so that one lost packet does not evict a live session."""
 NONCES_ANSWERED: Final = 4
 SHUNNED_S: Final = 5.0
-"""How long after a refusal the packets of who refuses us do not count here either: a ring that only one side hears
-would never settle. Who changes its mind says so."""
+"""Time for which a node's packets are ignored after it has rejected us, because a ring that works in only one direction
+never settles. A node that later admits us sends a new ruling."""
 RULING_S: Final = 0.1
-"""How long that goes on when it has asked anew and no ruling comes: the word that admits us is said only once."""
+"""Time until that ends if the node challenges us again but no ruling arrives. An admission is sent only once, and may
+be lost."""
 
 
 class Environment(Protocol):
-    """What a handshake needs of its seal."""
+    """The interface through which the handshake uses its `Seal`."""
 
     def send_message(self, target: NodeId | None, message: Message, key_ident: bytes) -> None:
-        """Seal it under that key and have it sent to the node, or to all."""
+        """Encrypt a control message under the given key, and queue it for `target`, or for all nodes if None."""
 
     def sending_key(self) -> bytes:
-        """The ident of the key that the ring's packets are sealed with."""
+        """Return the id of the key that encrypts the ring's packets."""
 
     def session_lost(self, session: Session) -> None:
-        """Its packets do not count any more."""
+        """Stop accepting the session's packets."""
 
 
 class Handshake:
-    """The part of a seal that decides which sessions there are."""
+    """The handshake state machine, which decides which sessions are admitted."""
 
     def __init__(
         self,
@@ -73,16 +74,16 @@ class Handshake:
         self._telling = Telling(log)
         self._counters = counters
         self._waiting: dict[NodeId, Peer] = {}
-        """Nodes with a candidate."""
+        """The nodes that have a candidate session waiting to take over."""
         self._budgets = (Limiter(1000, 500), Limiter(50, 50))
-        """Of what is sent to sessions that are not known, under keys in use and under retired ones."""
+        """Rate limits on messages to unknown sessions: one for active keys, one for retired keys."""
 
-    # Asking
+    # Sending challenges
 
     def ask(
         self, nodeid: NodeId, session: bytes, key_ident: bytes, retired: bool, now: float, *, eager: bool = False
     ) -> None:
-        """An authentic datagram of a session came that does not count: ask the node who it is, but not too often."""
+        """Challenge a node, subject to rate limits, after an authentic datagram from a session that is not admitted."""
         peer = self.peers.remember(nodeid)
         if peer is None:
             self._counters["too many nodes"] += 1
@@ -100,13 +101,15 @@ class Handshake:
         dealings.asked_s = now
         self._environment.send_message(nodeid, Challenge(dealings.nonce), key_ident)
 
-    # Hearing
+    # Receiving control messages
 
     def hear(
         self, header: Header, message: Message, session: Session | None, retired: bool, now: float
     ) -> tuple[bytes, Credentials] | None:
-        """A control message was opened, of a known session (whose window has taken it) or of none. Gives what a body
-        says, and who says it."""
+        """Handle a decrypted control message. For a Body, return its data and the sender's credentials.
+
+        `session` is None if the session is unknown; otherwise the message has already passed its replay window.
+        """
         if isinstance(message, Response):
             self._hear_response(header, message, session, retired, now)
         elif isinstance(message, Ruling):
@@ -155,7 +158,7 @@ class Handshake:
             self._counters["ruling on something else"] += 1
             return
         peer.dealings[retired].answered.remove(ruling.nonce)
-        # That a key which this node has left is refused elsewhere, too, is how it should be.
+        # It is expected that other nodes reject a key that this node no longer sends with.
         if header.key_ident != self._environment.sending_key():
             self._counters["ruling under a former key"] += 1
             return
@@ -181,7 +184,7 @@ class Handshake:
             self._counters["credentials of another node"] += 1
             return
         if peer.candidate is not None and not retired and peer.candidate.ident == header.session:
-            return  # Its turn comes; the challenge is still for the session before it.
+            return  # Keep the challenge open: it is meant for the admitted session.
         dealings.nonce = None
         verdict = self._judge(shown)
         if retired and verdict.admitted:
@@ -197,10 +200,10 @@ class Handshake:
         else:
             self._welcome(peer, session, response.nonce, now)
 
-    # Deciding
+    # Admission
 
     def _welcome(self, peer: Peer, session: Session, nonce: bytes, now: float) -> None:
-        """A session that may be admitted; if another one of its node is, that is asked for a sign of life first."""
+        """Admit an acceptable session. If the node already has one, first check whether that one is still alive."""
         if peer.full is None:
             self._accept(peer, session, nonce, now)
         elif peer.candidate is None:
@@ -221,13 +224,13 @@ class Handshake:
         self._telling.admitted(session, now)
 
     def _refuse(self, peer: Peer, dealings: Dealings, session: Session, nonce: bytes, now: float) -> None:
-        """Tell it, and keep of its session what it needs to catch up."""
+        """Notify a session of its rejection, and keep the state that it needs to catch up."""
         self._demote(peer, dealings, session)
         self._rule(session, nonce)
         self._telling.refused(peer, session.verdict, f"{who(session)} is refused", now, here=True)
 
     def _demote(self, peer: Peer, dealings: Dealings, session: Session) -> None:
-        """`session`, new or admitted so far, is refused by its verdict."""
+        """Record that a new or previously admitted session is rejected."""
         if session is peer.full:
             self._environment.session_lost(session)
             peer.full = None
@@ -240,11 +243,11 @@ class Handshake:
             self._note_talking(session)
 
     def _rule(self, session: Session, nonce: bytes) -> None:
-        """Tell a session the verdict on its response to `nonce`."""
+        """Send a session the verdict on its response to `nonce`."""
         self._environment.send_message(session.nodeid, Ruling(session.ident, nonce, session.verdict), session.key_ident)
 
     def _settle_duplicate(self, peer: Peer, now: float) -> None:
-        """The admitted session is alive: whoever waits for its place is somebody else with the same node id."""
+        """Reject the waiting candidate as a duplicate node id, because the admitted session has proved to be alive."""
         other, nonce = peer.candidate, peer.candidate_nonce
         if other is None:
             return
@@ -269,17 +272,18 @@ class Handshake:
         if peer is not None:
             peer.talking = session
 
-    # Changes from inside
+    # Local changes
 
     def recheck(self, activated: Collection[NodeId]) -> None:
-        """The configuration is another one: judge those who are admitted again. `activated` have the same by now."""
+        """Re-evaluate admitted sessions after a configuration change. The nodes in `activated` have made it too."""
         mine = self._credentials()
         self.start_afresh()
         for peer in self.peers:
             if peer.nodeid in activated:
                 for each in filter(None, (peer.full, peer.candidate)):
                     each.credentials = _with_configuration(each.credentials, mine)
-            # One that may still come in keeps its turn: it may say nothing for long that would have it asked again.
+            # Keep a candidate that is still acceptable: it may send nothing for a long time that would trigger a
+            # challenge.
             if peer.candidate is not None and not self._judge(peer.candidate.credentials).admitted:
                 self._forget_candidate(peer)
             for dealings in peer.dealings:
@@ -292,18 +296,18 @@ class Handshake:
                 self._demote(peer, peer.dealings[False], session)
 
     def renew(self, session: bytes) -> None:
-        """This node has another session, and all others have to show again who they are."""
+        """Switch to a new local session, and require all peers to authenticate again."""
         self._session = session
         for peer in list(self.peers):
             self.forget(peer.nodeid)
 
     def start_afresh(self) -> None:
-        """This node is not what others have refused any more."""
+        """Forget rejections by other nodes, because this node's keys or configuration have changed."""
         for peer in self.peers:
             peer.shunned_until_s = -inf
 
     def forget(self, nodeid: NodeId) -> None:
-        """The node has to show again who it is."""
+        """Drop a node's sessions, so that it must authenticate again."""
         peer = self.peers.get(nodeid)
         if peer is not None:
             self._forget_candidate(peer)
@@ -311,16 +315,16 @@ class Handshake:
                 self._environment.session_lost(session)
             self.peers.forget(nodeid)
 
-    # Time
+    # Timers
 
     def next_deadline(self) -> float:
-        """When something has to be decided."""
+        """Return the time at which `handle_timer` is due."""
         if not self._waiting:
             return inf
         return min(min(peer.candidate_until_s, peer.probe_at_s) for peer in self._waiting.values())
 
     def handle_timer(self, now: float) -> None:
-        """Decide what is due: a session that gave no sign of life makes way."""
+        """Repeat liveness challenges that are due, and replace sessions that did not answer in time."""
         for peer in list(self._waiting.values()):
             if peer.candidate is not None and now >= peer.candidate_until_s:
                 self._accept(peer, peer.candidate, peer.candidate_nonce, now)
@@ -337,7 +341,7 @@ def _is_answered(dealings: Dealings, response: Response, now: float) -> bool:
 
 
 def _with_configuration(credentials: Credentials, other: Credentials) -> Credentials:
-    """The same node with the configuration of `other`."""
+    """Return `credentials` with the configuration version and digest of `other`."""
     return Credentials(
         credentials.cluster_id, credentials.uuid, credentials.nodeid, credentials.name,
         other.config_version, other.config_digest, credentials.features,

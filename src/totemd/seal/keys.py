@@ -1,15 +1,15 @@
-"""The cluster's keys and the file that they lie in (protocol/, chapter "Sealed datagrams", section "Keys").
+"""The cluster's keys and the key file (protocol/, chapter "Sealed datagrams", section "Keys").
 
-A key file is either what corosync-keygen writes, a secret and nothing else, or our text form, which has room for the
-other keys of a rotation:
+A key file is either a raw secret, as corosync-keygen writes it, or totemd's text format, which can also hold the other
+keys of a rotation:
 
     totemd-keys 1
     sending <base64>
     accepted <base64>
     retired <base64>
 
-One key seals. Packets of the ring are opened with it and the accepted ones; with the retired ones only what lets a
-node that missed a rotation catch up.
+Only the sending key encrypts. Ring packets are accepted under it and under the accepted keys. Retired keys are valid
+only for the control messages with which a node that missed a rotation catches up.
 """
 
 import base64
@@ -24,12 +24,13 @@ from totemd.errors import OperatorError
 SECRET_SIZE_MIN: Final = 32
 SECRET_SIZE_MAX: Final = 4096
 SECRET_SIZE: Final = 32
-"""Of a key that we make."""
+"""Size in bytes of a newly generated key."""
 DEFLATED_SIZE_MIN: Final = 20
-"""Of a secret, compressed, besides what its length costs. 32 random digits, the shortest that is still one, have 25."""
+"""Minimum compressed size of a secret, plus an allowance for its length. 32 random digits, the weakest valid secret,
+compress to 25 bytes."""
 IDENT_SIZE: Final = 4
 KEYS_MAX: Final = 8
-"""Of one ring: the sending one, one that comes, and the last few that went."""
+"""Maximum keys in a key ring: the sending key, the next one, and the last few retired ones."""
 FILE_SIZE_MAX: Final = 65536
 
 _FORM: Final = b"totemd-keys "
@@ -38,19 +39,19 @@ _FIRST_LINE: Final = _FORM + b"1"
 
 @dataclass(frozen=True, slots=True)
 class Key:
-    """A secret of the whole cluster, and the public number under which datagrams name it. Its text never shows it."""
+    """A cluster-wide secret, and the public id by which datagrams refer to it. The repr never shows the secret."""
 
     secret: bytes = field(repr=False)
     ident: bytes
 
     @classmethod
     def of(cls, secret: bytes) -> "Key":
-        """The key with that secret."""
+        """Create a key from a secret, deriving its id."""
         return cls(secret, hkdf_expand(hkdf_extract(b"", secret), b"totemd key id 1")[:IDENT_SIZE])
 
 
 def weakness(secret: bytes) -> str:
-    """Why a secret is none that anybody has drawn at random, "" if it may be."""
+    """Return the reason why a secret cannot be random, or "" if it may be."""
     lines = secret.split(b"\n")
     if secret.isascii() and all(not line.strip() or line.lstrip().startswith(b"#") for line in lines):
         return "has nothing but comments"
@@ -61,13 +62,13 @@ def weakness(secret: bytes) -> str:
 
 
 def new_key(random_bytes: Callable[[int], bytes]) -> Key:
-    """A key that nobody has yet."""
+    """Generate a random key."""
     return Key.of(random_bytes(SECRET_SIZE))
 
 
 @dataclass(frozen=True, slots=True)
 class KeyRing:
-    """What a node seals and opens with. Newest first; when there are too many, the oldest retired ones are gone."""
+    """A node's keys, newest first. If there are too many, the oldest retired keys are dropped."""
 
     sending: Key
     accepted: tuple[Key, ...] = ()
@@ -75,7 +76,7 @@ class KeyRing:
 
     @classmethod
     def parse(cls, data: bytes) -> "KeyRing":
-        """Read a key file. OperatorError says what is wrong with it, without a word of what it holds."""
+        """Parse a key file. Raise OperatorError if it is invalid; the message never quotes the file's content."""
         first, _, rest = data.partition(b"\n")
         if first.rstrip() == _FIRST_LINE:
             if len(data) > FILE_SIZE_MAX:
@@ -91,40 +92,39 @@ class KeyRing:
         return cls(Key.of(data))
 
     def to_bytes(self) -> bytes:
-        """The text form, which `parse` reads."""
+        """Serialize the keys in the text format that `parse` reads."""
         lines = [_FIRST_LINE, _line("sending", self.sending)]
         lines += [_line("accepted", key) for key in self.accepted]
         lines += [_line("retired", key) for key in self.retired]
         return b"\n".join(lines) + b"\n"
 
     def find(self, ident: bytes) -> Key | None:
-        """The key that datagrams name so, whatever it is for."""
+        """Return the key with this id, whatever its role, or None."""
         return next((key for key in self.all() if key.ident == ident), None)
 
     def all(self) -> tuple[Key, ...]:
-        """Every key, the sending one first."""
+        """Return all keys, starting with the sending key."""
         return (self.sending, *self.accepted, *self.retired)
 
     def accepting(self, key: Key) -> "KeyRing":
-        """The same, and what is sealed with `key` is opened: the first step of a rotation."""
+        """Return a key ring that also accepts `key`. This is the first step of a rotation."""
         if key.ident in (self.sending.ident, *_idents(self.accepted)):
             return self
         return _bounded(self.sending, (key, *self.accepted), _without(self.retired, key))
 
     def sending_with(self, key: Key) -> "KeyRing":
-        """`key` seals from now on; what the former sealed is still opened: the second step."""
+        """Return a key ring that sends with `key` and still accepts the previous key. This is the second step."""
         if key.ident == self.sending.ident:
             return self
         accepted = (self.sending, *_without(self.accepted, key))
         return _bounded(key, accepted, _without(self.retired, key))
 
     def for_newcomer(self) -> "KeyRing":
-        """What a node gets that may not have been a member before: nothing with which it could read what was said
-        then."""
+        """Return only the sending key, so that a new member cannot decrypt traffic recorded under earlier keys."""
         return KeyRing(self.sending)
 
     def settled(self) -> "KeyRing":
-        """Only the sending key opens the ring's packets: the last step."""
+        """Return a key ring in which all keys but the sending one are retired. This is the last step of a rotation."""
         return _bounded(self.sending, (), (*self.accepted, *self.retired))
 
 
@@ -177,15 +177,15 @@ def _secret(word: bytes, number: int) -> bytes:
 
 
 def hkdf_extract(salt: bytes, secret: bytes) -> bytes:
-    """HKDF-Extract with SHA-256 (RFC 5869)."""
-    # Imported here: it loads OpenSSL, which an unsealed daemon has no use for.
+    """Compute HKDF-Extract with SHA-256 (RFC 5869)."""
+    # Import lazily: hmac loads OpenSSL, which an unencrypted ring does not need.
     from hmac import digest
 
     return digest(salt or bytes(32), secret, "sha256")
 
 
 def hkdf_expand(pseudorandom_key: bytes, info: bytes) -> bytes:
-    """The first 32 bytes of HKDF-Expand with SHA-256: one block of it, which is as long as any key here."""
+    """Compute the first 32-byte block of HKDF-Expand with SHA-256, which is enough for every key used here."""
     from hmac import digest
 
     return digest(pseudorandom_key, info + b"\x01", "sha256")

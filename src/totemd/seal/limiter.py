@@ -1,8 +1,8 @@
-"""How often something may happen that others can cause."""
+"""A rate limiter for actions that other hosts can trigger."""
 
 
 class Limiter:
-    """At most `burst` at once and `rate_per_s` in the long run."""
+    """A token bucket that allows bursts of `burst` events and a sustained rate of `rate_per_s`."""
 
     __slots__ = ("_burst", "_last_s", "_rate_per_s", "_tokens")
 
@@ -13,7 +13,7 @@ class Limiter:
         self._last_s = 0.0
 
     def allow(self, now: float) -> bool:
-        """Whether it may happen now; if so, it is counted."""
+        """Return whether an event is allowed now, and count it if so."""
         self._tokens = min(self._burst, self._tokens + max(0.0, now - self._last_s) * self._rate_per_s)
         self._last_s = now
         if self._tokens < 1:

@@ -1,6 +1,6 @@
-"""What seals say to each other inside of control datagrams (chapter "Sealed datagrams", section "The handshake").
+"""The control messages inside encrypted datagrams (chapter "Sealed datagrams", section "The handshake").
 
-Little-endian; bytes after a message are ignored, so that later versions can add to it.
+Fields are little-endian. Trailing bytes are ignored, so that later versions can extend a message.
 """
 
 from collections.abc import Callable
@@ -16,16 +16,16 @@ from totemd.seal.verdict import ADMITTED, REASON_OF_CODE, Verdict
 NONCE_SIZE: Final = 16
 NAME_SIZE_MAX: Final = 255
 TEXT_SIZE_MAX: Final = 400
-"""Bytes of a ruling's text, and of its remedy."""
+"""Maximum size in bytes of a ruling's text, and of its remedy."""
 CONTROL_SIZE_MAX: Final = 1200
-"""Bytes of a body that travels between two nodes: with everything in front it fits into any network's datagram."""
+"""Maximum size of a Body in bytes. With all headers, it fits into one datagram on any network."""
 
 _CREDENTIALS: Final = Struct("<16s16sIQ16sIB")
 _RULING: Final = Struct("<16s16sBH")
 
 
 class MessageType(IntEnum):
-    """The first byte."""
+    """The type of a control message, in its first byte."""
 
     HELLO = 1
     CHALLENGE = 2
@@ -36,8 +36,11 @@ class MessageType(IntEnum):
 
 @record
 class Credentials:
-    """Who a node is and what configuration it has. `uuid`: zeros outside of a managed cluster. `config_digest`: of
-    the configuration's meaning. `features`: bits of what else it knows."""
+    """A node's identity and configuration.
+
+    `uuid` is all zeros outside a managed cluster. `config_digest` is the digest of the configuration's meaning, and
+    `features` is a bit mask of optional features.
+    """
 
     cluster_id: bytes
     uuid: bytes
@@ -50,19 +53,19 @@ class Credentials:
 
 @record
 class Hello:
-    """The sender has just started: ask it who it is."""
+    """The announcement that the sender has just started and should be challenged."""
 
 
 @record
 class Challenge:
-    """Who is there? Only who is there now can know `nonce`."""
+    """A request to authenticate. Echoing the fresh `nonce` proves that the response is not a replay."""
 
     nonce: bytes
 
 
 @record
 class Response:
-    """The answer to the challenge with that nonce. The datagram's counter is where the session begins to count."""
+    """The reply to the challenge with `nonce`. The session's replay window starts at this datagram's counter."""
 
     nonce: bytes
     credentials: Credentials
@@ -70,7 +73,7 @@ class Response:
 
 @record
 class Ruling:
-    """What was decided on the response to `nonce` by `session`."""
+    """The verdict on the response that `session` gave to the challenge with `nonce`."""
 
     session: bytes
     nonce: bytes
@@ -79,7 +82,7 @@ class Ruling:
 
 @record
 class Body:
-    """What one node's catching up says to another's."""
+    """An opaque payload, used by nodes to catch up with the configuration."""
 
     data: bytes
 
@@ -88,7 +91,7 @@ Message: TypeAlias = Hello | Challenge | Response | Ruling | Body
 
 
 def encode_credentials(credentials: Credentials) -> bytes:
-    """The bytes of credentials; a name that is too long is cut."""
+    """Encode credentials, truncating a name that is too long."""
     name = _cut(credentials.name, NAME_SIZE_MAX)
     return (
         _CREDENTIALS.pack(
@@ -100,7 +103,7 @@ def encode_credentials(credentials: Credentials) -> bytes:
 
 
 def decode_credentials(data: bytes) -> Credentials:
-    """Credentials from the beginning of `data`; BadPacket if they are none."""
+    """Decode the credentials at the start of `data`. Raise BadPacket if they are malformed."""
     if len(data) < _CREDENTIALS.size:
         raise BadPacket("control message truncated", f"credentials of {len(data)} bytes")
     cluster_id, uuid, nodeid, version, digest, features, length = _CREDENTIALS.unpack_from(data)
@@ -109,7 +112,7 @@ def decode_credentials(data: bytes) -> Credentials:
 
 
 def encode_message(message: Message) -> bytes:
-    """The plaintext of a control datagram."""
+    """Encode a message as the plaintext of a control datagram."""
     if isinstance(message, Hello):
         return bytes((MessageType.HELLO,))
     if isinstance(message, Challenge):
@@ -126,7 +129,7 @@ def encode_message(message: Message) -> bytes:
 
 
 def decode_message(data: bytes) -> Message:
-    """Decode the plaintext of a control datagram; BadPacket if it is no valid message."""
+    """Decode the plaintext of a control datagram. Raise BadPacket if it is malformed."""
     decode = _DECODERS.get(data[0]) if data else None
     if decode is None:
         raise BadPacket("unknown control message", data[:1].hex())
@@ -175,7 +178,7 @@ def _nonce(data: bytes) -> bytes:
 
 
 def _text(data: bytes, start: int, length: int) -> str:
-    """`length` bytes of UTF-8 at `start`."""
+    """Decode `length` bytes of UTF-8 at offset `start`."""
     if len(data) < start + length:
         raise BadPacket("control message truncated", f"{len(data) - start} of {length} bytes of text")
     try:

@@ -1,4 +1,4 @@
-"""What a seal remembers of other nodes: their sessions, and who has been asked. Bounded, whoever sends."""
+"""The sessions and handshake state of other nodes. Memory use is bounded, whatever is received."""
 
 from collections.abc import Iterator
 from math import inf
@@ -12,11 +12,11 @@ from totemd.seal.verdict import Reason, Verdict
 from totemd.seal.window import Window
 
 PEERS_MAX: Final = 512
-"""Nodes that are remembered: more than a ring can have. Whoever has no session goes first."""
+"""Maximum nodes tracked, which exceeds the largest ring. Nodes without an admitted session are evicted first."""
 
 
 class Session:
-    """One boot of a node that has answered a challenge."""
+    """One incarnation of a node that has answered a challenge."""
 
     __slots__ = ("credentials", "ident", "key_ident", "nodeid", "openers", "verdict", "window")
 
@@ -28,39 +28,42 @@ class Session:
         self.credentials = credentials
         self.verdict = verdict
         self.key_ident = key_ident
-        """Under which it has answered last: what is said to it is sealed under the same."""
+        """The key under which the session last responded. Replies to it use the same key."""
         self.window = Window(counter)
         self.openers: dict[tuple[bytes, bool], Aead] = {}
-        """By the key's ident, and whether it is for datagrams to this node alone."""
+        """Decryption contexts, by key id and by whether the datagram is addressed to this node alone."""
 
 
 class Dealings:
-    """What was said to and by one node under keys of one class: those in use, or the retired ones. They are apart, so
-    that who has an old key, or a recording under one, can neither crowd out nor speak for who has a new one."""
+    """The handshake state with one node under one class of keys: active or retired.
+
+    The two are kept separate, so that an old key, or a replay under one, can neither crowd out nor impersonate the
+    holder of a current key.
+    """
 
     __slots__ = ("answered", "answers_to_known", "answers_to_unknown", "asked_s", "asks", "limited", "made_s", "nonce",
                  "refused")  # fmt: skip
 
     def __init__(self) -> None:
         self.nonce: bytes | None = None
-        """Of our challenge that may still be answered."""
+        """The nonce of our outstanding challenge."""
         self.made_s = -inf
         self.asked_s = -inf
         self.asks = Limiter(10, 4)
-        """Challenges to a node of which an unknown session is heard: the first one may get lost, or be caused by a
-        recording."""
+        """Rate limit on challenges to the node's unknown sessions. It allows a burst, because the first challenge may
+        be lost or triggered by a replay."""
         self.refused = b""
-        """The session that was refused last: it is asked again, but seldom."""
+        """The most recently rejected session, which is challenged again only rarely."""
         self.limited: Session | None = None
-        """Refused, but may catch up: only control messages count."""
+        """A rejected session that may catch up. Only its control messages are accepted."""
         self.answered: list[bytes] = []
-        """The last challenges to us; a ruling has to name one of them."""
+        """The nonces of the last challenges that we answered. A ruling must refer to one of them."""
         self.answers_to_known = Limiter(50, 20)
         self.answers_to_unknown = Limiter(20, 8)
 
 
 class Peer:
-    """One node id."""
+    """The sessions and handshake state of one node id."""
 
     __slots__ = ("candidate", "candidate_nonce", "candidate_until_s", "dealings", "full", "nodeid", "probe_at_s",
                  "shunned_until_s", "talking", "told")  # fmt: skip
@@ -68,23 +71,24 @@ class Peer:
     def __init__(self, nodeid: NodeId) -> None:
         self.nodeid = nodeid
         self.full: Session | None = None
-        """Admitted: its packets count."""
+        """The admitted session, whose ring packets are accepted."""
         self.candidate: Session | None = None
-        """Takes the place of `full` unless that shows until `candidate_until_s` that it is alive."""
+        """The session that replaces `full`, unless `full` proves by `candidate_until_s` that it is alive."""
         self.candidate_nonce = b""
         self.candidate_until_s = inf
         self.probe_at_s = inf
         self.dealings = (Dealings(), Dealings())
-        """Under keys in use, under retired ones."""
+        """The handshake state under active keys, and under retired keys."""
         self.shunned_until_s = -inf
-        """Until then its packets do not count because it has refused this node."""
+        """The time until which the peer's packets are ignored, because it has rejected this node."""
         self.talking: Session | None = None
-        """Which of its sessions spoke last: a body for the node goes there."""
+        """The session that was heard last, to which Body messages are sent."""
         self.told: dict[tuple[Reason, bool], float] = {}
-        """When what was last logged of this node, about its refusal here (True) or ours there (False)."""
+        """When each rejection was last logged, by reason and by whether we rejected the peer (True) or it rejected
+        us."""
 
     def session(self, ident: bytes, retired: bool) -> Session | None:
-        """The session with that ident that such a key may speak for; a candidate is none yet."""
+        """Return the session with this id, if it is valid for this class of key. A candidate does not count yet."""
         full = self.full
         if full is not None and not retired and full.ident == ident:
             return full
@@ -92,13 +96,13 @@ class Peer:
         return limited if limited is not None and limited.ident == ident else None
 
     def sessions(self) -> list[Session]:
-        """All that control messages may come from."""
+        """Return all sessions from which control messages are accepted."""
         found = (self.full, self.dealings[False].limited, self.dealings[True].limited)
         return [session for session in found if session is not None]
 
 
 class Peers:
-    """All nodes that were heard of under some key of ours."""
+    """All nodes that have sent a datagram under one of our keys."""
 
     def __init__(self) -> None:
         self._peers: dict[NodeId, Peer] = {}
@@ -110,11 +114,11 @@ class Peers:
         return iter(list(self._peers.values()))
 
     def get(self, nodeid: NodeId) -> Peer | None:
-        """The node, if it is remembered."""
+        """Return the node's state, or None if it is not tracked."""
         return self._peers.get(nodeid)
 
     def remember(self, nodeid: NodeId) -> Peer | None:
-        """The node, from now on remembered; None if there are too many that have sessions."""
+        """Return the node's state, creating it if needed. Return None if the table is full of admitted nodes."""
         peer = self._peers.get(nodeid)
         if peer is None:
             if len(self._peers) >= PEERS_MAX and not self._make_room():
@@ -123,11 +127,11 @@ class Peers:
         return peer
 
     def forget(self, nodeid: NodeId) -> None:
-        """Remember nothing of the node."""
+        """Discard the node's state."""
         self._peers.pop(nodeid, None)
 
     def _make_room(self) -> bool:
-        """Forget who was first heard of longest ago among those without an admitted session."""
+        """Evict the oldest node without an admitted session. Return False if there is none."""
         for nodeid, peer in self._peers.items():
             if peer.full is None:
                 del self._peers[nodeid]

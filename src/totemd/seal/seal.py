@@ -1,10 +1,10 @@
-"""The seal of one node: bytes of the ring in, sealed datagrams out, and the way back (chapter "Sealed datagrams").
+"""One node's encryption layer between the ring and the network (chapter "Sealed datagrams").
 
     ring -> seal(packet) -> wire          wire -> open(datagram) -> ring
                             outbox -> wire    (handshake, catching up)
 
-`open` of a session that is known is a dictionary's look and one decryption; everything else takes the long way, which
-ends in a counter, a message in the outbox, or both.
+For a known session, `open` costs one dictionary lookup and one decryption. Everything else takes the slow path, which
+increments a counter, queues a message in the outbox, or both.
 """
 
 from collections import Counter
@@ -34,17 +34,17 @@ from totemd.seal.window import Window
 
 _COUNTER_SIZE: Final = HEADER_SIZE - PREFIX_SIZE
 OWN_MAX: Final = 1024
-"""Receivers for whom what seals is kept; who invents node ids must not fill the memory."""
+"""Maximum cached encryption contexts, so that a sender that invents node ids cannot exhaust the memory."""
 
 WILL_COUNTER: Final = 1 << 62
-"""Counters of last wills begin behind it; no session seals so many other datagrams."""
+"""Last wills use counters above this value, which no session's ordinary datagrams ever reach."""
 
 Encrypt = Callable[[bytes, bytes, bytes], bytes]
 _counter_of: Final = Struct("<Q").unpack_from
 
 
 class Opener:
-    """What opens the ring's packets of one session under one key."""
+    """The decryption context and replay window for one session's ring packets under one key."""
 
     __slots__ = ("decrypt", "nodeid", "take")
 
@@ -55,11 +55,13 @@ class Opener:
 
 
 class Seal:
-    """One boot of one node. After each call but `seal`, send what is in `outbox`; call `handle_timer` when
-    `next_deadline` has passed."""
+    """The encryption layer of one incarnation of a node.
+
+    After every call except `seal`, send the datagrams in `outbox`. Call `handle_timer` when `next_deadline` has passed.
+    """
 
     overhead_bytes: Final = OVERHEAD_BYTES
-    """By how much a datagram is longer than the packet in it."""
+    """The number of bytes that encryption adds to a packet."""
 
     def __init__(
         self,
@@ -74,19 +76,23 @@ class Seal:
         random_bytes: Callable[[int], bytes],
         log: Callable[[str, str], None],
     ) -> None:
-        """`suite`: one of `totemd.seal.suite.SUITES`. `session`: 16 random bytes that were never used before.
-        `log` is given a level and a line."""
+        """Create the layer.
+
+        `suite` is one of `totemd.seal.suite.SUITES`. `session` must be 16 random bytes that were never used before.
+        `log` takes a level and a line.
+        """
         self.counters: Counter[str] = Counter()
-        """What was dropped, by reason, and what was refused."""
+        """Counts of dropped datagrams and rejected sessions, by reason."""
         self.outbox: list[tuple[NodeId | None, bytes]] = []
-        """Datagrams to send, to a node or (None) to all. One for a node that the nodelist does not have answers the
-        datagram that was opened last, and goes where that came from."""
+        """Datagrams to send, each to one node or (None) to all. A datagram for a node outside the nodelist is a reply
+        to the datagram that was opened last, and goes to its source address."""
         self.on_control: Callable[[NodeId, bytes, Credentials], None] = _ignore_body
-        """Given what `send_control` of another node said."""
+        """Callback for the bodies that other nodes send with `send_control`."""
         self.renewal: Callable[[], bytes | None] | None = None
-        """Looked at before anything is sealed or opened: a new session if this memory may live on elsewhere as well."""
+        """Callback polled before each encryption or decryption. It returns a new session id if this process's memory
+        may have been cloned."""
         self.on_resealed: Callable[[], None] = _ignore_change
-        """Called when what was sealed before does not count any more, or soon will not."""
+        """Callback for when previously encrypted datagrams have become invalid, or soon will."""
         self._log = log
         self._nodeid = nodeid
         self._session = session
@@ -95,18 +101,18 @@ class Seal:
         self._suite = Suite(suite, cluster_id)
         self._failures = self._suite.failures
         self._openers: dict[bytes, Opener] = {}
-        """By the prefix of the datagram."""
+        """The fast-path decryption contexts, by datagram prefix."""
         self._own: dict[tuple[bytes, NodeId], Aead] = {}
-        """What seals, by the key's ident and the receiver."""
+        """Encryption contexts, by key id and receiver."""
         self._encrypt_to: dict[NodeId, Encrypt] = {}
-        """What seals packets of the ring for one node."""
+        """The encryption function for ring packets to each single node."""
         self._handshake = Handshake(self, session, cluster_id, credentials, judge, random_bytes, log, self.counters)
         self._take_keys(keys)
 
     # The ring's packets
 
     def seal(self, data: bytes, to: NodeId | None = None) -> bytes:
-        """The datagram that carries `data` to all, or to one node: no other one will open it then."""
+        """Encrypt `data` for all nodes, or for node `to`, in which case no other node accepts the datagram."""
         if self.renewal is not None:
             self._look()
         counter = self._counter = self._counter + 1
@@ -120,8 +126,11 @@ class Seal:
         return header + encrypt(header[NONCE_AT:], data, header)
 
     def seal_will(self, data: bytes) -> bytes:
-        """The datagram that carries `data` to all when this session has ended: after it nothing of the session counts,
-        and until then whatever it seals comes before it."""
+        """Encrypt a last will for all nodes, to be sent after this session has ended.
+
+        Its counter is above those of all ordinary datagrams, so receivers accept nothing more from the session after
+        it.
+        """
         if self.renewal is not None:
             self._look()
         counter = self._will_counter = self._will_counter + 1
@@ -129,7 +138,10 @@ class Seal:
         return header + self._encrypt(header[NONCE_AT:], data, header)
 
     def open(self, data: bytes, now: float) -> tuple[NodeId, bytes] | None:
-        """The sender and the packet in a datagram. None: it was dropped and counted, or was for the seal itself."""
+        """Decrypt a datagram, and return its sender and packet.
+
+        Return None if it was dropped and counted, or was a control message.
+        """
         if self.renewal is not None:
             self._look()
         opener = self._openers.get(data[:PREFIX_SIZE])
@@ -146,7 +158,7 @@ class Seal:
         return opener.nodeid, plain
 
     def _open_other(self, data: bytes, now: float) -> tuple[NodeId, bytes] | None:
-        """The long way: of a session or under a key that was not met yet, or a control message."""
+        """Decrypt on the slow path: a control message, or the first datagram of a session or under a key."""
         try:
             header = decode_header(data)
             return self._open_checked(header, data, now)
@@ -161,7 +173,7 @@ class Seal:
             raise BadPacket("own packet")
         key = self._keys.find(header.key_ident)
         if key is None:
-            # Also if the id is this node's: in each cluster somebody is node 1.
+            # Check this before the node id: another cluster may well have a node with our id.
             raise BadPacket("unknown key", header.key_ident.hex())
         if header.sender == self._nodeid:
             raise BadPacket("own node id")
@@ -202,24 +214,27 @@ class Seal:
             self.on_control(header.sender, *said)
 
     def start(self, now: float) -> None:
-        """Tell everybody that this node is there (again, or with another configuration), so that they ask who it is."""
+        """Announce that this node has started or changed its configuration, so that all nodes challenge it."""
         self.send_message(None, Hello(), self._keys.sending.ident)
 
     def send_control(self, nodeid: NodeId, body: bytes) -> bool:
-        """Say `body` (at most CONTROL_SIZE_MAX bytes) to a node that was admitted, or refused because one of the two
-        has to catch up. False: there is no such session. It may be lost like any datagram."""
+        """Send `body`, at most CONTROL_SIZE_MAX bytes, to a node. Like any datagram, it may be lost.
+
+        The node must be admitted, or rejected only because one side has to catch up; otherwise return False.
+        """
         if len(body) > CONTROL_SIZE_MAX:
             raise ValueError(f"{len(body)} bytes; a body has {CONTROL_SIZE_MAX} at most")
         peer = self._handshake.peers.get(nodeid)
         session = _listener(peer) if peer is not None else None
         if peer is None or session is None:
             return False
-        # A member has the sending key, whatever it was admitted under; who has to catch up may have an old one only.
+        # An admitted node has the sending key, whichever key admitted it. A node that is behind may have only an old
+        # one.
         self.send_message(nodeid, Body(body), self.sending_key() if session is peer.full else session.key_ident)
         return True
 
     def send_message(self, target: NodeId | None, message: Message, key_ident: bytes) -> None:
-        """Put a control message into the outbox, sealed under that key; if it is gone, under the sending one."""
+        """Queue a control message, encrypted under the given key or, if that key is gone, under the sending key."""
         if self.renewal is not None:
             self._look()
         key = self._keys.find(key_ident) or self._keys.sending
@@ -230,34 +245,36 @@ class Seal:
         aead = self._own_aead(key, TO_ALL if target is None else target)
         self.outbox.append((target, header + aead.encrypt(header[NONCE_AT:], encode_message(message), header)))
 
-    # Time
+    # Timers
 
     def next_deadline(self) -> float:
-        """When `handle_timer` has something to do; infinity: nothing."""
+        """Return the time at which `handle_timer` is due, or inf."""
         return self._handshake.next_deadline()
 
     def handle_timer(self, now: float) -> None:
-        """Do what is due."""
+        """Run the handshake timers that are due."""
         self._handshake.handle_timer(now)
 
     # Changes
 
     def set_keys(self, keys: KeyRing) -> None:
-        """Seal and open with these from now on. Sessions stay; counters go on."""
+        """Replace the key ring. Sessions and counters are kept."""
         self._take_keys(keys)
 
     def accept_key(self, key: Key) -> None:
-        """Open what is sealed with `key`, too."""
+        """Also accept datagrams that are encrypted under `key`."""
         self._take_keys(self._keys.accepting(key))
 
     @property
     def keys(self) -> KeyRing:
-        """What this node seals and opens with."""
+        """This node's current key ring."""
         return self._keys
 
     def renew(self, session: bytes) -> None:
-        """Begin a new session, as after a start: nothing is sealed in the last one any more, and others have to show
-        anew who they are, for what is known of their counters may be old."""
+        """Start a new session, as after a restart, and never use the old one again.
+
+        All peers must authenticate again, because our record of their counters may be out of date.
+        """
         self._session = session
         self._counter = 0
         self._will_counter = WILL_COUNTER
@@ -273,27 +290,30 @@ class Seal:
             self.renew(session)
 
     def recheck(self, activated: Collection[NodeId] = ()) -> None:
-        """The configuration, and so the judge and the credentials, changed: judge the admitted sessions again. Those of
-        `activated`, who made the same change at the same place, are judged as if they showed what this node shows."""
+        """Re-evaluate the admitted sessions after a configuration change.
+
+        The nodes in `activated` made the same change at the same position in the total order, so they are treated as
+        having this node's configuration.
+        """
         self._handshake.recheck(activated)
 
     def forget(self, nodeid: NodeId) -> None:
-        """Have the node show again who it is."""
+        """Drop a node's sessions, so that it must authenticate again."""
         self._handshake.forget(nodeid)
 
     def admitted(self, nodeid: NodeId) -> bool:
-        """Whether packets of that node count."""
+        """Return whether the node has an admitted session."""
         peer = self._handshake.peers.get(nodeid)
         return peer is not None and peer.full is not None
 
     def shown_by(self, nodeid: NodeId) -> Credentials | None:
-        """What a node whose packets count has shown of itself."""
+        """Return the credentials of an admitted node, or None."""
         peer = self._handshake.peers.get(nodeid)
         return None if peer is None or peer.full is None else peer.full.credentials
 
     @property
     def on_refused(self) -> Callable[[NodeId, Verdict], None]:
-        """Called when another node has refused this one."""
+        """Callback for when another node has rejected this node."""
         return self._handshake.on_refused
 
     @on_refused.setter
@@ -302,7 +322,7 @@ class Seal:
 
     @property
     def on_judged(self) -> Callable[[NodeId, Credentials, Verdict], None]:
-        """Called when this node has judged another one, whatever the verdict; before that has effect."""
+        """Callback for each verdict of this node on another, called before the verdict takes effect."""
         return self._handshake.on_judged
 
     @on_judged.setter
@@ -310,11 +330,11 @@ class Seal:
         self._handshake.on_judged = call
 
     def sending_key(self) -> bytes:
-        """For the handshake: the ident of the key that the ring's packets are sealed with."""
+        """Return the id of the key that encrypts the ring's packets. Called by the handshake."""
         return self._keys.sending.ident
 
     def session_lost(self, session: Session) -> None:
-        """For the handshake: packets of that session do not count any more."""
+        """Stop accepting a session's packets. Called by the handshake."""
         for key_ident, to_one in session.openers:
             kind = Kind.RING_TO_ONE if to_one else Kind.RING
             self._openers.pop(encode_prefix(kind, key_ident, session.nodeid, session.ident), None)
@@ -346,7 +366,7 @@ class Seal:
 
 
 def _listener(peer: Peer) -> Session | None:
-    """The session that a body for the node goes to: whichever spoke last."""
+    """Return the peer's session that should receive a Body: the one heard last."""
     sessions = peer.sessions()
     if peer.talking in sessions:
         return peer.talking

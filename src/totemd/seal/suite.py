@@ -1,4 +1,4 @@
-"""The ciphers that seal, and the key that each session has of its own (chapter "Sealed datagrams", section "Keys")."""
+"""The cipher suites, and the derivation of per-session keys (chapter "Sealed datagrams", section "Keys")."""
 
 from typing import Final, Protocol
 
@@ -6,34 +6,33 @@ from totemd.ids import NodeId
 from totemd.seal.keys import Key, hkdf_expand, hkdf_extract
 
 SUITES: Final[dict[str, int]] = {"aes128": 16, "aes192": 24, "aes256": 32, "chacha20": 32}
-"""Bytes of a session's key, by the names that corosync.conf has for the ciphers. AES is in GCM; chacha20 is
-ChaCha20-Poly1305."""
+"""Session key size in bytes, by cipher name in corosync.conf. AES uses GCM; chacha20 is ChaCha20-Poly1305."""
 
 TO_ALL: Final[NodeId] = 0
-"""In the place of a receiver's node id."""
+"""The receiver id of datagrams for all nodes."""
 
 
 class Aead(Protocol):
     """Authenticated encryption under one key."""
 
     def encrypt(self, nonce: bytes, data: bytes, associated_data: bytes, /) -> bytes:
-        """The ciphertext and, after it, the tag."""
+        """Return the ciphertext, followed by the tag."""
 
     def decrypt(self, nonce: bytes, data: bytes, associated_data: bytes, /) -> bytes:
-        """What was encrypted; one of `Suite.failures` if a single bit of anything is another one."""
+        """Return the plaintext. Raise one of `Suite.failures` if authentication fails."""
 
 
 class Suite:
-    """Makes the sessions' keys of one cluster for one cipher."""
+    """The derivation of session keys for one cluster and cipher."""
 
     def __init__(self, name: str, cluster_id: bytes) -> None:
-        """`name` is one of SUITES."""
-        # Imported here: loading it takes milliseconds and megabytes, and an unsealed daemon has no use for it.
+        """Create the suite `name`, which must be one of SUITES."""
+        # Import lazily: the library takes milliseconds and megabytes to load, and an unencrypted ring does not need it.
         from cryptography.exceptions import InvalidTag
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
         self.failures: Final = (InvalidTag, ValueError)
-        """What decrypt raises; ValueError on a nonce that was cut off."""
+        """The exceptions that decrypt raises. ValueError means a truncated nonce."""
         self._size = SUITES[name]
         self._make = ChaCha20Poly1305 if name == "chacha20" else AESGCM
         self._label = b"totemd seal 1 " + name.encode() + b"\0"
@@ -41,7 +40,7 @@ class Suite:
         self._extracted: dict[bytes, bytes] = {}
 
     def session(self, key: Key, nodeid: NodeId, session: bytes, receiver: NodeId = TO_ALL) -> Aead:
-        """What seals and opens the datagrams of that node's session for that receiver under that key."""
+        """Derive from `key` the cipher for datagrams from a node's session to `receiver`."""
         extracted = self._extracted.get(key.secret)
         if extracted is None:
             extracted = self._extracted[key.secret] = hkdf_extract(self._cluster_id, key.secret)
@@ -50,6 +49,6 @@ class Suite:
         return aead
 
     def keep(self, keys: tuple[Key, ...]) -> None:
-        """Forget what was made of other keys."""
+        """Discard cached key material for all keys except `keys`."""
         secrets = {key.secret for key in keys}
         self._extracted = {secret: made for secret, made in self._extracted.items() if secret in secrets}

@@ -1,4 +1,4 @@
-"""What people are told of handshakes: in few lines, whoever sends how much."""
+"""Rate-limited logging of handshake results."""
 
 from collections.abc import Callable
 from math import inf
@@ -10,23 +10,23 @@ from totemd.seal.peers import Peer, Session
 from totemd.seal.verdict import Verdict
 
 TOLD_AGAIN_S: Final = 60.0
-"""Between two lines about the same refusal."""
+"""Minimum interval between log lines about the same rejection."""
 
 
 class Telling:
-    """Writes the lines. `log` is given a level and a line."""
+    """The handshake's logger. `log` takes a level and a line."""
 
     def __init__(self, log: Callable[[str, str], None]) -> None:
         self._log = log
         self._lines = Limiter(1, 100)
 
     def admitted(self, session: Session, now: float) -> None:
-        """A node is admitted here."""
+        """Log that this node has admitted a session."""
         if self._lines.allow(now):
             self._log("info", f"{who(session)} is admitted")
 
     def refused(self, peer: Peer, verdict: Verdict, what: str, now: float, *, here: bool) -> None:
-        """A node is refused, `here` or there; now and then."""
+        """Log a rejection by this node (`here`) or by the peer, unless it was logged recently."""
         assert verdict.reason is not None
         last_s = peer.told.get((verdict.reason, here), -inf)
         if now - last_s >= TOLD_AGAIN_S and self._lines.allow(now):
@@ -35,6 +35,6 @@ class Telling:
 
 
 def who(session: Session) -> str:
-    """The node, for people."""
+    """Format a session's node id and name for the log."""
     name = printable(session.credentials.name)
     return f"node {session.nodeid} ({name})" if name else f"node {session.nodeid}"

@@ -1,4 +1,4 @@
-"""What a node decides about another one that shows its credentials (chapter "Sealed datagrams", "Admission")."""
+"""A node's decision on another node's credentials (chapter "Sealed datagrams", "Admission")."""
 
 from enum import StrEnum
 from typing import Final
@@ -7,34 +7,34 @@ from totemd.record import record
 
 
 class Reason(StrEnum):
-    """Why a node is refused: the words of logs, status and counters."""
+    """The reason why a node is rejected. The values appear in logs, status and counters."""
 
     UNLISTED = "unlisted"
     """The nodelist has no such node."""
     REMOVED = "removed"
-    """It was taken out of the cluster for good."""
+    """The node was permanently removed from the cluster."""
     WRONG_IDENTITY = "wrong-identity"
-    """The node with this id is another machine."""
+    """The node id belongs to a different host."""
     DUPLICATE = "duplicate"
-    """A node with this id is here already, and alive."""
+    """A live node with this id is already admitted."""
     STALE = "stale"
-    """Its configuration is older."""
+    """The node's configuration is older than ours."""
     NEWER = "newer"
-    """Its configuration is newer: ours is the old one."""
+    """The node's configuration is newer than ours."""
     CONFLICT = "conflict"
-    """Its configuration has the same version and says something else."""
+    """The node's configuration has the same version as ours but different content."""
     OTHER_CLUSTER = "other-cluster"
     FEATURES = "features"
-    """It cannot do what the cluster uses, or the other way round."""
+    """The node lacks a feature that the cluster uses, or vice versa."""
 
     @property
     def code(self) -> int:
-        """The number that stands for it on the wire."""
+        """The code for this reason on the wire."""
         return _CODES[self]
 
     @property
     def may_catch_up(self) -> bool:
-        """Whether the two may talk to each other, though not on the ring, until they have the same configuration."""
+        """Whether the two nodes may still exchange control messages, to bring their configurations up to date."""
         return self in (Reason.STALE, Reason.NEWER)
 
 
@@ -44,7 +44,7 @@ REASON_OF_CODE: Final[dict[int, Reason]] = {number: reason for reason, number in
 
 @record
 class Verdict:
-    """Admitted, or refused for `reason`. `text` says what was found, `remedy` what to do, each in a few words."""
+    """An admission, or a rejection for `reason`. `text` briefly states the problem, and `remedy` what to do."""
 
     reason: Reason | None
     text: str = ""
@@ -60,5 +60,5 @@ ADMITTED: Final = Verdict(None)
 
 
 def refused(reason: Reason, text: str, remedy: str) -> Verdict:
-    """The verdict that keeps a node out."""
+    """Return a verdict that rejects a node."""
     return Verdict(reason, text, remedy)

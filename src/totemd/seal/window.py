@@ -1,32 +1,34 @@
-"""The replay window: each counter counts once (chapter "Sealed datagrams", section "Replay")."""
+"""The replay window, which accepts each counter only once (chapter "Sealed datagrams", section "Replay")."""
 
 from array import array
 from typing import Final
 
 WINDOW_SIZE: Final = 4096
-"""Datagrams by which one may be late. A receiver's socket holds some thousand of them, while a token of the same
-sender overtakes them in another socket."""
+"""The number of datagrams by which one may be overtaken. A socket can buffer a few thousand, while a token from the
+same sender overtakes them on another socket."""
 _MASK: Final = WINDOW_SIZE - 1
 
 
 class Window:
-    """Which counters of a session were seen. Each place remembers the last counter that belongs there, so taking one
-    costs the same whatever was lost or late."""
+    """The counters seen in one session.
+
+    Each slot holds the last counter that maps to it, so a check takes constant time regardless of loss or reordering.
+    """
 
     __slots__ = ("_highest", "_places")
 
     def __init__(self, start: int) -> None:
-        """Counters up to `start` count as seen."""
-        # 32 KiB, whatever arrives; a list of as many integers would take five times that.
+        """Create a window in which all counters up to `start` count as seen."""
+        # The array has a fixed size of 32 KiB; a list of as many integers would take five times that.
         self._places = array("Q", (start,)) * WINDOW_SIZE
         self._highest = start
 
     def has(self, counter: int) -> bool:
-        """Whether `counter` was taken, or is too old to tell."""
+        """Return whether `counter` has been seen, or is too old to tell."""
         return self._places[counter & _MASK] >= counter or counter + WINDOW_SIZE <= self._highest
 
     def take(self, counter: int) -> bool:
-        """Whether `counter` is new and not older than the window; it is not new again."""
+        """Mark `counter` as seen. Return False if it is a replay or older than the window."""
         places = self._places
         place = counter & _MASK
         if places[place] >= counter:

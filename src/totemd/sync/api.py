@@ -1,4 +1,4 @@
-"""What a service must offer to take part in synchronization (protocol/, chapter "Synchronization")."""
+"""The interface that a service implements to take part in synchronization (protocol/, chapter "Synchronization")."""
 
 from typing import Protocol, runtime_checkable
 
@@ -7,7 +7,7 @@ from totemd.ids import NodeId, RingId
 
 @runtime_checkable
 class Synchronizable(Protocol):
-    """Called by the sync engine, in ascending order of `service_id`, once per regular membership."""
+    """A service that the sync engine calls once per regular membership, in ascending order of `service_id`."""
 
     @property
     def service_id(self) -> int: ...
@@ -16,13 +16,14 @@ class Synchronizable(Protocol):
     def name(self) -> str: ...
 
     def sync_init(self, transitional: tuple[NodeId, ...], members: tuple[NodeId, ...], ring: RingId) -> None:
-        """A round begins: drop whatever an aborted round left. `transitional` is a subset of `members`."""
+        """Start a round, discarding anything left by an aborted one. `transitional` is a subset of `members`."""
 
     def sync_process(self) -> bool:
-        """Multicast this node's state. False: not done (queue full, or waiting): call again after the next token."""
+        """Multicast this node's state. Return False to be called again after the next token (queue full, or
+        waiting)."""
 
     def sync_activate(self) -> None:
-        """Every member's state has been delivered: make it so, and notify."""
+        """Apply the states of all members, which have now been delivered, and notify clients."""
 
     def sync_abort(self) -> None:
-        """The membership changed again before the round ended."""
+        """Abort the round, because the membership changed again before it ended."""

@@ -4,19 +4,19 @@
                                                                          ^                             |
                                                                          '--- all barriers: activate --+--> IDLE
                                                                               and next turn            after the last
-    BUILD, PROCESS, BARRIER --transitional--> WAITING: the round is over without a result
+    BUILD, PROCESS, BARRIER --transitional--> WAITING: the round is aborted
 
-All members say which services they have (SERVICE_BUILD); then, service by service of the union in ascending order (the
-replicated configuration first), each member multicasts its state and, when it has, a BARRIER. A member that does not
-have a service sends just the barrier. When the barriers of all are delivered, so are the states of all, on every
-member: the service is activated.
+All members list their services in a SERVICE_BUILD. The services in the union then take turns in ascending order, except
+that the replicated configuration goes first. In each turn, every member multicasts its state and then a BARRIER; a
+member without the service sends only the barrier. Once all barriers are delivered, so are all states, and the service
+is activated.
 
-Each such turn costs a way of the token around the ring, and all members some time. Where all of them can, there are two
-turns at most, the configuration's and that of all others *at once*, and the first one's states and barrier go with the
-SERVICE_BUILD.
+Each turn costs a token rotation and some time on every member. If all members support it, there are at most two turns:
+one for the configuration, and one for all other services *at once*. The first turn's states and barrier are then sent
+along with the SERVICE_BUILD.
 
-Everything happens at the delivery of messages, so at the same place of the total order on every member, except that a
-member multicasts its state in its own time: after it has sent the token.
+All transitions happen on message delivery, and so at the same position in the total order on every member. The
+exception is that each member multicasts its state at its own pace, after forwarding the token.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -36,7 +36,7 @@ _NAMES_OF_OTHERS: Final = {4: "pload"}
 """Services that only corosync has."""
 
 FIRST_SERVICE: Final = 32
-"""The replicated configuration, which real nodes do not have: members agree on it before they count votes by it."""
+"""The id of the replicated configuration service, which corosync lacks. It goes first because votes depend on it."""
 
 
 def _in_order(services: Iterable[int]) -> list[int]:
@@ -60,24 +60,28 @@ _BARRIER: Final = _Phase.BARRIER
 
 @dataclass(slots=True)
 class SyncStats:
-    """Counters since the start."""
+    """Counters since startup."""
 
     started: int = 0
     completed: int = 0
     aborted: int = 0
     """Rounds ended by another membership change."""
     strays: int = 0
-    """Messages of other rings, of nodes that are no members, or out of place."""
+    """Messages from other rings, from non-members, or in the wrong phase."""
     malformed: int = 0
 
 
 class SyncEngine:
-    """One node's part in synchronization.
+    """One node's synchronization state machine.
 
-    `send` multicasts a body to the group "sync", False if the queue is full (the engine tries again after the next
-    token); `request_token` asks that a token on hold come round; `completed` is called with the ring when the last
-    service of the round has been activated; `log` takes the name of a syslog priority and a text; `can_at_once` says
-    whether these members are known to synchronize services at once.
+    Callbacks:
+
+    - `send` multicasts a body to the group "sync". If it returns False (queue full), the engine retries after the next
+      token.
+    - `request_token` makes a parked token rotate.
+    - `completed` receives the ring id when the round's last service has been activated.
+    - `log` takes the name of a syslog priority and a text.
+    - `can_at_once` returns whether the given members are known to support synchronizing all services at once.
     """
 
     def __init__(
@@ -92,7 +96,7 @@ class SyncEngine:
     ) -> None:
         self.stats = SyncStats()
         self.collecting = False
-        """True while a service is asked for its state: what it multicasts now belongs to the round."""
+        """True while a service is being asked for its state, so that its multicasts belong to the round."""
         self._services = {service.service_id: service for service in services}
         self._nodeid = nodeid
         self._send = send
@@ -107,22 +111,22 @@ class SyncEngine:
         self._received: set[NodeId] = set()
         self._union: set[int] = set()
         self.at_once = False
-        """Whether all members that have spoken in this round synchronize services at once."""
+        """Whether all members heard from so far in this round synchronize services at once."""
         self._early: set[NodeId] = set()
-        """Whose barrier came before the last SERVICE_BUILD: it counts if all synchronize at once."""
+        """Members whose barrier arrived before the last SERVICE_BUILD. These count only if all synchronize at once."""
         self._turns: tuple[tuple[int, ...], ...] = ()
-        """The services in their order; until all members have spoken, this node's own."""
+        """The service ids of each turn, in order. Until all SERVICE_BUILDs arrive, only this node's services."""
         self._turn = 0
         self._said: set[int] = set()
         """The services that have multicast their state in this round."""
         self._barrier_sent = False
-        """Whether there is one for this turn."""
+        """Whether this node has sent its barrier for the current turn."""
         self._unsent: bytes | None = None
 
     @property
     def phase(self) -> str:
-        """For people: "idle", "waiting" (for the regular membership), "build", "process cpg", "barrier cpg, quorum"
-        ..."""
+        """The phase for display: "idle", "waiting" (for the regular membership), "build", or the phase and its
+        services, such as "process cpg" or "barrier cpg, quorum"."""
         name: str = self._phase.value
         if self._phase in (_PROCESS, _BARRIER):
             return f"{name} {', '.join(map(self._service_name, self._turns[self._turn]))}"
@@ -154,7 +158,7 @@ class SyncEngine:
             self._start(change)
 
     def message_received(self, sender: NodeId, body: bytes) -> None:
-        """A message of the group "sync" at its place in the total order. Never raises on account of its content."""
+        """Handle a message of the group "sync", delivered in total order. Never raises because of its content."""
         try:
             message = decode_sync(body)
         except BadPacket as error:
@@ -169,7 +173,7 @@ class SyncEngine:
             self._barrier_received(sender, message)
 
     def token_sent(self) -> None:
-        """Send what the queue did not take, or let the current service multicast its state."""
+        """Retry a message that the queue rejected, or let the current service multicast its state."""
         if self._unsent is not None:
             self._send_unsent()
         elif self._phase is _PROCESS or self._is_ahead:
@@ -214,7 +218,7 @@ class SyncEngine:
 
     @property
     def _is_ahead(self) -> bool:
-        """Whether this node multicasts states before it has heard what services the others have."""
+        """Whether this node multicasts its states before it has received the other members' service lists."""
         return self._phase is _BUILD and self.at_once and not self._barrier_sent and bool(self._turns)
 
     def _in_turns(self, ordered: list[int]) -> tuple[tuple[int, ...], ...]:
@@ -231,7 +235,7 @@ class SyncEngine:
         self.at_once = self.at_once and message.at_once
         if not self._all_received(sender):
             return
-        # All members have the same union now, so they cut the same off. Peers list at most 64 different ids.
+        # All members now have the same union, so they truncate it identically. Peers list at most 64 different ids.
         union = _in_order(self._union)
         if len(union) > SYNC_SERVICES_MAX:
             self._log("warning", f"sync: {len(union)} services announced, {SYNC_SERVICES_MAX} are synchronized")
@@ -239,7 +243,8 @@ class SyncEngine:
         if self.at_once:
             self._received.update(self._early)
         elif self._nodeid in self._early:
-            # It counts for nobody. One that is still on its way does: what it speaks of is said.
+            # All members discard our early barrier. One that is still in flight counts, since its states have been
+            # sent.
             self._barrier_sent = False
         self._next_turn()
 
@@ -253,7 +258,7 @@ class SyncEngine:
             self._activate()
 
     def _activate(self) -> None:
-        # Whoever has all barriers goes on, ready or not: so do all others at this place of the order.
+        # Proceed on the last barrier even if this node is not ready, as all members do at this point in the order.
         self._unsent = None
         for service in self._whose_turn():
             service.sync_activate()
@@ -262,7 +267,7 @@ class SyncEngine:
         self._next_turn()
 
     def _whose_turn(self) -> list[Synchronizable]:
-        """The services here whose turn it is, ascending."""
+        """Return this node's services in the current turn, in ascending order."""
         turn = self._turns[self._turn] if self._turn < len(self._turns) else ()
         return [self._services[ident] for ident in turn if ident in self._services]
 
@@ -299,8 +304,8 @@ class SyncEngine:
             with self._collecting():
                 done = service.sync_process()
             if not done:
-                # It waits for room in a full queue, and then the token is not parked, or for somebody outside of the
-                # ring (a quorum device), and then a token that were hurried would only heat the machine.
+                # Do not request the token. Either the queue is full, and the token is not parked anyway, or the service
+                # waits for something outside the ring (a quorum device), and a faster token would only waste CPU.
                 return
             self._said.add(service.service_id)
         if self._phase is _PROCESS:

@@ -1,6 +1,6 @@
 """Messages between the cfg services of the nodes (protocol/, chapter "Services", section cfg).
 
-Whole messages, the 16-byte service header included.
+The functions encode and decode whole messages, including the 16-byte service header.
 """
 
 from enum import IntEnum
@@ -14,17 +14,18 @@ from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 
 _SERVICE: Final = 1 << 16
 TOLD_SERVICE: Final = 33
-"""Real nodes log functions of their own services that they do not know, and pass over services that they lack."""
+"""A separate service id for reload results: corosync logs unknown functions of its own services, but silently ignores
+unknown services."""
 TOLD_RELOAD: Final = 1
 RELOAD_ERROR_MAX: Final = 1000
-"""Bytes of the reason for which a file was not taken."""
+"""Maximum length in bytes of the reason why a reload was rejected."""
 
 KILL_REASON_MAX: Final = 255
-"""Bytes of a kill's reason, its closing NUL not counted."""
+"""Maximum length in bytes of a kill reason, excluding the terminating NUL."""
 
 
 class CfgFunction(IntEnum):
-    """What a cfg message is about."""
+    """The function code of a cfg message."""
 
     RING_REENABLE = 0
     KILL_NODE = 1
@@ -35,7 +36,7 @@ class CfgFunction(IntEnum):
 
 @record
 class KillNode:
-    """`nodeid` is to end itself at once; `reason` is for its log."""
+    """A request that node `nodeid` exit immediately and log `reason`."""
 
     nodeid: NodeId
     reason: str
@@ -43,7 +44,7 @@ class KillNode:
 
 @record
 class RingReenable:
-    """Nobody sends it any more, and nobody acts on it."""
+    """An obsolete message that nodes no longer send or act on."""
 
     nodeid: NodeId
     cookie: int
@@ -51,7 +52,7 @@ class RingReenable:
 
 @record
 class ReloadConfig:
-    """Every node is to read its configuration file again. `cookie` lets the sender find the client that asked."""
+    """A request that all nodes reload their configuration. `cookie` identifies the requesting client to the sender."""
 
     nodeid: NodeId
     cookie: int
@@ -59,8 +60,10 @@ class ReloadConfig:
 
 @record
 class CryptoReconfig:
-    """A step of changing keys: 1 activates the new key, 2 forgets the old one. `mark` tells which key it is about; real
-    nodes have 0 there."""
+    """One phase of a key rotation: 1 activates the new key, 2 drops the old one.
+
+    `mark` identifies the key; corosync always sends 0.
+    """
 
     phase: int
     mark: int = 0
@@ -68,13 +71,13 @@ class CryptoReconfig:
 
 @record
 class ReloadResult:
-    """What has become of the sender's file after `asker` had all nodes reload."""
+    """The sender's result of a cluster-wide reload that node `asker` requested."""
 
     asker: NodeId
     cookie: int
-    """That of the asker's message."""
+    """The cookie of the reload request."""
     error: str | None
-    """None: it was taken."""
+    """The reason for rejecting the file, or None if it was accepted."""
 
 
 _HEADER: Final = Struct("<i4xi4x")
@@ -84,14 +87,14 @@ _CRYPTO: Final = Struct("<i4xi4xII")
 
 
 def encode_kill_node(kill: KillNode) -> bytes:
-    """Have a node killed; a reason beyond KILL_REASON_MAX bytes is cut."""
-    # the length on the wire counts the closing NUL, as the tools of corosync send it
+    """Encode a kill request. The reason is truncated to KILL_REASON_MAX bytes."""
+    # The length on the wire includes the terminating NUL, as in corosync's tools.
     reason = kill.reason.encode("utf-8", "replace")[:KILL_REASON_MAX] + b"\0"
     return _KILL_NODE.pack(_SERVICE | CfgFunction.KILL_NODE, _KILL_NODE.size, kill.nodeid, len(reason), reason)
 
 
 def decode_kill_node(data: bytes) -> KillNode:
-    """Read a kill; bytes of the reason that are no UTF-8 are replaced. BadPacket if it is not valid."""
+    """Decode a kill request, replacing invalid UTF-8 in the reason. Raise BadPacket if it is malformed."""
     if len(data) < _KILL_NODE.size:
         raise BadPacket("cfg kill truncated", f"{len(data)} bytes")
     _, _, nodeid, length, reason = _KILL_NODE.unpack_from(data)
@@ -101,12 +104,12 @@ def decode_kill_node(data: bytes) -> KillNode:
 
 
 def encode_shutdown() -> bytes:
-    """The sender is about to leave the cluster."""
+    """Encode the notice that this node is about to leave the cluster."""
     return _HEADER.pack(_SERVICE | CfgFunction.SHUTDOWN, _HEADER.size)
 
 
 def decode_shutdown(data: bytes) -> None:
-    """Check a shutdown message, which says nothing but its header; BadPacket if it is truncated."""
+    """Check a shutdown message, which consists only of its header. Raise BadPacket if it is truncated."""
     if len(data) < _HEADER.size:
         raise BadPacket("cfg shutdown truncated", f"{len(data)} bytes")
 
@@ -119,32 +122,32 @@ def _decode_source(data: bytes) -> tuple[NodeId, int]:
 
 
 def encode_reload_config(reload: ReloadConfig) -> bytes:
-    """Have every node read its configuration file again."""
+    """Encode a request that all nodes reload their configuration."""
     return _SOURCE.pack(_SERVICE | CfgFunction.RELOAD_CONFIG, _SOURCE.size, reload.nodeid, reload.cookie)
 
 
 def decode_reload_config(data: bytes) -> ReloadConfig:
-    """Read a reload; BadPacket if it is not valid."""
+    """Decode a reload request. Raise BadPacket if it is malformed."""
     return ReloadConfig(*_decode_source(data))
 
 
 def encode_ring_reenable(reenable: RingReenable) -> bytes:
-    """The message that nobody acts on."""
+    """Encode the obsolete ring re-enable message."""
     return _SOURCE.pack(_SERVICE | CfgFunction.RING_REENABLE, _SOURCE.size, reenable.nodeid, reenable.cookie)
 
 
 def decode_ring_reenable(data: bytes) -> RingReenable:
-    """Read a ring re-enable; BadPacket if it is not valid."""
+    """Decode a ring re-enable. Raise BadPacket if it is malformed."""
     return RingReenable(*_decode_source(data))
 
 
 def encode_crypto_reconfig(reconfig: CryptoReconfig) -> bytes:
-    """A step of changing keys."""
+    """Encode one phase of a key rotation."""
     return _CRYPTO.pack(_SERVICE | CfgFunction.CRYPTO_RECONFIG, _CRYPTO.size, reconfig.phase, reconfig.mark)
 
 
 def decode_crypto_reconfig(data: bytes) -> CryptoReconfig:
-    """Read a step of changing keys; BadPacket if it is not valid."""
+    """Decode one phase of a key rotation. Raise BadPacket if it is malformed."""
     if len(data) < _CRYPTO.size:
         raise BadPacket("cfg crypto reconfig truncated", f"{len(data)} bytes")
     _, _, phase, mark = _CRYPTO.unpack_from(data)
@@ -155,14 +158,14 @@ _RESULT: Final = Struct("<I4xQHB5x")
 
 
 def encode_reload_result(result: ReloadResult) -> bytes:
-    """Tell who asked for a reload what has become of it here; a reason beyond RELOAD_ERROR_MAX bytes is cut."""
+    """Encode this node's result of a reload. The error text is truncated to RELOAD_ERROR_MAX bytes."""
     text = (result.error or "").encode("utf-8", "replace")[:RELOAD_ERROR_MAX].decode("utf-8", "ignore").encode()
     body = _RESULT.pack(result.asker, result.cookie, len(text), result.error is not None) + text
     return encode_service_header(TOLD_SERVICE, TOLD_RELOAD, SERVICE_HEADER_SIZE + len(body)) + body
 
 
 def decode_reload_result(data: bytes) -> ReloadResult:
-    """Read it; bytes of the reason that are no UTF-8 are replaced. BadPacket if it is not valid."""
+    """Decode a reload result, replacing invalid UTF-8 in the error text. Raise BadPacket if it is malformed."""
     if len(data) < SERVICE_HEADER_SIZE + _RESULT.size:
         raise BadPacket("reload result truncated", f"{len(data)} bytes")
     asker, cookie, length, refused = _RESULT.unpack_from(data, SERVICE_HEADER_SIZE)

@@ -1,7 +1,7 @@
-"""Messages between the services "changes" of the nodes (protocol/, chapter "Replicated configuration").
+"""Messages of the "changes" service, which replicates the configuration (protocol/, "Replicated configuration").
 
-Whole messages, the 16-byte service header included. All begin with the ring in which they were made: in any other they
-mean nothing. What a change is made of is not known here: it is carried as bytes.
+The functions encode and decode whole messages, including the 16-byte service header. Every message begins with the id
+of the ring in which it was sent, and is void in any other ring. Changes are carried as opaque bytes.
 """
 
 from enum import IntEnum
@@ -19,23 +19,23 @@ IDENT_SIZE: Final = 16
 NO_IDENT: Final = bytes(IDENT_SIZE)
 
 REASON_MAX: Final = 1024
-"""Bytes of UTF-8 of a reason."""
+"""Maximum length of a reason, in bytes of UTF-8."""
 
 DATA_MAX: Final = MESSAGE_SIZE_MAX - 1024
-"""Bytes of a change or a text in a message."""
+"""Maximum size in bytes of a change or a configuration text in a message."""
 
 VERSION_LIMIT: Final = 1 << 62
-"""No honest version is near this; one that is would leave no number for the next."""
+"""The upper limit of versions. No legitimate version comes close, and accepting one would leave none for the next."""
 
 FLAG_CONFIRMED: Final = 1
 FLAG_REVERTED: Final = 2
 FLAG_FIRM: Final = 4
 FLAG_SPARES: Final = 8
-"""The sender understands UNABLE; it is sent only where all do."""
+"""The sender understands UNABLE, which is sent only if all members do."""
 
 
 class ChangesFunction(IntEnum):
-    """What a message is about."""
+    """The function code of a changes message."""
 
     STATE = 0
     RECORD = 1
@@ -53,11 +53,12 @@ class ChangesFunction(IntEnum):
 
 @record
 class State:
-    """What the sender has when a ring synchronizes.
+    """The sender's replication state, sent during synchronization.
 
-    `version` and `ident` are of the last change that it knows to be committed, `digest` is of that one's meaning,
-    `highest` is the highest version it has accepted. What it has accepted since, in which ring, of which members, and
-    there as which attempt: a change, or (`accepted_ident` all zero) none. `accepted_seq` 0: nothing since.
+    `version` and `ident` identify the last change that the sender knows to be committed, and `digest` is the digest of
+    that change's meaning. `highest` is the highest version that it has accepted. The `accepted_` fields describe the
+    attempt accepted since then: its ring, its number in that ring, the change, and the ring's members. An all-zero
+    `accepted_ident` means an attempt without a change; an `accepted_seq` of 0 means that nothing was accepted since.
     """
 
     ring: RingId
@@ -75,7 +76,7 @@ class State:
 
 @record
 class Record:
-    """A committed change for those who lack it, in synchronization."""
+    """A committed change, sent during synchronization to members that lack it."""
 
     ring: RingId
     data: bytes
@@ -83,7 +84,7 @@ class Record:
 
 @record
 class Propose:
-    """The encoded change that may become the next version."""
+    """An encoded change that is proposed as the next version."""
 
     ring: RingId
     data: bytes
@@ -91,7 +92,7 @@ class Propose:
 
 @record
 class Prepared:
-    """The sender has made attempt `number` durable."""
+    """The acknowledgement that the sender has stored attempt `number` on disk."""
 
     ring: RingId
     number: int
@@ -99,7 +100,7 @@ class Prepared:
 
 @record
 class Rejected:
-    """The sender cannot take part in attempt `number`."""
+    """The sender's rejection of attempt `number`."""
 
     ring: RingId
     number: int
@@ -108,8 +109,10 @@ class Rejected:
 
 @record
 class Unable:
-    """The sender could have attempt `number` and cannot store it. `remembers`: its disk may have a change that was
-    accepted before."""
+    """The notice that the sender would accept attempt `number` but cannot store it.
+
+    `remembers` means that its disk may still hold a previously accepted change.
+    """
 
     ring: RingId
     number: int
@@ -119,7 +122,7 @@ class Unable:
 
 @record
 class Commit:
-    """All have prepared attempt `number`: it is decided."""
+    """The decision to commit attempt `number`, which all members have prepared."""
 
     ring: RingId
     number: int
@@ -127,7 +130,7 @@ class Commit:
 
 @record
 class Withdraw:
-    """Attempt `number` fails; the next attempt is that of nothing."""
+    """The notice that attempt `number` has failed. The next attempt carries no change."""
 
     ring: RingId
     number: int
@@ -136,7 +139,7 @@ class Withdraw:
 
 @record
 class Confirm:
-    """A quorate ring works with this version."""
+    """The confirmation that a quorate ring works with this version."""
 
     ring: RingId
     version: int
@@ -145,7 +148,7 @@ class Confirm:
 
 @record
 class Revert:
-    """No quorum was regained with this version: what was before it is active again, until there is quorum."""
+    """The notice that quorum was not regained with this version. The previous one is active until quorum returns."""
 
     ring: RingId
     version: int
@@ -154,7 +157,7 @@ class Revert:
 
 @record
 class Check:
-    """Would this text do? `ident` is the question's."""
+    """A request to validate a configuration text. `ident` identifies the request."""
 
     ring: RingId
     ident: bytes
@@ -163,7 +166,7 @@ class Check:
 
 @record
 class Checked:
-    """The answer to a Check; an empty reason means yes."""
+    """The reply to a Check. An empty reason means that the text is acceptable."""
 
     ring: RingId
     ident: bytes
@@ -186,7 +189,7 @@ _CHECKED: Final = Struct("<IQ16sH")
 
 
 def encode_changes(message: ChangesMessage) -> bytes:
-    """The whole message. ValueError if a reason or the data is too long."""
+    """Encode a whole message. Raise ValueError if its reason or data is too long."""
     function, body = _encode(message)
     size = SERVICE_HEADER_SIZE + len(body)
     return encode_service_header(SERVICE_CHANGES, function, size) + body
@@ -233,7 +236,7 @@ def _sized(data: bytes, size_max: int) -> bytes:
 
 
 def decode_changes(function: int, message: bytes) -> ChangesMessage:
-    """Read a whole message whose header says `function`; BadPacket if it is not valid. Bytes after it are ignored."""
+    """Decode a message whose header names `function`, ignoring trailing bytes. Raise BadPacket if it is malformed."""
     reader = _Reader(message)
     match function:
         case ChangesFunction.STATE:

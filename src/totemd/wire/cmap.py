@@ -1,7 +1,7 @@
-"""The one message between the cmap services of the nodes (protocol/, chapter "Services", section cmap).
+"""The only message between the cmap services of the nodes (protocol/, chapter "Services", section cmap).
 
-A whole message, the 16-byte service header included. It is a list of keys with raw values; in practice the only key is
-totem.config_version, with no value when the sender's configuration has none.
+After the 16-byte service header comes a list of keys with raw values. In practice the only key is totem.config_version,
+which has no value if the sender's configuration does not set it.
 """
 
 from enum import IntEnum
@@ -23,7 +23,7 @@ _TYPE_U64: Final = 8
 
 
 class CmapReason(IntEnum):
-    """Why the values are sent."""
+    """The reason for sending the values."""
 
     SYNC = 0
     NEW_CONFIG_VERSION = 1
@@ -31,7 +31,7 @@ class CmapReason(IntEnum):
 
 @record
 class CmapItem:
-    """A key with its type's number (0: not set) and its raw value."""
+    """A key with its type code (0 if the key is not set) and its raw value."""
 
     key: bytes
     type: int
@@ -40,7 +40,7 @@ class CmapItem:
 
 @record
 class CmapValues:
-    """Some of the sender's keys; `reason` is a CmapReason's number."""
+    """A list of the sender's keys. `reason` is the value of a CmapReason."""
 
     reason: int
     items: tuple[CmapItem, ...]
@@ -57,7 +57,7 @@ def _padding(size: int) -> int:
 
 
 def encode_cmap_values(values: CmapValues) -> bytes:
-    """The values of some keys, 255 at most."""
+    """Encode a message with the values of up to 255 keys."""
     parts = []
     for item in values.items:
         parts.append(_ITEM.pack(len(item.key), item.key, item.type, len(item.value)))
@@ -67,7 +67,7 @@ def encode_cmap_values(values: CmapValues) -> bytes:
 
 
 def decode_cmap_values(data: bytes) -> CmapValues:
-    """Read the values of some keys; BadPacket if the message is not valid."""
+    """Decode a message with cmap values. Raise BadPacket if it is malformed."""
     if len(data) < _HEADER.size:
         raise BadPacket("cmap message truncated", f"{len(data)} bytes")
     _, _, reason, count = _HEADER.unpack_from(data)
@@ -95,7 +95,7 @@ def _decode_item(data: bytes, offset: int) -> tuple[CmapItem, int]:
 
 
 def encode_config_version(reason: CmapReason, version: int | None) -> bytes:
-    """This node's totem.config_version; None if its configuration has none."""
+    """Encode this node's totem.config_version. Pass None if the configuration does not set it."""
     if version is None:
         item = CmapItem(_VERSION_KEY, _TYPE_NONE, b"")
     else:
@@ -104,9 +104,9 @@ def encode_config_version(reason: CmapReason, version: int | None) -> bytes:
 
 
 def config_version_of(values: CmapValues) -> int | None:
-    """The sender's totem.config_version, 0 if it says that it has none; None if the message does not speak of it.
+    """Return the sender's totem.config_version: 0 if it is unset, None if the message does not include the key.
 
-    BadPacket if the value is no 64-bit number.
+    Raise BadPacket if the value is not a 64-bit number.
     """
     for item in values.items:
         if item.key == _VERSION_KEY:

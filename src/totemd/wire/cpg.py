@@ -1,7 +1,8 @@
 """Messages between the cpg services of the nodes (protocol/, chapter "Services", section cpg).
 
-Whole messages, the 16-byte service header included; a join list's header has 24 bytes, the last eight unused. Group
-names are byte strings of at most CPG_NAME_MAX bytes. `decode_mcast` and `encode_mcast` are on the hot path.
+The functions encode and decode whole messages, including the 16-byte service header. A join list's header has 24 bytes,
+of which the last eight are unused. Group names are byte strings of at most CPG_NAME_MAX bytes. `decode_mcast` and
+`encode_mcast` are on the hot path.
 """
 
 from enum import IntEnum
@@ -17,7 +18,7 @@ _SERVICE: Final = 2 << 16
 
 
 class CpgFunction(IntEnum):
-    """What a cpg message is about."""
+    """The function code of a cpg message."""
 
     PROC_JOIN = 0
     PROC_LEAVE = 1
@@ -29,7 +30,7 @@ class CpgFunction(IntEnum):
 
 
 class CpgReason(IntEnum):
-    """Why a process is, or is no longer, a member of a group."""
+    """The reason why a process joined or left a group."""
 
     UNDEFINED = 0
     JOIN = 1
@@ -40,7 +41,7 @@ class CpgReason(IntEnum):
 
 
 class CpgFragment(IntEnum):
-    """Which part of a client-fragmented message a partial mcast carries."""
+    """The position of a partial mcast within a message that the client fragmented."""
 
     FIRST = 1
     CONTINUED = 2
@@ -49,7 +50,7 @@ class CpgFragment(IntEnum):
 
 @record
 class ProcChange:
-    """A process joins or leaves a group. `reason` is a CpgReason's number (any, when a peer sent it)."""
+    """A process joining or leaving a group. `reason` is a CpgReason value, but a peer may send any number."""
 
     group: bytes
     pid: int
@@ -58,7 +59,7 @@ class ProcChange:
 
 @record
 class JoinListEntry:
-    """One process of the sender and a group that it is in."""
+    """One process on the sending node, and a group that it belongs to."""
 
     pid: int
     group: bytes
@@ -66,14 +67,14 @@ class JoinListEntry:
 
 @record
 class JoinList:
-    """Processes of the sender; all join lists of one sender in one round of synchronization add up."""
+    """The sender's group memberships. All its join lists in one synchronization round are combined."""
 
     entries: tuple[JoinListEntry, ...]
 
 
 @record
 class DownList:
-    """Nodes that the sender has lost since its last synchronization; for the log only."""
+    """The nodes that the sender has lost since its last synchronization. Used only for logging."""
 
     old_members: int
     left: tuple[NodeId, ...]
@@ -81,7 +82,7 @@ class DownList:
 
 @record
 class Mcast:
-    """A client's message. `nodeid` and `cookie` are the sender's own note; receivers go by the ring's sender."""
+    """A client's message. `nodeid` and `cookie` are for the sender's own use; receivers use the ring's sender id."""
 
     group: bytes
     pid: int
@@ -92,7 +93,7 @@ class Mcast:
 
 @record
 class PartialMcast:
-    """A fragment of a client's message of `total` bytes; `kind` is a CpgFragment's number."""
+    """A fragment of a client's message of `total` bytes. `kind` is a CpgFragment value."""
 
     group: bytes
     pid: int
@@ -114,10 +115,10 @@ _DOWN_LIST_SIZE: Final = _DOWN_LIST_HEADER.size + 4 * PROCESSOR_COUNT_MAX
 _DOWN_LIST_OLD_SIZE: Final = 1560
 
 MCAST_OVERHEAD: Final = _MCAST.size
-"""Bytes in front of an mcast's payload."""
+"""Size in bytes of an mcast's headers."""
 
 PARTIAL_MCAST_OVERHEAD: Final = _PARTIAL.size
-"""Bytes in front of a partial mcast's payload."""
+"""Size in bytes of a partial mcast's headers."""
 
 
 _MCAST_IDENT: Final = (_SERVICE | 3).to_bytes(4, "little")
@@ -143,27 +144,27 @@ def _decode_proc_change(data: bytes) -> ProcChange:
 
 
 def encode_proc_join(change: ProcChange) -> bytes:
-    """A process joins a group."""
+    """Encode the notice that a process has joined a group."""
     return _encode_proc_change(CpgFunction.PROC_JOIN, change)
 
 
 def decode_proc_join(data: bytes) -> ProcChange:
-    """Read a process's join; BadPacket if it is not valid."""
+    """Decode a process's join. Raise BadPacket if it is malformed."""
     return _decode_proc_change(data)
 
 
 def encode_proc_leave(change: ProcChange) -> bytes:
-    """A process leaves a group, or is gone."""
+    """Encode the notice that a process has left a group or exited."""
     return _encode_proc_change(CpgFunction.PROC_LEAVE, change)
 
 
 def decode_proc_leave(data: bytes) -> ProcChange:
-    """Read a process's leave; BadPacket if it is not valid."""
+    """Decode a process's leave. Raise BadPacket if it is malformed."""
     return _decode_proc_change(data)
 
 
 def encode_join_list(joins: JoinList) -> bytes:
-    """The processes of this node; the caller keeps the list below MESSAGE_SIZE_MAX."""
+    """Encode this node's group memberships. The caller must keep the message below MESSAGE_SIZE_MAX."""
     size = _JOIN_LIST_HEADER.size + _JOIN_LIST_ENTRY.size * len(joins.entries)
     parts = [_JOIN_LIST_HEADER.pack(_SERVICE | CpgFunction.JOIN_LIST, size)]
     parts += [_JOIN_LIST_ENTRY.pack(entry.pid, len(entry.group), entry.group) for entry in joins.entries]
@@ -171,7 +172,7 @@ def encode_join_list(joins: JoinList) -> bytes:
 
 
 def decode_join_list(data: bytes) -> JoinList:
-    """Read a join list; its header's size counts the entries. BadPacket if it is not valid."""
+    """Decode a join list, whose entry count follows from the header's size. Raise BadPacket if it is malformed."""
     if len(data) < _JOIN_LIST_HEADER.size:
         raise BadPacket("cpg join list truncated", f"{len(data)} bytes")
     _, size = _JOIN_LIST_HEADER.unpack_from(data)
@@ -186,13 +187,13 @@ def decode_join_list(data: bytes) -> JoinList:
 
 
 def encode_down_list(down: DownList) -> bytes:
-    """The nodes that this node has lost, PROCESSOR_COUNT_MAX at most."""
+    """Encode the list of nodes that this node has lost, at most PROCESSOR_COUNT_MAX."""
     header = _DOWN_LIST_HEADER.pack(_SERVICE | CpgFunction.DOWN_LIST, _DOWN_LIST_SIZE, down.old_members, len(down.left))
     return (header + b"".join(nodeid.to_bytes(4, "little") for nodeid in down.left)).ljust(_DOWN_LIST_SIZE, b"\0")
 
 
 def decode_down_list(data: bytes) -> DownList:
-    """Read a down list; BadPacket if it is not valid."""
+    """Decode a down list. Raise BadPacket if it is malformed."""
     if len(data) < _DOWN_LIST_SIZE:
         raise BadPacket("cpg down list truncated", f"{len(data)} bytes")
     _, _, old_members, count = _DOWN_LIST_HEADER.unpack_from(data)
@@ -203,13 +204,13 @@ def decode_down_list(data: bytes) -> DownList:
 
 
 def decode_down_list_old(data: bytes) -> None:
-    """Check the down list of corosync before 3.0, which carries nothing that anybody uses; BadPacket if truncated."""
+    """Check a down list from corosync before 3.0, whose content is unused. Raise BadPacket if it is truncated."""
     if len(data) < _DOWN_LIST_OLD_SIZE:
         raise BadPacket("cpg old down list truncated", f"{len(data)} bytes")
 
 
 def encode_mcast(message: Mcast) -> bytes:
-    """A client's message; the caller keeps the payload at CPG_DATA_MAX bytes at most."""
+    """Encode a client's message. The caller must limit the payload to CPG_DATA_MAX bytes."""
     payload = message.payload
     group = message.group
     return (
@@ -228,7 +229,7 @@ def encode_mcast(message: Mcast) -> bytes:
 
 
 def decode_mcast(data: bytes) -> Mcast:
-    """Read a client's message; BadPacket if it is not valid."""
+    """Decode a client's message. Raise BadPacket if it is malformed."""
     if len(data) < MCAST_OVERHEAD:
         raise BadPacket("cpg mcast truncated", f"{len(data)} bytes")
     _, _, length, name, size, pid, nodeid, cookie = _MCAST.unpack_from(data)
@@ -241,17 +242,17 @@ def decode_mcast(data: bytes) -> Mcast:
 
 
 def is_mcast(data: bytes) -> bool:
-    """Whether a service message is a client's message."""
+    """Return whether a service message is a cpg mcast."""
     return data.startswith(_MCAST_IDENT)
 
 
 def encode_mcast_head(group: bytes, pid: int, nodeid: NodeId, size: int) -> bytes:
-    """What precedes a payload of `size` bytes; the cookie is 0."""
+    """Encode the mcast headers for a payload of `size` bytes, with a cookie of 0."""
     return _MCAST.pack(_SERVICE | 3, MCAST_OVERHEAD + size, len(group), group, size, pid, nodeid, 0)
 
 
 def read_mcast_head(head: bytes) -> tuple[bytes, int, int]:
-    """Group, pid and payload's size; BadPacket if it is not valid."""
+    """Return the group, pid and payload size from an mcast's headers. Raise BadPacket if they are malformed."""
     if len(head) < MCAST_OVERHEAD:
         raise BadPacket("cpg mcast truncated", f"{len(head)} bytes")
     _, _, length, name, size, pid, _, _ = _MCAST.unpack_from(head)
@@ -259,7 +260,7 @@ def read_mcast_head(head: bytes) -> tuple[bytes, int, int]:
 
 
 def encode_partial_mcast(message: PartialMcast) -> bytes:
-    """A fragment of a client's message; the caller keeps the fragment at CPG_DATA_MAX bytes at most."""
+    """Encode a fragment of a client's message. The caller must limit the fragment to CPG_DATA_MAX bytes."""
     payload = message.payload
     return (
         _PARTIAL.pack(
@@ -279,7 +280,7 @@ def encode_partial_mcast(message: PartialMcast) -> bytes:
 
 
 def decode_partial_mcast(data: bytes) -> PartialMcast:
-    """Read a fragment of a client's message; BadPacket if it is not valid."""
+    """Decode a fragment of a client's message. Raise BadPacket if it is malformed."""
     if len(data) < PARTIAL_MCAST_OVERHEAD:
         raise BadPacket("cpg partial mcast truncated", f"{len(data)} bytes")
     _, _, length, name, total, size, pid, kind, nodeid, cookie = _PARTIAL.unpack_from(data)

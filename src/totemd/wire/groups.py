@@ -1,10 +1,10 @@
-"""What an mcast carries, and what each message in it begins with (protocol/, chapter "Groups").
+"""The payload format of an mcast, and the group header of each message in it (protocol/, chapter "Groups").
 
     payload = group packet = 8-byte header, lengths of the pieces, pieces
-    message = group header (names of the groups it is for), body
+    message = group header (names of the destination groups), body
 
-A piece is a whole message, or a part of one: the first piece continues the sender's previous packet when
-`continuation` is not 0, the last piece goes on in the sender's next packet when `fragmented` is not 0.
+A piece is a whole message or a fragment. If `continuation` is nonzero, the first piece continues the sender's previous
+packet. If `fragmented` is nonzero, the last piece continues in the sender's next packet.
 """
 
 from collections.abc import Sequence
@@ -16,22 +16,22 @@ from totemd.errors import BadPacket
 from totemd.record import record
 
 SERVICE_GROUP: Final = b"a"
-"""Messages of the services."""
+"""The group for service messages."""
 SYNC_GROUP: Final = b"sync"
-"""Messages of synchronization."""
+"""The group for synchronization messages."""
 
 GROUP_NAMES_MAX: Final = 16
-"""Groups that one message may name; real nodes always name one."""
+"""Maximum groups that one message may name. corosync always names exactly one."""
 
 GROUP_PACKET_HEADER_SIZE: Final = 8
 PIECE_OVERHEAD: Final = 2
-"""Bytes that every piece costs in the table of lengths."""
+"""Bytes per piece in the table of lengths."""
 PART_OVERHEAD: Final = GROUP_PACKET_HEADER_SIZE + PIECE_OVERHEAD
-"""In front of a packet's only piece."""
+"""Bytes before the piece in a packet with a single piece."""
 
 Buffer: TypeAlias = bytes | memoryview
 
-# version and type, always 0 and never looked at by a receiver; fragmented, continuation, number of pieces; lengths
+# Fields: version and type (always 0, ignored by receivers), fragmented, continuation, piece count, piece lengths.
 _PACKET: Final = tuple(Struct(f"<hhBBH{count}H") for count in range(129))
 _HEADER: Final = _PACKET[0]
 _ONE: Final = _PACKET[1]
@@ -42,7 +42,7 @@ _U16: Final = Struct("<H")
 
 @record
 class GroupPacket:
-    """The pieces of one packet. At least one; parts of messages only where the two numbers say so."""
+    """The pieces of one packet, at least one. `fragmented` and `continuation` say which pieces are fragments."""
 
     fragmented: int
     continuation: int
@@ -50,7 +50,7 @@ class GroupPacket:
 
 
 def decode_group_packet(payload: bytes) -> GroupPacket:
-    """Read the payload of an mcast; BadPacket unless the lengths add up to exactly its size."""
+    """Decode the payload of an mcast. Raise BadPacket unless the piece lengths add up to exactly its size."""
     size = len(payload)
     if size < GROUP_PACKET_HEADER_SIZE:
         raise BadPacket("group packet truncated", f"{size} bytes")
@@ -72,8 +72,10 @@ def decode_group_packet(payload: bytes) -> GroupPacket:
 
 
 def whole_bodies(payload: bytes, header: bytes) -> list[bytes] | None:
-    """The bodies of the messages in a packet that has whole messages only, each with this group header; None for every
-    other packet, be it valid or not."""
+    """Return the message bodies of a packet that holds only whole messages, all with the group header `header`.
+
+    Return None for any other packet, valid or not.
+    """
     size = len(payload)
     if size < GROUP_PACKET_HEADER_SIZE:
         return None
@@ -93,10 +95,12 @@ def whole_bodies(payload: bytes, header: bytes) -> list[bytes] | None:
 
 
 def continued_as(payload: bytes, continuation: int) -> int:
-    """`fragmented` of a packet that is nothing but the middle of a message, with that `continuation`; 0 for every other
-    packet, be it valid or not. Its piece begins at PART_OVERHEAD."""
+    """Return the `fragmented` field of a packet that holds only a middle fragment with the given `continuation`.
+
+    Return 0 for any other packet, valid or not. The fragment begins at offset PART_OVERHEAD.
+    """
     size = len(payload) - PART_OVERHEAD
-    # Compiled, single bytes are read without an object being made.
+    # Compiled code reads single bytes without allocating an object.
     if (
         size <= 0
         or payload[5] != continuation
@@ -109,12 +113,12 @@ def continued_as(payload: bytes, continuation: int) -> int:
 
 
 def encode_part(fragmented: int, continuation: int, piece: Buffer) -> bytes:
-    """The payload with this one piece."""
+    """Encode a payload with a single piece."""
     return b"".join((_ONE.pack(0, 0, fragmented, continuation, 1, len(piece)), piece))
 
 
 def encode_group_packet(fragmented: int, continuation: int, pieces: Sequence[Buffer]) -> bytes:
-    """The payload with these pieces, none longer than 65535 bytes."""
+    """Encode a payload with these pieces, each at most 65535 bytes long."""
     count = len(pieces)
     header = _PACKET[count] if count < len(_PACKET) else Struct(f"<hhBBH{count}H")
     return b"".join((header.pack(0, 0, fragmented, continuation, count, *map(len, pieces)), *pieces))
@@ -122,17 +126,17 @@ def encode_group_packet(fragmented: int, continuation: int, pieces: Sequence[Buf
 
 @lru_cache(maxsize=64)
 def group_header(name: bytes) -> bytes:
-    """The header of a message for the one group `name`."""
+    """Return the group header of a message for the single group `name`."""
     return _NAME.pack(1, len(name)) + name
 
 
 def encode_group_message(name: bytes, body: bytes) -> bytes:
-    """The message with `body` for the group `name`."""
+    """Encode a message with `body` for the group `name`."""
     return group_header(name) + body
 
 
 def decode_group_message(message: bytes) -> tuple[tuple[bytes, ...], bytes]:
-    """Split a message into the groups it is for and its body; BadPacket if the group header is not valid."""
+    """Split a message into its destination groups and its body. Raise BadPacket if the group header is malformed."""
     size = len(message)
     if size < _U16.size:
         raise BadPacket("group header truncated", f"{size} bytes")

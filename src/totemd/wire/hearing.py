@@ -18,12 +18,12 @@ COUNT_MAX: Final = 255
 
 
 def table_size(nodes: int) -> int:
-    """Return the size in bytes of the reachability table in a join that names so many nodes."""
+    """Return the size in bytes of the reachability table in a join that lists `nodes` nodes."""
     return 1 + nodes * (2 + (nodes + 7) // 8)
 
 
 def heard_size(data: bytes) -> int:
-    """Return how many bytes of `data`, which follows a merge detect's announcement, are the list."""
+    """Return the size of the node list at the start of `data`, which follows a merge detect's announcement."""
     return 2 + 4 * data[1] if len(data) > 1 else len(data)
 
 
@@ -34,7 +34,7 @@ def encode_heard(flags: int, nodes: Collection[NodeId]) -> bytes:
 
 
 def decode_heard(data: bytes) -> tuple[int, tuple[NodeId, ...]]:
-    """Return the flags and the nodes. Raises BadPacket if the list is incomplete."""
+    """Return the flags and the nodes. Raise BadPacket if the list is incomplete."""
     if len(data) < 2 or len(data) != heard_size(data):
         raise BadPacket("heard nodes truncated", f"{len(data)} bytes")
     flags, _, *nodes = Struct(f"<BB{data[1]}I").unpack(data)

@@ -13,17 +13,17 @@ from totemd.record import record
 
 # Flags of a heartbeat
 ASKS: Final = 1
-"""Receivers are to send heartbeats too."""
+"""The sender asks receivers to send heartbeats too."""
 URGENT: Final = 2
-"""The sender's lease is about to expire: receivers are to answer at once."""
+"""The sender's lease is about to expire, so receivers should reply immediately."""
 OPERATIONAL: Final = 4
 """The sender is not forming a ring."""
 STALLED: Final = 8
 """The sender's ring makes no progress."""
 SHORTENS: Final = 16
-"""The sender counts on no earlier grant for longer than a lease from now: an announced pause was cut short."""
+"""The sender counts earlier grants for at most one more lease, because an announced pause ended early."""
 RENOUNCES: Final = 32
-"""The sender counts on no grant of this ring any more: it was taken out of the nodelist."""
+"""The sender no longer counts any grant of this ring, because it was removed from the nodelist."""
 
 # Flags of a report about a peer
 PROBING: Final = 1
@@ -31,7 +31,7 @@ PROBING: Final = 1
 PROBED: Final = 2
 """Small and full-size probes from the peer arrive."""
 OBJECTS: Final = 4
-"""The sender will not form a ring with the peer now. The sender's fellow members read this."""
+"""The sender itself refuses a ring with the peer for now. The other members of the sender's ring read this flag."""
 WAITING: Final = 8
 """The peer's quarantine wait is not over."""
 GONE: Final = 16
@@ -39,14 +39,14 @@ GONE: Final = 16
 HOST_ANSWERS: Final = 32
 """The peer's daemon is silent while its host answers."""
 REFUSES: Final = 64
-"""The sender or another member of its ring objects. The peer reads this."""
+"""The sender or another member of its ring refuses a ring with the peer. The peer reads this flag."""
 
 
 class Condition(IntEnum):
     """The state of the path from a peer to the reporting node."""
 
     UNKNOWN = 0
-    """It is not being measured."""
+    """The path is not being measured."""
     GOOD = 1
     SILENT = 2
     """Nothing arrives."""
@@ -59,15 +59,15 @@ class Condition(IntEnum):
 
 
 class PeerReport(NamedTuple):
-    """What the sender of a heartbeat says about one peer. A tuple, because 32 nodes decode 30 000 of them a round."""
+    """A heartbeat's report on one peer. It is a tuple for speed: 32 nodes decode 30 000 of them per round."""
 
     nodeid: NodeId
     echo: int
-    """The number of the peer's newest heartbeat that has arrived; 0: none."""
+    """The number of the newest heartbeat received from the peer, or 0."""
     held_ms: int
     """How long ago that heartbeat arrived."""
     grant_ms: int
-    """The lease that the peer is granted, counted from when it sent that heartbeat; 0: none."""
+    """The duration of the grant to the peer, counted from when it sent that heartbeat, or 0 for no grant."""
     probes: int
     """The number of the last probe that was sent to the peer."""
     round_trip_ms: int
@@ -78,7 +78,7 @@ class PeerReport(NamedTuple):
 
 @record
 class Heartbeat:
-    """Sent while a ring makes no progress or a node is on probation: renews leases and reports on links."""
+    """A packet that renews leases and reports on links, sent while a ring is stalled or a node is on probation."""
 
     sender: NodeId
     flags: int
@@ -107,13 +107,13 @@ PROBE_SIZE: Final = _PROBE.size
 
 
 def pack_heartbeat(heartbeat: Heartbeat) -> bytes:
-    """Return what follows the header."""
+    """Encode the body of a heartbeat, which follows the packet header."""
     head = _HEAD.pack(heartbeat.ring.rep, heartbeat.ring.seq, heartbeat.number, len(heartbeat.reports))
     return head + b"".join([_REPORT.pack(*report) for report in heartbeat.reports])
 
 
 def unpack_heartbeat(sender: NodeId, flags: int, body: bytes) -> Heartbeat:
-    """Decode what follows the header. Raises BadPacket."""
+    """Decode the body of a heartbeat. Raise BadPacket if it is malformed."""
     if len(body) < _HEAD.size:
         raise BadPacket("heartbeat truncated", f"{len(body)} bytes after the header")
     rep, seq, number, count = _HEAD.unpack_from(body)
@@ -125,12 +125,12 @@ def unpack_heartbeat(sender: NodeId, flags: int, body: bytes) -> Heartbeat:
 
 
 def pack_probe(probe: Probe) -> bytes:
-    """Return what follows the header. The padding does not compress, so that knet sends it at its full size."""
+    """Encode the body of a probe. The padding is incompressible, so that knet sends it at full size."""
     return _PROBE.pack(probe.number) + _incompressible(probe.padding)
 
 
 def unpack_probe(sender: NodeId, body: bytes) -> Probe:
-    """Decode what follows the header. Raises BadPacket."""
+    """Decode the body of a probe. Raise BadPacket if it is truncated."""
     if len(body) < _PROBE.size:
         raise BadPacket("probe truncated", f"{len(body)} bytes after the header")
     return Probe(sender, _PROBE.unpack_from(body)[0], len(body) - _PROBE.size)

@@ -1,6 +1,6 @@
-"""What a node says of its nodelist: after its joins, and to the members of its ring (protocol/, chapter "Nodelists").
+"""The nodelist that a node appends to its joins and sends to its ring (protocol/, chapter "Nodelists").
 
-Peers that know nothing of it ignore what follows a join, and messages of a service that they do not have.
+Peers without this feature ignore both the bytes after a join and the messages of an unknown service.
 """
 
 from functools import lru_cache
@@ -25,7 +25,7 @@ FLAG_UNCONFIRMED: Final = 2
 RING_MASK: Final = 0xFFFF
 
 REMEMBERED: Final = 64
-"""All members state the same few lists again and again: so many are read once."""
+"""Size of the decoding cache. All members send the same few lists repeatedly."""
 
 _HEAD: Final = Struct(f"<BBBxHHQ{DIGEST_SIZE}s")
 _NODE: Final = Struct("<II")
@@ -34,7 +34,7 @@ _SIZES: Final = {4: 4, 6: 16}
 
 @record
 class StatedNode:
-    """One node of a stated nodelist."""
+    """One node of an advertised nodelist."""
 
     nodeid: NodeId
     votes: int
@@ -43,40 +43,42 @@ class StatedNode:
 
 @lru_cache(4 * PROCESSOR_COUNT_MAX)
 def stated_node(nodeid: NodeId, votes: int, address: str) -> StatedNode:
-    """The same object for the same node: lists are compared all the time, and so that takes no time."""
+    """Return an interned StatedNode. Lists are compared often, and identical objects compare instantly."""
     return StatedNode(nodeid, votes, address)
 
 
 @record
 class Nodelist:
-    """A nodelist as its sender states it. `digest` is of its own file's nodelist and quorum options, also where it
-    follows another list than its file's."""
+    """A nodelist as advertised by a node.
+
+    `digest` covers the nodelist and quorum options in the sender's own file, even if the sender follows another list.
+    """
 
     transport: int
-    """The sender's: `TRANSPORTS`."""
+    """The sender's transport, as a code from `TRANSPORTS`."""
     version: int
     """config_version of the sender's file."""
     digest: bytes
     nodes: tuple[StatedNode, ...]
-    """Ascending by id."""
+    """The nodes, in ascending order of id."""
     quorate: bool = False
-    """The list is that of a ring with quorum, to which the sender belongs."""
+    """Whether this is the list of a quorate ring to which the sender belongs."""
     ring: int = 0
-    """In a statement of a ring's list: the low bits (`RING_MASK`) of the ring's number."""
+    """If this is a ring's list, the low bits (`RING_MASK`) of that ring's number."""
     unconfirmed: bool = False
-    """Not all nodes that the sender's file lists have stated its digest since that changed."""
+    """Whether some node in the sender's file has not advertised the same digest since the digest changed."""
 
     def stated(self, *, unconfirmed: bool) -> "Nodelist":
-        """The same, with what its sender knows of the others at present."""
+        """Return a copy with `unconfirmed` set as given."""
         return Nodelist(self.transport, self.version, self.digest, self.nodes, self.quorate, self.ring, unconfirmed)
 
     def lists(self, nodeid: NodeId) -> bool:
-        """Whether the node is in it."""
+        """Return whether the list contains the node."""
         return any(node.nodeid == nodeid for node in self.nodes)
 
 
 def fnv1a(data: bytes) -> bytes:
-    """The 64-bit FNV-1a hash, low byte first: nothing is secret here, and the daemon need not load OpenSSL for it."""
+    """Return the 64-bit FNV-1a hash, low byte first. Nothing here is secret, and it avoids loading OpenSSL."""
     value = 0xCBF29CE484222325
     for byte in data:
         value = (value ^ byte) * 0x100000001B3 & 0xFFFFFFFFFFFFFFFF
@@ -85,13 +87,13 @@ def fnv1a(data: bytes) -> bytes:
 
 @lru_cache(PROCESSOR_COUNT_MAX)
 def _packed(address: str) -> bytes:
-    """An address, behind its family."""
+    """Encode an address, prefixed by its IP version."""
     one = ip_address(address)
     return bytes((one.version,)) + one.packed
 
 
 def encode_nodelist(nodelist: Nodelist) -> bytes:
-    """The bytes that `decode_nodelist` reads."""
+    """Encode a nodelist in the format that `decode_nodelist` reads."""
     flags = (FLAG_QUORATE if nodelist.quorate else 0) | (FLAG_UNCONFIRMED if nodelist.unconfirmed else 0)
     count, version = len(nodelist.nodes), nodelist.version
     parts = [_HEAD.pack(FORMAT, flags, nodelist.transport, count, nodelist.ring, version, nodelist.digest)]
@@ -102,7 +104,7 @@ def encode_nodelist(nodelist: Nodelist) -> bytes:
 
 @lru_cache(REMEMBERED)
 def decode_nodelist(data: bytes) -> Nodelist:
-    """The nodelist at the front of `data`. BadPacket: there is none, or one that cannot be."""
+    """Decode the nodelist at the start of `data`. Raise BadPacket if it is missing or malformed."""
     if len(data) < _HEAD.size or data[0] != FORMAT:
         raise BadPacket("nodelist of an unknown form", f"{len(data)} bytes")
     _, flags, transport, count, ring, version, digest = _HEAD.unpack_from(data)
@@ -127,11 +129,11 @@ def decode_nodelist(data: bytes) -> Nodelist:
 
 
 def encode_statement(nodelist: Nodelist) -> bytes:
-    """The service message by which a member tells its ring what its file has now."""
+    """Encode the service message that tells the ring about the nodelist in this node's file."""
     body = encode_nodelist(nodelist)
     return encode_service_header(SERVICE_NODELISTS, STATEMENT_FUNCTION, SERVICE_HEADER_SIZE + len(body)) + body
 
 
 def decode_statement(message: bytes) -> Nodelist:
-    """The nodelist in such a message. BadPacket: there is none."""
+    """Decode the nodelist in a statement message. Raise BadPacket if it is missing or malformed."""
     return decode_nodelist(message[SERVICE_HEADER_SIZE:])

@@ -1,9 +1,9 @@
-"""The packets of the ring: bytes to records and back (protocol/, chapters "Packets" and "The direct token").
+"""Encoding and decoding of the ring's packets (protocol/, chapters "Packets" and "The direct token").
 
-Everything is little-endian and packed. A peer of the other byte order is told apart by its magic and refused: real
-corosync nodes of different byte order form rings but never finish synchronization, so nothing is lost by saying no.
-Trailing bytes are accepted, as real nodes accept them. Field `target_nodeid` of the header is stack garbage in real
-packets: ignored on receipt, zero when sent, except that a token carries it on unchanged.
+All fields are little-endian and packed. A big-endian peer is recognized by its magic and rejected. Nothing is lost by
+that: corosync nodes of different byte order form rings but never finish synchronization. Trailing bytes are accepted,
+as in corosync. In corosync's packets the header field `target_nodeid` holds uninitialized stack data, so it is ignored
+on receipt and sent as zero, except that a token forwards it unchanged.
 """
 
 from collections.abc import Callable
@@ -27,7 +27,7 @@ LEAVE_SENDER: Final = 0
 
 
 class PacketType(IntEnum):
-    """Header byte 3."""
+    """The packet type, in header byte 3."""
 
     ORF_TOKEN = 0
     MCAST = 1
@@ -74,23 +74,23 @@ _HEARD: Final = Struct("<IIB")
 _WHISPER: Final = Struct("<HbbbIIIQIB")
 
 FEATURES_MAGIC: Final = 0x3A746F74
-"""How the announcement after a join begins: "tot:"."""
+"""The magic number of the feature announcement after a join: "tot:"."""
 FEATURES_VERSION: Final = 1
 FEATURE_DIRECT_TOKEN: Final = 1
 FEATURE_NODELIST: Final = 2
-"""A nodelist (`wire.nodelists`) follows the announcement. Not among the features of a decoded packet."""
+"""A nodelist (`wire.nodelists`) follows the announcement. Decoding removes this bit from the packet's features."""
 FEATURE_HEARING: Final = 4
-"""What the sender knows of who hears whom (`wire.hearing`) follows, before the nodelist. Likewise."""
+"""Reachability data (`wire.hearing`) follows, before the nodelist. Decoding removes this bit too."""
 FEATURE_LAST_WILL: Final = 8
-"""Of a leave: the node's process has ended without it."""
+"""In a leave: this is a last will, sent because the daemon exited without leaving."""
 FEATURE_HISTORY: Final = 16
 """The sender takes part in the cluster's history (`services.history`)."""
 FEATURE_BEATS: Final = 32
-"""The sender knows what a beat is, and a whisper."""
+"""The sender understands beats (link statistics) and whispers (unordered unicasts)."""
 FEATURE_AT_ONCE: Final = 64
 """The sender can synchronize all services at once."""
 FEATURE_GAPS: Final = 128
-"""The sender answers who tells it of a gap."""
+"""The sender serves direct retransmit requests (`Gap`)."""
 
 # Header byte 4 of a join, which corosync and older versions leave 0 and ignore.
 JOIN_LEASE: Final = 1
@@ -105,17 +105,17 @@ JOIN_FRESH: Final = 16
 JOIN_FLAGS: Final = 31
 
 LEASES_MAGIC: Final = b"tot;"
-"""How the list of failure timeouts after a commit token begins."""
+"""The magic number of the list of failure timeouts after a commit token."""
 LEASE_WITHHELD: Final = 1 << 31
 """The member owes a grant to a node outside the ring, and withholds its vote."""
 
 DIRECT_LAP: Final = 0x0D12EC70
-"""Header field target_nodeid of a token that the representative will keep at the end of this rotation."""
+"""The target_nodeid value of a token that the representative will park at the end of this rotation."""
 
 
 @record
 class OrfToken:
-    """The ordering token. `sender` is the node of this hop; `target` is carried on as found."""
+    """The regular (ORF) token. `sender` is the node that sent this hop; `target` is forwarded unchanged."""
 
     sender: NodeId
     target: int
@@ -132,7 +132,7 @@ class OrfToken:
 
 @record
 class Mcast:
-    """A sequenced message. `raw` is the whole datagram, kept to be re-sent unchanged."""
+    """A sequenced message. `raw` is the whole datagram, kept for retransmission."""
 
     sender: NodeId
     encapsulated: int
@@ -145,26 +145,26 @@ class Mcast:
 
     @property
     def payload(self) -> bytes:
-        """What the ring carries: a group packet, or for a recovery message a whole mcast of the old ring."""
+        """The payload: a group packet or, in a recovery message, a whole mcast of the old ring."""
         return self.raw[MCAST_HEADER_SIZE:]
 
 
 @record
 class MergeDetect:
-    """The representative of an idle ring shows that the ring exists."""
+    """The packet with which the representative of an idle ring announces the ring to other nodes."""
 
     sender: NodeId
     system_from: NodeId
     ring: RingId
     nodelist: bytes = b""
-    """As in a join."""
+    """The sender's encoded nodelist, as in a join."""
     heard: bytes = b""
-    """The nodes that the sender hears (`wire.hearing`); empty: it does not say."""
+    """The encoded list of nodes that the sender hears (`wire.hearing`); empty if it is not included."""
 
 
 @record
 class HoldCancel:
-    """Somebody wants to send: the representative must release a parked token."""
+    """A request that the representative release the parked token, because a member wants to send."""
 
     sender: NodeId
     ring: RingId
@@ -172,7 +172,7 @@ class HoldCancel:
 
 @record
 class Join:
-    """A node's view of who is there (`proc_list`) and who is not (`failed_list`); a leave has sender 0."""
+    """A node's view of the known (`proc_list`) and failed (`failed_list`) nodes. A join with sender 0 is a leave."""
 
     sender: NodeId
     system_from: NodeId
@@ -180,30 +180,30 @@ class Join:
     proc_list: tuple[NodeId, ...]
     failed_list: tuple[NodeId, ...]
     features: int = 0
-    """What else the sender knows: FEATURE_ bits. Real nodes announce nothing."""
+    """The FEATURE_ bits that the sender supports. corosync announces none."""
     nodelist: bytes = b""
-    """The nodelist that it states; empty if it cannot, or does not."""
+    """The sender's encoded nodelist; empty if it is not included."""
     hearing: bytes = b""
     """The reachability table that older versions append (`wire.hearing`); it is not used."""
     clipped: bool = False
-    """Nodes that may not be in the receiver's ring were taken out of the lists: the sender has not agreed on these."""
+    """Whether the receiver removed barred nodes from the lists, so that the join does not count towards consensus."""
     flags: int = 0
-    """JOIN_ bits. They count only in a join with an announcement."""
+    """The JOIN_ bits. They are valid only in a join with a feature announcement."""
 
     @property
     def is_leave(self) -> bool:
-        """A leaver announces itself with header node id 0 and stands last in its own failed list."""
+        """Whether this is a leave: the header's node id is 0, and the sender is last in its own failed list."""
         return self.sender == LEAVE_SENDER
 
     @property
     def is_will(self) -> bool:
-        """A leave that somebody else says for a node that has crashed."""
+        """Whether this is a last will: a leave sent on behalf of a crashed daemon."""
         return self.sender == LEAVE_SENDER and bool(self.features & FEATURE_LAST_WILL)
 
 
 @record
 class CommitEntry:
-    """What one member says of its old ring; all zero until it has."""
+    """One member's position in its old ring; all zero until the member has filled it in."""
 
     ring: RingId
     aru: int
@@ -213,7 +213,7 @@ class CommitEntry:
 
 @record
 class CommitToken:
-    """The proposal of a new ring; `members` ascending, one entry for each."""
+    """The proposal of a new ring, with `members` in ascending order and one entry for each."""
 
     sender: NodeId
     token_seq: int
@@ -222,14 +222,17 @@ class CommitToken:
     members: tuple[NodeId, ...]
     entries: tuple[CommitEntry, ...]
     leases: tuple[int, ...] = ()
-    """For each member its failure timeout in ms, plus LEASE_WITHHELD; 0 until it has filled that in. Empty if a member
-    does not take part in the quorum lease."""
+    """Each member's failure timeout in ms, possibly with the LEASE_WITHHELD bit; 0 until the member has filled it in.
+    Empty if any member does not take part in the quorum lease."""
 
 
 @record
 class TokenAsk:
-    """`asker`, which has seen the token last with `token_seq`, wants it. `hops`: how often this was passed on by nodes
-    that did not have it."""
+    """A request by `asker` for the resting token.
+
+    `token_seq` is that of the last token that `asker` saw. `hops` counts how often nodes without the token have
+    forwarded the request.
+    """
 
     sender: NodeId
     ring: RingId
@@ -239,19 +242,22 @@ class TokenAsk:
 
 
 class Lap(IntEnum):
-    """What the representative is to do with a token that comes back."""
+    """The rotation that a returned token requests from the representative."""
 
     NONE = 0
     ONE = 1
-    """One rotation."""
+    """Rotate once."""
     BUSY = 2
-    """Rotate: several nodes want to send."""
+    """Keep rotating, because several nodes want to send."""
 
 
 @record
 class TokenLoan:
-    """The resting token goes to a member: lent, handed over or given back. `base`: a rotation has shown that everybody
-    has the messages up to here; `age_us`: how long the token has not rotated."""
+    """The resting token, as it is lent, handed over or returned to a member.
+
+    A rotation has confirmed that all members have the messages up to `base`. `age_us` is the time since the token last
+    rotated.
+    """
 
     sender: NodeId
     ring: RingId
@@ -264,7 +270,7 @@ class TokenLoan:
 
 @record
 class TokenTaken:
-    """The answer to a copy of a loan: it had arrived."""
+    """The acknowledgement of a token loan, sent in reply to a duplicate."""
 
     sender: NodeId
     ring: RingId
@@ -273,7 +279,7 @@ class TokenTaken:
 
 @record
 class Gap:
-    """Its sender lacks `count` messages from the number `first` on."""
+    """A direct retransmit request for `count` messages, starting at sequence number `first`."""
 
     sender: NodeId
     ring: RingId
@@ -288,12 +294,12 @@ class Alive:
     sender: NodeId
     ring: RingId
     token_age_ms: int
-    """Since the token's last visit there."""
+    """Time since the token last visited the sender."""
     asks: bool
-    """Whether the others are to say so, too."""
+    """Whether the receivers should send their own Alive packets."""
     seen: tuple[tuple[int, int], ...]
-    """Of each member, ascending: how long ago it was heard by anybody, ms (NOT_HEARD: not since the token is late), and
-    the sign of its machine."""
+    """For each member in ascending order: the ms since any node heard it (NOT_HEARD if none has since the token became
+    late), and the status of its host."""
 
 
 NOT_HEARD: Final = 0xFFFF
@@ -301,17 +307,17 @@ NOT_HEARD: Final = 0xFFFF
 
 @record
 class Beat:
-    """Now and then: its sender is there, and says how well it hears the other members."""
+    """A periodic packet that shows that the sender is running, and reports on its links from the other members."""
 
     sender: NodeId
     ring: RingId
     number: int
-    """One more than that of its last one."""
+    """A counter that increases by one with each beat."""
     asked_again: int
-    """Packets that it had to ask for since its start, as they had not come."""
+    """The number of packets whose retransmission the sender has requested since it started."""
     heard: tuple[tuple[int, int, int], ...]
-    """Of each member, ascending: the number of its last beat that came, how long ago that was, µs, and which part of
-    them gets lost, in 200ths (NOT_KNOWN); none at all if there is no room."""
+    """For each member in ascending order: the number of its last received beat, the age of that beat in µs, and the
+    loss rate of its beats in 200ths (or NOT_KNOWN). Empty if the list does not fit."""
 
 
 NOT_KNOWN: Final = 0xFF
@@ -319,7 +325,7 @@ NOT_KNOWN: Final = 0xFF
 
 @record
 class Whisper:
-    """What a process says to those in its group on one other node, outside of the order."""
+    """An unordered unicast from a process to the members of its group on one other node."""
 
     sender: NodeId
     ring: RingId
@@ -365,7 +371,7 @@ def _decode_token(data: bytes) -> OrfToken:
 
 
 def encode_orf_token(token: OrfToken) -> bytes:
-    """The token's datagram."""
+    """Encode a regular token."""
     ring = token.ring
     head = _TOKEN.pack(
         MAGIC, VERSION, 0, 0, token.sender, token.target, token.seq, token.token_seq, token.aru, token.aru_addr,
@@ -377,47 +383,51 @@ def encode_orf_token(token: OrfToken) -> bytes:
 
 
 PLAIN_TOKEN_HEAD: Final = bytes((0x70, 0xC0, VERSION, PacketType.ORF_TOKEN))
-"""How every ordering token begins."""
+"""The first bytes of every regular token."""
 PLAIN_TOKEN_SIZE: Final = _TOKEN.size
-"""Bytes of a token that asks for nothing."""
+"""Size in bytes of a token without retransmit requests."""
 
 _TOKEN_FIELDS: Final = Struct("<5xIIIIIIIQIIii")
 
 
 def unpack_plain_token(data: bytes) -> tuple[int, int, int, int, int, NodeId, NodeId, int, int, int, int, int]:
-    """The fields of a token of PLAIN_TOKEN_SIZE with PLAIN_TOKEN_HEAD, in OrfToken's order but with the ring's rep and
-    seq as two, and the number of its requests as the last."""
+    """Return the fields of a token that has PLAIN_TOKEN_SIZE bytes and starts with PLAIN_TOKEN_HEAD.
+
+    The order is that of OrfToken, with the ring id as two fields (rep, seq) and the number of retransmit requests last.
+    """
     return _TOKEN_FIELDS.unpack(data)
 
 
 def token_target(data: bytes) -> int:
-    """The target in an ordering token's datagram."""
+    """Return the target field of an encoded regular token."""
     return int.from_bytes(data[9:13], "little")
 
 
 def pack_plain_token(*fields: int) -> bytes:
-    """The datagram of a token without requests; `fields` as `unpack_plain_token` gives them, without the last."""
+    """Encode a token without retransmit requests from the fields of `unpack_plain_token`, minus the last."""
     return _TOKEN.pack(MAGIC, VERSION, 0, 0, *fields, 0)
 
 
 PLAIN_MCAST_HEAD: Final = bytes((0x70, 0xC0, VERSION, PacketType.MCAST, ORDINARY))
-"""How every message begins that is not a recovered one."""
+"""The first bytes of every message except recovery messages."""
 
 _MCAST_FIELDS: Final = Struct("<5xI4xIIiIQ4xi")
 _MCAST_NUMBERS: Final = Struct("<Ii")
 MCAST_NUMBERS_BEGIN: Final = 17
 MCAST_NUMBERS_END: Final = MCAST_NUMBERS_BEGIN + _MCAST_NUMBERS.size
-"""Where a message's datagram has its numbers: only by them differ those of one sender with the same content."""
+"""The offsets of a message's sequence numbers. One sender's messages with equal content differ only there."""
 
 
 def unpack_plain_mcast(data: bytes) -> tuple[NodeId, NodeId, int, int, NodeId, int, int]:
-    """Of a message of MCAST_HEADER_SIZE at least: sender, originator, seq, its number at the originator, the ring's rep
-    and seq, guarantee."""
+    """Return a message's sender, originator, seq, this_seqno, ring rep, ring seq and guarantee.
+
+    `data` must have at least MCAST_HEADER_SIZE bytes.
+    """
     return _MCAST_FIELDS.unpack_from(data)
 
 
 def unpack_mcast_numbers(data: bytes) -> tuple[int, int]:
-    """Of such a message: seq, and its number at the originator."""
+    """Return the seq and this_seqno of an encoded message."""
     return _MCAST_NUMBERS.unpack_from(data, MCAST_NUMBERS_BEGIN)
 
 
@@ -432,7 +442,7 @@ def _decode_mcast(data: bytes) -> Mcast:
 def encode_mcast(
     sender: NodeId, encapsulated: int, seq: int, this_seqno: int, ring: RingId, guarantee: int, payload: bytes
 ) -> bytes:
-    """A message's datagram; the originator stands in both node id fields."""
+    """Encode a message. Both node id fields hold the originator."""
     return (
         _MCAST.pack(
             MAGIC, VERSION, 1, encapsulated, sender, 0, sender, seq, this_seqno, ring.rep, ring.seq, 0, guarantee
@@ -450,7 +460,7 @@ def _decode_merge_detect(data: bytes) -> MergeDetect:
 
 
 def encode_merge_detect(packet: MergeDetect) -> bytes:
-    """The datagram of a merge detect."""
+    """Encode a merge detect."""
     ring = packet.ring
     head = _MERGE.pack(MAGIC, VERSION, 2, 0, packet.sender, 0, packet.system_from, ring.rep, ring.seq)
     return head + _encode_tail(0, packet.nodelist, packet.heard)
@@ -464,7 +474,7 @@ def _decode_hold_cancel(data: bytes) -> HoldCancel:
 
 
 def encode_hold_cancel(packet: HoldCancel) -> bytes:
-    """The datagram of a hold cancel."""
+    """Encode a hold cancel."""
     return _HOLD_CANCEL.pack(MAGIC, VERSION, 5, 0, packet.sender, 0, packet.ring.rep, packet.ring.seq)
 
 
@@ -484,8 +494,11 @@ def _decode_join(data: bytes) -> Join:
 
 
 def _decode_tail(data: bytes, offset: int, nodes: int | None) -> tuple[int, bytes, bytes]:
-    """What follows a packet: features, nodelist, and who hears whom: of a join a table of so many `nodes`. Anything but
-    an announcement is nothing."""
+    """Decode the features, nodelist and reachability data that follow a packet.
+
+    For a join, `nodes` is the number of nodes in the reachability table. Trailing bytes that are not a feature
+    announcement are ignored.
+    """
     if len(data) < offset + _FEATURES.size:
         return 0, b"", b""
     features = decode_announcement(data[offset:])
@@ -506,7 +519,10 @@ def _encode_tail(features: int, nodelist: bytes, hearing: bytes) -> bytes:
 
 
 def decode_announcement(data: bytes) -> int:
-    """The features that `data`, which follows a join, announces; 0 if it is something else. BadPacket if too short."""
+    """Return the features announced in `data`, which follows a join, or 0 if it is not an announcement.
+
+    Raise BadPacket if it is too short.
+    """
     if len(data) < _FEATURES.size:
         raise BadPacket("announcement truncated", f"{len(data)} bytes")
     magic, version, features = _FEATURES.unpack_from(data)
@@ -514,12 +530,12 @@ def decode_announcement(data: bytes) -> int:
 
 
 def encode_announcement(features: int) -> bytes:
-    """What a node appends to its joins."""
+    """Encode the feature announcement that a node appends to its joins."""
     return _FEATURES.pack(FEATURES_MAGIC, FEATURES_VERSION, features)
 
 
 def encode_join(join: Join) -> bytes:
-    """The datagram of a join or leave."""
+    """Encode a join or leave."""
     head = _JOIN.pack(
         MAGIC, VERSION, 3, join.flags, join.sender, 0, join.system_from,
         len(join.proc_list), len(join.failed_list), join.ring_seq,
@@ -540,7 +556,7 @@ def _decode_commit_token(data: bytes) -> CommitToken:
         raise BadPacket("commit token truncated", f"{len(data)} bytes, {count} members")
     members = Struct(f"<{count}I").unpack_from(data, _COMMIT.size)
     if any(a >= b for a, b in pairwise(members)):
-        # The order of this list is the ring; two nodes must never disagree on who follows whom.
+        # The order of this list defines the ring, and nodes must never disagree about it.
         raise BadPacket("commit token members not ascending")
     entries = tuple(
         CommitEntry(RingId(r, s), aru, high, flag)
@@ -553,7 +569,7 @@ def _decode_commit_token(data: bytes) -> CommitToken:
 
 
 def encode_commit_token(token: CommitToken) -> bytes:
-    """The datagram of a commit token."""
+    """Encode a commit token."""
     count = len(token.members)
     head = _COMMIT.pack(
         MAGIC, VERSION, 4, 0, token.sender, 0, token.token_seq, token.ring.rep, token.ring.seq, 0,
@@ -574,7 +590,7 @@ def _decode_ask(data: bytes) -> TokenAsk:
 
 
 def encode_token_ask(ask: TokenAsk) -> bytes:
-    """The datagram of an ask."""
+    """Encode a loan request."""
     ring = ask.ring
     return _ASK.pack(
         MAGIC, VERSION, PacketType.TOKEN_ASK, 0, ask.sender, 0, ring.rep, ring.seq, ask.asker, ask.token_seq, ask.hops
@@ -591,7 +607,7 @@ def _decode_loan(data: bytes) -> TokenLoan:
 
 
 def encode_token_loan(loan: TokenLoan) -> bytes:
-    """The datagram of a loan."""
+    """Encode a token loan."""
     ring = loan.ring
     return _LOAN.pack(
         MAGIC, VERSION, PacketType.TOKEN_LOAN, 0, loan.sender, 0, ring.rep, ring.seq, loan.token_seq, loan.seq,
@@ -607,7 +623,7 @@ def _decode_taken(data: bytes) -> TokenTaken:
 
 
 def encode_token_taken(taken: TokenTaken) -> bytes:
-    """The datagram that says that a loan had arrived."""
+    """Encode the acknowledgement of a token loan."""
     ring = taken.ring
     return _TAKEN.pack(MAGIC, VERSION, PacketType.TOKEN_TAKEN, 0, taken.sender, 0, ring.rep, ring.seq, taken.token_seq)
 
@@ -620,7 +636,7 @@ def _decode_gap(data: bytes) -> Gap:
 
 
 def encode_gap(gap: Gap) -> bytes:
-    """The datagram that asks one member for messages."""
+    """Encode a direct retransmit request."""
     return _GAP.pack(MAGIC, VERSION, PacketType.GAP, 0, gap.sender, 0, gap.ring.rep, gap.ring.seq, gap.first, gap.count)
 
 
@@ -636,7 +652,7 @@ def _decode_alive(data: bytes) -> Alive:
 
 
 def encode_alive(alive: Alive) -> bytes:
-    """The datagram that says who is there."""
+    """Encode the heartbeat of older versions."""
     ring = alive.ring
     head = _ALIVE.pack(
         MAGIC, VERSION, PacketType.ALIVE, 0, alive.sender, 0, ring.rep, ring.seq,
@@ -656,7 +672,7 @@ def _decode_beat(data: bytes) -> Beat:
 
 
 def encode_beat(beat: Beat) -> bytes:
-    """The datagram of a beat."""
+    """Encode a beat."""
     ring = beat.ring
     head = _BEAT.pack(
         MAGIC, VERSION, PacketType.BEAT, 0, beat.sender, 0, ring.rep, ring.seq,
@@ -676,7 +692,7 @@ def _decode_whisper(data: bytes) -> Whisper:
 
 
 def encode_whisper(whisper: Whisper) -> bytes:
-    """The datagram of a whisper."""
+    """Encode an unordered unicast."""
     ring = whisper.ring
     head = _WHISPER.pack(
         MAGIC, VERSION, PacketType.WHISPER, 0, whisper.sender, 0, ring.rep, ring.seq, whisper.pid, len(whisper.group)
@@ -690,7 +706,7 @@ def _decode_heartbeat(data: bytes) -> Heartbeat:
 
 
 def encode_heartbeat(heartbeat: Heartbeat) -> bytes:
-    """The datagram of a heartbeat."""
+    """Encode a heartbeat."""
     return _HEADER.pack(MAGIC, VERSION, PacketType.HEARTBEAT, heartbeat.flags, heartbeat.sender, 0) + pack_heartbeat(
         heartbeat
     )
@@ -701,7 +717,7 @@ def _decode_probe(data: bytes) -> Probe:
 
 
 def encode_probe(probe: Probe) -> bytes:
-    """The datagram of a probe."""
+    """Encode a probe."""
     return _HEADER.pack(MAGIC, VERSION, PacketType.PROBE, 0, probe.sender, 0) + pack_probe(probe)
 
 
@@ -725,7 +741,7 @@ _DECODERS: Final[dict[int, Callable[[bytes], Packet]]] = {
 
 
 def decode_packet(data: bytes) -> Packet:
-    """Decode one datagram; BadPacket, with a stable reason word for counters, if it is not a valid packet."""
+    """Decode one datagram. Raise BadPacket, with a stable reason label for counters, if it is malformed."""
     if len(data) < _HEADER.size:
         raise BadPacket("shorter than a header", f"{len(data)} bytes")
     if data[0] != 0x70 or data[1] != 0xC0:

@@ -1,6 +1,6 @@
 """The 16-byte header of every service and synchronization message (protocol/, chapter "Services").
 
-`id` is service << 16 | function; both fields sit on 8-byte boundaries; `size` counts the whole message.
+`id` is service << 16 | function, and `size` covers the whole message. Both fields are aligned to 8 bytes.
 """
 
 from struct import Struct
@@ -15,7 +15,7 @@ SERVICE_HEADER_SIZE: Final = _HEADER.size
 
 @record
 class ServiceHeader:
-    """Who a message is for, and how long it says it is (receivers go by the real length)."""
+    """A message's service, function and declared size. Receivers use the actual length instead of `size`."""
 
     service: int
     function: int
@@ -23,12 +23,12 @@ class ServiceHeader:
 
 
 def encode_service_header(service: int, function: int, size: int) -> bytes:
-    """The header of a message of `size` bytes, header included."""
+    """Encode the header of a message whose total size, including the header, is `size` bytes."""
     return _HEADER.pack(service << 16 | function, size)
 
 
 def decode_service_header(message: bytes) -> ServiceHeader:
-    """Read the header at the front of `message`; BadPacket if it is shorter."""
+    """Decode the header at the start of `message`. Raise BadPacket if the message is too short."""
     if len(message) < SERVICE_HEADER_SIZE:
         raise BadPacket("service header truncated", f"{len(message)} bytes")
     ident, size = _HEADER.unpack_from(message)

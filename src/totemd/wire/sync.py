@@ -1,4 +1,4 @@
-"""The two messages of service synchronization, bodies in the group "sync" (protocol/, chapter "Synchronization").
+"""The two synchronization messages, which are sent in the group "sync" (protocol/, chapter "Synchronization").
 
 Both begin like a service message, with the plain ids 0 and 1 in place of service and function.
 """
@@ -19,7 +19,7 @@ _IDENT: Final = Struct("<i")
 _HEAD: Final = Struct("<i4xi4xIQ4x")
 _SERVICES: Final = Struct(f"<i4x{SYNC_SERVICES_MAX}i")
 _MANNER: Final = Struct("<I")
-"""Behind a SERVICE_BUILD among nodes that know of it; others do not read it."""
+"""Flags appended to a SERVICE_BUILD. Nodes that do not know them ignore them."""
 _AT_ONCE: Final = 1
 
 BARRIER_SIZE: Final = _HEAD.size
@@ -28,23 +28,23 @@ SERVICE_BUILD_SIZE: Final = _HEAD.size + _SERVICES.size
 
 @record
 class ServiceBuild:
-    """The sender is in `ring` and has these services to synchronize."""
+    """The list of services that the sender has to synchronize in `ring`."""
 
     ring: RingId
     services: tuple[int, ...]
     at_once: bool = False
-    """The sender's states and a barrier follow."""
+    """Whether the sender synchronizes services at once, so that its states and a barrier follow immediately."""
 
 
 @record
 class Barrier:
-    """The sender has multicast all it has to say for the services whose turn it is in `ring`."""
+    """The notice that the sender has multicast all its state for the services currently synchronizing in `ring`."""
 
     ring: RingId
 
 
 def encode_service_build(message: ServiceBuild) -> bytes:
-    """The body; ValueError for more services than the message can list."""
+    """Encode a SERVICE_BUILD. Raise ValueError if there are more services than the message can list."""
     count = len(message.services)
     if count > SYNC_SERVICES_MAX:
         raise ValueError(f"{count} services in a message that lists at most {SYNC_SERVICES_MAX}")
@@ -56,7 +56,7 @@ def encode_service_build(message: ServiceBuild) -> bytes:
 
 
 def decode_service_build(body: bytes) -> ServiceBuild:
-    """Read the body of a SERVICE_BUILD, with or without its manner. Bytes after it are ignored, as real nodes do."""
+    """Decode a SERVICE_BUILD, with or without the appended flags. Like corosync, ignore trailing bytes."""
     ring = _decode_head(body, _SERVICE_BUILD_ID, SERVICE_BUILD_SIZE)
     count, *services = _SERVICES.unpack_from(body, _HEAD.size)
     if not 0 <= count <= SYNC_SERVICES_MAX:
@@ -67,17 +67,17 @@ def decode_service_build(body: bytes) -> ServiceBuild:
 
 
 def encode_barrier(message: Barrier) -> bytes:
-    """The body."""
+    """Encode a BARRIER."""
     return _HEAD.pack(_BARRIER_ID, BARRIER_SIZE, message.ring.rep, message.ring.seq)
 
 
 def decode_barrier(body: bytes) -> Barrier:
-    """Read the body of a BARRIER. Bytes after it are ignored, as real nodes do."""
+    """Decode a BARRIER. Like corosync, ignore trailing bytes."""
     return Barrier(_decode_head(body, _BARRIER_ID, BARRIER_SIZE))
 
 
 def decode_sync(body: bytes) -> ServiceBuild | Barrier:
-    """Read either message; BadPacket if it is neither."""
+    """Decode a SERVICE_BUILD or a BARRIER. Raise BadPacket if the message is neither."""
     (ident,) = _IDENT.unpack_from(body) if len(body) >= _IDENT.size else (_BARRIER_ID,)
     return decode_service_build(body) if ident == _SERVICE_BUILD_ID else decode_barrier(body)
 

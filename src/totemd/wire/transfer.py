@@ -1,4 +1,4 @@
-"""A piece of contents that are larger than a message (protocol/, chapter "Services", section transfer)."""
+"""Chunks of data that is too large for one message (protocol/, chapter "Services", section transfer)."""
 
 from struct import Struct
 from typing import Final
@@ -14,7 +14,7 @@ _HEAD_SIZE: Final = SERVICE_HEADER_SIZE + _PIECE.size
 
 @record
 class Piece:
-    """`data` stands at `offset` of contents with `size` bytes and this SHA-256 digest."""
+    """The chunk at `offset` of a transfer with a total of `size` bytes and the SHA-256 hash `digest`."""
 
     digest: bytes
     offset: int
@@ -23,13 +23,13 @@ class Piece:
 
 
 def encode_piece(service: int, function: int, piece: Piece) -> bytes:
-    """A whole message of the service that transfers."""
+    """Encode a chunk as a whole message of the given service and function."""
     header = encode_service_header(service, function, _HEAD_SIZE + len(piece.data))
     return header + _PIECE.pack(piece.digest, piece.offset, piece.size) + piece.data
 
 
 def decode_piece(message: bytes) -> Piece:
-    """Read a whole message; BadPacket if it is not valid."""
+    """Decode a message with a chunk. Raise BadPacket if it is malformed."""
     if len(message) < _HEAD_SIZE:
         raise BadPacket("transfer: piece truncated", f"{len(message)} bytes")
     digest, offset, size = _PIECE.unpack_from(message, SERVICE_HEADER_SIZE)

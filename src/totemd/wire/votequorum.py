@@ -1,7 +1,7 @@
-"""Messages of the votequorum service, whole, 16-byte service header included (protocol/, chapter "Services").
+"""Messages of the votequorum service, including the 16-byte service header (protocol/, chapter "Services").
 
-Names are byte strings of at most 254 bytes that end in a NUL; what follows the NUL is meaningless. Messages longer than
-defined are read by their front, as the peers do.
+Names are NUL-terminated byte strings of at most 254 bytes; anything after the NUL is ignored. As in corosync, bytes
+beyond the defined length of a message are ignored.
 """
 
 from struct import Struct
@@ -20,7 +20,7 @@ FUNCTION_QDEVICE_REG: Final = 2
 FUNCTION_QDEVICE_RECONFIGURE: Final = 3
 
 DEVICE_NODEID: Final[NodeId] = 0
-"""The node id under which the votes of the quorum device travel."""
+"""The node id that stands for the quorum device in messages."""
 
 # Flags of a node in NODEINFO.
 NODE_QUORATE: Final = 1
@@ -32,21 +32,23 @@ NODE_QDEVICE_ALIVE: Final = 32
 NODE_QDEVICE_CAST_VOTE: Final = 64
 NODE_QDEVICE_MASTER_WINS: Final = 128
 
-# What a RECONFIGURE changes.
+# The parameters that a RECONFIGURE can change.
 RECONFIGURE_EXPECTED_VOTES: Final = 1
 RECONFIGURE_NODE_VOTES: Final = 2
 RECONFIGURE_CANCEL_WAIT_FOR_ALL: Final = 3
 RECONFIGURE_FORCED: Final = 4
-"""totemd's own, which corosync ignores: `nodeid` votes (0: the sender's) are expected by force for `value` seconds."""
+"""A totemd extension that corosync ignores: force the expected votes to `nodeid` (0 means the sender's votes) for
+`value` seconds."""
 RECONFIGURE_WINDOW_OVER: Final = 5
-"""Likewise: the sender's last_man_standing_window has ended in the ring whose number's lower 32 bits are `value`."""
+"""A totemd extension: the sender's last_man_standing_window has ended. `value` is the low 32 bits of the ring
+number."""
 
 # Operations of QDEVICE_REG.
 QDEVICE_UNREGISTER: Final = 0
 QDEVICE_REGISTER: Final = 1
 
 DEVICE_NAME_SIZE: Final = 255
-"""Bytes of a name's field, the closing NUL included."""
+"""Size in bytes of a name field, including the terminating NUL."""
 
 U32_MAX: Final = 0xFFFF_FFFF
 
@@ -59,19 +61,19 @@ _QDEVICE_RECONFIGURE: Final = Struct(f"<{DEVICE_NAME_SIZE}s{DEVICE_NAME_SIZE}s2x
 
 @record
 class NodeInfo:
-    """What a node says of itself, or (nodeid 0) of its quorum device."""
+    """The votes and flags of a node or, if `nodeid` is 0, of its quorum device."""
 
     nodeid: NodeId
     votes: int
     expected_votes: int
     flags: int
     ring_seq: int = 0
-    """The ring that it speaks of; 0: not said. totemd's own, behind what corosync reads."""
+    """The ring that the information refers to, or 0 if unspecified. A totemd extension after corosync's fields."""
 
 
 @record
 class Reconfigure:
-    """An operator's change for the whole cluster: `param` says of what, and what `nodeid` and `value` mean."""
+    """A cluster-wide change by the operator. `param` selects the setting, and the meaning of `nodeid` and `value`."""
 
     nodeid: NodeId
     value: int
@@ -80,7 +82,7 @@ class Reconfigure:
 
 @record
 class QdeviceReg:
-    """A node registers or forgets the quorum device called `name`."""
+    """The registration or deregistration of the quorum device `name`."""
 
     operation: int
     name: bytes
@@ -88,14 +90,14 @@ class QdeviceReg:
 
 @record
 class QdeviceReconfigure:
-    """The quorum device `old_name` is called `new_name` from here on."""
+    """The renaming of the quorum device from `old_name` to `new_name`."""
 
     old_name: bytes
     new_name: bytes
 
 
 def encode_nodeinfo(info: NodeInfo) -> bytes:
-    """NODEINFO; counts that exceed 32 bits are sent as the highest number."""
+    """Encode NODEINFO. Vote counts are capped at the largest 32-bit number."""
     fields = info.nodeid, min(info.votes, U32_MAX), min(info.expected_votes, U32_MAX), info.flags
     if info.ring_seq:
         return _header(FUNCTION_NODEINFO, _NODEINFO_OF_RING) + _NODEINFO_OF_RING.pack(*fields, info.ring_seq)
@@ -103,51 +105,51 @@ def encode_nodeinfo(info: NodeInfo) -> bytes:
 
 
 def decode_nodeinfo(message: bytes) -> NodeInfo:
-    """Read NODEINFO; BadPacket if it is short."""
+    """Decode NODEINFO. Raise BadPacket if it is truncated."""
     _check(message, _NODEINFO, "nodeinfo")
     body = _NODEINFO_OF_RING if len(message) == SERVICE_HEADER_SIZE + _NODEINFO_OF_RING.size else _NODEINFO
     return NodeInfo(*body.unpack_from(message, SERVICE_HEADER_SIZE))
 
 
 def encode_reconfigure(change: Reconfigure) -> bytes:
-    """RECONFIGURE; all values must fit their fields."""
+    """Encode RECONFIGURE. All values must fit their fields."""
     return _header(FUNCTION_RECONFIGURE, _RECONFIGURE) + _RECONFIGURE.pack(change.nodeid, change.value, change.param)
 
 
 def decode_reconfigure(message: bytes) -> Reconfigure:
-    """Read RECONFIGURE; BadPacket if it is short. `param` may be anything."""
+    """Decode RECONFIGURE without validating `param`. Raise BadPacket if it is truncated."""
     _check(message, _RECONFIGURE, "reconfigure")
     return Reconfigure(*_RECONFIGURE.unpack_from(message, SERVICE_HEADER_SIZE))
 
 
 def encode_qdevice_reg(request: QdeviceReg) -> bytes:
-    """QDEVICE_REG; ValueError if the name does not fit."""
+    """Encode QDEVICE_REG. Raise ValueError if the name does not fit."""
     body = _QDEVICE_REG.pack(request.operation, check_device_name(request.name))
     return _header(FUNCTION_QDEVICE_REG, _QDEVICE_REG) + body
 
 
 def decode_qdevice_reg(message: bytes) -> QdeviceReg:
-    """Read QDEVICE_REG; BadPacket if it is short or the name has no end. `operation` may be anything."""
+    """Decode QDEVICE_REG without validating `operation`. Raise BadPacket if it is truncated or the name lacks a NUL."""
     _check(message, _QDEVICE_REG, "qdevice_reg")
     operation, name = _QDEVICE_REG.unpack_from(message, SERVICE_HEADER_SIZE)
     return QdeviceReg(operation, _name(name))
 
 
 def encode_qdevice_reconfigure(change: QdeviceReconfigure) -> bytes:
-    """QDEVICE_RECONFIGURE; ValueError if a name does not fit."""
+    """Encode QDEVICE_RECONFIGURE. Raise ValueError if a name does not fit."""
     body = _QDEVICE_RECONFIGURE.pack(check_device_name(change.old_name), check_device_name(change.new_name))
     return _header(FUNCTION_QDEVICE_RECONFIGURE, _QDEVICE_RECONFIGURE) + body
 
 
 def decode_qdevice_reconfigure(message: bytes) -> QdeviceReconfigure:
-    """Read QDEVICE_RECONFIGURE; BadPacket if it is short or a name has no end."""
+    """Decode QDEVICE_RECONFIGURE. Raise BadPacket if it is truncated or a name lacks a NUL."""
     _check(message, _QDEVICE_RECONFIGURE, "qdevice_reconfigure")
     old_name, new_name = _QDEVICE_RECONFIGURE.unpack_from(message, SERVICE_HEADER_SIZE)
     return QdeviceReconfigure(_name(old_name), _name(new_name))
 
 
 def check_device_name(name: bytes) -> bytes:
-    """`name` itself if it fits a name's field; else ValueError."""
+    """Return `name` if it fits a name field; otherwise raise ValueError."""
     if len(name) >= DEVICE_NAME_SIZE or b"\0" in name:
         raise ValueError(f"a quorum device's name has at most {DEVICE_NAME_SIZE - 1} bytes and no NUL")
     return name
