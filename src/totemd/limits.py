@@ -75,8 +75,8 @@ FILES_BUFFER_BYTES = MESSAGE_SIZE_MAX // 2
 instead of five, each of which would wake both ends."""
 
 CLIENT_BACKLOG_BYTES_MAX = 32 * 1024 * 1024
-"""Bytes queued for a client that has read nothing for CLIENT_SILENCE_MAX_S, beyond which it is disconnected and told
-why."""
+"""Maximum bytes queued for a client that has read nothing for CLIENT_SILENCE_MAX_S. Beyond that, the client is
+disconnected and told why."""
 
 CLIENT_SILENCE_MAX_S = 30.0
 """Time without reading after which a client counts as stalled: far longer than any pause of a working client."""

@@ -12,8 +12,7 @@ _BYTES_32: Final = Struct(">BI")
 
 
 def packed_up_to_bytes(value: object, size: int) -> bytes:
-    """Pack `value`, which must end with an empty byte string, so that the caller can append `size` bytes in its
-    place."""
+    """Pack `value`, which must end with an empty byte string, for the caller to append `size` bytes in its place."""
     packed: bytes = msgpack.packb(value)
     return packed[: -_BYTES_8.size] + bytes_head(size)
 

@@ -109,8 +109,7 @@ class Document:
             self.warnings.append(ConfigWarning(self.file, 0, warning.key, "further warnings are left out"))
 
     def refuse_start(self, error: ConfigError) -> None:
-        """Raise `error` at startup. On reload, record it as a warning and accept the rest of the file, as corosync
-        does."""
+        """Raise `error` at startup. On reload, only warn and accept the rest of the file, as corosync does."""
         if not self._running:
             raise error
         text = f"{error.text}. This daemon goes on with what fits together, but none starts with this file"

@@ -1,7 +1,7 @@
 """Loading a configuration from text, checking syntax, schema, and the rules between values, in that order.
 
-There is no IO here. The text, the name resolver and the host's addresses are arguments, so that the daemon, `totemd
--t`, tests and simulations all run the same checks.
+There is no IO here. The text, the name resolver and the host's addresses are arguments, so that the daemon,
+`totemd -t`, tests and simulations all run the same checks.
 """
 
 from collections.abc import Callable, Collection, Mapping

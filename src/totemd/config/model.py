@@ -243,8 +243,7 @@ class QuorumSettings:
     tie_breaker: TieBreaker = TieBreaker.NONE
     tie_breaker_nodes: tuple[NodeId, ...] = ()
     breaks_ties: bool = False
-    """Whether auto_tie_breaker is set, even if it has no effect. That depends on the votes, which may differ by
-    node."""
+    """Whether auto_tie_breaker is set, even if it has no effect: that depends on each node's view of the votes."""
     allow_downscale: bool = False
     expected_votes_tracking: bool = False
     device_model: str | None = None
@@ -372,8 +371,7 @@ class Configuration:
 
     @property
     def uses_several_networks(self) -> bool:
-        """Whether the ring can continue without this node's address on the first link. Unencrypted udp and udpu
-        cannot."""
+        """Whether the ring survives the loss of this node's first link. Unencrypted udp and udpu rings do not."""
         return self.transport.knet is not None or (self.seal is not None and len(self.transport.links) > 1)
 
     @property

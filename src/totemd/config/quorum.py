@@ -168,8 +168,7 @@ def _last_man_standing(document: Document, nodes: Sequence[NodeEntry]) -> bool:
 def _odd_votes(
     document: Document, nodes: Sequence[NodeEntry], tie_breaker: TieBreaker, wait_for_all: bool
 ) -> TieBreaker:
-    """Disable the tie breaker for an odd number of votes without wait_for_all, where a minority could win a false
-    tie."""
+    """Disable the tie breaker if the votes are odd and wait_for_all is off: a minority could win a false tie."""
     if tie_breaker is TieBreaker.NONE or wait_for_all or sum(node.quorum_votes for node in nodes) % 2 == 0:
         return tie_breaker
     quorum = document.table("quorum")

@@ -76,8 +76,7 @@ _USUAL_NAMES = {
 """Common wrong names for keys, by section. They are too different from the right ones for fuzzy matching."""
 
 _NEVER_SUGGESTED = ("key",)
-"""Keys that are never suggested. Following the hint would turn a path, or any other value, into the cluster's
-secret."""
+"""Keys that are never suggested: following the hint would turn a path or other value into the cluster's secret."""
 
 _NUMBERED_SECTIONS = ("nodelist.node", "removed.node", "totem.interface", "logging.logger_subsys")
 """Sections that can repeat, whose cmap path therefore ends in a number or a name."""

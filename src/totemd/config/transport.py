@@ -37,8 +37,7 @@ def transport_kind(document: Document) -> TransportKind:
 
 
 def is_pattern(document: Document) -> bool:
-    """Return whether the file is a package's example, like Debian's for corosync, with which no node can find
-    another."""
+    """Return whether the file is a package's example, such as Debian's for corosync, that cannot form a cluster."""
     addresses = [numeric(table.text("ring0_addr") or "") for table in document.nodes]
     alone = len(addresses) < 2 and all(address is not None and address.is_loopback for address in addresses)
     chosen = {"transport", "cluster_id"} & document.table("totem").values.keys()

@@ -26,8 +26,7 @@ class RingPort(Protocol):
         """
 
     def restart_unfinished(self, preface: bytes) -> None:
-        """Resend any partly sent message in the current queue from its first packet, preceded by the packet
-        `preface`."""
+        """Resend a partly sent message of the current queue from its start, preceded by the packet `preface`."""
 
     def synchronized(self) -> None:
         """Switch to the regular send queue, because synchronization has completed."""

@@ -20,8 +20,8 @@ Four things could still go wrong, and do in corosync:
 - A node that delivers the last barrier late could send a transitional packet after it, which the others would
   reassemble in their regular set.
 
-Messages that are not part of synchronization avoid the last two by waiting for its end: `multicast(...,
-after_sync=True)`.
+Messages that are not part of synchronization avoid the last two by waiting for its end:
+`multicast(..., after_sync=True)`.
 """
 
 from collections import Counter, deque
@@ -90,8 +90,7 @@ class Groups:
         *,
         groups: tuple[bytes, ...] = (SERVICE_GROUP, SYNC_GROUP),
     ) -> None:
-        """Create the layer for mcast payloads of up to `payload_size` bytes. Only messages for `groups` are
-        delivered."""
+        """Create the layer for mcast payloads of up to `payload_size` bytes. It delivers only to `groups`."""
         self.stats = GroupsStats()
         self.reassembly = Reassembly()
         self._ring = ring

@@ -99,8 +99,10 @@ class Reassembly:
         return True
 
     def receive(self, sender: NodeId, payload: bytes) -> list[bytes]:
-        """Return the messages that this packet completes, in order. Raise BadPacket, with no effect, if it is
-        malformed."""
+        """Return the messages that this packet completes, in order.
+
+        Raise BadPacket, without changing anything, if the packet is malformed.
+        """
         packet = decode_group_packet(payload)
         current = self.current
         fragmented, continuation, pieces = packet.fragmented, packet.continuation, packet.pieces

@@ -65,10 +65,7 @@ class Knet:
         random_bytes: Callable[[int], bytes],
         changed: Callable[[Link], None],
     ) -> None:
-        """Create the layer. `changed` is called when a link goes up or down or its MTU changes.
-
-        See `configure` for ImportError.
-        """
+        """Create the layer. `changed` is called when a link goes up or down, becomes suspect, or changes its MTU."""
         self.nodeid = nodeid
         self.peers: dict[NodeId, Peer] = {}
         self.outbox: list[tuple[Link, bytes]] = []

@@ -84,8 +84,7 @@ class Peer:
         self.talking: Session | None = None
         """The session that was heard last, to which Body messages are sent."""
         self.told: dict[tuple[Reason, bool], float] = {}
-        """When each rejection was last logged, by reason and by whether we rejected the peer (True) or it rejected
-        us."""
+        """When each rejection was last logged, by reason and direction (True if this node rejected the peer)."""
 
     def session(self, ident: bytes, retired: bool) -> Session | None:
         """Return the session with this id, if it is valid for this class of key. A candidate does not count yet."""

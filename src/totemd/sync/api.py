@@ -19,8 +19,7 @@ class Synchronizable(Protocol):
         """Start a round, discarding anything left by an aborted one. `transitional` is a subset of `members`."""
 
     def sync_process(self) -> bool:
-        """Multicast this node's state. Return False to be called again after the next token (queue full, or
-        waiting)."""
+        """Multicast this node's state. Return False (queue full, or waiting) to be called after the next token."""
 
     def sync_activate(self) -> None:
         """Apply the states of all members, which have now been delivered, and notify clients."""

@@ -40,8 +40,8 @@ RECONFIGURE_FORCED: Final = 4
 """A totemd extension that corosync ignores: force the expected votes to `nodeid` (0 means the sender's votes) for
 `value` seconds."""
 RECONFIGURE_WINDOW_OVER: Final = 5
-"""A totemd extension: the sender's last_man_standing_window has ended. `value` is the low 32 bits of the ring
-number."""
+"""A totemd extension: the sender's last_man_standing_window has ended. `value` holds the low 32 bits of the number of
+the ring in which it ended."""
 
 # Operations of QDEVICE_REG.
 QDEVICE_UNREGISTER: Final = 0

@@ -17,8 +17,7 @@ FORGIVEN_AFTER_S: Final = 300.0
 PROBATION_HEARTBEATS: Final = 10
 """Length of a first probation, in heartbeat intervals."""
 LONG_PROBATION_S: Final = 12.0
-"""Probation after flapping or a repeated eviction. It outlasts the good phase of any link that flaps often enough to
-matter."""
+"""Probation after flapping or a repeated eviction: longer than the uptime of a link that flaps enough to matter."""
 PRESENT_S: Final = 5.0
 """A running node is heard within this time, because even an idle ring sends a merge detect every 2 s."""
 

@@ -27,8 +27,7 @@ class Timing:
         """The failure timeout: a shorter outage costs neither membership nor quorum."""
         self.rest_s = min(REST_MAX_S, timeout_s / 4)
         self.lease_s = timeout_s + 2 * self.rest_s + RENEWAL_S + RENEWAL_PER_MEMBER_S * members
-        """The duration of a grant. A grant carried by the token is one rest old on arrival, and is renewed one rest
-        later."""
+        """The duration of a grant. The token's grants are one rest old on arrival, and renewed one rest later."""
         step_s = min(INTERVAL_MAX_S, timeout_s / 8)
         self.interval_s = step_s * (1 + max(members, listed) // CROWD)
         """The interval between heartbeats."""

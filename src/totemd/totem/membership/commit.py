@@ -118,8 +118,7 @@ def is_complete(core: Core, token: CommitToken) -> bool:
 
 
 def _fill_in_lease(core: Core, token: CommitToken) -> tuple[int, ...]:
-    """Add this node's failure timeout and whether it withholds its vote. If it has no timeout, the ring gets no
-    lease."""
+    """Add this node's failure timeout and whether it withholds its vote. Without a timeout, disable the lease."""
     if not token.leases or not core.parameters.silence_s:
         return ()
     own = round(core.parameters.silence_s * 1000)

@@ -401,8 +401,7 @@ def _merge(core: Core, join: Join) -> None:
 
 
 def _is_outvoted(core: Core, join: Join) -> bool:
-    """Return whether the sender alone has given up nodes that answer this one, and a majority is left without the
-    sender."""
+    """Return whether the sender unilaterally gave up nodes that we still reach, and a majority remains without it."""
     others = [nodeid for nodeid in evidence.peers(core) if nodeid != join.system_from]
     answering = evidence.responsive(core, others)
     if set(answering).isdisjoint(join.failed_list):

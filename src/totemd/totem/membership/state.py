@@ -71,8 +71,7 @@ class Membership:
         self.crashed: set[NodeId] = set()
         """Nodes whose last will was heard since the last installation."""
         self.look_around_until = 0.0
-        """A newly started node forms no single-node ring before this time, because other nodes may be about to
-        reply."""
+        """A newly started node forms no single-node ring before this time, to let other nodes reply."""
         self.waiting = False
         """Whether this node's last join said that it waits for a grant to expire."""
         self.waited_at = -inf
@@ -95,16 +94,14 @@ class Membership:
         self.farewells: dict[NodeId, tuple[int, float]] = {}
         """The ring number in each node's last leave, and until when an older packet from it counts as late."""
         self.installed_seqs: dict[NodeId, tuple[int, float]] = {}
-        """For each node, the number of another ring that it installed, and until when an earlier join may still
-        arrive."""
+        """The number of another ring that each node has installed, and until when its earlier joins may arrive."""
         # Information sent by this node
         self.nodelist = b""
         """The nodelist that is appended to joins."""
         self.announced = 0
         """Features that the layers above the ring announce in joins."""
         self.silent = False
-        """Whether multicasts are suppressed. They would make peers gather with this node, which cannot join their
-        ring."""
+        """Whether multicasts are suppressed, so that peers do not gather with a node that cannot join them."""
         self.will: LastWill | None = None
         """The last will that the crash notifier holds."""
         # Ring numbers
@@ -185,8 +182,7 @@ class Membership:
         return max(self.ring.seq, self.refused_ring_seq)
 
     def is_credible(self, ring_seq: int) -> bool:
-        """Return whether a peer's ring number is plausible. Without this check, one packet could exhaust the
-        numbers."""
+        """Return whether a peer's ring number is plausible. Otherwise one packet could exhaust the numbers."""
         return ring_seq < max(self.token_ring_seq, RING_SEQ_USUAL) + RING_SEQ_STRIDE
 
     def all_announced(self, feature: int, nodes: Iterable[NodeId]) -> bool:

@@ -84,8 +84,7 @@ def end_lap(core: Core) -> None:
 
 
 def handle_copy(core: Core) -> None:
-    """Handle a duplicate of the last token. It is a search, which members forward until it reaches the
-    representative."""
+    """Handle a duplicate of the last token: a search, which members forward until it reaches the representative."""
     ordering = core.ordering
     if core.membership.is_representative:
         # A duplicate soon after a search shows that the token was only slow. Later duplicates come from members that

@@ -38,8 +38,7 @@ class Ordering:
         # Retransmission
         self.miss_counts: dict[int, int] = {}
         self.unserved: dict[int, tuple[float, int]] = {}
-        """Requests in the token for messages that this node also lacks, each with its start time and count of
-        visits."""
+        """Requests in the token for messages that this node also lacks, with their start times and visit counts."""
         self.resent: set[int] = set()
         """The messages that were retransmitted at the last visit with requests."""
         self.gap_high = 0

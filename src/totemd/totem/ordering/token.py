@@ -29,8 +29,8 @@ CALM_VISITS = 3
 """After this many visits without a message or a retransmit request, every node's mcast count is 0."""
 
 VAIN_VISITS: Final = 20
-"""A message still requested after this many visits has not merely been lost again, as long, fragmented ones often
-are."""
+"""Visits after which an unserved retransmit request can no longer be explained by repeated loss, which is common for
+long, fragmented messages."""
 
 SLOWER_S: Final = 0.005
 """A multicast that is missing at two visits this far apart is lost, not merely slower than the token."""
