@@ -1,5 +1,7 @@
-"""Talk to totemd from Python: `open_client` for programs on asyncio or trio, `totemd.client.blocking` for scripts. The
-cluster's files are at `open_files_async` for the former, and at `open_files` for the latter.
+"""The Python client library for totemd.
+
+Use `open_client` with asyncio or trio, and `totemd.client.blocking` in scripts. For the shared files, use
+`open_files_async` or `open_files` respectively.
 
     import asyncio
     from totemd.client import open_client
@@ -10,11 +12,10 @@ cluster's files are at `open_files_async` for the former, and at `open_files` fo
 
     asyncio.run(main())
 
-Under trio it is the same, with `trio.run(main)`.
+The same code runs under trio with `trio.run(main)`.
 
-Names are imported when they are first used, so that scripts which only need the blocking client do not pay for the
-other one.
-What requests answer and events bring is among them, down to the last record.
+This package exports every record type that appears in a reply or an event. Names are imported on first use, so scripts
+that need only the blocking client do not pay for importing the async client.
 """
 
 from importlib import import_module
@@ -161,10 +162,10 @@ __all__ = [
 ]
 
 _HOMES = ("errors", "records", "config_records", "metrics", "files", "_plans", "_async", "_files_async")
-"""The modules that have the names. Those that need anyio come last."""
+"""The modules that define the exported names. Those that need anyio come last."""
 
 _FOR_SCRIPTS = ("Files", "Lock", "open_files")
-"""These are in `_files`, which async programs need not load."""
+"""Names defined in `_files`, a module that async clients do not need to load."""
 
 
 def __getattr__(name: str) -> object:
@@ -177,5 +178,5 @@ def __getattr__(name: str) -> object:
 
 
 def __dir__() -> list[str]:
-    """With the names that are not imported yet, for `help` and completion."""
+    """List the module's names, including those not yet imported, for `help` and completion."""
     return sorted({*globals(), *__all__})

@@ -1,4 +1,4 @@
-"""The async client, for asyncio and trio: `open_client`, and what one does with it.
+"""The async client for asyncio and trio.
 
     async with open_client() as client:
         print(await client.status())
@@ -7,12 +7,13 @@
             async for event in group:
                 print(event)
 
-A subscription's queue is bounded (totemd.client._connection says how). With `reconnect=True` the loss of the
-connection is an event, `DaemonRestarted`, in every subscription; the client connects again, however long it takes, and
-renews groups and subscriptions. Requests that were in flight raise ConnectionLost: only their caller knows whether to
-repeat them.
+Each subscription's queue is bounded (see totemd.client._connection). With `reconnect=True`, the client retries a lost
+connection indefinitely, rejoins its groups and renews its subscriptions, and every subscription receives a
+`DaemonRestarted` event. Requests that were in flight raise ConnectionLost, because only the caller knows whether they
+are safe to retry.
 
-anyio makes one client of both event loops, with trio's rules: an `async with` is left by the task that has entered it.
+The client uses anyio to support both event loops, so trio's rules apply: an `async with` block must be exited by the
+task that entered it.
 """
 
 import os
@@ -48,14 +49,17 @@ C = TypeVar("C", bound="BaseClient")
 
 RECONNECT_DELAY_MIN_S = 0.1
 RECONNECT_DELAY_MAX_S = 5.0
-"""Between attempts to connect again the delay doubles from the first to the second."""
+"""The delay between reconnection attempts doubles from the minimum up to this maximum."""
 
 GOODBYE_TIMEOUT_S = 2.0
-"""How long leaving a group may take when its `async with` ends."""
+"""Timeout for leaving a group at the end of its `async with` block."""
 
 
 class Subscription(Generic[E]):
-    """Events in order: iterate, or `await next_event()`. The loss of the connection ends that by an exception."""
+    """An ordered stream of events. Iterate over it, or call `await next_event()`.
+
+    Both raise an exception if the connection is lost.
+    """
 
     def __init__(self, backlog: Backlog, begin: Request[Any], end: Request[None] | None = None) -> None:
         self.id = 0
@@ -69,21 +73,21 @@ class Subscription(Generic[E]):
 
     @property
     def end(self) -> Request[None]:
-        """The request that ends what `begin` began."""
+        """The request that cancels this subscription."""
         return self._end or requests.untrack(self.id)
 
     def begun(self, value: object) -> None:
-        """The daemon granted `begin` (for the connection)."""
+        """Handle the daemon's reply to `begin`. Called by the connection."""
         for event in self.begin.decode(value) or ():
             self.put(event, EVENT_COST_BYTES)
 
     def put(self, event: Any, cost_bytes: int) -> None:
-        """Append an event (for the connection)."""
+        """Append an event. Called by the connection."""
         if self._hear is not None:
             self._hear(event)
             return
         if isinstance(event, DaemonRestarted) and self._queue and isinstance(self._queue[-1][0], DaemonRestarted):
-            # Nothing came between two losses: one event says it.
+            # No event arrived between two connection losses, so report them as one.
             _, spent = self._queue.pop()
             self._backlog.remove(spent)
         self._queue.append((event, cost_bytes))
@@ -91,8 +95,10 @@ class Subscription(Generic[E]):
         self._bell.set()
 
     def listen(self, hear: Callable[[E], object]) -> None:
-        """Have `hear` called with each event as soon as it comes, those that wait first, instead of taking them. What
-        it raises ends the client."""
+        """Pass each event to the callback `hear` as it arrives, instead of queueing it.
+
+        Events that are already queued are passed first. An exception from the callback terminates the client.
+        """
         while self._queue:
             event, cost_bytes = self._queue.popleft()
             self._backlog.remove(cost_bytes)
@@ -100,23 +106,26 @@ class Subscription(Generic[E]):
         self._hear = hear
 
     def fail(self, failure: TotemdClientError) -> None:
-        """No further events come; the queue's rest is delivered before `failure` is raised (for the connection)."""
+        """End the stream: deliver the queued events, then raise `failure`. Called by the connection."""
         self._failure = failure
         self._bell.set()
 
     def drop(self) -> None:
-        """Forget what still waits (for the connection)."""
+        """Discard the queued events. Called by the connection."""
         self._backlog.remove(sum(cost_bytes for _, cost_bytes in self._queue))
         self._queue.clear()
 
     async def next_event(self) -> E:
-        """Wait for the next event; the exception that ended the connection once all are taken."""
+        """Wait for the next event and return it.
+
+        If the connection has ended and the queue is empty, raise the exception that ended the connection.
+        """
         await checkpoint()
         while not self._queue:
             if self._failure is not None:
                 raise self._failure
             if self._bell.is_set():
-                # Else somebody waits for it.
+                # Never replace an unset event: another task may be waiting on it.
                 self._bell = anyio.Event()
             await self._bell.wait()
         event, cost_bytes = self._queue.popleft()
@@ -135,7 +144,10 @@ class Subscription(Generic[E]):
 
 
 class Group(Subscription[GroupEvent]):
-    """A process group that we are in. `members` is as of the last event taken."""
+    """A process group that this client has joined.
+
+    `members` is the membership as of the last event taken from the queue.
+    """
 
     def __init__(self, client: "Client", name: bytes, backlog: Backlog) -> None:
         super().__init__(backlog, requests.cpg_join(name), requests.cpg_leave(name))
@@ -144,32 +156,40 @@ class Group(Subscription[GroupEvent]):
         self.members: tuple[GroupMember, ...] = ()
 
     async def multicast(self, data: bytes, *, safe: bool = False) -> None:
-        """Send `data` to all members in one order. `safe`: nobody gets it before every node has it.
+        """Send `data` to all group members in total order.
 
-        Returns once the daemon has queued it; while its queue is full this waits, so give it a deadline
-        (asyncio.timeout, trio.fail_after). Cancelled at the wrong instant, the message may still be sent.
+        With `safe`, no member delivers the message until every node has received it.
+
+        Returns when the daemon has queued the message. The call waits while the daemon's queue is full, so give it a
+        deadline (asyncio.timeout, trio.fail_after). If the call is cancelled, the message may still be sent.
         """
         await self._client.persist(requests.cpg_multicast(self.name, data, safe=safe))
 
     async def post(self, data: bytes, *, safe: bool = False) -> None:
-        """Send `data` as `multicast` does it, but do not wait until the daemon has queued it: far more messages a
-        second. Posts are sent in order, before whatever is asked for later.
+        """Send `data` like `multicast`, but without waiting for the daemon to queue it.
 
-        Waits while the daemon takes no more of them. Raises Refused if an earlier post was refused; `Client.settle`
-        tells of all. What was posted and not settled is lost with the connection.
+        This gives much higher throughput. Posts are sent in order, ahead of any later request. The call waits only
+        while the daemon accepts no more posts.
+
+        Raises Refused if an earlier post was rejected; call `Client.settle` to confirm all posts. Unconfirmed posts are
+        lost if the connection is lost.
         """
         await self._client.post(self, data, safe)
 
     def post_now(self, data: bytes, *, only: int | None = None) -> bool:
-        """Post `data` without any wait, if the daemon takes it in this moment. False: nothing was sent.
+        """Post `data` if that is possible without waiting. Return False if nothing was sent.
 
-        `only`: for the members on that node alone. It comes soon, as `Whispered` and at no place of the order, or gets
-        lost; where somebody does not know how, all get it as ever."""
+        With `only`, send an unordered unicast to the group members on that node. It arrives promptly as a `Whispered`
+        event, outside the total order, or is lost. If a daemon involved does not support unordered unicast, all members
+        receive an ordinary multicast instead.
+        """
         return self._client.post_now(self, data, only)
 
     def track(self) -> AbstractAsyncContextManager[Subscription[TrackEvent]]:
-        """`async with group.track()`: have what `Client.track` tells come from the group, each event at its place among
-        the messages."""
+        """Deliver the events of `Client.track` through this group, in order with its messages.
+
+        Use as `async with group.track()`.
+        """
         return self._client._subscribed(Among[TrackEvent](self._client._backlog, requests.track(), self))
 
     def _took(self, event: object) -> None:
@@ -178,7 +198,7 @@ class Group(Subscription[GroupEvent]):
 
 
 class Among(Subscription[E]):
-    """Its events come in another subscription's queue, at their places among that one's."""
+    """A subscription whose events are interleaved, in order, into another subscription's queue."""
 
     def __init__(self, backlog: Backlog, begin: Request[Any], other: Subscription[Any]) -> None:
         super().__init__(backlog, begin)
@@ -193,7 +213,7 @@ Tracker = Subscription[TrackEvent]
 
 
 class BaseClient:
-    """A connection, and what all programs do with it that are at its other end. Refused requests raise Refused."""
+    """Connection handling shared by the async clients of totemd and totemd-files. Rejected requests raise Refused."""
 
     end: OtherEnd = TOTEMD
 
@@ -204,19 +224,19 @@ class BaseClient:
         self._backlog = Backlog()
         self._connection: Connection | None = None
         self._posted_on: Connection | None = None
-        """Where something was posted that is not settled."""
+        """The connection that carries unconfirmed posts, if any."""
         self._link_changed = anyio.Event()
         self._failure: TotemdClientError | None = None
         self._subscriptions: set[Subscription[Any]] = set()
         self.welcome: Welcome
-        """What the daemon says of itself: version, nodeid, cluster_name, incarnation."""
+        """The daemon's hello: version, nodeid, cluster_name and incarnation."""
 
     async def call(self, request: Request[T]) -> T:
-        """Send any request and wait for its reply; when reconnecting, wait for the connection first."""
+        """Send a request and return its reply. While reconnecting, wait for the connection first."""
         return await (await self._connected()).call(request)
 
     async def persist(self, request: Request[T]) -> T:
-        """Call, and call again after each "ready", until it is no longer refused with try_again."""
+        """Send a request; while it is rejected with try_again, retry after each "ready" event."""
         return await (await self._connected()).persist(request)
 
     async def _connected(self) -> Connection:
@@ -229,13 +249,13 @@ class BaseClient:
     @asynccontextmanager
     async def _subscribed(self, subscription: S) -> AsyncIterator[S]:
         connection = await self._connected()
-        # Registered before it is granted: if the connection breaks right after, the next one begins it again.
+        # Register before the reply arrives, so that a reconnect right after it renews the subscription.
         self._subscriptions.add(subscription)
         try:
             try:
                 await connection.persist(subscription.begin, subscription)
             except anyio.get_cancelled_exc_class():
-                # The daemon may have granted it by now.
+                # The daemon may already have accepted the subscription.
                 connection.sinks[subscription.id] = subscription
                 raise
             yield subscription
@@ -253,7 +273,7 @@ class BaseClient:
         connection.sinks.pop(subscription.id, None)
 
     async def _run(self, connection: Connection) -> None:
-        """Serve one connection after the other until there is no next."""
+        """Serve successive connections until the client is closed or fails permanently."""
         failure: TotemdClientError = ConnectionLost("this client was closed")
         try:
             while True:
@@ -272,7 +292,7 @@ class BaseClient:
     async def _serve(self, connection: Connection) -> TotemdClientError:
         try:
             async with anyio.create_task_group() as tasks:
-                # The first connection is in use already and began with no subscriptions.
+                # The first connection is already in use and started without subscriptions.
                 if connection is not self._connection:
                     tasks.start_soon(self._resubscribe, connection)
                 failure = await connection.run()
@@ -283,7 +303,7 @@ class BaseClient:
             connection.close()
 
     async def _resubscribe(self, connection: Connection) -> None:
-        """Begin all subscriptions on a new connection, then let requests through."""
+        """Renew all subscriptions on a new connection, then let requests through."""
         for subscription in tuple(self._subscriptions):
             try:
                 await connection.persist(subscription.begin, subscription)
@@ -292,7 +312,7 @@ class BaseClient:
             except TotemdClientError:
                 return
         while ended := [each for each in connection.sinks.values() if each not in self._subscriptions]:
-            # While others were begun.
+            # These subscriptions were closed while the others were being renewed.
             for sink in ended:
                 assert isinstance(sink, Subscription)
                 await self._unsubscribe(connection, sink)
@@ -300,7 +320,7 @@ class BaseClient:
         self._set_connection(connection)
 
     async def _open_again(self, previous: Welcome, failure: TotemdClientError) -> Connection:
-        """Connect, however long it takes, and tell all subscriptions."""
+        """Reconnect, retrying indefinitely, and send DaemonRestarted to all subscriptions."""
         delay_s = RECONNECT_DELAY_MIN_S
         while True:
             await anyio.sleep(delay_s)
@@ -326,7 +346,7 @@ class BaseClient:
 
 
 class Client(BaseClient):
-    """A connection to the daemon on this machine, made by `open_client`. Refused requests raise Refused."""
+    """A connection to the local daemon, created by `open_client`. Rejected requests raise Refused."""
 
     async def post(self, group: Group, data: bytes, safe: bool) -> None:
         """See `Group.post`."""
@@ -348,8 +368,11 @@ class Client(BaseClient):
         return connection.post_now(requests.cpg_post(group.name, data, safe=False))
 
     async def settle(self) -> None:
-        """Wait until the daemon has queued all that was posted; Refused, if it refused any of it, and ConnectionLost,
-        if some of it may have been lost with a connection."""
+        """Wait until the daemon has queued all posted messages.
+
+        Raises Refused if the daemon rejected any of them, and ConnectionLost if some may have been lost with a
+        connection.
+        """
         connection, self._posted_on = self._posted_on, None
         if connection is None:
             return
@@ -361,10 +384,10 @@ class Client(BaseClient):
         connection.tell_refusal()
 
     async def ping(self) -> float:
-        """The node's clock, seconds."""
+        """Ping the daemon and return the node's clock in seconds."""
         return float((await self.call(requests.ping())).get("time", 0.0))
 
-    # `requests` says what each is for, and what it takes and returns.
+    # These methods take their signatures and docstrings from `requests`.
     status = awaited(requests.status)
     nodes = awaited(requests.nodes)
     stats = awaited(requests.stats)
@@ -404,24 +427,32 @@ class Client(BaseClient):
     history_note = awaited(requests.history_note)
 
     def track(self) -> AbstractAsyncContextManager[Tracker]:
-        """`async with client.track() as tracker`: follow membership and quorum; the present state comes first."""
+        """Subscribe to membership and quorum changes. The current state is delivered first.
+
+        Use as `async with client.track() as tracker`.
+        """
         return self._subscribed(Subscription[TrackEvent](self._backlog, requests.track()))
 
     def join(self, group: str | bytes) -> AbstractAsyncContextManager[Group]:
-        """`async with client.join(b"name") as group`: join a process group, leave it at the end."""
+        """Join a process group for the duration of the block: `async with client.join(b"name") as group`."""
         name = group.encode() if isinstance(group, str) else group
         return self._subscribed(Group(self, name, self._backlog))
 
     def cmap_track(
         self, prefix: str, *, exact: bool = False, map_name: str = "icmap"
     ) -> AbstractAsyncContextManager[Subscription[CmapEvent]]:
-        """`async with client.cmap_track("nodelist.") as changes`: follow changes of keys (or of one key)."""
+        """Subscribe to changes of the cmap keys that start with `prefix`, or of that one key if `exact` is set.
+
+        Use as `async with client.cmap_track("nodelist.") as changes`.
+        """
         begin = requests.cmap_track(prefix, exact=exact, map_name=map_name)
         return self._subscribed(Subscription[CmapEvent](self._backlog, begin))
 
     def history_track(self) -> AbstractAsyncContextManager[Subscription[WatchEvent]]:
-        """`async with client.history_track() as events`: follow the cluster's history. A node that comes back brings
-        what it has noted meanwhile: the times of events do not always rise."""
+        """Subscribe to the cluster history: `async with client.history_track() as events`.
+
+        A node that rejoins contributes the events it recorded while it was away, so timestamps do not always increase.
+        """
         return self._subscribed(Subscription[WatchEvent](self._backlog, requests.history_track()))
 
 
@@ -429,11 +460,14 @@ class Client(BaseClient):
 async def open_client(
     path: str | os.PathLike[str] | None = None, *, name: str = "python", reconnect: bool = False
 ) -> AsyncIterator[Client]:
-    """`async with open_client() as client`: connect to the daemon on this machine.
+    """Connect to the local daemon: `async with open_client() as client`.
 
-    `path` defaults to TOTEMD_SOCKET or /run/totemd/totemd.sock; `name` is what the daemon's statistics call this
-    client. The first connection is tried once: CannotConnect, ProtocolError or Refused ("access"). With `reconnect` a
-    later loss is repaired and shows as DaemonRestarted; without, everything raises ConnectionLost from then on.
+    `path` defaults to TOTEMD_SOCKET or /run/totemd/totemd.sock. `name` identifies this client in the daemon's
+    statistics.
+
+    The first connection is attempted once and may raise CannotConnect, ProtocolError or Refused ("access"). With
+    `reconnect`, a connection lost later is re-established and reported as a DaemonRestarted event. Without it, every
+    call after the loss raises ConnectionLost.
     """
     async with connected(Client(socket_path(path), name, reconnect=reconnect)) as client:
         yield client
@@ -441,7 +475,7 @@ async def open_client(
 
 @asynccontextmanager
 async def connected(client: C) -> AsyncIterator[C]:
-    """Connect, and serve the client until its `async with` ends."""
+    """Connect the client and serve its connection until the `async with` block ends."""
     connection = await open_connection(client._path, client._name, client._backlog, client.end)
     client.welcome = connection.welcome
     client._set_connection(connection)
@@ -451,7 +485,7 @@ async def connected(client: C) -> AsyncIterator[C]:
         try:
             yield client
         except Exception as error:
-            # Raised outside the task group, so that it is not wrapped in an exception group.
+            # Re-raise outside the task group, so that the error is not wrapped in an exception group.
             failure = error
         finally:
             tasks.cancel_scope.cancel()

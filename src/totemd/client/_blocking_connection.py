@@ -33,14 +33,14 @@ T = TypeVar("T")
 E = TypeVar("E")
 
 READY_POLL_S = 1.0
-"""After try_again: ask again after this even if no "ready" came."""
+"""Retry interval after try_again, in case no "ready" event arrives."""
 
 _RECEIVE_SIZE_BYTES = 120 * 1024
-"""For more the C library would ask the kernel for memory each time, however little comes."""
+"""With a larger buffer, the C library would request memory from the kernel on every call, however little arrives."""
 
 
 def open_socket(where: str, end: OtherEnd, timeout_s: float) -> socket.socket:
-    """A connection on which nothing was said yet. CannotConnect."""
+    """Return a connected socket, before the hello exchange. Raises CannotConnect."""
     connection = new_socket(end.buffer_bytes)
     connection.settimeout(timeout_s)
     try:
@@ -52,7 +52,7 @@ def open_socket(where: str, end: OtherEnd, timeout_s: float) -> socket.socket:
 
 
 class Closing:
-    """Something that is closed when its `with` ends."""
+    """Base class for context managers that call `close` on exit."""
 
     def __enter__(self) -> Self:
         return self
@@ -63,12 +63,12 @@ class Closing:
         self.close()
 
     def close(self) -> None:
-        """End it."""
+        """Release the resource."""
         raise NotImplementedError
 
 
 class Subscription(Closing, Generic[E]):
-    """Events in the order in which they came; iterate, or take one at a time with `next_event`."""
+    """An ordered stream of events. Iterate over it, or take one event at a time with `next_event`."""
 
     def __init__(
         self,
@@ -76,17 +76,17 @@ class Subscription(Closing, Generic[E]):
         end: Request[None] | None = None,
         first: Callable[[object], Iterable[E]] | None = None,
     ) -> None:
-        """`first` makes the first events from the value with which the subscription was granted."""
+        """Create a subscription. `first` builds the initial events from the reply to the subscribe request."""
         self._client = client
         self._first = first
         self._end = end
         self._queue: deque[tuple[Any, int, int]] = deque()
-        """Each with what it occupies, and the number that it has among all that came."""
+        """Queued events, each with its size in bytes and its arrival number across all subscriptions."""
         self._refusal: Refused | None = None
-        """Why it could not be begun anew."""
+        """The error with which the daemon rejected renewing this subscription after a reconnect."""
         self.id = 0
         self.begin: Request[Any] | None = None
-        """The request that has begun it (for the connection)."""
+        """The request that started this subscription. Set by the connection."""
 
     def _begun(self, value: object) -> None:
         for event in self._first(value) if self._first else ():
@@ -102,11 +102,11 @@ class Subscription(Closing, Generic[E]):
 
     @property
     def _place(self) -> int:
-        """Of its next event among those of all subscriptions; a refusal comes last."""
+        """The arrival number of the next event across all subscriptions. A rejection sorts last."""
         return self._queue[0][2] if self._queue else self._client._arrived + 1
 
     def _take(self) -> Any:
-        """What came first. Refused: nothing will come any more."""
+        """Remove and return the oldest event. Raise Refused if the subscription has ended."""
         if not self._queue:
             assert self._refusal is not None
             self._client._subscriptions.pop(self.id, None)
@@ -116,7 +116,7 @@ class Subscription(Closing, Generic[E]):
         return event
 
     def next_event(self, timeout_s: float | None = None) -> E | None:
-        """The next event; None if none comes within `timeout_s` (None: wait without limit)."""
+        """Return the next event, or None if none arrives within `timeout_s`. By default, wait indefinitely."""
         if not self._has_news and not self._client._wait_for_events(lambda: self._has_news, timeout_s):
             return None
         event: E = self._take()
@@ -127,12 +127,12 @@ class Subscription(Closing, Generic[E]):
             yield event
 
     def close(self) -> None:
-        """Unsubscribe; what still waits is dropped."""
+        """Unsubscribe and discard any queued events."""
         self._client._unsubscribe(self, self._end or requests.untrack(self.id))
 
 
 class BlockingConnection(Closing):
-    """A connection, and what all programs do with it that are at its other end."""
+    """Connection handling shared by the blocking clients of totemd and totemd-files."""
 
     @classmethod
     def connected(cls, path: str | os.PathLike[str] | None, protocol: ClientProtocol, timeout_s: float) -> Self:
@@ -158,14 +158,14 @@ class BlockingConnection(Closing):
         self._awaited: set[int] = set()
         self._queued_bytes = 0
         self._arrived = 0
-        """How many events have come."""
+        """The number of events received so far."""
         self._ready = False
         self._refused: Refused | None = None
-        """Why a post was refused, until somebody is told."""
+        """The error of a rejected post, until it is raised to the caller."""
         self._posted_on: ClientProtocol | None = None
-        """Of the connection on which something was posted that is not settled."""
+        """The protocol state of the connection that carries unconfirmed posts, if any."""
         self._poll: select.epoll | None = None
-        """Has the socket, for who waits with `select`."""
+        """An epoll object that watches the current socket, for callers that use `select`."""
         self._use(connection, protocol)
         if not self._wait(lambda: protocol.welcome is not None, timeout_s):
             raise TimeoutError
@@ -173,13 +173,13 @@ class BlockingConnection(Closing):
         self.welcome: Welcome = protocol.welcome
 
     def _use(self, connection: socket.socket, protocol: ClientProtocol) -> None:
-        """Say hello on a new connection."""
+        """Switch to a new connection and send the hello."""
         self._socket = connection
         self._protocol = protocol
         self._failure: TotemdClientError | None = None
         self._watch()
         with suppress(OSError):
-            # Who is refused is told why and cut off without being heard.
+            # The daemon may reject a client and close without reading the hello; its reason is read later.
             self._socket.sendall(protocol.hello())
 
     def _watch(self) -> None:
@@ -187,7 +187,7 @@ class BlockingConnection(Closing):
             self._poll.register(self._socket, select.EPOLLIN)
 
     def close(self) -> None:
-        """End the connection; the daemon takes us out of our groups."""
+        """Close the connection. The daemon removes this client from its groups."""
         self._socket.close()
         if self._poll is not None:
             self._poll.close()
@@ -196,7 +196,7 @@ class BlockingConnection(Closing):
     def call(
         self, request: Request[T], subscription: Subscription[Any] | None = None, *, timeout_s: float | None = None
     ) -> T:
-        """Send any request and wait for its reply, for the connection's time or for `timeout_s`."""
+        """Send a request and return its reply. `timeout_s` defaults to the connection's timeout."""
         timeout_s = self._timeout_s if timeout_s is None else timeout_s
         self._have_connection(timeout_s)
         return self._ask(request, subscription, timeout_s)
@@ -224,12 +224,12 @@ class BlockingConnection(Closing):
             self._awaited.discard(request_id)
 
     def _have_connection(self, timeout_s: float | None) -> None:
-        """Raise what has ended the connection, if anything has. One that is made again may take so long."""
+        """Raise the error that ended the connection, if any. A reconnecting client waits up to `timeout_s` instead."""
         if self._failure is not None:
             raise self._failure
 
     def has_ended(self) -> bool:
-        """Whether the other end has closed the connection, or has said that it will. This does not wait."""
+        """Return whether the peer has closed the connection or announced that it will. Does not block."""
         try:
             self._wait(lambda: False, 0, at_least_once=True)
         except TotemdClientError:
@@ -237,7 +237,7 @@ class BlockingConnection(Closing):
         return self._protocol.is_closing
 
     def wait_closed(self, timeout_s: float) -> ConnectionLost | None:
-        """Wait for the daemon to end the connection; its reason, or None after `timeout_s`."""
+        """Wait for the daemon to close the connection and return the reason, or None after `timeout_s`."""
         try:
             self._wait(lambda: False, timeout_s)
         except ConnectionLost as error:
@@ -247,7 +247,7 @@ class BlockingConnection(Closing):
     def _when_ready(
         self, request: Request[None], timeout_s: float | None, subscription: Subscription[Any] | None = None
     ) -> None:
-        """Call, and call again after each "ready", until it is no longer refused with try_again."""
+        """Send a request; while it is rejected with try_again, retry after each "ready" event."""
         deadline = None if timeout_s is None else time.monotonic() + timeout_s
         while True:
             self._ready = False
@@ -260,7 +260,7 @@ class BlockingConnection(Closing):
             self._wait_for_events(lambda: self._ready, remaining_s)
 
     def _push(self, frame: bytes, timeout_s: float | None) -> None:
-        """Send, and go on reading while the socket takes nothing; TryAgain if nothing was sent within `timeout_s`."""
+        """Send a frame, reading while the socket is full. Raise TryAgain if nothing was sent within `timeout_s`."""
         deadline = None if timeout_s is None else time.monotonic() + timeout_s
         self._socket.settimeout(0.0)
         rest = memoryview(frame)
@@ -275,7 +275,7 @@ class BlockingConnection(Closing):
                 raise self._end() from None
 
     def _exchange(self, deadline: float | None) -> None:
-        """Wait until the socket takes something, and read what comes meanwhile: the daemon cuts off who does not."""
+        """Wait until the socket is writable, reading meanwhile: the daemon disconnects clients that do not read."""
         poll = select.poll()
         poll.register(self._socket, select.POLLIN | select.POLLOUT)
         remaining_ms = None if deadline is None else max(0.0, deadline - time.monotonic()) * 1000
@@ -301,22 +301,22 @@ class BlockingConnection(Closing):
         try:
             self._socket.sendall(frame)
         except TimeoutError:
-            # Part of the frame may be on its way: nothing sensible can follow it.
+            # Part of the frame may have been sent, so the stream is no longer usable.
             raise self._fail(ConnectionLost(f"{self._protocol.end.called} does not read its socket")) from None
         except OSError:
             raise self._end() from None
 
     def _end(self) -> TotemdClientError:
-        """The socket takes nothing more. The daemon's parting words, if it had any, may still wait to be read."""
+        """Fail the connection after a write error, first reading the daemon's reason for closing, if it sent one."""
         self._wait(lambda: False, self._timeout_s)
         return self._fail(self._protocol.ended())
 
     def _wait_for_events(self, done: Callable[[], bool], timeout_s: float | None) -> bool:
-        """Wait for what comes by itself, and not for an answer; else as `_wait`."""
+        """Like `_wait`, but for events rather than for a reply."""
         return self._wait(done, timeout_s, at_least_once=True)
 
     def _wait(self, done: Callable[[], bool], timeout_s: float | None, *, at_least_once: bool = False) -> bool:
-        """Read and sort what comes until `done()`; False if `timeout_s` passed first. Raises when all is over."""
+        """Read and dispatch frames until `done()`. Return False on timeout; raise if the connection has ended."""
         deadline = None if timeout_s is None else time.monotonic() + timeout_s
         while True:
             try:
@@ -335,8 +335,8 @@ class BlockingConnection(Closing):
             self._receive(remaining_s)
 
     def _receive(self, timeout_s: float | None) -> bool:
-        """Take what comes within that time; whether anything did."""
-        # Sockets know no longer times than some weeks; the caller looks whether it is over.
+        """Read from the socket once, waiting up to `timeout_s`. Return whether any data arrived."""
+        # Socket timeouts are limited to a few weeks; the caller checks the real deadline.
         self._socket.settimeout(None if timeout_s is None else min(max(0.0, timeout_s), 86400.0))
         try:
             data = self._socket.recv(_RECEIVE_SIZE_BYTES)

@@ -1,11 +1,11 @@
-"""One connection of the async client, from its hello to its end.
+"""One connection of the async client, from the hello until it closes.
 
     callers -> call() -> outbox -> write task -> socket
     socket -> read task -> replies to callers, events to subscriptions' queues
 
-The read task stops while too many events wait and nobody awaits a reply: the daemon's bounded backlog then fills and it
-cuts us off with a reason. While a reply is awaited it goes on reading, because a member that answers each event with a
-multicast would otherwise wait for a reply that stands behind its own events.
+The read task pauses while too many events are queued and no caller awaits a reply. The daemon's bounded backlog then
+fills up, and the daemon disconnects the client with a reason. While a reply is awaited, the task keeps reading:
+otherwise a member that answers each event with a multicast would wait for a reply stuck behind its own events.
 """
 
 from collections.abc import Iterator
@@ -40,16 +40,16 @@ HELLO_TIMEOUT_S = 10.0
 """How long the daemon may take to answer our hello."""
 
 READY_POLL_S = 1.0
-"""After try_again: ask again after this even if no "ready" came."""
+"""Retry interval after try_again, in case no "ready" event arrives."""
 
 OUTBOX_FRAMES = 16
-"""Requests that wait for the socket; past it callers wait."""
+"""Maximum number of requests queued for the socket. Beyond it, callers wait."""
 
 _RECEIVE_SIZE_BYTES = 262_144
 
 
 class Backlog:
-    """How much waits in all queues of one client, and the bell that rings when it shrinks."""
+    """The total size of one client's event queues, with a wake-up for the read task when it shrinks."""
 
     def __init__(self) -> None:
         self.queued_bytes = 0
@@ -64,31 +64,31 @@ class Backlog:
             self.ring()
 
     def ring(self) -> None:
-        """Let the reader look again."""
+        """Wake the read task so that it checks the backlog again."""
         if self._bell is not None:
             self._bell.set()
             self._bell = None
 
     async def wait(self) -> None:
-        """Wait for the bell (one reader at a time)."""
+        """Wait for `ring`. Only one task may wait at a time."""
         self._bell = anyio.Event()
         await self._bell.wait()
 
 
 class Sink(Protocol):
-    """Where a subscription's events go."""
+    """The receiver of a subscription's events."""
 
     id: int
 
     def begun(self, value: object) -> None:
-        """The subscribing request was granted with `value`; its events follow."""
+        """Handle `value`, the reply to the subscribe request. Events follow."""
 
     def put(self, event: Any, cost_bytes: int) -> None:
-        """One event."""
+        """Accept one event."""
 
 
 class _Waiter:
-    """A caller that awaits its reply; no reply after the bell means that the connection has failed."""
+    """A caller that awaits a reply. A wake-up without a reply means that the connection has failed."""
 
     __slots__ = ("bell", "reply")
 
@@ -98,30 +98,30 @@ class _Waiter:
 
 
 class Connection:
-    """Made by `open_connection`; `run` must be running for `call` to return."""
+    """A connection created by `open_connection`. `run` must be running for `call` to return."""
 
     def __init__(self, stream: LocalStream, protocol: ClientProtocol, welcome: Welcome, backlog: Backlog) -> None:
         self.welcome = welcome
         self.failure: TotemdClientError | None = None
         self.sinks: dict[int, Sink] = {}
         self.ready = anyio.Event()
-        """The next "ready": take it before the request that may be refused, wait for it after."""
+        """Set by the next "ready" event. Read this attribute before sending a request, and wait on it afterwards."""
         self._stream = stream
         self._protocol = protocol
         self._backlog = backlog
         self.refused: Refused | None = None
-        """Why a post was refused, until somebody is told."""
+        """The error of a rejected post, until it is raised to the caller."""
         self._waiters: dict[int, _Waiter] = {}
         self._impatient = 0
         self._outbox: list[bytes] = []
         self._filled = anyio.Event()
-        """There is something in the outbox."""
+        """Set when the outbox is not empty."""
         self._emptied = anyio.Event()
-        """There is room in it again."""
+        """Set when the outbox has room again."""
         self._is_sending = False
 
     async def run(self) -> TotemdClientError:
-        """Read and write until the connection ends; returns why."""
+        """Read and write until the connection ends, and return the reason."""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._write)
             try:
@@ -133,7 +133,7 @@ class Connection:
         return failure
 
     def fail(self, failure: TotemdClientError) -> None:
-        """Wake everybody who waits for this connection."""
+        """Mark the connection as failed and wake all tasks that wait on it."""
         if self.failure is not None:
             return
         self.failure = failure
@@ -143,7 +143,7 @@ class Connection:
         self._emptied.set()
 
     async def call(self, request: Request[T], sink: Sink | None = None) -> T:
-        """Send `request` and wait for its reply. Cancelled: the daemon may still carry it out."""
+        """Send `request` and return its reply. If the call is cancelled, the daemon may still execute it."""
         if self.failure is not None:
             raise self.failure
         request_id, frame = self._protocol.request(request)
@@ -165,7 +165,7 @@ class Connection:
             del self._waiters[request_id]
 
     async def persist(self, request: Request[T], sink: Sink | None = None) -> T:
-        """Call, and call again after each "ready", until it is no longer refused with try_again."""
+        """Send a request; while it is rejected with try_again, retry after each "ready" event."""
         while True:
             ready = self.ready
             with suppress(TryAgain):
@@ -174,16 +174,16 @@ class Connection:
                 await ready.wait()
 
     async def post(self, request: Request[None]) -> None:
-        """Send `request`, which has no reply but a refusal. Waits while the daemon takes no more."""
+        """Send a request that gets a reply only if it is rejected. Wait while the daemon accepts no more."""
         self.tell_refusal()
         frame = self._protocol.post(request)
         with self.reading():
-            # Who posts all the time is cancelled in time, and leaves some of it to others.
+            # Keep a task that posts in a tight loop cancellable, and let other tasks run.
             await checkpoint()
             await self._send(frame)
 
     def post_now(self, request: Request[None]) -> bool:
-        """As `post`, but never wait. False: nothing was sent, since that could take a while or has to raise."""
+        """Like `post`, but return False, with nothing sent, where `post` would wait or raise."""
         if self._outbox or self._is_sending or self.failure is not None or self.refused is not None:
             return False
         frame = self._protocol.post(request)
@@ -195,16 +195,16 @@ class Connection:
 
     @property
     def may_post(self) -> bool:
-        """Whether the daemon knows quiet multicasts."""
+        """Whether the daemon supports multicasts without a reply."""
         return self._protocol.may_post
 
     @property
     def may_whisper(self) -> bool:
-        """Whether it knows messages outside of the order."""
+        """Whether the daemon supports unordered unicast."""
         return self._protocol.may_whisper
 
     def tell_refusal(self) -> None:
-        """Raise what a post was refused with, once."""
+        """Raise the error of a rejected post, once."""
         refused, self.refused = self.refused, None
         if refused is not None:
             raise refused
@@ -226,7 +226,7 @@ class Connection:
 
     @contextmanager
     def reading(self) -> Iterator[None]:
-        """While this lasts, the socket is read although events pile up."""
+        """Keep reading the socket during this block, even if events pile up."""
         self._impatient += 1
         self._backlog.ring()
         try:
@@ -235,7 +235,7 @@ class Connection:
             self._impatient -= 1
 
     async def _write(self) -> None:
-        # The read task meets the same end and knows the daemon's reason for it.
+        # Ignore write errors: the read task sees the close too, and has the daemon's reason for it.
         with suppress(OSError):
             while True:
                 await self._filled.wait()
@@ -280,7 +280,7 @@ class Connection:
             self.ready = anyio.Event()
 
     def close(self) -> None:
-        """Close the socket; `run` is over."""
+        """Close the socket. Call this only after `run` has returned."""
         self._stream.close()
 
 
@@ -304,7 +304,7 @@ async def open_connection(path: str, name: str, backlog: Backlog, end: OtherEnd 
 
 async def _hello(stream: LocalStream, protocol: ClientProtocol) -> Welcome:
     with suppress(OSError):
-        # Who is refused is told why and cut off without being heard.
+        # The daemon may reject a client and close without reading the hello; its reason is read below.
         await stream.send(protocol.hello())
     while True:
         incoming = protocol.take()
@@ -316,7 +316,7 @@ async def _hello(stream: LocalStream, protocol: ClientProtocol) -> Welcome:
 
 
 async def _receive(stream: LocalStream, protocol: ClientProtocol) -> None:
-    """Take what comes next. ConnectionLost: nothing will."""
+    """Feed the next chunk from the socket to the protocol. Raise ConnectionLost at the end of the stream."""
     try:
         data = await stream.receive(_RECEIVE_SIZE_BYTES)
     except OSError as error:

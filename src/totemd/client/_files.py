@@ -1,4 +1,4 @@
-"""The files for scripts: `open_files`, and what one does with it."""
+"""The blocking client for the shared files."""
 
 import os
 import signal
@@ -27,23 +27,25 @@ Open = Callable[[], BlockingConnection]
 def open_files(
     path: str | os.PathLike[str] | None = None, *, name: str = "python", timeout_s: float = ANSWER_S
 ) -> "Files":
-    """The cluster's files, from the copy on this machine.
+    """Connect to the local replica of the shared files.
 
-    `path` defaults to TOTEMD_FILES_SOCKET or /run/totemd-files/files.sock; `name` is what totemd-files calls this
-    program. Raises CannotConnect. A request without an answer within its own time and `timeout_s` raises
-    ConnectionLost."""
+    `path` defaults to TOTEMD_FILES_SOCKET or /run/totemd-files/files.sock. `name` identifies this client to
+    totemd-files. A request raises ConnectionLost if no reply arrives within its own timeout plus `timeout_s`.
+
+    Raises CannotConnect.
+    """
     found = files_at(path, name, timeout_s)
     found.open()
     return found
 
 
 def files_at(path: str | os.PathLike[str] | None, name: str, timeout_s: float = ANSWER_S) -> "Files":
-    """As `open_files`, but the first request connects."""
+    """Like `open_files`, but connect on the first request."""
     return Files(lambda: BlockingConnection.connected(path, ClientProtocol(name, TOTEMD_FILES), timeout_s), timeout_s)
 
 
 def carry_out(plan: Plan[T], call: Callable[[Request[Any]], Any], sleep: Callable[[float], object] = time.sleep) -> T:
-    """Do what a plan wants."""
+    """Run a plan (see `_plans`) and return its result."""
     try:
         wanted = next(plan)
         while True:
@@ -59,10 +61,11 @@ def carry_out(plan: Plan[T], call: Callable[[Request[Any]], Any], sleep: Callabl
 
 
 class Files(Closing):
-    """The cluster's files, made by `open_files`. Refused requests raise Refused.
+    """A client for the shared files, created by `open_files`. Rejected requests raise Refused.
 
-    One thread uses it. A lost connection raises ConnectionLost, after which a change may have been made or not; the
-    next request makes a new one."""
+    Use it from one thread only. A lost connection raises ConnectionLost, in which case a write may or may not have been
+    applied. The next request reconnects.
+    """
 
     def __init__(self, connect: Open, timeout_s: float) -> None:
         self._connect = connect
@@ -70,7 +73,7 @@ class Files(Closing):
         self._connection: BlockingConnection | None = None
 
     def open(self) -> None:
-        """Connect now, and not with the first request. CannotConnect."""
+        """Connect now instead of on the first request. Raises CannotConnect."""
         self._connected()
 
     def _connected(self) -> BlockingConnection:
@@ -79,17 +82,17 @@ class Files(Closing):
         return self._connection
 
     def close(self) -> None:
-        """End the connection, until the next request."""
+        """Close the connection. A later request reconnects."""
         if self._connection is not None:
             self._connection.close()
             self._connection = None
 
     def has_ended(self) -> bool:
-        """Whether the store has closed the present connection, so that a request on it could not succeed."""
+        """Return whether the store has closed the current connection, so that a request on it would fail."""
         return self._connection is not None and self._connection.has_ended()
 
     def call(self, request: Request[T], *, timeout_s: float | None = None) -> T:
-        """Send any request of `totemd.client.files` and wait for its answer."""
+        """Send a request from `totemd.client.files` and return its reply."""
         connection = self._connected()
         try:
             return connection.call(
@@ -101,7 +104,7 @@ class Files(Closing):
             self.close()
             raise
 
-    # `files` says what each is for, and what it takes and returns.
+    # These methods take their signatures and docstrings from `files`.
     status = answered(files.status)
     stat = answered(files.stat)
     get = answered(files.get)
@@ -126,12 +129,11 @@ class Files(Closing):
     set_value = answered(files.set_value)
 
     def list(self, path: str | int = "/", *, whole: bool = False) -> tuple[FileEntry, ...]:
-        """What lies in a directory, or with `whole` in those below it as well; by path."""
+        """Return the entries of a directory, sorted by path. With `whole`, include subdirectories recursively."""
         return carry_out(_plans.entries(path, whole=whole), self.call)
 
     def copy(self) -> Iterator[FileEntry]:
-        """Everything as it is at one moment, with the files' contents; what something lies in comes before it. For
-        root."""
+        """Yield a consistent snapshot of all entries, with file contents, parents before children. Requires root."""
         found: dict[int, tuple[FileEntry, int]] = {}
         more = True
         while more:
@@ -152,27 +154,40 @@ class Files(Closing):
             begin, more = False, contents.more
 
     def old_at(self, path: str, time_ns: int) -> tuple[OldVersion, ...]:
-        """What was at that path, and in it, at that time of day and is not there any more as it was; for root."""
+        """Return the versions at or below `path` as of wall-clock time `time_ns` that have since changed or been
+        removed.
+
+        Requires root.
+        """
         return carry_out(_plans.old_at(path, time_ns), self.call)
 
     def locks(self) -> tuple[HeldLock, ...]:
-        """The locks that somebody has."""
+        """Return the locks that are currently held."""
         return carry_out(_plans.locks(), self.call)
 
     def watch(self, path: str = "/", *, since: int | None = None) -> "Watch":
-        """`with files.watch("/web") as changes: for change in changes`: changes there and below, from now on or since a
-        version. Read what is there after this, and none is missed."""
+        """Watch for changes at or below `path`, from now on or after version `since`.
+
+        To miss no change, start the watch first and then read the current state.
+
+            with files.watch("/web") as changes:
+                for change in changes:
+                    ...
+        """
         return Watch(self._connect, path, since)
 
     def lock(self, name: str, *, lease_s: float = LEASE_S, wait_s: float = 0.0) -> "Lock":
-        """`with files.lock("web") as lock`: have a lock that one program in the cluster has at a time, within `wait_s`;
-        Refused ("locked") if another one has it. It is renewed until the `with` ends. Should that fail for `lease_s`,
-        another one may have it: ask `lock.check()` before anything that nobody else may do at the same time."""
+        """Hold a cluster-wide exclusive lock: `with files.lock("web") as lock`.
+
+        Waits up to `wait_s` for the lock, then raises Refused ("locked") if another client holds it. The lease is
+        renewed until the block ends. If renewal fails for `lease_s`, another client may acquire the lock, so call
+        `lock.check()` before each action that requires mutual exclusion.
+        """
         return Lock(self._connect, name, lease_s, wait_s)
 
 
 def _find_path(ident: int, found: Mapping[int, tuple[FileEntry, int]], paths: dict[int, str]) -> None:
-    """The paths of an entry and of all that it lies in."""
+    """Add the paths of an entry and of all its ancestors to `paths`."""
     way = []
     while ident in found and ident not in paths:
         way.append(ident)
@@ -180,17 +195,20 @@ def _find_path(ident: int, found: Mapping[int, tuple[FileEntry, int]], paths: di
     above = paths.get(ident, "")
     for one in reversed(way):
         name = found[one][0].path
-        # The topmost directory has none.
+        # The root directory has an empty name.
         above = paths[one] = f"{above.rstrip('/')}/{name}"
 
 
 class Watch(Closing):
-    """Changes in their order. It outlives a restart of totemd-files: what is missed meanwhile follows, or a change
-    `all` says that everything has to be read anew."""
+    """An ordered stream of file changes.
+
+    The watch survives a restart of totemd-files: it then delivers either the missed changes, or a change of type `all`,
+    which means that everything must be read again.
+    """
 
     def __init__(self, connect: Open, path: str, since: int | None) -> None:
         self.version = since
-        """Of the last change; `since` that one another watch can go on."""
+        """The version of the last change delivered. Pass it as `since` to resume in another watch."""
         self._connect = connect
         self._path = path
         self._connection: BlockingConnection | None = None
@@ -206,7 +224,7 @@ class Watch(Closing):
         return self._changes
 
     def next_change(self, timeout_s: float | None = None) -> FileChange | None:
-        """The next change; None if none comes within `timeout_s` (None: wait without limit)."""
+        """Return the next change, or None if none arrives within `timeout_s`. By default, wait indefinitely."""
         deadline = None if timeout_s is None else time.monotonic() + timeout_s
         while True:
             left_s = None if deadline is None else max(0.0, deadline - time.monotonic())
@@ -227,14 +245,14 @@ class Watch(Closing):
             yield change
 
     def close(self) -> None:
-        """Hear no more."""
+        """Stop watching."""
         if self._connection is not None:
             self._connection.close()
         self._connection = self._changes = None
 
 
 class Lock:
-    """A lock that a thread of its own renews while the `with` lasts."""
+    """A cluster-wide lock whose lease a background thread renews until the `with` block ends."""
 
     def __init__(self, connect: Open, name: str, lease_s: float, wait_s: float) -> None:
         self._connect = connect
@@ -246,17 +264,17 @@ class Lock:
 
     @property
     def lease(self) -> Lease:
-        """The lock's `token`, and `until` when it is surely ours."""
+        """The lock's lease: its fencing `token`, and the time `until` which the lock is guaranteed to be held."""
         assert self._lease is not None, "the lock is had in its `with`"
         return self._lease
 
     @property
     def token(self) -> int:
-        """Larger than that of everybody who had the lock before: what it guards can refuse who comes late."""
+        """The fencing token: larger than that of every earlier holder, so a resource can reject stale holders."""
         return self.lease.token
 
     def check(self) -> None:
-        """LockLost, unless the lock is surely ours now."""
+        """Raise LockLost unless the lock is guaranteed to be held now."""
         if not self.lease.is_held():
             raise LockLost(f"lock {self._name!r} is lost: {self.lease.lost}")
 
@@ -271,7 +289,7 @@ class Lock:
         return self
 
     def _keep(self, line: Files, lease: Lease) -> None:
-        # They are for the program's own threads.
+        # Leave signals to the application's own threads.
         signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
         with suppress(_Ended):
             carry_out(_plans.keep(lease), line.call, self._pause)
@@ -286,7 +304,7 @@ class Lock:
     ) -> None:
         self._ends.set()
         is_held = self.lease.is_held()
-        # The thread may be waiting for an answer.
+        # Use a new connection: the renewal thread may be waiting for a reply on its own.
         with suppress(TotemdClientError), Files(self._connect, GOODBYE_S) as line:
             line.call(files.lock_release(self._name, self.token, timeout_s=GOODBYE_S))
         if not is_held and error is None:
@@ -294,4 +312,4 @@ class Lock:
 
 
 class _Ended(Exception):
-    """The `with` is over."""
+    """Raised in the renewal thread when the `with` block has ended."""

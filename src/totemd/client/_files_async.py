@@ -1,4 +1,4 @@
-"""The files for programs on asyncio or trio: `open_files_async`, and what one does with it."""
+"""The async client for the shared files, for asyncio and trio."""
 
 import os
 from collections.abc import AsyncIterator
@@ -20,24 +20,27 @@ from totemd.client.requests import Request
 T = TypeVar("T")
 
 LOOK_S: Final = 1.0
-"""So often it is looked whether a lock is still ours: the loop's clock may stand still while the machine sleeps."""
+"""Interval between lease checks. Polling is needed because the event loop's clock may stop during a host suspend."""
 
 
 class Watch(Subscription[FileChange]):
-    """Changes in their order: iterate, or `await next_event()`. It outlives a restart of totemd-files: what is missed
-    meanwhile follows, or a change `all` says that everything has to be read anew."""
+    """An ordered stream of file changes. Iterate over it, or call `await next_event()`.
+
+    The watch survives a restart of totemd-files: it then delivers either the missed changes, or a change of type `all`,
+    which means that everything must be read again.
+    """
 
     def __init__(self, client: "AsyncFiles", path: str, since: int | None) -> None:
         super().__init__(client._backlog, files.watch(path, since=since))
         self._path = path
 
     def begun(self, value: object) -> None:
-        """It was granted (for the connection)."""
-        # What was missed has come before.
+        """Handle the reply to the watch request. Called by the connection."""
+        # Any missed changes arrived before this reply.
         self._go_on_from(self.begin.decode(value))
 
     def put(self, event: Any, cost_bytes: int) -> None:
-        """Append an event (for the connection)."""
+        """Append an event. Called by the connection."""
         if not isinstance(event, DaemonRestarted):
             super().put(event, cost_bytes)
             self._go_on_from(event.version)
@@ -47,21 +50,22 @@ class Watch(Subscription[FileChange]):
 
 
 class AsyncFiles(BaseClient):
-    """The cluster's files, made by `open_files_async`. Refused requests raise Refused.
+    """A client for the shared files, created by `open_files_async`. Rejected requests raise Refused.
 
-    A request whose connection is lost raises ConnectionLost, after which a change may have been made or not; further
-    ones wait for the next connection."""
+    If the connection is lost, requests in flight raise ConnectionLost, and a write may or may not have been applied.
+    Later requests wait for the client to reconnect.
+    """
 
     end = TOTEMD_FILES
 
     async def call(self, request: Request[T]) -> T:
-        """Send any request of `totemd.client.files` and wait for its answer."""
+        """Send a request from `totemd.client.files` and return its reply."""
         with anyio.move_on_after(patience_s(request)):
             return await super().call(request)
         raise ConnectionLost(f"{self.end.called} did not answer {request.do!r} within {patience_s(request):g} s")
 
     async def _carry_out(self, plan: Plan[T]) -> T:
-        """Do what a plan wants."""
+        """Run a plan (see `_plans`) and return its result."""
         try:
             wanted = next(plan)
             while True:
@@ -75,7 +79,7 @@ class AsyncFiles(BaseClient):
             result: T = end.value
             return result
 
-    # `files` says what each is for, and what it takes and returns.
+    # These methods take their signatures and docstrings from `files`.
     status = awaited(files.status)
     stat = awaited(files.stat)
     get = awaited(files.get)
@@ -100,27 +104,40 @@ class AsyncFiles(BaseClient):
     set_value = awaited(files.set_value)
 
     async def list(self, path: str | int = "/", *, whole: bool = False) -> tuple[FileEntry, ...]:
-        """What lies in a directory, or with `whole` in those below it as well; by path."""
+        """Return the entries of a directory, sorted by path. With `whole`, include subdirectories recursively."""
         return await self._carry_out(_plans.entries(path, whole=whole))
 
     async def old_at(self, path: str, time_ns: int) -> tuple[OldVersion, ...]:
-        """What was at that path, and in it, at that time of day and is not there any more as it was; for root."""
+        """Return the versions at or below `path` as of wall-clock time `time_ns` that have since changed or been
+        removed.
+
+        Requires root.
+        """
         return await self._carry_out(_plans.old_at(path, time_ns))
 
     async def locks(self) -> tuple[HeldLock, ...]:
-        """The locks that somebody has."""
+        """Return the locks that are currently held."""
         return await self._carry_out(_plans.locks())
 
     def watch(self, path: str = "/", *, since: int | None = None) -> AbstractAsyncContextManager[Watch]:
-        """`async with files.watch("/web") as changes: async for change in changes`: changes there and below, from now
-        on or since a version. Read what is there after this, and none is missed."""
+        """Watch for changes at or below `path`, from now on or after version `since`.
+
+        To miss no change, start the watch first and then read the current state.
+
+            async with files.watch("/web") as changes:
+                async for change in changes:
+                    ...
+        """
         return self._subscribed(Watch(self, path, since))
 
     @asynccontextmanager
     async def lock(self, name: str, *, lease_s: float = LEASE_S, wait_s: float = 0.0) -> AsyncIterator[Lease]:
-        """`async with files.lock("web") as lock`: have a lock that one program in the cluster has at a time, within
-        `wait_s`; Refused ("locked") if another one has it. It is renewed until the `async with` ends. Should that fail
-        for `lease_s`, what is in it is cancelled and LockLost raised, before another one can have the lock."""
+        """Hold a cluster-wide exclusive lock: `async with files.lock("web") as lock`.
+
+        Waits up to `wait_s` for the lock, then raises Refused ("locked") if another client holds it. The lease is
+        renewed until the block ends. If renewal fails for `lease_s`, the block is cancelled and LockLost is raised
+        before another client can acquire the lock.
+        """
         lease = await self._carry_out(_plans.acquire(name, lease_s, wait_s))
         failure: Exception | None = None
         try:
@@ -130,7 +147,7 @@ class AsyncFiles(BaseClient):
                 try:
                     yield lease
                 except Exception as error:
-                    # Raised outside the task group, so that it is not wrapped in an exception group.
+                    # Re-raise outside the task group, so that the error is not wrapped in an exception group.
                     failure = error
                 finally:
                     tasks.cancel_scope.cancel()
@@ -154,9 +171,11 @@ async def _cancel_when_lost(lease: Lease, scope: anyio.CancelScope) -> None:
 async def open_files_async(
     path: str | os.PathLike[str] | None = None, *, name: str = "python"
 ) -> AsyncIterator[AsyncFiles]:
-    """`async with open_files_async() as files`: the cluster's files, from the copy on this machine.
+    """Connect to the local replica of the shared files: `async with open_files_async() as files`.
 
-    `path` defaults to TOTEMD_FILES_SOCKET or /run/totemd-files/files.sock; `name` is what totemd-files calls this
-    program. The first connection is tried once: CannotConnect. A later loss is repaired."""
+    `path` defaults to TOTEMD_FILES_SOCKET or /run/totemd-files/files.sock. `name` identifies this client to
+    totemd-files. The first connection is attempted once and may raise CannotConnect. After that, the client reconnects
+    automatically.
+    """
     async with connected(AsyncFiles(socket_path(path, TOTEMD_FILES), name, reconnect=True)) as found:
         yield found

@@ -1,7 +1,7 @@
-"""A local socket as asyncio and trio wait for it.
+"""A Unix stream socket for asyncio and trio.
 
-anyio has a stream of its own for these, whose end trips over itself under asyncio if its reader was just cancelled
-(until 4.15), or if something comes at that moment. What it has for waiting alone does not.
+anyio's own Unix stream is not used: under asyncio, closing it fails if its reader was just cancelled (until anyio 4.15)
+or if data arrives at that moment. anyio's functions that only wait for readiness do not have this problem.
 """
 
 import socket
@@ -11,17 +11,17 @@ import anyio
 from totemd.client.sockets import new_socket
 
 AGAIN_S = 0.01
-"""So soon it is tried again to connect, where too many others do."""
+"""Delay before retrying `connect` when the listen backlog is full."""
 
 
 class LocalStream:
-    """One task at a time may receive, and one send."""
+    """A connected Unix socket. At most one task may receive, and one may send, at a time."""
 
     def __init__(self, connection: socket.socket) -> None:
         self._socket = connection
 
     async def receive(self, size_bytes: int) -> bytes:
-        """What comes next; nothing at the end. OSError."""
+        """Return the next chunk of data, or b"" at the end of the stream. Raises OSError."""
         while True:
             await anyio.wait_readable(self._socket)
             try:
@@ -30,15 +30,15 @@ class LocalStream:
                 continue
 
     def send_now(self, data: bytes) -> int:
-        """How many bytes of it the other end takes without a wait; nobody else may be sending."""
+        """Send without blocking and return the number of bytes sent. No other task may be sending."""
         try:
             return self._socket.send(data)
         except OSError:
-            # Whoever reads learns why.
+            # The reader will see the error.
             return 0
 
     async def send(self, data: bytes) -> None:
-        """OSError: not all of it was sent."""
+        """Send all of `data`. Raise OSError if only part of it could be sent."""
         rest = memoryview(data)
         while rest:
             try:
@@ -47,12 +47,12 @@ class LocalStream:
                 await anyio.wait_writable(self._socket)
 
     def close(self) -> None:
-        """Nobody may be waiting any more."""
+        """Close the socket. No task may still be waiting on it."""
         self._socket.close()
 
 
 async def open_stream(path: str, buffer_bytes: int) -> LocalStream:
-    """Connect. OSError."""
+    """Connect to the Unix socket at `path`. Raises OSError."""
     connection = new_socket(buffer_bytes)
     try:
         connection.setblocking(False)

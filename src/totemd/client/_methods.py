@@ -1,4 +1,4 @@
-"""Requests as methods of both clients: the arguments and the text that `requests` gives one hold for both.
+"""Helpers that turn a request builder into a client method with the same parameters and docstring.
 
 status = awaited(requests.status)    in the async client: await client.status()
 status = answered(requests.status)   in the blocking client: client.status()
@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 def awaited(make: Callable[P, Request[T]]) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]:
-    """The method of a client whose `call` is awaited."""
+    """Build a method for an async client."""
 
     async def method(self: Any, /, *arguments: P.args, **named: P.kwargs) -> T:
         answer: T = await self.call(make(*arguments, **named))
@@ -28,7 +28,7 @@ def awaited(make: Callable[P, Request[T]]) -> Callable[Concatenate[Any, P], Coro
 
 
 def answered(make: Callable[P, Request[T]], *, timeout_s: float | None = None) -> Callable[Concatenate[Any, P], T]:
-    """The method of a client whose `call` returns the answer; it waits for so long, or for the connection's time."""
+    """Build a method for a blocking client. `timeout_s` defaults to the connection's timeout."""
 
     def method(self: Any, /, *arguments: P.args, **named: P.kwargs) -> T:
         answer: T = self.call(make(*arguments, **named), timeout_s=timeout_s)
@@ -39,7 +39,7 @@ def answered(make: Callable[P, Request[T]], *, timeout_s: float | None = None) -
 
 
 def _describe(method: Callable[..., Any], make: Callable[..., Request[Any]]) -> None:
-    """Have `help` show the method with the name, the text and the parameters of `make`, and what it returns."""
+    """Give `method` the name, docstring and parameters of `make`, and the reply's type as its return type."""
     update_wrapper(method, make)
     made = signature(make)
     (answer,) = get_args(made.return_annotation)

@@ -1,6 +1,7 @@
-"""What takes several requests, for both faces of the client and without any IO.
+"""Operations that take several requests, without IO, shared by the async and blocking clients.
 
-A plan is a generator: it gives requests, or seconds to wait, and gets their answers, or what they have failed with.
+A plan is a generator. It yields a request or a number of seconds to sleep, and the caller sends the reply back or
+throws the error in.
 """
 
 import time
@@ -18,23 +19,23 @@ T = TypeVar("T")
 Plan: TypeAlias = Generator[Request[Any] | float, Any, T]
 
 LEASE_S: Final = 20.0
-"""The default lease of a lock: it passes on this long after its holder has failed."""
+"""The default lease of a lock: another client can acquire the lock this long after its holder has failed."""
 
 GOODBYE_S: Final = 2.0
-"""How long giving a lock back may take."""
+"""Timeout for releasing a lock."""
 
 AGAIN_S: Final = 0.5
-"""After so long it is tried again what failed for a reason that passes."""
+"""Retry delay after a transient error."""
 
 PASSING: Final = frozenset({"locked", "busy", "no_quorum", "open"})
-"""Such reasons."""
+"""Error codes that are transient."""
 
 ANSWER_S: Final = 10.0
-"""What an answer may take besides the time that its request has; a store that lives answers within milliseconds."""
+"""Time allowed for a reply on top of the request's own timeout. A healthy store replies within milliseconds."""
 
 
 def patience_s(request: Request[Any], answer_s: float = ANSWER_S) -> float:
-    """How long to wait for an answer."""
+    """Return how long to wait for the reply to `request`."""
     for name in ("timeout_s", "wait_s"):
         time_s = request.arguments.get(name)
         if isinstance(time_s, (int, float)) and time_s > 0:
@@ -43,7 +44,7 @@ def patience_s(request: Request[Any], answer_s: float = ANSWER_S) -> float:
 
 
 def entries(path: str | int, *, whole: bool) -> Plan[tuple[FileEntry, ...]]:
-    """All that lies in a directory."""
+    """Fetch all pages of a directory listing."""
     found: list[FileEntry] = []
     while True:
         part = yield files.entries(path, whole=whole, after=found[-1].path if found else "")
@@ -53,7 +54,7 @@ def entries(path: str | int, *, whole: bool) -> Plan[tuple[FileEntry, ...]]:
 
 
 def old_at(path: str, time_ns: int) -> Plan[tuple[OldVersion, ...]]:
-    """All that was there at that time and is not there as it was."""
+    """Fetch all versions that were current at `time_ns` and have since changed or been removed."""
     found: list[OldVersion] = []
     after, more = "", True
     while more:
@@ -64,7 +65,7 @@ def old_at(path: str, time_ns: int) -> Plan[tuple[OldVersion, ...]]:
 
 
 def locks() -> Plan[tuple[HeldLock, ...]]:
-    """All locks that somebody has."""
+    """Fetch all locks that are currently held."""
     found: list[HeldLock] = []
     more = True
     while more:
@@ -75,17 +76,20 @@ def locks() -> Plan[tuple[HeldLock, ...]]:
 
 
 _CLOCK_BOOTTIME = getattr(time, "CLOCK_BOOTTIME", 7)
-"""Python builds may lack the name; the number is part of the kernel's interface."""
+"""Some Python builds lack the constant; the number is part of the kernel ABI."""
 
 
 def clock() -> float:
-    """Seconds that go on while the machine sleeps, as they do for the others."""
+    """Return monotonic seconds that include host suspends, because leases keep expiring on the other nodes."""
     return time.clock_gettime(_CLOCK_BOOTTIME)
 
 
 class Lease:
-    """A lock, and until when it is surely this program's: counted from the moment before the last renewal was sent that
-    was confirmed. `token` is larger than that of everybody who had the lock before."""
+    """A held lock and the time `until` which it is guaranteed to belong to this client.
+
+    The lease counts from just before the last confirmed renewal was sent. `token` is the fencing token: it is larger
+    than that of every earlier holder.
+    """
 
     def __init__(self, name: str, token: int, lease_s: float, sent_at: float) -> None:
         self.name = name
@@ -93,22 +97,22 @@ class Lease:
         self.lease_s = lease_s
         self.until = sent_at + lease_s
         self.lost = ""
-        """Why it is another's now, or may be."""
+        """The reason why the lock is, or may be, lost. Empty while it is held."""
 
     @property
     def left_s(self) -> float:
-        """For how long it is surely ours yet, without a further renewal."""
+        """Seconds for which the lock is guaranteed to be held without another renewal."""
         return 0.0 if self.lost else max(0.0, self.until - clock())
 
     def is_held(self) -> bool:
-        """Whether it surely is."""
+        """Return whether the lock is guaranteed to be held now."""
         if not self.lost and self.until <= clock():
             self.lost = f"it could not be renewed for {self.lease_s:g} s"
         return not self.lost
 
 
 def acquire(name: str, lease_s: float, wait_s: float, now: Callable[[], float] = clock) -> Plan[Lease]:
-    """Have a lock, within `wait_s`: whatever passes is waited for."""
+    """Acquire a lock within `wait_s`, retrying after transient errors."""
     deadline = now() + wait_s
     while True:
         sent_at = now()
@@ -116,7 +120,7 @@ def acquire(name: str, lease_s: float, wait_s: float, now: Callable[[], float] =
         try:
             token = yield files.lock_acquire(name, round(lease_s * 1000), wait_s=left_s)
             if now() - sent_at > lease_s / 4:
-                # It came somewhere in between, so nobody knows how much of the lease is left.
+                # The lock was granted at an unknown time during the wait, so the remaining lease is unknown.
                 sent_at = now()
                 yield from _renew_first(name, token, lease_s)
             return Lease(name, token, lease_s, sent_at)
@@ -136,7 +140,7 @@ def _renew_first(name: str, token: int, lease_s: float) -> Plan[None]:
 
 
 def keep(lease: Lease, now: Callable[[], float] = clock) -> Plan[None]:
-    """Renew a lock in time, until it is lost."""
+    """Renew a lease periodically until it is lost."""
     pause_s = min(AGAIN_S, lease.lease_s / 10)
     while lease.is_held():
         yield max(0.0, lease.until - lease.lease_s * 3 / 4 - now())

@@ -1,8 +1,8 @@
-"""The blocking client that connects again when its connection was lost.
+"""The blocking client that reconnects after losing its connection.
 
-Nothing runs beside the program, so its calls do this, as far as their time allows, and the next one goes on from there.
-What is left to do is seen from the state: there is no connection, or it has not said hello, or subscriptions have ids
-of an earlier one.
+There is no background thread. Each call works on reconnecting for as long as its timeout allows, and the next call
+resumes from there. The remaining steps follow from the state: there is no connection, or the daemon's hello has not
+arrived, or subscriptions still have ids from an earlier connection.
 """
 
 import os
@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 DELAY_MIN_S: Final = 0.1
 DELAY_MAX_S: Final = 2.0
-"""Between attempts to connect again the delay doubles from the first to the second."""
+"""The delay between reconnection attempts doubles from the minimum up to this maximum."""
 
 
 class ReconnectingClient(BlockingClient):
@@ -33,9 +33,9 @@ class ReconnectingClient(BlockingClient):
     _delay_s = DELAY_MIN_S
     _next_attempt = 0.0
     _lost: TotemdClientError | None = None
-    """How the last connection ended that had said hello, until all is as it was before."""
+    """The error that ended the last established connection, until recovery is complete."""
     _hindrance: TotemdClientError | None = None
-    """Why there is no new one yet."""
+    """The error of the latest failed reconnection attempt."""
 
     @classmethod
     def connected(cls, path: str | os.PathLike[str] | None, protocol: ClientProtocol, timeout_s: float) -> Self:
@@ -45,20 +45,20 @@ class ReconnectingClient(BlockingClient):
         return client
 
     def close(self) -> None:
-        """End the connection for good."""
+        """Close the connection and stop reconnecting."""
         self._closed = True
         super().close()
 
     def call(
         self, request: Request[T], subscription: Subscription[Any] | None = None, *, timeout_s: float | None = None
     ) -> T:
-        """Send any request and wait for its reply; before that, if there is none, for a connection."""
+        """Send a request and return its reply, reconnecting first if necessary."""
         if self._failure is None:
             self._look()
         return super().call(request, subscription, timeout_s=timeout_s)
 
     def _look(self) -> None:
-        """Notice that the connection has ended while the program did something else: nothing was asked since."""
+        """Detect a connection that closed between calls, when no request was in flight."""
         with suppress(ConnectionLost):
             while self._receive(0.0):
                 self._wait(lambda: True, 0.0)
@@ -82,8 +82,7 @@ class ReconnectingClient(BlockingClient):
         return done()
 
     def _restore(self, deadline: float | None) -> bool:
-        """Have all be as it was before the connection was lost; False if that takes longer. Raises what does not end by
-        itself."""
+        """Reconnect and renew all subscriptions. Return False if the deadline passes first; raise permanent errors."""
         while self._failure is not None or self._lost is not None:
             if self._closed:
                 assert self._failure is not None
@@ -102,7 +101,7 @@ class ReconnectingClient(BlockingClient):
         return True
 
     def _open_again(self, deadline: float | None) -> bool:
-        """Have a connection, whatever becomes of it."""
+        """Open a new socket, retrying with backoff. Return False if the deadline passes first."""
         while self._failure is not None:
             if self._protocol.welcome is self.welcome:
                 self._lost = self._failure
@@ -121,7 +120,7 @@ class ReconnectingClient(BlockingClient):
         return True
 
     def _greeted(self, deadline: float | None) -> bool:
-        """Hear the daemon's hello, and tell all subscriptions of the gap."""
+        """Wait for the daemon's hello, then send DaemonRestarted to all subscriptions."""
         if not self._wait(lambda: self._protocol.welcome is not None, _left_s(deadline), at_least_once=True):
             return False
         welcome = self._protocol.welcome
@@ -134,7 +133,7 @@ class ReconnectingClient(BlockingClient):
         return True
 
     def _begun_again(self, deadline: float | None) -> bool:
-        """Begin all subscriptions that are of an earlier connection."""
+        """Renew all subscriptions that belong to an earlier connection."""
         earlier = [ident for ident in self._subscriptions if ident < self._protocol.first_id]
         for ident in earlier:
             subscription = self._subscriptions[ident]
@@ -146,7 +145,7 @@ class ReconnectingClient(BlockingClient):
         return True
 
     def _begins(self, ident: int, subscription: Subscription[Any]) -> bool:
-        """Begin one that was known as `ident`, or remember why that is refused; False: not now."""
+        """Renew the subscription with the old id `ident`, or record its rejection. Return False on try_again."""
         assert subscription.begin is not None
         self._ready = False
         try:

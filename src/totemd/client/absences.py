@@ -1,4 +1,4 @@
-"""Why a node is not in the ring, as far as that can be known from here, and what it was once the node is back."""
+"""Diagnosis of why a node is absent from the ring, from local evidence and, after it rejoins, from its own history."""
 
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -9,16 +9,16 @@ from totemd.ids import NodeId
 from totemd.record import record
 
 CLOCKS_S: Final = 60.0
-"""By so much the clocks of nodes may differ where events of several are compared."""
+"""Clock skew tolerated when comparing events from different nodes."""
 
 
 SHORT_PERCENT: Final = 40.0
-"""Of the time something had to wait for the processor, memory or disks: then the machine is overloaded."""
+"""Share of time spent waiting for CPU, memory or disk above which a host counts as overloaded."""
 
 
 @record
 class Words:
-    """How an absence is told of, for one node and for several, what is to be done, and what is not known."""
+    """The message texts for one cause of absence: singular, plural, the remedy, and what remains unknown."""
 
     of_one: str
     of_several: str
@@ -75,7 +75,7 @@ ABSENT: Final = {
         "whether they run, and cannot be reached",
     ),
 }
-"""By the cause, which is a word for programs."""
+"""Message texts by machine-readable cause."""
 
 _CAUSES: Final = {
     "left": "left",
@@ -87,21 +87,21 @@ _CAUSES: Final = {
     "cut_off": "cut",
     "quarantined": "quarantined",
 }
-"""By how a member went (protocol/, chapter "History")."""
+"""The cause for each way in which a member can leave (protocol/, chapter "History")."""
 
 _ENDS: Final = {"left": "stopped", "crash": "crashed", "silence": "crashed"}
-"""By the cause, what the node itself notes of it."""
+"""The kind of event that the absent node itself records for each cause."""
 
 _OTHER_KEY: Final = "neighbour"
 _CUTS: Final = ("deaf", "unheard")
 _FILES: Final = ("nodelist", "transport")
 OF_ABSENT: Final = (_OTHER_KEY, QUARANTINE, *_CUTS, *_FILES)
-"""Kinds of warnings that say why a node is not here."""
+"""Warning kinds that explain why a node is absent."""
 
 
 @record
 class Absence:
-    """Of one node. Without a `sentence` and a `remedy` of its own the words of its cause say it."""
+    """One node's absence. If `sentence` or `remedy` is empty, the default text for the cause applies."""
 
     nodeid: NodeId
     cause: str
@@ -111,7 +111,7 @@ class Absence:
 
 
 def absence_of(node: Node, status: Status, events: Sequence[HistoryEvent]) -> Absence:
-    """Why a node is not a member."""
+    """Determine why a node is not a member."""
     nodeid = node.nodeid
     went = next(departures(nodeid, events), None)
     event = None if went is None else went[0]
@@ -119,7 +119,7 @@ def absence_of(node: Node, status: Status, events: Sequence[HistoryEvent]) -> Ab
     waits = case is not None and case.state == "waiting"
     repair = f"{_CABLE}; after the repair, totemctl cluster readmit {nodeid} ends the wait" if waits else _CABLE
     for warning in status.warnings:
-        # Who stays out itself has lost all others by that.
+        # If this node is the one excluded by a cut link, that explains the absence of all others.
         if nodeid not in warning.nodes and (warning.kind not in _CUTS or warning.nodes[0] != status.nodeid):
             continue
         if warning.kind == _OTHER_KEY:
@@ -135,13 +135,13 @@ def absence_of(node: Node, status: Status, events: Sequence[HistoryEvent]) -> Ab
     if went is None:
         return Absence(nodeid, "unseen")
     cause = _CAUSES.get(went[1], "silence")
-    # The event says who does not hear whom.
+    # The event's text says which node cannot hear which.
     sentence = next((part for part in went[0].text.split("; ") if "cut off" in part), "") if cause == "cut" else ""
     return Absence(nodeid, cause, went[0], sentence)
 
 
 def _cut(warning: ClusterWarning, status: Status) -> str:
-    """Who does not hear whom; the first node of such a warning stays out."""
+    """Describe a cut link. The first node in the warning is the excluded one."""
     outside = warning.nodes[0]
     kinds = {other.kind for other in status.warnings if other.kind in _CUTS and other.nodes[0] == outside}
     direction = "in both directions" if len(kinds) == 2 else "in one direction"
@@ -149,7 +149,7 @@ def _cut(warning: ClusterWarning, status: Status) -> str:
 
 
 def departures(nodeid: NodeId, events: Sequence[HistoryEvent]) -> Iterator[tuple[HistoryEvent, str]]:
-    """The events that tell of the node's going, the latest first, each with how it went."""
+    """Yield the events in which the node left the ring, newest first, each with the way it left."""
     for event in reversed(events):
         left = event.details.get("left")
         if event.kind != "membership" or not isinstance(left, dict) or event.node == nodeid:
@@ -160,8 +160,8 @@ def departures(nodeid: NodeId, events: Sequence[HistoryEvent]) -> Iterator[tuple
 def return_of(
     nodeid: NodeId, joined: HistoryEvent, events: Sequence[HistoryEvent]
 ) -> tuple[str, tuple[HistoryEvent, ...]] | None:
-    """What had become of a node that is back since `joined`, by what it noted meanwhile; None: it was not away."""
-    # Who is back before it was missed has gone and come by one change.
+    """Explain the absence that ended with `joined`, from the node's own events. Return None if it was never away."""
+    # A node that returns before it is missed leaves and joins in the same membership change.
     until = events[: events.index(joined) + 1]
     went = next(departures(nodeid, until), None)
     if went is None:
@@ -175,8 +175,8 @@ def return_of(
 
 
 def _reason(own: Sequence[HistoryEvent], cause: str) -> tuple[str, tuple[HistoryEvent, ...]]:
-    """The node's own word for it, if it has one."""
-    # It may have been started and stopped several times since.
+    """Return the reason for an absence and its evidence, preferring the node's own events."""
+    # The node may have been started and stopped several times since.
     ends = [event for event in reversed(own) if event.kind in ("crashed", "stopped")]
     for event in sorted(ends, key=lambda event: event.kind != _ENDS.get(cause)):
         if event.kind == "stopped":
@@ -199,7 +199,7 @@ def _reason(own: Sequence[HistoryEvent], cause: str) -> tuple[str, tuple[History
 
 
 def shortage(stall: HistoryEvent) -> str:
-    """What programs had to wait for while a daemon stood still; nothing: it was stopped or frozen."""
+    """Name the resource that was overloaded during a stall. Return "" if the daemon was stopped or frozen instead."""
     pressure = stall.details.get("pressure")
     short = {
         name: share

@@ -1,4 +1,4 @@
-"""The client for scripts: plain blocking calls on a plain socket, without trio and quick to import.
+"""The blocking client, for scripts. It uses a plain socket, needs no event loop and imports quickly.
 
     from totemd.client import blocking
 
@@ -9,10 +9,11 @@
             for event in group:
                 print(event)
 
-Several subscriptions are followed together by `for subscription, event in client`, or by `client.next_event`.
+To follow several subscriptions at once, use `for subscription, event in client` or `client.next_event`.
 
-One thread uses one client. Events are read from the socket only while a call waits or a subscription is iterated; a
-program that subscribes and then does something else for long is cut off by the daemon, with a reason.
+Use each client from one thread only. Events are read from the socket only while a call is waiting or a subscription is
+being iterated. If a client subscribes and then does not read for a long time, the daemon disconnects it and gives the
+reason.
 """
 
 import os
@@ -59,10 +60,10 @@ __all__ = [
 ]
 
 ANSWER_TIMEOUT_S = 10.0
-"""How long a call waits for the daemon's answer; a daemon that lives answers within milliseconds."""
+"""Default timeout for the daemon's reply. A healthy daemon replies within milliseconds."""
 
 CHANGE_TIMEOUT_S = 180.0
-"""The same for changes of the configuration: they wait for their turn, and for all nodes."""
+"""Timeout for configuration changes, which wait for earlier changes and for all nodes."""
 
 
 def connect(
@@ -72,16 +73,17 @@ def connect(
     timeout_s: float = ANSWER_TIMEOUT_S,
     reconnect: bool = False,
 ) -> "BlockingClient":
-    """Connect to the daemon on this machine.
+    """Connect to the local daemon.
 
-    `path` defaults to TOTEMD_SOCKET or /run/totemd/totemd.sock; `name` is what the daemon's statistics call this
-    client; every call that gets no answer within `timeout_s` raises ConnectionLost. Raises CannotConnect,
-    ProtocolError, or Refused ("access").
+    `path` defaults to TOTEMD_SOCKET or /run/totemd/totemd.sock. `name` identifies this client in the daemon's
+    statistics. A call that gets no reply within `timeout_s` raises ConnectionLost.
 
-    With `reconnect` a later loss, as by a restart of the daemon, is repaired by the next call: it connects again, joins
-    all groups again and renews the other subscriptions. Each of them has the event DaemonRestarted at the place of the
-    gap. A request that was under way raises ConnectionLost, for nobody knows whether it was carried out; it is never
-    sent twice. Further ones wait for the daemon, for `timeout_s`, and then raise CannotConnect.
+    With `reconnect`, the first call after a lost connection (for example after a daemon restart) reconnects, rejoins
+    all groups and renews the other subscriptions. Each subscription receives a DaemonRestarted event at the position of
+    the gap. A request that was in flight raises ConnectionLost and is never resent, because it may already have been
+    executed. Later requests wait up to `timeout_s` for the daemon and then raise CannotConnect.
+
+    Raises CannotConnect, ProtocolError or Refused ("access").
     """
     if reconnect:
         from totemd.client._reconnecting import ReconnectingClient
@@ -91,25 +93,29 @@ def connect(
 
 
 class BlockingGroup(Subscription[Delivered | MembersChanged]):
-    """A process group that we are in."""
+    """A process group that this client has joined."""
 
     def __init__(self, client: "BlockingClient", name: bytes) -> None:
         super().__init__(client, requests.cpg_leave(name))
         self.name = name
 
     def multicast(self, data: bytes, *, safe: bool = False, timeout_s: float | None = None) -> None:
-        """Send `data` to all members in one order. `safe`: nobody gets it before every node has it.
+        """Send `data` to all group members in total order.
 
-        Returns once the daemon has queued it; waits while the queue is full. Raises TryAgain after `timeout_s`.
+        With `safe`, no member delivers the message until every node has received it.
+
+        Returns when the daemon has queued the message. Blocks while the daemon's queue is full, and raises TryAgain
+        after `timeout_s`.
         """
         self._client._when_ready(requests.cpg_multicast(self.name, data, safe=safe), timeout_s)
 
     def post(self, data: bytes, *, safe: bool = False, timeout_s: float | None = None) -> None:
-        """Send `data` as `multicast` does it, but do not wait until the daemon has queued it: far more messages a
-        second. Posts are sent in order, before whatever is asked for later.
+        """Send `data` like `multicast`, but without waiting for the daemon to queue it.
 
-        Waits while the daemon takes no more of them; raises TryAgain, with nothing sent, after `timeout_s`. Raises
-        Refused if an earlier post was refused; `BlockingClient.settle` tells of all.
+        This gives much higher throughput. Posts are sent in order, ahead of any later request. The call blocks only
+        while the daemon accepts no more posts, and raises TryAgain, with nothing sent, after `timeout_s`.
+
+        Raises Refused if an earlier post was rejected; call `BlockingClient.settle` to confirm all posts.
         """
         client = self._client
         client._tell_refusal()
@@ -122,13 +128,13 @@ class BlockingGroup(Subscription[Delivered | MembersChanged]):
 
 
 class BlockingClient(BlockingConnection):
-    """A connection to the daemon. Refused requests raise Refused; the connection goes on."""
+    """A connection to the daemon. A rejected request raises Refused and leaves the connection usable."""
 
     def ping(self) -> float:
-        """The node's clock, seconds."""
+        """Ping the daemon and return the node's clock in seconds."""
         return float(self.call(requests.ping()).get("time", 0.0))
 
-    # `requests` says what each is for, and what it takes and returns.
+    # These methods take their signatures and docstrings from `requests`.
     status = answered(requests.status)
     nodes = answered(requests.nodes)
     stats = answered(requests.stats)
@@ -168,9 +174,13 @@ class BlockingClient(BlockingConnection):
     history_note = answered(requests.history_note)
 
     def settle(self, timeout_s: float | None = None) -> None:
-        """Wait until the daemon has queued all that was posted; TryAgain after `timeout_s`. Refused, if it refused any
-        of it, and ConnectionLost, if some of it may have been lost with a connection. Other calls do not wait for long
-        while posts wait for room: settle before."""
+        """Wait until the daemon has queued all posted messages.
+
+        Call this before making other requests: they can time out behind posts that are waiting for queue space.
+
+        Raises TryAgain after `timeout_s`, Refused if the daemon rejected any post, and ConnectionLost if some posts may
+        have been lost with a connection.
+        """
         self._have_connection(timeout_s)
         posted_on, self._posted_on = self._posted_on, None
         if posted_on not in (None, self._protocol):
@@ -192,8 +202,11 @@ class BlockingClient(BlockingConnection):
     def next_event(
         self, *subscriptions: Subscription[Any], timeout_s: float | None = None
     ) -> tuple[Subscription[Any], Any] | None:
-        """The next event of any of these subscriptions, or of all if none is named, and before it whose it is: in the
-        order in which they came. None if none comes within `timeout_s` (None: wait without limit)."""
+        """Return the next `(subscription, event)` from the given subscriptions, or from all if none are given.
+
+        Events are returned in order of arrival. Returns None if none arrives within `timeout_s`. By default, wait
+        indefinitely.
+        """
 
         def first() -> Subscription[Any] | None:
             known = subscriptions or self._subscriptions.values()
@@ -208,37 +221,45 @@ class BlockingClient(BlockingConnection):
             yield found
 
     def fileno(self) -> int:
-        """For `select` and `selectors`, always the same: readable when something has come. Before each wait take what
-        is there, by `next_event(timeout_s=0)` until it is None. While a client that reconnects has no connection it is
-        not readable: give the wait some seconds, and ask again."""
+        """Return a descriptor for `select` or `selectors` that is readable when data has arrived.
+
+        The descriptor never changes. Before each wait, drain the queued events by calling `next_event(timeout_s=0)`
+        until it returns None. The descriptor is not readable while a reconnecting client is disconnected, so wait with
+        a timeout of a few seconds and then call `next_event` again.
+        """
         if self._poll is None:
             self._poll = select.epoll()
             self._watch()
         return self._poll.fileno()
 
     def track(self) -> Subscription[Membership | QuorumStatus | ExpectedVotes | Synchronized]:
-        """Follow membership and quorum; the present state comes first."""
+        """Subscribe to membership and quorum changes. The current state is delivered first."""
         begin = requests.track()
         subscription: Subscription[Any] = Subscription(self, first=begin.decode)
         self.call(begin, subscription)
         return subscription
 
     def join(self, group: str | bytes, *, timeout_s: float | None = None) -> BlockingGroup:
-        """Join a process group; leave it with `close` or by ending the `with`. Raises TryAgain after `timeout_s`."""
+        """Join a process group. Raises TryAgain after `timeout_s`.
+
+        To leave the group, call its `close` method or use it in a `with` block.
+        """
         name = group.encode() if isinstance(group, str) else group
         joined = BlockingGroup(self, name)
         self._when_ready(requests.cpg_join(name), timeout_s, joined)
         return joined
 
     def cmap_track(self, prefix: str, *, exact: bool = False, map_name: str = "icmap") -> Subscription[CmapChanged]:
-        """Follow changes of the keys that begin with `prefix` (or of that one key)."""
+        """Subscribe to changes of the cmap keys that start with `prefix`, or of that one key if `exact` is set."""
         subscription: Subscription[CmapChanged] = Subscription(self)
         self.call(requests.cmap_track(prefix, exact=exact, map_name=map_name), subscription)
         return subscription
 
     def history_track(self) -> Subscription[HistoryEvent]:
-        """Follow the cluster's history. A node that comes back brings what it has noted meanwhile: the times of events
-        do not always rise."""
+        """Subscribe to the cluster history.
+
+        A node that rejoins contributes the events it recorded while it was away, so timestamps do not always increase.
+        """
         subscription: Subscription[HistoryEvent] = Subscription(self)
         self.call(requests.history_track(), subscription)
         return subscription

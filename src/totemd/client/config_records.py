@@ -1,4 +1,4 @@
-"""What the daemon says of the replicated configuration, as records."""
+"""Records for the daemon's replies about the replicated configuration."""
 
 from typing import Any
 
@@ -9,7 +9,7 @@ from totemd.record import record
 
 @record
 class NodeReason:
-    """Why a node refuses."""
+    """One node's reason for rejecting a configuration change."""
 
     nodeid: NodeId
     name: str
@@ -18,7 +18,7 @@ class NodeReason:
 
 @record
 class ChangeProgress:
-    """A change that is being decided on. `withdrawn`: it is being taken back."""
+    """A pending configuration change. `withdrawn` is true while the change is being aborted."""
 
     version: int
     kind: str
@@ -29,12 +29,12 @@ class ChangeProgress:
     waiting: tuple[NodeId, ...]
     refused: tuple[NodeReason, ...]
     unable: tuple[NodeReason, ...] = ()
-    """Who cannot store it, and has no vote on changes until it has."""
+    """Nodes that cannot store the change. They have no vote on changes until they have stored it."""
 
 
 @record
 class ConfigurationVersion:
-    """One version of the configuration. `when` is in Unix seconds, of the clock of the node where it was proposed."""
+    """One version of the configuration. `when` is Unix time, by the clock of the node that proposed it."""
 
     version: int
     kind: str
@@ -42,45 +42,45 @@ class ConfigurationVersion:
     when: int
     what: str
     text: str | None
-    """None: not kept any more."""
+    """The configuration text, or None if it is no longer kept."""
     digest: str
-    """32 hex digits; the same for texts that mean the same."""
+    """32 hex digits. Equivalent texts have the same digest."""
     committed_version: int
-    """The latest; higher than the version in force while this node has gone back by itself."""
+    """The latest committed version. It is higher than the active version while this node has rolled back on its own."""
     confirmed: bool
-    """Whether a quorate ring has worked with the latest."""
+    """Whether a quorate ring has run with the latest version."""
     file: str
-    """This node's corosync.conf."""
+    """The path of this node's corosync.conf."""
     edited: bool
-    """Whether the file was edited by hand and says something else than what is in force."""
+    """Whether the file was edited by hand and differs from the active configuration."""
     problem: str
     pending: ChangeProgress | None
 
 
 @record
 class ChangeOutcome:
-    """What became of a proposal. Not `accepted`: `why`, and what each node says against it."""
+    """The result of a proposed change. If it is not `accepted`, see `why` and each node's entry in `reasons`."""
 
     accepted: bool
     version: int
     reasons: tuple[NodeReason, ...]
     why: str
     undecided: bool
-    """It may still come into force: the history will tell."""
+    """True if the change may still take effect. The configuration history will show the result."""
     quorate: bool
-    """False: refused for lack of quorum."""
+    """False if the change was rejected for lack of quorum."""
     after_restart: tuple[str, ...] = ()
-    """Keys whose new values take effect when the daemons are started anew."""
+    """Keys whose new values take effect only when the daemons are restarted."""
 
     def explained(self) -> str:
-        """Why it was refused, on one line."""
+        """Return the reasons for the rejection as one line."""
         words = [f"{reason.name or f'node {reason.nodeid}'}: {reason.reason}" for reason in self.reasons]
         return "; ".join([self.why, *words] if self.why else words) or "it was refused"
 
 
 @record
 class HistoryEntry:
-    """A change and what became of it: committed, rejected, aborted, rolled-back, superseded or reverted."""
+    """A configuration change and its outcome: committed, rejected, aborted, rolled-back, superseded or reverted."""
 
     version: int
     base_version: int
@@ -92,7 +92,7 @@ class HistoryEntry:
     reasons: tuple[NodeReason, ...]
     has_text: bool
     why: str = ""
-    """Why it was not made, if no node has said so."""
+    """The reason why the change was not applied, if no node gave one."""
 
 
 def decode_version(value: object) -> ConfigurationVersion:

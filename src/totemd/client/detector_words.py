@@ -8,7 +8,7 @@ from totemd.client.records import QuarantinedNode, Status
 from totemd.services.history.words import listed
 
 QUARANTINE: Final = "quarantine"
-"""The kind of the daemon's warning about a quarantined node. `Status.quarantined` has the same and more."""
+"""The warning kind for a quarantined node. `Status.quarantined` has the same information in more detail."""
 
 
 def quarantine_text(node: QuarantinedNode) -> str:
@@ -36,7 +36,7 @@ def lease_text(status: Status) -> str:
 
 
 def warning_texts(status: Status) -> Iterator[str]:
-    """Yield the daemon's warnings, with every quarantine told once and in full."""
+    """Yield the daemon's warnings, reporting each quarantine once and in full."""
     yield from (warning.text for warning in status.warnings if warning.kind != QUARANTINE)
     yield from map(quarantine_text, status.quarantined)
     if status.excluded_by:

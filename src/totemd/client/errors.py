@@ -1,25 +1,25 @@
-"""What can go wrong for a client, sorted by what its author can do about it.
+"""The exceptions of the client library, grouped by how a caller can handle them.
 
 TotemdClientError
-+-- CannotConnect       nobody answers on the socket, or we may not use it; the text names the socket and the fix
-+-- ConnectionLost      the connection ended; requests in flight may or may not have been carried out
-|   +-- CutOff          the daemon ended it on purpose and said why (this client did not read, the daemon stops ...)
-+-- ProtocolError       the other end does not speak this version of the native socket's protocol
-+-- Refused             the daemon refuses one request; carries the code word. The connection goes on
-|   +-- TryAgain        not now: the send queue is full or the members are synchronizing
-|   +-- Undecided       whether a change of the files was made is not known yet
-+-- LockLost            a lock was not renewed in time, and may be another's
++-- CannotConnect       no daemon on the socket, or no permission; the message names the socket and the fix
++-- ConnectionLost      the connection ended; requests in flight may or may not have been executed
+|   +-- CutOff          the daemon closed it and gave a reason (the client did not read, the daemon is stopping)
++-- ProtocolError       the peer does not speak this version of the native socket protocol
++-- Refused             the daemon rejected one request, with an error code; the connection stays open
+|   +-- TryAgain        retry later: the send queue is full or the members are synchronizing
+|   +-- Undecided       the outcome of a write to the shared files is not known yet
++-- LockLost            a lock was not renewed in time, and another client may hold it
 """
 
 from totemd.errors import TotemdError
 
 
 class TotemdClientError(TotemdError):
-    """Base of everything that this package raises on purpose."""
+    """Base class of all exceptions that this package raises deliberately."""
 
 
 class CannotConnect(TotemdClientError):
-    """No connection to the daemon at `path`. The text is one line for the person at the terminal."""
+    """The client could not connect to the daemon at `path`. The message is one line, suitable for showing to a user."""
 
     def __init__(self, path: str, text: str) -> None:
         super().__init__(text)
@@ -27,7 +27,7 @@ class CannotConnect(TotemdClientError):
 
 
 class ConnectionLost(TotemdClientError):
-    """The connection ended; `reason` says how. Requests in flight may or may not have been carried out."""
+    """The connection ended for `reason`. Requests in flight may or may not have been executed."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -39,11 +39,11 @@ class CutOff(ConnectionLost):
 
 
 class ProtocolError(TotemdClientError):
-    """The other end sent something that this version of the protocol does not know."""
+    """The peer sent data that is not valid in this version of the protocol."""
 
 
 class Refused(TotemdClientError):
-    """The daemon refuses a request. `code` (such as "not_exist") is for programs, `message` for people."""
+    """The daemon rejected a request. `code` (such as "not_exist") is machine-readable; `message` is for people."""
 
     def __init__(self, code: str, message: str) -> None:
         super().__init__(f"{message} ({code})" if message else code)
@@ -52,11 +52,11 @@ class Refused(TotemdClientError):
 
 
 class TryAgain(Refused):
-    """The daemon cannot take this now; it announces with "ready" when to ask again."""
+    """The daemon cannot accept the request now. It sends a "ready" event when the client should retry."""
 
 
 class Undecided(Refused):
-    """There was no answer in time. What became of `change`, its name, can be asked for on any node."""
+    """A write timed out with an unknown result. Pass its id, `change`, to `outcome` on any node to find out."""
 
     def __init__(self, code: str, message: str, change: str) -> None:
         super().__init__(code, message)
@@ -64,11 +64,11 @@ class Undecided(Refused):
 
 
 class LockLost(TotemdClientError):
-    """The lease of a lock has passed without a renewal: somebody else may have it."""
+    """A lock's lease expired without renewal, so another client may hold the lock."""
 
 
 def refusal(code: str, message: str, change: object = None) -> Refused:
-    """The exception for an error reply."""
+    """Return the exception for an error reply."""
     if isinstance(change, str):
         return Undecided(code, message, change)
     return TryAgain(code, message) if code == "try_again" else Refused(code, message)

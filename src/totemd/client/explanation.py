@@ -1,9 +1,8 @@
-"""Why the cluster is as it is: what is wrong, or what has changed last, in one sentence, with the evidence and the next
-step.
+"""Diagnosis of the cluster's state: each problem, or the last change, as one sentence with evidence and a remedy.
 
-`explain` is a function of what a node says (`status`, `nodes`) and of the history, and of nothing else. What cannot be
-told apart yet, a pulled cable from a power cut, say, is said to be open; once the node in question is back it has told
-what it noted meanwhile, and the sentence is another one.
+`explain` is a pure function of one node's replies (`status`, `nodes`) and of the history. Causes that cannot be
+distinguished yet, such as a pulled cable and a power cut, are reported as undecided. When the affected node rejoins and
+shares the events it recorded, the explanation changes.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -18,62 +17,64 @@ from totemd.record import record
 from totemd.services.history.words import listed
 
 RECENT_S: Final = 600.0
-"""For so long a daemon that stood still, or a token that was lost, is worth a word."""
+"""How long a stall or a token loss remains worth reporting."""
 
 _MAY_BE_LOST: Final = ("left", "crash", "silence", "unseen")
-"""Causes of an absence that may be forever; with others those nodes may go on, with quorum of their own."""
+"""Causes for which a node may be lost permanently. With other causes, it may be running in a quorate partition."""
 
 STALL_S: Final = 1.0
 SHORT_STALL_S: Final = 0.5
-"""A daemon that stood still for less than the first disturbs nobody, unless the token was lost by that; for less than
-the second it was not."""
+"""A stall shorter than STALL_S matters only if it caused a token loss. One shorter than this cannot have caused it."""
 
 LOST_TOKEN_S: Final = 5.0
-"""At most between a stall and a new ring that has to do with it."""
+"""Maximum time between a stall and a new ring for the two to count as related."""
 
 LOST_RINGS: Final = 3
-"""So many rings that were formed anew without a node that came or went, because the token was lost, are no accident."""
+"""This many new rings caused by token loss, with no node joining or leaving, indicate a real problem."""
 
 PAUSE_GRACE_S: Final = 10.0
-"""So much longer than announced a pause may take until it is worth a word."""
+"""How long a pause may overrun its announced duration before it is reported."""
 
 _LOSS: Final = "loss"
-"""A kind of warnings."""
+"""The warning kind for packet loss."""
 
 _LINK: Final = "link down"
-"""Another one: one of several networks does not reach a node."""
+"""The warning kind for a node that is unreachable on one of several links."""
 
 _FOUND: Final = ("membership", "quorum_gained", "quorum_lost", "configuration", "link_up", "disk_works")
-"""Kinds of events that are changes of the cluster, where all is well."""
+"""Event kinds that can be reported as the last change of a healthy cluster."""
 
 
 @record
 class Explanation:
-    """One thing that is wrong or has changed."""
+    """One problem or recent change."""
 
     cause: str
-    """A word for programs: "crash", "silence", "cut", "key" ... More may come."""
+    """The machine-readable cause, such as "crash", "silence", "cut" or "key". More values may be added."""
     sentence: str
-    """For people; nodes are named by id."""
+    """The human-readable description. Nodes are named by id."""
     remedy: str
-    """What to do next; empty: nothing."""
+    """The suggested next step; empty if there is nothing to do."""
     undecided: str = ""
-    """What cannot be told apart yet."""
+    """The question that the evidence cannot answer yet, if any."""
     nodes: tuple[NodeId, ...] = ()
-    """Whom it is about; none: the whole ring."""
+    """The affected nodes; empty if the whole ring is affected."""
     evidence: tuple[HistoryEvent, ...] = ()
-    """The events that it rests on, the oldest first."""
+    """The supporting events, oldest first."""
 
 
 def explain(
     status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float
 ) -> tuple[Explanation, ...]:
-    """The most important first, one at least. `events` are the latest, in their order; `now` is the time of day."""
+    """Return at least one explanation, the most important first.
+
+    `events` are the latest history events, in order. `now` is the wall-clock time.
+    """
     found = troubles(status, nodes, events, now)
     stalls = tuple(machine_stalls(events, now))
     if found:
         return (*found, *stalls)
-    # What is over: the latest first. But a ring that was only formed anew is explained by what stood still.
+    # Report past incidents newest first, unless a stall explains why the ring re-formed with the same members.
     last = _last_change(events)
     others = [stall for stall in stalls if stall.evidence[0] not in last.evidence]
     lost = any(_lost_token(stall.evidence[0], events) for stall in others)
@@ -85,7 +86,7 @@ def explain(
 def troubles(
     status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float
 ) -> tuple[Explanation, ...]:
-    """What is wrong now, the most important first; none if all is well."""
+    """Return the current problems, the most important first. The result is empty for a healthy cluster."""
     found = [
         *_kept_out(status),
         *_absences(status, nodes, events),
@@ -101,7 +102,7 @@ def troubles(
 
 
 def _kept_out(status: Status) -> Iterator[Explanation]:
-    """What keeps this node out of the others' ring."""
+    """Explain why this node is excluded from the other nodes' ring."""
     me = status.nodeid
     reasons = dict.fromkeys((refusal.text, refusal.remedy) for refusal in status.refused_by)
     for text, remedy in reasons:
@@ -115,7 +116,7 @@ def _kept_out(status: Status) -> Iterator[Explanation]:
 
 
 def _absences(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]) -> Iterator[Explanation]:
-    """Who should be here and is not; those who went in the same way and moment together."""
+    """Explain the missing nodes, grouping those that left in the same way at the same time."""
     members = {member.nodeid for member in status.members}
     absences = [
         absence_of(node, status, events) for node in nodes if node.nodeid not in members and node.state != "leaving"
@@ -146,7 +147,7 @@ def _excluded(status: Status) -> Explanation:
 
 
 def _grouped(absences: Sequence[Absence]) -> Iterator[Explanation]:
-    """Explain the nodes together that went in the same way at the same moment."""
+    """Yield one explanation for each group of nodes that left in the same way at the same time."""
     together: dict[object, list[Absence]] = {}
     for absence in absences:
         event = absence.event
@@ -161,7 +162,7 @@ def _grouped(absences: Sequence[Absence]) -> Iterator[Explanation]:
 
 
 def _isolated(me: NodeId, absences: Collection[Absence]) -> Explanation:
-    """Several machines do not fall silent, or get another key, together, as a rule."""
+    """Blame this node for losing all others: several hosts rarely fail, or change keys, at the same time."""
     others = listed(tuple(absence.nodeid for absence in absences))
     evidence = tuple(
         {(each.node, each.number): each for each in (absence.event for absence in absences) if each}.values()
@@ -176,7 +177,7 @@ def _isolated(me: NodeId, absences: Collection[Absence]) -> Explanation:
 
 
 def _without_quorum(status: Status, found: list[Explanation]) -> list[Explanation]:
-    """That comes first, with the most important reason for it."""
+    """Put the loss of quorum first, combined with its most important cause."""
     votes = status.votes
     if lease := lease_text(status):
         remedy = "wait: quorum returns by itself when the votes are granted, or a new ring forms"
@@ -220,21 +221,23 @@ def _refused_files(events: Sequence[HistoryEvent]) -> Iterator[Explanation]:
 def _latest_of_each(
     events: Sequence[HistoryEvent], kinds: Collection[str], wanted: Collection[str]
 ) -> Iterator[HistoryEvent]:
-    """The latest event of these kinds that each node has noted, if it is a wanted one."""
+    """Yield each node's latest event among `kinds`, if that event's kind is in `wanted`."""
     latest = {event.node: event for event in events if event.kind in kinds}
     yield from (event for event in latest.values() if event.kind in wanted)
 
 
 def _links(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]) -> Iterator[Explanation]:
-    """Networks that do not reach all members, though another one does: of this node by its own word, of the others by
-    what they have noted."""
+    """Explain links that are down while another link works.
+
+    This node's links are taken from its warnings, and the other nodes' links from the history.
+    """
     remedy = ABSENT["cut"].remedy
     for warning in status.warnings:
         if warning.kind == _LINK:
             undecided = "at which end" if len(warning.nodes) == 2 else ""
             yield Explanation("link_down", warning.text, remedy, undecided, warning.nodes)
     members = {member.nodeid for member in status.members}
-    # Who does not answer this node on a network does not answer others there either.
+    # Assume that a node unreachable from here on a link is unreachable for the others too, and report it once.
     known = {(link.number, node.nodeid) for node in nodes for link in node.links if not link.up}
     for number, event, far in _noted_links(events):
         ends = {event.node, *far}
@@ -246,7 +249,7 @@ def _links(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]
 
 
 def _noted_links(events: Sequence[HistoryEvent]) -> Iterator[tuple[int, HistoryEvent, set[NodeId]]]:
-    """Links that do not work by the last word of who has them: number, that word, the nodes at the other end."""
+    """Yield the link number, event and remote nodes of each link that its node last reported as down."""
     down: dict[tuple[NodeId, int, NodeId], HistoryEvent] = {}
     for event in events:
         if event.kind == "started":
@@ -266,11 +269,11 @@ def _noted_links(events: Sequence[HistoryEvent]) -> Iterator[tuple[int, HistoryE
 
 
 def _losses(status: Status, events: Sequence[HistoryEvent]) -> Iterator[Explanation]:
-    """Packets that get lost though everybody is there."""
+    """Explain packet loss between members."""
     for warning in status.warnings:
         if warning.kind != _LOSS:
             continue
-        # The first node is to blame, unless there is only one other.
+        # The first node is at fault, unless only two nodes are involved.
         sentence, _, remedy = warning.text.rpartition(": ")
         between_two = len(warning.nodes) == 2
         nodes = warning.nodes if between_two else warning.nodes[:1]
@@ -279,7 +282,7 @@ def _losses(status: Status, events: Sequence[HistoryEvent]) -> Iterator[Explanat
 
 
 def _told(warning: ClusterWarning, events: Sequence[HistoryEvent]) -> tuple[HistoryEvent, ...]:
-    """Since when it is so."""
+    """Return the history event that recorded the start of this warning, if any."""
     for event in reversed(events):
         if event.details.get("warning") == warning.kind and set(event.nodes) == set(warning.nodes):
             return (event,) if event.kind == "warning" else ()
@@ -287,7 +290,7 @@ def _told(warning: ClusterWarning, events: Sequence[HistoryEvent]) -> tuple[Hist
 
 
 def machine_stalls(events: Sequence[HistoryEvent], now: float) -> Iterator[Explanation]:
-    """Machines that were overloaded, or stood still, not long ago and without a word before."""
+    """Explain recent unannounced stalls of overloaded or frozen hosts."""
     latest = {event.node: event for event in events if event.kind == "stalled" and event.time > now - RECENT_S}
     for event in latest.values():
         seconds = event.details.get("seconds", 0)
@@ -297,7 +300,7 @@ def machine_stalls(events: Sequence[HistoryEvent], now: float) -> Iterator[Expla
 
 
 def _lost_token(stall: HistoryEvent, events: Sequence[HistoryEvent]) -> bool:
-    """Whether a ring was formed anew for want of the token while a daemon stood still."""
+    """Return whether the ring re-formed after a token loss around the time of this stall."""
     return any(
         event.kind == "membership" and not event.nodes and abs(event.time - stall.time) < LOST_TOKEN_S
         for event in events
@@ -305,7 +308,7 @@ def _lost_token(stall: HistoryEvent, events: Sequence[HistoryEvent]) -> bool:
 
 
 def paused(events: Sequence[HistoryEvent], time: float) -> set[NodeId]:
-    """Nodes that have announced to stand still at that time."""
+    """Return the nodes whose announced pause covers `time`."""
     return {
         event.node
         for event in events
@@ -314,7 +317,7 @@ def paused(events: Sequence[HistoryEvent], time: float) -> set[NodeId]:
 
 
 def stalled(event: HistoryEvent) -> Explanation:
-    """What a daemon's standing still means."""
+    """Explain a stall as either an overloaded host or a frozen one."""
     short = shortage(event)
     if short:
         sentence = f"the machine of node {event.node} was overloaded, programs waited for {short}: {event.text}"
@@ -326,7 +329,7 @@ def stalled(event: HistoryEvent) -> Explanation:
 
 
 def _lost_tokens(events: Sequence[HistoryEvent], now: float) -> Iterator[Explanation]:
-    """Rings that are formed again and again by the same nodes."""
+    """Explain a ring that repeatedly re-forms with the same members."""
     lost = tuple(
         event for event in events if event.kind == "membership" and not event.nodes and event.time > now - RECENT_S
     )
@@ -338,13 +341,13 @@ def _lost_tokens(events: Sequence[HistoryEvent], now: float) -> Iterator[Explana
 
 
 def times(event: HistoryEvent) -> int:
-    """How often it had happened since the one before."""
+    """Return the number of occurrences that this event stands for."""
     count = event.details.get("times", 1)
     return min(count, 1000) if isinstance(count, int) else 1
 
 
 def _warnings(status: Status, events: Sequence[HistoryEvent]) -> Iterator[Explanation]:
-    """What the daemon itself warns of, but for why somebody is not here."""
+    """Explain the daemon's remaining warnings: those not about absent nodes, packet loss or links."""
     members = {member.nodeid for member in status.members}
     for warning in status.warnings:
         if warning.kind in (_LOSS, _LINK) or (warning.kind in OF_ABSENT and not members.issuperset(warning.nodes)):
@@ -355,12 +358,12 @@ def _warnings(status: Status, events: Sequence[HistoryEvent]) -> Iterator[Explan
 
 
 def _last_change(events: Sequence[HistoryEvent]) -> Explanation:
-    """Nothing is wrong."""
+    """Describe the last change of a healthy cluster."""
     changes = [event for event in reversed(events) if event.kind in _FOUND]
     if not changes:
         return Explanation("nothing", "nothing has happened, as far as the history goes, and nothing is wrong", "")
     last = changes[0]
-    # Who is back may have brought the quorum.
+    # Quorum may have been regained because a node rejoined; if so, report the rejoin.
     came = changes[1] if last.kind == "quorum_gained" and len(changes) > 1 else last
     joined = came.details.get("joined")
     for nodeid in joined if isinstance(joined, list) else ():
@@ -371,7 +374,7 @@ def _last_change(events: Sequence[HistoryEvent]) -> Explanation:
 
 
 def returned(nodeid: NodeId, joined: HistoryEvent, events: Sequence[HistoryEvent]) -> Explanation | None:
-    """What had become of a node that is back since `joined`; None: it was not away."""
+    """Explain the absence that ended with `joined`. Return None if the node was never away."""
     found = return_of(nodeid, joined, events)
     if found is None:
         return None

@@ -1,17 +1,22 @@
-"""Every request to the cluster's files, once, as `requests` has those to the daemon; and what they answer.
+r"""The requests to the shared files and their reply records, as `requests` defines those to the daemon.
 
-`totemd.client.open_files` is for scripts, and `open_files_async` for programs on asyncio or trio:
+Use `totemd.client.open_files` in scripts, and `open_files_async` with asyncio or trio:
 
     from totemd.client import open_files
 
     with open_files() as files:
         entry = files.get("/web/nginx.conf")
-        files.put("/web/nginx.conf", entry.data + b"# checked\\n", if_version=entry.version)
+        files.put("/web/nginx.conf", entry.data + b"# checked\n", if_version=entry.version)
 
-What changes something returns when all nodes have it and more than half of the copies have it on their disks. Refused
-requests raise `Refused`, whose `code` says why: not_found, exists, conflict (the version is another one), access, full,
-too_big, no_quorum and busy (it was not done, and will not be), open (it is not known yet whether it was done; the
-exception is `Undecided`) and others.
+A write returns when all nodes have received it and a majority of the replicas have it on disk. A rejected request
+raises `Refused`, whose `code` gives the reason:
+
+- not_found, exists, access, full, too_big;
+- conflict: the entry does not have the expected version;
+- no_quorum, busy: the write was not applied and never will be;
+- open: the outcome is not known yet, and the exception is `Undecided`.
+
+Other codes are possible.
 """
 
 from collections.abc import Mapping, Sequence
@@ -31,19 +36,21 @@ DEFAULT_SOCKET: Final = "/run/totemd-files/files.sock"
 SOCKET_VARIABLE: Final = "TOTEMD_FILES_SOCKET"
 
 TIMEOUT_S: Final = 10.0
-"""How long a change may take before it is said that nobody knows."""
+"""Default timeout for a write, after which its outcome is reported as unknown."""
 
 HISTORY_S: Final = 120.0
-"""How long the store may take to write its history first, as after the removal of a large tree."""
+"""Timeout for history queries. The store may have to flush its history first, as after removing a large tree."""
 
 VERIFY_S: Final = 300.0
-"""How long the copies may take to look at all that they have."""
+"""Timeout for the replicas to verify all their data."""
 
 
 @record
 class FileEntry:
-    """A file, a directory or a link (`kind`). `version` is that of its last change; `data` is None where only the entry
-    was asked for."""
+    """A file, directory or symbolic link, according to `kind`.
+
+    `version` is the version of the entry's last change. `data` is None if only the metadata was requested.
+    """
 
     path: str
     kind: str
@@ -62,7 +69,7 @@ class FileEntry:
 
 @record
 class Part:
-    """Some of the entries that were asked for."""
+    """One page of a directory listing."""
 
     entries: tuple[FileEntry, ...]
     version: int
@@ -71,7 +78,7 @@ class Part:
 
 @record
 class Contents:
-    """Contents of some files, by their idents."""
+    """One page of file contents, keyed by `FileEntry.ident`."""
 
     by_ident: Mapping[int, bytes]
     more: bool
@@ -79,8 +86,11 @@ class Contents:
 
 @record
 class FileChange:
-    """What was done to `path`: put, directory, link, removed, renamed (`to` is where it lies now) or rights. `all`:
-    nobody can say any more, or not to this program, so read anew what is there."""
+    """A change to `path`, as reported by a watch.
+
+    `what` is put, directory, link, removed, renamed (`to` is the new path), rights or all. The value `all` means that
+    the individual changes are no longer available, or not to this client: read everything again.
+    """
 
     version: int
     what: str
@@ -90,7 +100,7 @@ class FileChange:
 
 @record
 class OldVersion:
-    """What was at `path` until `until_ns`, the time of day on this node."""
+    """An earlier version of `path`, which was current until `until_ns` by this node's wall clock."""
 
     path: str
     kind: str
@@ -105,7 +115,7 @@ class OldVersion:
 
 @record
 class OldPart:
-    """Some of what was there at a time; `after` is where the next part begins."""
+    """One page of earlier versions. Pass `after` to get the next page."""
 
     versions: tuple[OldVersion, ...]
     after: str
@@ -135,9 +145,9 @@ class PastEntry:
 
 @record
 class HistoryGap:
-    """A period whose changes this node has not recorded one by one; `version` is that at its end.
+    """A period whose changes this node did not record individually. `version` is the version at its end.
 
-    `reason` is away, unrecorded (an earlier release ran), pruned, or clock (it was set back).
+    `reason` is away, unrecorded (an earlier release was running), pruned, or clock (the clock was set back).
     """
 
     reason: str
@@ -148,9 +158,9 @@ class HistoryGap:
 
 @record
 class HistoryPart:
-    """Some of the entries that have changed since a time. `after` continues the list, and is 0 at its end.
+    """One page of the entries that have changed since a given time. `after` continues the list; 0 marks its end.
 
-    In the first part `version` is the last one that is known to have been applied by that time.
+    In the first page, `version` is the last version known to have been applied by that time.
     """
 
     entries: tuple[PastEntry, ...]
@@ -161,8 +171,11 @@ class HistoryPart:
 
 @record
 class ChangeState:
-    """What became of a change: `state` is done, refused (`code` says why), not_done, or unknown: then it may be long
-    ago, or still be under way."""
+    """The outcome of a write.
+
+    `state` is done, refused (`code` gives the reason), not_done or unknown. An unknown write is either too old to look
+    up or still in progress.
+    """
 
     state: str
     code: str
@@ -171,7 +184,7 @@ class ChangeState:
 
 @record
 class HeldLock:
-    """A lock that somebody on node `nodeid` has, and how many wait for it."""
+    """A lock held by a client on node `nodeid`. `waiting` is the number of waiters."""
 
     name: str
     token: int
@@ -182,8 +195,11 @@ class HeldLock:
 
 @record
 class VerifiedCopy:
-    """What a copy has found when it looked at itself; `problem` is empty if its memory and its disk are as they should,
-    or are so again: `mended` entries were not."""
+    """The result of one replica's self-check.
+
+    `problem` is empty if the replica is intact in memory and on disk, possibly after repair. `mended` is the number of
+    repaired entries.
+    """
 
     nodeid: int
     name: str
@@ -195,7 +211,7 @@ class VerifiedCopy:
 
 @record
 class LogEntry:
-    """A line of the cluster's log."""
+    """One line of the cluster log."""
 
     nodeid: int
     time_ns: int
@@ -205,14 +221,14 @@ class LogEntry:
 
 @record
 class LockPart:
-    """Some of the locks."""
+    """One page of the list of held locks."""
 
     locks: tuple[HeldLock, ...]
     more: bool
 
 
 def _made(made: type[T], value: object) -> T:
-    """A record of the fields that a map has. ProtocolError: some are missing."""
+    """Build a record from a map. Raise ProtocolError if required fields are missing."""
     fields = records.as_map(value)
     names: Any = made
     try:
@@ -260,27 +276,30 @@ TOTEMD_FILES: Final = OtherEnd(
 
 
 def status() -> Request[dict[str, Any]]:
-    """Whether the files can be changed (`writable`), why not (`text`), who has copies, and how full they are."""
+    """Return the store's status: whether it is `writable`, why not (`text`), its replicas and its space usage."""
     return Request("files_status", {}, records.as_map)
 
 
 def stat(path: str | int) -> Request[FileEntry]:
-    """What lies there, without its content."""
+    """Return an entry's metadata, without its content."""
     return Request("files_stat", {"path": path}, _entry)
 
 
 def stat_to_write(path: str | int) -> Request[tuple[FileEntry, int | None]]:
-    """The same, and how large a file may be; None: `status` says why nothing can be changed."""
+    """Return an entry's metadata and the maximum file size.
+
+    The size is None if the store is read-only; `status` gives the reason.
+    """
     return Request("files_stat", {"path": path}, lambda value: (_entry(value), records.as_map(value).get("file_bytes")))
 
 
 def get(path: str | int) -> Request[FileEntry]:
-    """A file with its content."""
+    """Return a file with its content."""
     return Request("files_get", {"path": path}, _entry)
 
 
 def entries(path: str | int = "/", *, whole: bool = False, after: str = "") -> Request[Part]:
-    """What lies in a directory, or with `whole` in those below it as well; from behind a path on."""
+    """Return one page of a directory listing, starting after the path `after`. With `whole`, list recursively."""
 
     def decode(value: object) -> Part:
         return Part(_all(FileEntry, value, "entries"), _version(value), bool(_field(value, "more")))
@@ -289,8 +308,10 @@ def entries(path: str | int = "/", *, whole: bool = False, after: str = "") -> R
 
 
 def copy_entries(*, begin: bool) -> Request[tuple[tuple[tuple[FileEntry, int], ...], bool]]:
-    """All entries as they are now, if it is the `begin`, or the next ones of them; each has its name for a path, and
-    with it comes the ident of what it lies in. Whether there are more."""
+    """Return the next page of a snapshot of all entries, and whether more pages follow.
+
+    `begin` takes a new snapshot. Each entry is paired with its parent's ident, and its `path` holds only its name.
+    """
 
     def decode(value: object) -> tuple[tuple[tuple[FileEntry, int], ...], bool]:
         found = _field(value, "entries")
@@ -300,7 +321,7 @@ def copy_entries(*, begin: bool) -> Request[tuple[tuple[tuple[FileEntry, int], .
 
 
 def copy_contents(*, begin: bool) -> Request[Contents]:
-    """What was in the files among them then."""
+    """Return the next page of file contents from the snapshot taken by `copy_entries`."""
 
     def decode(value: object) -> Contents:
         found = {int(_field(one, "ident")): bytes(_field(one, "data")) for one in _field(value, "entries")}
@@ -312,10 +333,20 @@ def copy_contents(*, begin: bool) -> Request[Contents]:
 def change(
     steps: Sequence[Mapping[str, object]], *, timeout_s: float = TIMEOUT_S, caller: Sequence[str] = ()
 ) -> Request[int]:
-    """Steps that are made together or not at all: {"do": "put", "path": ..., "data": ..., "if_version": ...},
-    {"do": "directory", "path": ...}, {"do": "link", "path": ..., "to": ...}, {"do": "remove", "path": ...,
-    "whole": True}, {"do": "rename", "path": ..., "to": ...}, {"do": "rights", "path": ..., "mode": 0o640}. The last
-    one's version. Root may have it judged, and made, as that of a `caller`: a user's name and those of their groups."""
+    """Apply several steps atomically and return the version of the last step.
+
+    Each step is a map, for example:
+
+        {"do": "put", "path": ..., "data": ..., "if_version": ...}
+        {"do": "directory", "path": ...}
+        {"do": "link", "path": ..., "to": ...}
+        {"do": "remove", "path": ..., "whole": True}
+        {"do": "rename", "path": ..., "to": ...}
+        {"do": "rights", "path": ..., "mode": 0o640}
+
+    Root may pass `caller`, a user name followed by that user's group names, to have the change checked and applied as
+    that user.
+    """
     if len(steps) > FILES_STEPS_MAX:
         raise Refused("too_big", f"a change has at most {FILES_STEPS_MAX} steps, not {len(steps)}: split it")
     wanted = {"steps": [dict(step) for step in steps], "timeout_s": timeout_s, "caller": list(caller) or None}
@@ -325,61 +356,73 @@ def change(
 def put(
     path: str, data: bytes, *, if_version: int | None = None, mode: int | None = None, timeout_s: float = TIMEOUT_S
 ) -> Request[int]:
-    """Have a file with this content; with `if_version` only if it still has that version (0: if there is none). The new
-    version. `mode` is for a new file."""
+    """Create or replace a file and return its new version.
+
+    With `if_version`, write only if the file still has that version; 0 means that the file must not exist. `mode`
+    applies only to a new file.
+    """
     step = {"do": "put", "path": path, "data": data, "if_version": if_version, "mode": mode}
     return change([step], timeout_s=timeout_s)
 
 
 def make_directory(path: str, *, may_exist: bool = False, mode: int | None = None) -> Request[int]:
-    """A new directory."""
+    """Create a directory. With `may_exist`, an existing directory is not an error."""
     return change([{"do": "directory", "path": path, "may_exist": may_exist, "mode": mode}])
 
 
 def make_link(path: str, to: str) -> Request[int]:
-    """A new symbolic link, which leads `to` there. That has to be a relative path to something in the files."""
+    """Create a symbolic link at `path`. The target `to` must be a relative path within the shared files."""
     return change([{"do": "link", "path": path, "to": to}])
 
 
 def remove(path: str, *, whole: bool = False, if_version: int | None = None) -> Request[int]:
-    """Remove a file, a link or an empty directory; `whole`: one with all that is in it."""
+    """Remove a file, a link or an empty directory. With `whole`, remove a directory recursively."""
     return change([{"do": "remove", "path": path, "whole": whole, "if_version": if_version}])
 
 
 def rename(path: str, to: str, *, replaces: bool = True) -> Request[int]:
-    """Have it elsewhere from now on, instead of a file, a link or an empty directory there if it `replaces` one."""
+    """Move `path` to `to`. With `replaces`, overwrite an existing file, link or empty directory at `to`."""
     return change([{"do": "rename", "path": path, "to": to, "replaces": replaces}])
 
 
 def set_rights(
     path: str, *, mode: int | None = None, owner: str | None = None, group: str | None = None
 ) -> Request[int]:
-    """Change what others may do with it, and whose it is."""
+    """Change an entry's mode, owner or group."""
     return change([{"do": "rights", "path": path, "mode": mode, "owner": owner, "group": group}])
 
 
 def barrier(*, timeout_s: float = TIMEOUT_S) -> Request[int]:
-    """Wait until this node has everything that was answered anywhere before."""
+    """Wait until the local replica has every write that was acknowledged on any node before this call."""
     return Request("files_barrier", {"timeout_s": timeout_s}, _version)
 
 
 def outcome(change: str, *, timeout_s: float = TIMEOUT_S) -> Request[ChangeState]:
-    """What became of a change that was `Undecided`."""
+    """Return the outcome of a write that raised `Undecided`. `change` is that exception's `change` attribute."""
     return Request("files_outcome", {"name": change, "timeout_s": timeout_s}, lambda value: _made(ChangeState, value))
 
 
 def watch(path: str = "/", *, since: int | None = None) -> Request[int]:
-    """Be told of changes there and below; `since`: also of those after that version. The present version."""
+    """Subscribe to changes at or below `path` and return the current version.
+
+    With `since`, first replay the changes after that version.
+    """
     return Request("files_watch", {"path": path, "since": since}, _version)
 
 
 def old_versions(path: str) -> Request[tuple[OldVersion, ...]]:
-    """How a file was before, or what lay in a directory: the latest first. Each node keeps its own, for two weeks."""
+    """Return the earlier versions of a file, or the former entries of a directory, newest first.
+
+    Each node keeps its own history, for two weeks.
+    """
     return Request("files_old", {"path": path}, lambda value: _all(OldVersion, value, "versions"))
 
 
 def old_at(path: str, time_ns: int, after: str = "") -> Request[OldPart]:
-    """What was at that path, and in it, at that time of day and is not there as it was; from behind a path on."""
+    """Return one page of the versions at or below `path` as of `time_ns` that have since changed or been removed.
+
+    `time_ns` is wall-clock time. The page starts after the path `after`.
+    """
 
     def decode(value: object) -> OldPart:
         return OldPart(_all(OldVersion, value, "versions"), str(_field(value, "after")), bool(_field(value, "more")))
@@ -388,13 +431,15 @@ def old_at(path: str, time_ns: int, after: str = "") -> Request[OldPart]:
 
 
 def old_content(path: str, version: int) -> Request[bytes]:
-    """The content of an older version; of a link, where it led."""
+    """Return the content of an earlier version of a file, or the target of an earlier version of a link."""
     return Request("files_old_get", {"path": path, "version": version}, lambda value: bytes(_field(value, "data")))
 
 
 def history(time_ns: int, after: int = 0, *, timeout_s: float = HISTORY_S) -> Request[HistoryPart]:
-    """The entries that have changed since that time on this node's clock. The first mention of an ident says how it was
-    then."""
+    """Return one page of the entries that have changed since `time_ns`, by this node's clock.
+
+    The first record for each ident describes the entry as it was at that time.
+    """
 
     def decode(value: object) -> HistoryPart:
         entries, gaps = _all(PastEntry, value, "entries"), _all(HistoryGap, value, "gaps")
@@ -404,8 +449,10 @@ def history(time_ns: int, after: int = 0, *, timeout_s: float = HISTORY_S) -> Re
 
 
 def history_contents(wanted: Sequence[PastEntry]) -> Request[tuple[bytes | None, ...]]:
-    """The contents or link targets of up to 1000 entries from `history`: of as many of the first as fit in an answer.
-    None: it is no longer kept."""
+    """Return the contents or link targets of up to 1000 entries from `history`.
+
+    The reply covers as many leading entries as fit. An item is None if its content is no longer kept.
+    """
     pairs = [[entry.number, entry.version] for entry in wanted]
     return Request("files_history_get", {"records": pairs}, lambda value: tuple(_field(value, "contents")))
 
@@ -413,40 +460,45 @@ def history_contents(wanted: Sequence[PastEntry]) -> Request[tuple[bytes | None,
 def set_limits(
     *, file_bytes: int | None = None, total_bytes: int | None = None, entries: int | None = None
 ) -> Request[None]:
-    """How large a file may be, and all together, and how many entries there may be; None: as before."""
+    """Set the maximum file size, total size and number of entries. None leaves a limit unchanged."""
     wanted = {"file_bytes": file_bytes, "total_bytes": total_bytes, "entries": entries}
     return Request("files_limits", wanted, records.nothing)
 
 
 def forget(nodeid: int) -> Request[None]:
-    """Have a node's copy count no more: it will not come back."""
+    """Stop counting a permanently lost node's replica towards the write majority."""
     return Request("files_forget", {"nodeid": nodeid}, records.nothing)
 
 
 def go_on(*, timeout_s: float = TIMEOUT_S) -> Request[int]:
-    """Have the copies that are here count alone, though they are half of all or fewer: the others are lost, with what
-    only they had. Refused where more than half are here. The present version."""
+    """Resume writes with only the online replicas, although they are not a majority. Return the current version.
+
+    The other replicas are given up, along with any writes that only they had. The request is rejected if a majority is
+    online.
+    """
     return Request("files_go_on", {"timeout_s": timeout_s}, _version)
 
 
 def verify(*, timeout_s: float = VERIFY_S) -> Request[tuple[VerifiedCopy, ...]]:
-    """Have all copies that are here look at what they have. They are equal if all have the same digest and no
-    problem."""
+    """Make every online replica verify its data, and return the results.
+
+    The replicas are identical if all report the same digest and no problem.
+    """
     return Request("files_verify", {"timeout_s": timeout_s}, lambda value: _all(VerifiedCopy, value, "copies"))
 
 
 def log() -> Request[tuple[LogEntry, ...]]:
-    """The cluster's log: what was said to all nodes, the latest last. It needs no quorum."""
+    """Return the cluster log (lines broadcast to all nodes), oldest first. Works without quorum."""
     return Request("files_log", {}, lambda value: _all(LogEntry, value, "entries"))
 
 
 def say(text: str, *, severity: str = "notice") -> Request[None]:
-    """Put a line into the cluster's log: error, warning, notice or info."""
+    """Append a line to the cluster log. `severity` is error, warning, notice or info."""
     return Request("files_say", {"text": text, "severity": severity}, records.nothing)
 
 
 def values() -> Request[dict[int, dict[str, bytes]]]:
-    """What the nodes say of themselves, by node id. It needs no quorum."""
+    """Return the values that each node has published with `set_value`, by node id. Works without quorum."""
 
     def decode(value: object) -> dict[int, dict[str, bytes]]:
         return {int(_field(one, "nodeid")): dict(_field(one, "values")) for one in _field(value, "nodes")}
@@ -455,27 +507,27 @@ def values() -> Request[dict[int, dict[str, bytes]]]:
 
 
 def set_value(name: str, value: bytes | None) -> Request[None]:
-    """Have all nodes know this of the own one, until its totemd-files ends; None: no more."""
+    """Publish a named value for this node to all nodes, until its totemd-files exits. None removes the value."""
     return Request("files_set_value", {"name": name, "value": value}, records.nothing)
 
 
 def lock_acquire(name: str, lease_ms: int, *, wait_s: float = 0.0) -> Request[int]:
-    """Have a lock, now or when it is free; its token."""
+    """Acquire a lock, waiting up to `wait_s` for it, and return its fencing token."""
     return Request("lock_acquire", {"name": name, "lease_ms": lease_ms, "wait_s": wait_s}, _token)
 
 
 def lock_renew(name: str, token: int, *, timeout_s: float = TIMEOUT_S) -> Request[int]:
-    """Keep a lock for its lease again; its token."""
+    """Renew a lock's lease and return its fencing token."""
     return Request("lock_renew", {"name": name, "token": token, "timeout_s": timeout_s}, _token)
 
 
 def lock_release(name: str, token: int, *, timeout_s: float = TIMEOUT_S) -> Request[None]:
-    """Give a lock back."""
+    """Release a lock."""
     return Request("lock_release", {"name": name, "token": token, "timeout_s": timeout_s}, records.nothing)
 
 
 def lock_list(after: str = "") -> Request[LockPart]:
-    """Locks that somebody has, by name; from behind a name on."""
+    """Return one page of the held locks, sorted by name and starting after the name `after`."""
 
     def decode(value: object) -> LockPart:
         return LockPart(_all(HeldLock, value, "locks"), bool(_field(value, "more")))

@@ -1,4 +1,4 @@
-"""What the daemon counts and measures, with what it means, as the request `metrics` tells it."""
+"""The daemon's metrics with their descriptions, as returned by the `metrics` request."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -10,23 +10,23 @@ from totemd.record import record
 
 @record
 class Metric:
-    """Something that is counted or measured."""
+    """One metric and its current value."""
 
     name: str
-    """Section and name, as `stats` has them."""
+    """The section and name, as in `stats`."""
     kind: str
-    """"counter": it begins with 0 at the daemon's start and only grows; "gauge"; "state": a word."""
+    """One of "counter" (starts at 0 when the daemon starts and only grows), "gauge" and "state" (a string)."""
     help: str
     unit: str
-    """Of what is measured: "ms", "s" or "bytes"; what is only counted has none."""
+    """The unit: "ms", "s" or "bytes". Empty for plain counts."""
     by: str
-    """What tells several values apart."""
+    """The name of the label that distinguishes the values, if there are several."""
     value: int | float | str | Mapping[str, int | float] | None
-    """None: the daemon has none now."""
+    """The current value, or None if the daemon has none at the moment."""
 
 
 def decode_metrics(value: object) -> tuple[Metric, ...]:
-    """The reply to `metrics`."""
+    """Decode the reply to `metrics`."""
     return tuple(_metric(found) for found in records.items(value, "metrics"))
 
 

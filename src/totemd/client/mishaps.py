@@ -1,5 +1,7 @@
-"""What was wrong for a moment, and has ended before anybody could look: `totemctl why` has it only while nothing else
-has happened since, and an alert tells it all the same."""
+"""Transient incidents: problems that ended before anyone could look at them.
+
+`totemctl why` shows such an incident only until the next change, but an alert reports it regardless.
+"""
 
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -9,18 +11,18 @@ from totemd.client.records import HistoryEvent
 from totemd.ids import NodeId
 
 _NOTICED_S: Final = 60.0
-"""Within this time the others notice that a node is cut off."""
+"""Time within which the other nodes notice that a node is cut off."""
 
 
 def mishaps(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ...]:
-    """Of the last minutes: nodes that went without a goodbye and are back, and machines that stood still."""
+    """Return the recent incidents: nodes that failed and have rejoined, and hosts that stalled."""
     back = [found for found in returns(events, now - RECENT_S) if not _in_order(found)]
     told = [event for found in back for event in found.evidence]
     return (*back, *(stall for stall in machine_stalls(events, now) if stall.evidence[0] not in told))
 
 
 def rescues(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ...]:
-    """Each node's latest file that its mount could not commit: of the last minutes, or of an outage that ended then."""
+    """Report each node's latest file that its mount could not commit, if the cluster learned of it recently."""
     latest = {event.node: event for event in events if event.kind == "file_rescued"}
     remedy = "compare the saved content with the shared file, and copy it back if it is still wanted"
     return tuple(
@@ -31,7 +33,7 @@ def rescues(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ..
 
 
 def _known_since(event: HistoryEvent, events: Sequence[HistoryEvent]) -> float:
-    """When the other nodes could hear of an event: if its node was cut off, only at its return."""
+    """Return when the other nodes could first learn of an event: if its node was cut off, when it rejoined."""
     for change in events:
         if change.kind != "membership" or change.node == event.node or change.time <= event.time:
             continue
@@ -45,7 +47,7 @@ def _known_since(event: HistoryEvent, events: Sequence[HistoryEvent]) -> float:
 
 
 def returns(events: Sequence[HistoryEvent], since: float) -> Iterator[Explanation]:
-    """What had become of nodes that are back since then: of each its last return."""
+    """Explain the latest absence of each node that has rejoined after `since`."""
     known: set[NodeId] = set()
     for event in reversed(events):
         joined = event.details.get("joined")
@@ -59,6 +61,6 @@ def returns(events: Sequence[HistoryEvent], since: float) -> Iterator[Explanatio
 
 
 def _in_order(back: Explanation) -> bool:
-    """Whether the node had been stopped by somebody."""
+    """Return whether the node had been shut down cleanly."""
     ways = [event.details.get("left") for event in back.evidence if event.kind == "membership"]
     return any(isinstance(left, dict) and back.nodes[0] in left.get("left", ()) for left in ways)

@@ -1,11 +1,11 @@
-"""What a node says of itself, as Prometheus reads it: for `totemctl stats --prometheus` and for who serves /metrics.
+"""A node's status and metrics in the Prometheus text format, for `totemctl stats --prometheus` and /metrics.
 
     from totemd.client import blocking, prometheus
 
     with blocking.connect() as client:
         body = prometheus.text(client.status(), client.metrics(), client.nodes())
 
-Names and labels stay as they are: people's dashboards and alerts have them. docs/metrics.md lists them all.
+Metric names and labels are stable, because dashboards and alerts depend on them. docs/metrics.md lists them all.
 """
 
 from collections import Counter
@@ -21,17 +21,17 @@ from totemd.client.records import Member, Node, NodeLink, Status
 from totemd.record import record
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
-"""Of an HTTP answer with the text."""
+"""The HTTP Content-Type for the result of `text`."""
 
 Sample: TypeAlias = tuple[tuple[str, ...], float]
-"""A value, behind those of its labels."""
+"""A pair of label values and the sample's value."""
 
 _Values: TypeAlias = GaugeMetricFamily | CounterMetricFamily
 
 
 @record
 class Family:
-    """Values that are told apart by labels. They are made of what the node says of the ring; counters are not here."""
+    """A family of gauges derived from the node's view of the ring. The daemon's counters are handled separately."""
 
     name: str
     labels: tuple[str, ...]
@@ -40,8 +40,10 @@ class Family:
 
 
 def text(status: Status | None, metrics: Iterable[Metric] = (), nodes: Sequence[Node] = ()) -> bytes:
-    """All of it, in UTF-8, made of the answers to the requests of these names. Without a `status`, for the daemon has
-    not answered, it says no more than that."""
+    """Render the replies to `status`, `metrics` and `nodes` as UTF-8 text.
+
+    If the daemon did not reply, pass None for `status`: the result then contains only `totemd_up 0`.
+    """
     found: list[_Values] = [
         _gauge("totemd_up", "1: the daemon has answered; 0: it has not", (), [((), status is not None)])
     ]
@@ -54,7 +56,7 @@ def text(status: Status | None, metrics: Iterable[Metric] = (), nodes: Sequence[
 
 
 class _Found(Collector):
-    """What the library asks for the values."""
+    """A collector that hands precomputed metric families to prometheus_client."""
 
     def __init__(self, families: Sequence[_Values]) -> None:
         self._families = families
@@ -70,23 +72,23 @@ def _gauge(name: str, text: str, labels: Sequence[str], samples: Iterable[Sample
     return family
 
 
-# What is counted and measured
+# The daemon's own metrics
 
 _SECONDS: Final = {"ms": 0.001, "s": 1.0}
-"""Prometheus has times in seconds alone."""
+"""Conversion factors to seconds, the only time unit that Prometheus uses."""
 
 
 def name_of(metric: Metric) -> str:
-    """What Prometheus calls it: `ring.orf_token_tx` is totemd_ring_orf_token_tx_total."""
+    """Return the Prometheus name: `ring.orf_token_tx` becomes totemd_ring_orf_token_tx_total."""
     name = f"totemd_{metric.name.replace('.', '_')}"
     if metric.unit:
         name = f"{name.removesuffix(f'_{metric.unit}')}_{'seconds' if metric.unit in _SECONDS else metric.unit}"
-    # `stalls.count`: by Prometheus' rules that word belongs to histograms.
+    # Prometheus reserves the suffix `_count` (as in `stalls.count`) for histograms.
     return f"{name.removesuffix('_count')}_total" if metric.kind == "counter" else name
 
 
 def labels_of(metric: Metric) -> tuple[str, ...]:
-    """A word is no number, so it is a label: totemd_ring_state{state="operational"} is 1."""
+    """Return the label names. A state becomes a label, as in `totemd_ring_state{state="operational"} 1`."""
     if metric.kind == "state":
         return (metric.name.rpartition(".")[2],)
     return (metric.by,) if metric.by else ()
@@ -106,7 +108,7 @@ def _counted(metric: Metric) -> _Values:
     return family
 
 
-# What ha_cluster_exporter says of corosync, for the dashboards that ask for it
+# The corosync metrics of ha_cluster_exporter, for existing dashboards
 
 
 def _quorum_votes(status: Status, nodes: Sequence[Node]) -> Iterable[Sample]:
@@ -122,12 +124,12 @@ def _member_votes(status: Status, nodes: Sequence[Node]) -> Iterable[Sample]:
     for member in status.members:
         yield (*_node_labels(member), "true" if member.local else "false"), member.votes
     if "Qdevice" in status.flags:
-        # corosync's tools list it as a node, too.
+        # corosync's tools also list the quorum device as a node.
         yield ("0", "Qdevice", "false"), max(0, status.votes.total - sum(member.votes for member in status.members))
 
 
 def _rings(status: Status, nodes: Sequence[Node]) -> Iterable[Sample]:
-    """Of each of this node's links, whether it reaches all other members."""
+    """Report for each of this node's links whether it reaches all other members."""
     for member in status.members:
         for link in _ends(member) if member.local else ():
             there = [way for other in status.members if not other.local for way in other.links]
@@ -136,7 +138,7 @@ def _rings(status: Status, nodes: Sequence[Node]) -> Iterable[Sample]:
 
 
 def _ends(member: Member) -> Sequence[NodeLink]:
-    """Where nobody looks after the one link, it works as long as its node is a member."""
+    """Return a member's links. A single unmonitored link counts as up while its node is a member."""
     return member.links or (NodeLink(0, member.address, up=True),)
 
 
@@ -144,7 +146,7 @@ def _ring_errors(status: Status, nodes: Sequence[Node]) -> Iterable[Sample]:
     yield (), sum(not works for _, works in _rings(status, nodes))
 
 
-# What they lack
+# Metrics that ha_cluster_exporter does not have
 
 
 def _node_labels(node: Member | Node) -> tuple[str, str]:

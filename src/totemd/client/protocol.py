@@ -1,10 +1,10 @@
-"""The client's side of the native socket without any IO (protocol/, chapter "native socket").
+"""The client side of the native socket protocol, without IO (protocol/, chapter "native socket").
 
     caller -> request() -> bytes for the socket
     bytes from the socket -> append() -> take() -> Welcome | Reply | Pushed | Ready | None (no whole frame yet)
     the socket ended -> ended() -> the exception that says why
 
-One `ClientProtocol` serves one connection; both faces of the client, async and blocking, drive the same class.
+One `ClientProtocol` serves one connection. The async and blocking clients drive the same class.
 """
 
 import os
@@ -22,31 +22,31 @@ from totemd.record import record
 PROTOCOL_VERSION: Final = 1
 
 POST: Final = 0
-"""The id of all requests that have no reply."""
+"""The id shared by all requests that expect no reply."""
 
 QUIET: Final = "quiet"
-"""The daemon's word for multicasts without a reply."""
+"""The feature name for multicasts without a reply."""
 
 WHISPER: Final = "whisper"
-"""And for messages to one node, outside of the order."""
+"""The feature name for unordered unicast to one node."""
 
 
 @record
 class OtherEnd:
-    """Whom a client talks to, and what helps if nobody is there."""
+    """A server that clients connect to (totemd or totemd-files), with hints for connection errors."""
 
     program: str
     called: str
-    """In sentences."""
+    """The server's name in error messages."""
     socket: str
     variable: str
-    """Of the environment: names another socket."""
+    """The environment variable that overrides the socket path."""
     for_whom: str
-    """Who may use the socket."""
+    """A hint about who may use the socket, for permission errors."""
     decode_event: Callable[[str, object], object]
-    """What an event says, by its name; None for a name that this version does not know."""
+    """The event decoder, called with an event's name and data. It returns None for an unknown name."""
     buffer_bytes: int = 0
-    """For what is sent there; 0: the usual."""
+    """The socket's send buffer size; 0 keeps the system default."""
 
 
 TOTEMD: Final = OtherEnd(
@@ -59,18 +59,18 @@ TOTEMD: Final = OtherEnd(
 )
 
 QUEUED_BYTES_PAUSE: Final = 8 * 1024 * 1024
-"""Events waiting in the client past which it stops reading the socket, unless a reply is awaited."""
+"""Size of queued events above which the client stops reading the socket, unless a reply is awaited."""
 
 QUEUED_BYTES_MAX: Final = CLIENT_BACKLOG_BYTES_MAX
-"""Events waiting in the client past which it gives up: it awaits replies but does not take its events."""
+"""Size of queued events above which the client fails, because it awaits replies without consuming its events."""
 
 EVENT_COST_BYTES: Final = 256
-"""What a queued event occupies besides its frame's bytes, roughly."""
+"""Approximate memory overhead of a queued event, beyond its frame."""
 
 
 @record
 class Reply:
-    """The answer to the request `id`: its value, or the refusal."""
+    """The reply to request `id`: a value or an error."""
 
     id: int
     value: object
@@ -79,7 +79,7 @@ class Reply:
 
 @record
 class Pushed:
-    """An event of the subscription that request `of` made; `cost_bytes` is what it occupies while it waits."""
+    """An event for the subscription created by request `of`. `cost_bytes` is its memory use while queued."""
 
     of: int
     event: object
@@ -88,68 +88,68 @@ class Pushed:
 
 @record
 class Ready:
-    """What was answered with try_again may be asked again."""
+    """The notice that requests rejected with try_again may be retried."""
 
 
 Incoming: TypeAlias = Welcome | Reply | Pushed | Ready
 
 
 def socket_path(path: str | os.PathLike[str] | None, end: OtherEnd = TOTEMD) -> str:
-    """`path` if given, else what the environment says, else the default."""
+    """Return `path` if given, else the path from the environment, else the default."""
     return os.fspath(path) if path is not None else os.environ.get(end.variable) or end.socket
 
 
 class ClientProtocol:
-    """One connection, from its hello to its end."""
+    """The protocol state of one connection, from the hello until it closes."""
 
     def __init__(self, client_name: str, end: OtherEnd = TOTEMD, first_id: int = 1) -> None:
         self.end = end
         self._name = client_name
         self._decoder = FrameDecoder(REPLY_BOUNDS)
         self.first_id = self._next_id = first_id
-        """Of the connection's requests."""
+        """The id of this connection's first request."""
         self._closing_reason: str | None = None
         self.welcome: Welcome | None = None
 
     def successor(self) -> "ClientProtocol":
-        """That of the next connection, whose requests have ids that no request had before."""
+        """Return the protocol state for the next connection, which never reuses a request id."""
         return ClientProtocol(self._name, self.end, self._next_id)
 
     @property
     def is_closing(self) -> bool:
-        """Whether the daemon has said that it ends the connection: nothing more is answered."""
+        """Whether the daemon has announced that it is closing the connection and will send no more replies."""
         return self._closing_reason is not None
 
     def hello(self) -> bytes:
-        """The bytes that open the connection."""
+        """Return the bytes that open the connection."""
         return encode_frame({"hello": {"protocol": PROTOCOL_VERSION, "client": self._name}})
 
     def request(self, request: Request[Any]) -> tuple[int, bytes]:
-        """A new id and the bytes to send; Refused (too_big) if the request exceeds a frame."""
+        """Return a new request id and the bytes to send. Raise Refused (too_big) if the request exceeds a frame."""
         request_id = self._next_id
         self._next_id += 1
         return request_id, _encode(request_id, request)
 
     def post(self, request: Request[None]) -> bytes:
-        """The bytes of a request that has no reply but a refusal, which comes with the id POST; else as `request`."""
+        """Like `request`, but encode with the id POST. The daemon replies only if it rejects the request."""
         return _encode(POST, request)
 
     @property
     def may_post(self) -> bool:
-        """Whether the daemon knows quiet multicasts."""
+        """Whether the daemon supports multicasts without a reply."""
         return self.welcome is not None and QUIET in self.welcome.features
 
     @property
     def may_whisper(self) -> bool:
-        """Whether it knows messages outside of the order."""
+        """Whether the daemon supports unordered unicast."""
         return self.welcome is not None and WHISPER in self.welcome.features
 
     def append(self, data: bytes) -> None:
-        """Take bytes that came from the socket."""
+        """Buffer bytes received from the socket."""
         self._decoder.append(data)
 
     def take(self) -> Incoming | None:
-        """The next thing that came, None if there is none. Raises ProtocolError, Refused or CutOff: all final."""
+        """Return the next complete message, or None. Raises ProtocolError, Refused or CutOff, all of them fatal."""
         while True:
             before = self._decoder.buffered_bytes
             try:
@@ -163,7 +163,7 @@ class ClientProtocol:
                 return incoming
 
     def ended(self, detail: str = "") -> ConnectionLost:
-        """The connection has ended, by the daemon's word or without one."""
+        """Return the exception for a closed connection: CutOff if the daemon gave a reason, else ConnectionLost."""
         if self._closing_reason is not None:
             return CutOff(self._closing_reason)
         return ConnectionLost(f"{self.end.called} closed the connection{': ' + detail if detail else ''}")
@@ -228,12 +228,12 @@ def _error(value: object) -> Refused:
 
 
 def too_many_events() -> ConnectionLost:
-    """The failure of a client that lets events pile up while it awaits replies."""
+    """Return the error for a client that lets events pile up while it awaits replies."""
     return ConnectionLost(f"events were not taken: more than {QUEUED_BYTES_MAX} bytes waited in this client")
 
 
 def why_not_connected(path: str, error: OSError, end: OtherEnd = TOTEMD) -> str:
-    """One line for the person at the terminal: which socket, what is wrong, what to do."""
+    """Return a one-line message for the user: which socket, what is wrong, and what to do."""
     if isinstance(error, FileNotFoundError):
         return (
             f"no {end.program} at {path}: there is no such socket. "

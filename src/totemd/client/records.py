@@ -1,7 +1,7 @@
-"""Results and events of the native socket as typed records (protocol/, chapter "native socket").
+"""Replies and events of the native socket as typed records (protocol/, chapter "native socket").
 
-Every `decode_<name>(value)` takes what the daemon sent (already unpacked) and raises ProtocolError when it has another
-shape than the chapter says. Unknown additional keys are ignored, so that a newer daemon can say more.
+Each `decode_<name>(value)` takes an unpacked message from the daemon and raises ProtocolError if its shape does not
+match that chapter. Unknown keys are ignored, so that newer daemons can add fields.
 """
 
 from collections.abc import Callable, Mapping
@@ -16,52 +16,54 @@ Scalar: TypeAlias = "int | float | str | bytes"
 
 @record
 class Welcome:
-    """The daemon's hello. `incarnation` is random and new with every start of the daemon."""
+    """The daemon's hello. `incarnation` is a random id that changes on every start of the daemon."""
 
     version: str
     nodeid: NodeId
     cluster_name: str
     incarnation: str
     features: tuple[str, ...] = ()
-    """Words for what this daemon has beyond the first of its protocol's version: "quiet", "whisper"."""
+    """The optional protocol features that this daemon supports: "quiet", "whisper"."""
 
 
 @record
 class NodeLink:
-    """A link to a node, where links are looked after; of the daemon's own node this end of it."""
+    """A monitored link to a node. For the local node, the record describes the local end of the link."""
 
     number: int
     address: str
     up: bool
     reason: str = ""
-    """Why it is down."""
+    """The reason why the link is down."""
     latency_ms: float | None = None
     mtu_bytes: int | None = None
-    """Of whole packets, as interfaces have it. None: it is down, or this end."""
+    """The MTU for whole packets, as on a network interface. None if the link is down, and for the local end."""
     loss_percent: float | None = None
-    """How many of the last hundred pings or so were not answered."""
+    """The percentage of roughly the last hundred pings that went unanswered."""
     heard_ago_s: float | None = None
-    """Since anything came from the other end."""
+    """Seconds since the last packet from the remote end."""
 
 
 @record
 class Hearing:
-    """How well the daemon's node hears another member, and that one it: by what members tell each other, whatever the
-    transport. What is None is not known yet."""
+    """Latency and packet loss between the local node and another member, in both directions.
+
+    The figures come from reports that members exchange, on any transport. None means not known yet.
+    """
 
     latency_ms: float | None
     lost_from_percent: float | None
-    """Of what the other one sends, this does not get here."""
+    """The percentage of packets lost from the other member to this node."""
     lost_to_percent: float | None
-    """Of what this node sends, this does not get there."""
+    """The percentage of packets lost from this node to the other member."""
     heard_ago_s: float
     asked_again: int
-    """Packets that the other one had to ask for since its start, as they had not come."""
+    """The number of retransmissions that the other member has requested since it started."""
 
 
 @record
 class Member:
-    """One member of the present configuration."""
+    """One member of the current ring."""
 
     nodeid: NodeId
     name: str
@@ -69,16 +71,16 @@ class Member:
     votes: int
     local: bool
     links: tuple[NodeLink, ...] = ()
-    """None in a ring with udp or udpu that has one network: nobody looks after it."""
+    """The member's links. Empty with udp or udpu on a single network, where the link is not monitored."""
     hearing: Hearing | None = None
-    """None: of this node itself, of one that is no member, and where corosync or an earlier totemd is in the ring."""
+    """Latency and loss. None for the local node, for non-members, and if the ring has corosync or an older totemd."""
     version: str | None = None
     """The member's totemd version. None: unknown, because it runs corosync or a totemd that announces none."""
 
 
 @record
 class Node:
-    """One node of the nodelist, or ever seen. `state` is "member", "dead", "leaving" or "never"."""
+    """A node that is in the nodelist or has ever been seen. `state` is "member", "dead", "leaving" or "never"."""
 
     nodeid: NodeId
     name: str
@@ -89,12 +91,12 @@ class Node:
     links: tuple[NodeLink, ...] = ()
     hearing: Hearing | None = None
     version: str | None = None
-    """As `Member.version`; None for a node that is no member."""
+    """The same as `Member.version`; None for a non-member."""
 
 
 @record
 class Votes:
-    """The arithmetic of votequorum(5)."""
+    """The vote counts defined in votequorum(5)."""
 
     expected: int
     highest: int
@@ -104,18 +106,18 @@ class Votes:
 
 @record
 class ForcedVotes:
-    """Expected votes that the operator has forced, and how many are configured."""
+    """The expected votes forced by an administrator, and the configured number."""
 
     votes: int
     configured: int
     seconds_left: float
     timed: bool = True
-    """False: set by `totemctl expected` or corosync-quorumtool, without a time limit; `seconds_left` is 0."""
+    """False if set without a time limit, by `totemctl expected` or corosync-quorumtool. `seconds_left` is then 0."""
 
 
 @record
 class RemovedNode:
-    """A node that was taken out of the cluster for good, in configuration version `version`."""
+    """A node that was permanently removed from the cluster in configuration version `version`."""
 
     nodeid: NodeId
     name: str
@@ -124,29 +126,29 @@ class RemovedNode:
 
 @record
 class ConfigurationInForce:
-    """What the daemon runs with. `address` is the multicast address, if there is one."""
+    """The daemon's active configuration. `address` is the multicast address, if there is one."""
 
     file: str
     version: int
     cluster_id: str | None
-    """32 hex digits; None: the cluster is not managed, its configuration is kept alike by hand."""
+    """32 hex digits, or None for an unmanaged cluster, whose configuration files are synchronized by hand."""
     transport: str
     address: str | None
     port: int
     sealed: str | None
-    """The suite that packets are sealed with, or what knet protects them with; None: they are open."""
+    """The cipher suite that protects packets (totemd's own or knet's), or None if they are unencrypted."""
     joining: tuple[NodeId, ...]
-    """Listed without votes, as their join is not complete."""
+    """Nodes that are listed without votes because they have not finished joining."""
     removed: tuple[RemovedNode, ...]
     after_restart: tuple[str, ...] = ()
-    """Keys whose values in the file wait until the daemon is started anew."""
+    """Keys whose values in the file take effect only when the daemon is restarted."""
     all_at_once: tuple[str, ...] = ()
-    """Those among them that no node must change alone: stop the daemons of all nodes, then start them."""
+    """The subset of `after_restart` that must change on all nodes at once: stop every daemon, then start them."""
 
 
 @record
 class Refusal:
-    """Why a node does not let ours into its ring, as it says: a word, what it found, what is to be done."""
+    """Another node's reason for rejecting this node from its ring: a reason code, a description and a remedy."""
 
     nodeid: NodeId
     reason: str
@@ -156,17 +158,17 @@ class Refusal:
 
 @record
 class ClusterWarning:
-    """What is not as it should be though the ring works: a word for programs, the nodes concerned, and what to do."""
+    """A problem in a working ring: a machine-readable kind, the affected nodes, and a text with the remedy."""
 
     kind: str
-    """"nodelist", "transport" or "options"; more may come."""
+    """The kind of warning, such as "nodelist", "transport" or "options". More values may be added."""
     nodes: tuple[NodeId, ...]
     text: str
 
 
 @record
 class KeptOut:
-    """Why the node stays out of the others' ring by itself, what is to be done, and when it tries again (seconds)."""
+    """The reason why this node excludes itself from the others' ring, the remedy, and the seconds until it retries."""
 
     reason: str
     text: str
@@ -181,37 +183,37 @@ class FailureTimeout:
     seconds: float
     """This node's own timeout; 0: the failure detector and the lease are off."""
     source: str
-    """One of "silence", "token", "managed" and "managed_guest"; more may come."""
+    """The origin of the timeout: "silence", "token", "managed" or "managed_guest". More values may be added."""
     ring_seconds: float | None
-    """The timeout in force, which is the longest among the members. None: the ring has no lease."""
+    """The effective timeout, which is the longest among the members. None if the ring has no quorum lease."""
     failover_seconds: float
-    """How long after a host has failed the others start to install a ring without it."""
+    """The time from a host failure until the other nodes start to install a ring without that host."""
     without_lease: tuple[NodeId, ...]
     """Members that run corosync or an older totemd, or have `silence: 0`."""
 
 
 @record
 class QuorumLease:
-    """The members whose votes this node may count."""
+    """The state of the quorum lease, which determines whose votes this node may count."""
 
     granted_by: tuple[NodeId, ...]
     withheld_by: tuple[NodeId, ...]
     """Members whose votes are still promised to nodes outside the ring."""
     own_vote_in_s: float
-    """For how much longer this node withholds its own vote."""
+    """The remaining time for which this node withholds its own vote."""
     blocks_quorum: str = ""
     """Why the ring has no quorum although enough votes are present; empty unless the lease is the reason."""
 
 
 @record
 class QuarantinedNode:
-    """A node that the ring keeps out until its links have passed a probation."""
+    """A node that is excluded from the ring until its links have passed a probation period."""
 
     nodeid: NodeId
     reason: str
-    """One of "silent", "flapping", "loss", "delay", "mtu", "unicast" and "cut"; more may come."""
+    """One of "silent", "flapping", "loss", "delay", "mtu", "unicast" and "cut". More values may be added."""
     evidence: str
-    """The measurements, for people."""
+    """The measurements that led to the quarantine, as human-readable text."""
     strikes: int
     """The number of recent evictions; the wait doubles with each."""
     since_s: float
@@ -219,12 +221,12 @@ class QuarantinedNode:
     """Either "waiting" or "probation"."""
     next_attempt_in_s: float
     probation_s: float
-    """How long its links have to be clean."""
+    """How long the node's links must stay healthy before it is readmitted."""
 
 
 @record
 class Cause:
-    """What made the nodes form a new ring, for programs: `kind` is a word of the protocol (chapter "Native socket")."""
+    """The machine-readable cause of a new ring. The protocol's chapter "Native socket" lists the values of `kind`."""
 
     kind: str
     nodes: tuple[NodeId, ...]
@@ -232,7 +234,7 @@ class Cause:
 
 @record
 class LastChange:
-    """Why the membership changed last, and how long ago (seconds). `cause` is None if the daemon is an older one."""
+    """The reason for the last membership change and its age in seconds. Older daemons report no `cause`."""
 
     reason: str
     ring: RingId
@@ -242,7 +244,7 @@ class LastChange:
 
 @record
 class Status:
-    """The node's own view of ring and quorum. `ring` is None before the first configuration."""
+    """The local node's view of the ring and of quorum. `ring` is None until the first ring is installed."""
 
     cluster_name: str
     nodeid: NodeId
@@ -259,32 +261,35 @@ class Status:
     members: tuple[Member, ...]
     last_change: LastChange | None
     forced: ForcedVotes | None = None
-    """None: the expected votes are not forced."""
+    """The forced expected votes, or None if they are not forced."""
     configuration: ConfigurationInForce | None = None
-    """None: the daemon is of an earlier version."""
+    """The active configuration. None if the daemon is too old to report it."""
     refused_by: tuple[Refusal, ...] = ()
     warnings: tuple[ClusterWarning, ...] = ()
     kept_out: KeptOut | None = None
-    """None: it takes part."""
+    """The reason why this node excludes itself from the ring, or None if it takes part."""
     failure_timeout: FailureTimeout | None = None
-    """None: the daemon is of an earlier version."""
+    """The failure timeout. None if the daemon is too old to report it."""
     lease: QuorumLease | None = None
-    """None: the ring has no lease."""
+    """The quorum lease, or None if the ring has none."""
     quarantined: tuple[QuarantinedNode, ...] = ()
     excluded_by: tuple[NodeId, ...] = ()
     """Nodes of another ring that keep this node in quarantine."""
     uptime_s: float | None = None
-    """Since the daemon's start. None: the daemon does not say."""
+    """Seconds since the daemon started. None if the daemon does not report it."""
     sync_phase: str = ""
-    """How far the synchronization of the services has got."""
+    """The current phase of service synchronization."""
     sync_waits_for: tuple[NodeId, ...] = ()
     """Members that the synchronization is waiting for."""
 
 
 @record
 class Membership:
-    """A configuration of the ring. `kind` is "regular", or "transitional" for those who go on together to the next.
-    `cause` is None if the daemon is an older one."""
+    """A ring configuration change.
+
+    `kind` is "regular", or "transitional" for the members that move to the next ring together. Older daemons report no
+    `cause`.
+    """
 
     kind: str
     ring: RingId
@@ -317,12 +322,12 @@ class QuorumStatus:
 
 @record
 class Reloaded:
-    """What the other members made of a reload that this node has taken."""
+    """The other members' responses to a reload that succeeded on this node."""
 
     refused: tuple[tuple[NodeId, str], ...]
-    """Who did not take its file, and why."""
+    """The nodes that rejected their configuration file, each with its reason."""
     silent: tuple[NodeId, ...]
-    """Who has not said."""
+    """The nodes that did not respond."""
 
 
 @record
@@ -334,7 +339,7 @@ class ExpectedVotes:
 
 @record
 class Synchronized:
-    """All members of `ring` agree on the state of all services: multicasts flow again."""
+    """All members of `ring` have synchronized their services, and multicasts resume."""
 
     ring: RingId
 
@@ -358,7 +363,7 @@ class GroupChange:
 
 @record
 class Delivered:
-    """One message at its place in the total order, the same on every node."""
+    """A multicast message, delivered in the same total order on every node."""
 
     group: bytes
     nodeid: NodeId
@@ -368,7 +373,7 @@ class Delivered:
 
 @record
 class Whispered:
-    """A message for the members on this node alone, at no place of the order."""
+    """An unordered unicast message, delivered only to the group members on this node."""
 
     group: bytes
     nodeid: NodeId
@@ -378,7 +383,7 @@ class Whispered:
 
 @record
 class MembersChanged:
-    """A process group's new membership, at its place in the total order."""
+    """A change in a process group's membership, delivered in total order with its messages."""
 
     group: bytes
     members: tuple[GroupMember, ...]
@@ -388,7 +393,7 @@ class MembersChanged:
 
 @record
 class GroupInfo:
-    """A process group that exists in the cluster, and who is in it."""
+    """A process group and its members across the cluster."""
 
     group: bytes
     members: tuple[GroupMember, ...]
@@ -396,7 +401,7 @@ class GroupInfo:
 
 @record
 class CmapValue:
-    """One key of the configuration map; `type` is corosync's word: "u32", "str", "bin" ..."""
+    """One key of the configuration map. `type` is corosync's type name, such as "u32", "str" or "bin"."""
 
     key: str
     type: str
@@ -415,28 +420,27 @@ class CmapChanged:
 
 @record
 class HistoryEvent:
-    """Something that has happened in the cluster. `node` has noted it, as its `number`-th event."""
+    """An event in the cluster history, recorded by `node` with that node's sequence `number`."""
 
     node: NodeId
     number: int
     time: float
-    """Seconds since 1970, by the clock of that node."""
+    """Unix time, by the clock of the recording node."""
     kind: str
-    """A word that stays: "membership", "quorum_lost" ... The protocol's chapter "History" has them all."""
+    """A stable name such as "membership" or "quorum_lost". The protocol's chapter "History" lists them all."""
     nodes: tuple[NodeId, ...]
-    """Whom it is about; none: the whole ring."""
+    """The affected nodes; empty if the whole ring is affected."""
     text: str
-    """For people."""
+    """The human-readable description."""
     details: Mapping[str, Any]
-    """The cause as data, by kind."""
+    """Structured details, whose keys depend on `kind`."""
 
 
 @record
 class DaemonRestarted:
-    """The connection was lost (`reason`) and made again: events may have been missed in between.
+    """The connection was lost for `reason` and has been re-established. Events may have been missed in between.
 
-    When the daemon itself was started anew, `incarnation` differs from `previous`; when they are equal, only this
-    connection was cut.
+    If `incarnation` differs from `previous`, the daemon restarted. Otherwise only this connection was closed.
     """
 
     incarnation: str
@@ -462,7 +466,7 @@ Event: TypeAlias = (
 
 
 def items(value: object, name: str) -> list[dict[str, Any]]:
-    """The maps that a reply lists under that name."""
+    """Return the list of maps stored under `name` in a reply."""
     return [_map(item, name) for item in _list(_map(value, name), name)]
 
 
@@ -473,7 +477,7 @@ def _map(value: object, what: str) -> dict[str, Any]:
 
 
 def _get(value: dict[str, Any], key: str, kind: type | tuple[type, ...]) -> Any:
-    """`value[key]` if it is a `kind`; a bool never passes for a number."""
+    """Return `value[key]`, checking that it is a `kind`. A bool is never accepted as a number."""
     found = value.get(key)
     if not isinstance(found, kind) or (isinstance(found, bool) and kind is not bool):
         raise ProtocolError(f"field {key!r}: missing or of an unexpected type ({type(found).__name__})")
@@ -481,12 +485,12 @@ def _get(value: dict[str, Any], key: str, kind: type | tuple[type, ...]) -> Any:
 
 
 def _text(value: dict[str, Any], key: str) -> str:
-    """A string; null and absence read as "" (a node without a name, a change without a reason)."""
+    """Return a string field, or "" if it is null or missing (a node without a name, a change without a reason)."""
     return "" if value.get(key) is None else str(_get(value, key, str))
 
 
 def _list(value: dict[str, Any], key: str) -> list[Any]:
-    """A list; absence reads as empty."""
+    """Return a list field, or an empty list if it is missing."""
     return [] if value.get(key) is None else list(_get(value, key, (list, tuple)))
 
 
@@ -567,7 +571,7 @@ _VOTES: Final = ("expected", "highest", "total", "quorum")
 
 def decode_status(value: object) -> Status:
     fields = _map(value, "status")
-    # Earlier daemons say nil where nobody counts votes.
+    # Older daemons send nil if there is no quorum provider.
     votes = _map(fields.get("votes") or dict.fromkeys(_VOTES, 0), "votes")
     return Status(
         cluster_name=_text(fields, "cluster_name"),
@@ -758,7 +762,7 @@ def _node_state(value: object) -> NodeState:
 
 
 def decode_current(value: object) -> tuple[Membership | QuorumStatus, ...]:
-    """The reply to `track`: what is known at the moment of subscribing, as the events that would have said so."""
+    """Decode the reply to `track`: the state at the time of subscribing, expressed as events."""
     fields = _map(value, "track")
     known: list[Membership | QuorumStatus] = []
     if fields.get("membership") is not None:
@@ -798,7 +802,7 @@ def _decode_whispered(value: object) -> Whispered:
 def _message(value: object, event: str) -> tuple[bytes, NodeId, int, bytes]:
     fields = _map(value, event)
     group, nodeid, pid, data = fields.get("group"), fields.get("nodeid"), fields.get("pid"), fields.get("data")
-    # As nearly all are: that takes a third of the time.
+    # Fast path for nearly all messages; it takes a third of the time.
     if type(group) is bytes and type(nodeid) is int and type(pid) is int and type(data) is bytes:
         return group, nodeid, pid, data
     return _bytes(fields, "group"), _get(fields, "nodeid", int), _get(fields, "pid", int), _bytes(fields, "data")
@@ -879,13 +883,13 @@ _EVENTS: dict[str, Callable[[object], "Event"]] = {
 
 
 def decode_event(name: str, data: object) -> Event | None:
-    """The event `name` with its `data`; None for a name that this version does not know."""
+    """Decode the event `name`. Return None if this version does not know the name."""
     decode = _EVENTS.get(name)
     return decode(data) if decode else None
 
 
 def decode_reloaded(value: object) -> Reloaded:
-    """Daemons of version 0.1.0 say nothing of the others."""
+    """Decode the reply to `reload`. Daemons of version 0.1.0 do not report on the other members."""
     fields = _map(value, "reload")
     refused = [_map(item, "refusal") for item in _list(fields, "refused")]
     return Reloaded(
@@ -895,9 +899,9 @@ def decode_reloaded(value: object) -> Reloaded:
 
 
 def nothing(value: object) -> None:
-    """Decoder of replies that only say that it worked."""
+    """Decode a reply that only signals success."""
 
 
 def as_map(value: object) -> dict[str, Any]:
-    """Decoder of replies that are handed on as they are (stats)."""
+    """Decode a reply that is passed to the caller as a plain map, such as `stats`."""
     return _map(value, "reply")

@@ -1,6 +1,6 @@
-"""Every request of the native socket, once: its name, its arguments, how its reply reads, and what it is for.
+"""The requests of the native socket, each defined once with its arguments, reply decoder and documentation.
 
-Both clients (async and blocking) send these same objects, and have methods made of these functions.
+The async and blocking clients send the same request objects, and build their methods from these functions.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -26,7 +26,7 @@ T = TypeVar("T")
 
 
 class Request(Generic[T]):
-    """`do` with `arguments`; `decode` turns the reply's value into a T or raises ProtocolError."""
+    """A request named `do` with its `arguments`. `decode` converts the reply to a T or raises ProtocolError."""
 
     __slots__ = ("arguments", "decode", "do")
 
@@ -48,32 +48,35 @@ def ping() -> Request[dict[str, Any]]:
 
 
 def status() -> Request[Status]:
-    """Ring, members, votes and quorum as this node sees them."""
+    """Return the ring, its members, the votes and the quorum state, as this node sees them."""
     return Request("status", {}, records.decode_status)
 
 
 def nodes() -> Request[tuple[Node, ...]]:
-    """All nodes of the nodelist and every node ever seen."""
+    """Return all nodes in the nodelist and every node ever seen."""
     return Request("nodes", {}, records.decode_nodes)
 
 
 def stats() -> Request[dict[str, Any]]:
-    """Counters, by area."""
+    """Return the daemon's counters, grouped by section."""
     return Request("stats", {}, records.as_map)
 
 
 def metrics() -> Request[tuple[Metric, ...]]:
-    """What `stats` has, each with what it means."""
+    """Return the values of `stats`, each with its kind, unit and description."""
     return Request("metrics", {}, decode_metrics)
 
 
 def flight_record() -> Request[dict[str, Any]]:
-    """The visits of the token at this node in the last ten minutes: seconds, the oldest first."""
+    """Return per-second statistics of the token's visits to this node over the last ten minutes, oldest first."""
     return Request("flight_record", {}, records.as_map)
 
 
 def renew_session() -> Request[None]:
-    """Have a sealed node begin a new session: after its virtual machine was cloned, or put back with its memory."""
+    """Start a new encryption session on this node.
+
+    Use this after cloning its virtual machine or restoring it from a memory snapshot.
+    """
     return Request("renew_session", {}, records.nothing)
 
 
@@ -82,7 +85,7 @@ def track() -> Request[tuple[Membership | QuorumStatus, ...]]:
 
 
 def untrack(subscription: int) -> Request[None]:
-    """End a `track` or a `cmap_track`, named by the id of the request that began it."""
+    """Cancel a `track` or `cmap_track` subscription, identified by the id of the request that started it."""
     return Request("untrack", {"id": subscription}, records.nothing)
 
 
@@ -92,7 +95,7 @@ def expected(votes: int) -> Request[None]:
 
 
 def force_expected(votes: int, seconds: int, *, yes: bool) -> Request[None]:
-    """Set the expected votes on all members for a while; fewer than configured need a yes."""
+    """Force the expected votes on all members for `seconds`. A value below the configured one requires `yes`."""
     return Request("force_expected", {"votes": votes, "seconds": seconds, "yes": yes}, records.nothing)
 
 
@@ -102,11 +105,11 @@ def set_votes(nodeid: NodeId, votes: int) -> Request[None]:
 
 
 votes = set_votes
-"""As programs know it that were written for 0.1.0."""
+"""The name of `set_votes` in version 0.1.0, kept for compatibility."""
 
 
 def cancel_wait_for_all() -> Request[None]:
-    """Stop waiting for all nodes (quorum.wait_for_all) on this start."""
+    """Stop waiting for all nodes (quorum.wait_for_all) for this run of the daemon."""
     return Request("cancel_wait_for_all", {}, records.nothing)
 
 
@@ -125,38 +128,41 @@ def cpg_multicast(group: str | bytes, data: bytes, *, safe: bool) -> Request[Non
 
 
 def cpg_post(group: str | bytes, data: bytes, *, safe: bool) -> Request[None]:
-    """A multicast that has no reply but a refusal, and waits in the daemon while there is no room for it."""
+    """Multicast without a reply unless it is rejected. The daemon holds the message while its queue is full."""
     arguments = {**cpg_multicast(group, data, safe=safe).arguments, "quiet": True}
     return Request("cpg_multicast", arguments, records.nothing)
 
 
 def cpg_whisper(group: str | bytes, data: bytes, nodeid: NodeId) -> Request[None]:
-    """The same for the members on that node alone, outside of the order; it may get lost."""
+    """Like `cpg_post`, but send only to the members on `nodeid`, unordered. The message may be lost."""
     return Request("cpg_multicast", {**cpg_post(group, data, safe=False).arguments, "only": nodeid}, records.nothing)
 
 
 def cpg_members(group: str | bytes) -> Request[tuple[GroupMember, ...]]:
-    """Who is in `group`, in the whole cluster."""
+    """Return the members of `group` across the cluster."""
     return Request("cpg_members", {"group": _name(group)}, records.decode_group_members)
 
 
 def cpg_groups() -> Request[tuple[GroupInfo, ...]]:
-    """All process groups of the cluster."""
+    """Return all process groups in the cluster."""
     return Request("cpg_groups", {}, records.decode_groups)
 
 
 def _of_map(arguments: dict[str, object], map_name: str) -> dict[str, object]:
-    """Without the argument it is the configuration map; earlier daemons know no other."""
+    """Add the map name to `arguments`, omitting the default map because older daemons support no other."""
     return arguments if map_name == "icmap" else {**arguments, "map": map_name}
 
 
 def cmap_get(key: str, map_name: str = "icmap") -> Request[CmapValue]:
-    """One key of the configuration map (or of "stats", the statistics); Refused ("not_exist")."""
+    """Return one key of the configuration map, or of the statistics if `map_name` is "stats".
+
+    Raises Refused ("not_exist") if the key does not exist.
+    """
     return Request("cmap_get", _of_map({"key": key}, map_name), lambda value: records.decode_cmap_value(value, key))
 
 
 def cmap_set(key: str, value: Scalar, type_name: str | None = None) -> Request[None]:
-    """Set a key on this node. Without a type it keeps its present one, or gets the one that fits `value`."""
+    """Set a key on this node. Without `type_name`, keep the key's current type, or infer one from `value`."""
     arguments: dict[str, object] = {"key": key, "value": value}
     if type_name is not None:
         arguments["type"] = type_name
@@ -169,12 +175,12 @@ def cmap_delete(key: str) -> Request[None]:
 
 
 def cmap_adjust(key: str, step: int) -> Request[None]:
-    """Add `step` to a number."""
+    """Add `step` to a numeric key."""
     return Request("cmap_adjust", {"key": key, "step": step}, records.nothing)
 
 
 def cmap_list(prefix: str = "", map_name: str = "icmap") -> Request[tuple[CmapValue, ...]]:
-    """All keys that begin with `prefix`."""
+    """Return all keys that start with `prefix`."""
     return Request("cmap_list", _of_map({"prefix": prefix}, map_name), records.decode_cmap_list)
 
 
@@ -183,28 +189,33 @@ def cmap_track(prefix: str, *, exact: bool = False, map_name: str = "icmap") -> 
 
 
 def kill(nodeid: NodeId, reason: str = "") -> Request[None]:
-    """Have a member end itself."""
+    """Tell the daemon on member `nodeid` to exit."""
     return Request("kill", {"nodeid": nodeid, "reason": reason}, records.nothing)
 
 
 def shutdown() -> Request[None]:
-    """Have this node leave the ring and its daemon end."""
+    """Leave the ring and stop this node's daemon."""
     return Request("shutdown", {}, records.nothing)
 
 
 def pause(seconds: int) -> Request[None]:
-    """Have the other members wait for this node, whose machine is about to stand still, for so many seconds from the
-    answer on."""
+    """Announce that this host is about to be paused.
+
+    The other members wait for this node for `seconds`, counted from the reply.
+    """
     return Request("pause", {"seconds": seconds}, records.nothing)
 
 
 def presence_watch(timeout_s: float) -> Request[None]:
-    """Have the daemon close this connection when the process sends no `presence_confirm` in time. For the store."""
+    """Ask the daemon to close this connection if no `presence_confirm` arrives in time. Used by the store."""
     return Request("presence_watch", {"timeout_ms": round(timeout_s * 1000)}, records.nothing)
 
 
 def presence_confirm(timeout_s: float) -> Request[tuple[int, tuple[NodeId, ...]]]:
-    """Restart that timeout. Returns the process's term (0: not confirmed) and the nodes whose grants the node holds."""
+    """Restart the `presence_watch` timeout.
+
+    Returns the process's term (0 if not confirmed) and the nodes whose grants this node holds.
+    """
 
     def decode(value: object) -> tuple[int, tuple[NodeId, ...]]:
         fields = records.as_map(value)
@@ -214,89 +225,97 @@ def presence_confirm(timeout_s: float) -> Request[tuple[int, tuple[NodeId, ...]]
 
 
 def readmit(nodeid: NodeId) -> Request[None]:
-    """End the quarantine wait of a node on all members; it still has to pass a probation. Refused ("not_exist") if the
-    node is not quarantined."""
+    """End a node's quarantine wait on all members. The node must still pass its probation.
+
+    Raises Refused ("not_exist") if the node is not quarantined.
+    """
     return Request("readmit", {"nodeid": nodeid}, records.nothing)
 
 
 def reload(*, local: bool = False) -> Request[records.Reloaded]:
-    """Have all nodes (`local`: this one alone) read their configuration file again; Refused ("failed_operation") says
-    what is wrong in this node's."""
-    # A daemon that was started before an update knows no argument.
+    """Reload the configuration file on all nodes, or only on this node if `local` is set.
+
+    Raises Refused ("failed_operation"), with the reason, if this node's file is invalid.
+    """
+    # Omit the default: a daemon still running from before an upgrade does not accept the argument.
     return Request("reload", {"local": True} if local else {}, records.decode_reloaded)
 
 
 def cluster_invite(ttl_s: int, node_name: str | None = None, votes: int = 1) -> Request[dict[str, Any]]:
-    """A ticket with which one new node can join: ticket, id, expires (Unix seconds), contacts. The node gets so many
-    votes at most."""
+    """Create a ticket that lets one new node join with at most `votes` votes.
+
+    Returns a map with `ticket`, `id`, `expires` (Unix time) and `contacts`.
+    """
     return Request("cluster_invite", {"ttl_s": ttl_s, "node_name": node_name, "votes": votes}, records.as_map)
 
 
 def cluster_tickets() -> Request[dict[str, Any]]:
-    """The tickets that this node gave, and who came with them: tickets."""
+    """Return a map whose `tickets` lists the tickets that this node issued and who used them."""
     return Request("cluster_tickets", {}, records.as_map)
 
 
 def cluster_revoke(ticket: str) -> Request[dict[str, Any]]:
-    """Let nobody come any more with a ticket of this node, by its id, or with "all" that are open: tickets."""
+    """Revoke one of this node's tickets by id, or every open ticket with "all". Returns a map with `tickets`."""
     return Request("cluster_revoke", {"ticket": ticket}, records.as_map)
 
 
 def cluster_remove(node: str, *, force: bool = False) -> Request[dict[str, Any]]:
-    """Take another node, by name or id, out of the cluster for good: nodeid, name, version."""
+    """Permanently remove another node, given by name or id. Returns a map with `nodeid`, `name` and `version`."""
     return Request("cluster_remove", {"node": node, "force": force}, records.as_map)
 
 
 def cluster_leave() -> Request[dict[str, Any]]:
-    """Take this node out of the cluster for good; its daemon ends: nodeid, name, version."""
+    """Permanently remove this node and stop its daemon. Returns a map with `nodeid`, `name` and `version`."""
     return Request("cluster_leave", {}, records.as_map)
 
 
 def cluster_add_link(addresses: Mapping[str, str], *, force: bool = False) -> Request[dict[str, Any]]:
-    """Have the nodes, by name or id, use these addresses as well, once they have tried them: number, version,
-    problems."""
+    """Add a link after the nodes have tested it. `addresses` maps each node's name or id to its new address.
+
+    Returns a map with `number`, `version` and `problems`.
+    """
     return Request("cluster_add_link", {"addresses": addresses, "force": force}, records.as_map)
 
 
 def cluster_remove_link(number: int, *, force: bool = False) -> Request[dict[str, Any]]:
-    """Have nobody use that network any more: number, version."""
+    """Remove link `number` from all nodes. Returns a map with `number` and `version`."""
     return Request("cluster_remove_link", {"number": number, "force": force}, records.as_map)
 
 
 def config_show(version: int | None = None) -> Request[ConfigurationVersion]:
-    """The version of the replicated configuration that is in force, or an earlier one that is still kept."""
+    """Return the active version of the replicated configuration, or an earlier `version` that is still kept."""
     return Request("config_show", {"version": version}, config_records.decode_version)
 
 
 def config_history() -> Request[tuple[HistoryEntry, ...]]:
-    """The latest changes of the configuration and what became of them, the oldest first."""
+    """Return the latest configuration changes and their outcomes, oldest first."""
     return Request("config_history", {}, config_records.decode_history)
 
 
 def config_validate(text: str) -> Request[ChangeOutcome]:
-    """Ask every present node whether `text` would do; nothing changes."""
+    """Ask every online node whether it would accept `text` as the configuration. Nothing is changed."""
     return Request("config_validate", {"text": text}, config_records.decode_outcome)
 
 
 def config_propose(
     text: str, *, base_version: int | None = None, what: str = "", rollback_after_s: int | None = None
 ) -> Request[ChangeOutcome]:
-    """Have `text` become the next version in all the cluster; returns when it is in force here, or refused.
+    """Propose `text` as the cluster's next configuration. Returns when it is active on this node or was rejected.
 
-    `base_version`: the version it was made from (None: whatever is in force); without quorum for `rollback_after_s`
-    afterwards (None: 30) nodes go back by themselves where that is safe.
+    `base_version` is the version that the text was derived from; None means the active one. If the cluster then has no
+    quorum for `rollback_after_s` seconds (default 30), nodes roll back on their own where that is safe.
     """
     arguments = {"text": text, "base_version": base_version, "what": what, "rollback_after_s": rollback_after_s}
     return Request("config_propose", arguments, config_records.decode_outcome)
 
 
 def config_rollback(version: int | None = None) -> Request[ChangeOutcome]:
-    """Have the text of an earlier version (None: the one before) become the next version."""
+    """Propose the text of an earlier version, by default the previous one, as the next version."""
     return Request("config_rollback", {"version": version}, config_records.decode_outcome)
 
 
 def config_rotate_key() -> Request[ChangeOutcome]:
-    """Have the ring sealed with a new key, which every node gets with the change; no message is lost."""
+    """Switch the ring to a new encryption key, which every node receives with the change. No message is lost."""
     return Request("config_rotate_key", {}, config_records.decode_outcome)
 
 
@@ -307,19 +326,22 @@ def history(
     limit: int = 100,
     until: float | None = None,
 ) -> Request[tuple[HistoryEvent, ...]]:
-    """The latest events of the cluster's history, at most `limit`, the oldest first: of all nodes, those that are away
-    now included. `since` and `until` are seconds since 1970; `nodes`: only what is about one of them."""
+    """Return the latest `limit` events of the cluster history, oldest first.
+
+    The history covers all nodes, including those that are offline now. `since` and `until` are Unix times. `nodes`
+    selects events that concern any of those nodes, and `kinds` selects by event kind.
+    """
     arguments = {"since": since, "until": until, "nodes": _joined(nodes), "kinds": _joined(kinds), "limit": limit}
     return Request("history", arguments, records.decode_events)
 
 
 def _joined(words: object) -> str:
-    """With commas between them, for a request has no lists; one may stand alone."""
+    """Join values with commas, because request arguments cannot be lists. A single value is accepted too."""
     return ",".join(map(str, words)) if isinstance(words, Iterable) and not isinstance(words, str) else str(words)
 
 
 def history_note(kind: str, text: str) -> Request[None]:
-    """Add an event to the history, for totemd's own services. `text` continues a sentence after "node N"."""
+    """Add an event to the history. For totemd's own services; `text` completes a sentence that starts with "node N"."""
     return Request("history_note", {"kind": str(kind), "text": text}, records.nothing)
 
 

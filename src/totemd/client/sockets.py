@@ -1,10 +1,10 @@
-"""The socket of a client, before it is connected."""
+"""Creation of a client's Unix socket."""
 
 import socket
 
 
 def new_socket(buffer_bytes: int) -> socket.socket:
-    """With so much room for what is sent, as far as the machine allows; 0: the usual."""
+    """Return an unconnected socket with the given send buffer size, capped by the host's limit. 0 keeps the default."""
     made = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     if buffer_bytes:
         made.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, buffer_bytes)
