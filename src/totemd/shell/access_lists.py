@@ -1,6 +1,6 @@
-"""POSIX access lists (acl(5)): letting one more user at a file of ours, for which its owner needs no privilege.
+"""POSIX ACLs (acl(5)), with which an unprivileged owner can give one more user access to a file.
 
-A list is an extended attribute, a version and entries sorted by tag, in little endian on every machine.
+An ACL is an extended attribute that holds a version and entries sorted by tag, little-endian on every architecture.
 """
 
 from pathlib import Path
@@ -21,7 +21,7 @@ _NOBODY: Final = 0xFFFFFFFF
 
 
 def let_in(what: Path | int, uid: int, permissions: int) -> None:
-    """Give user `uid` and the owner `permissions`, and nobody else any. OSError where the file system has no lists."""
+    """Grant `permissions` to user `uid` and the owner only. Raise OSError if the file system has no ACLs."""
     entries = [
         (_OWNER, permissions, _NOBODY),
         (_USER, permissions, uid),

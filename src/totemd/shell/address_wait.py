@@ -1,6 +1,4 @@
-"""A daemon that is started before its address is there: by DHCP that takes its time, or while the machine still finds
-out whether another one has the IPv6 address.
-"""
+"""Waiting at startup until the node's address is configured, as with slow DHCP or IPv6 duplicate address detection."""
 
 import select
 import time
@@ -13,18 +11,20 @@ from totemd.shell.addresses import AddressMonitor, machine_addresses, may_bind
 from totemd.shell.service_manager import notify_service_manager, one_line
 
 LOOK_S: Final = 1.0
-"""How often everything is looked at again if the kernel tells of no change: the file may have been corrected."""
+"""Polling interval when the kernel reports no change, because the configuration file may have been corrected."""
 
 BOOT_S: Final = 15.0
-"""How long the service manager is kept waiting. Then the daemon reports that it has started, so that the host finishes
-booting, and goes on waiting."""
+"""How long the service manager is kept waiting. The daemon then reports that it has started, so that the host finishes
+booting, and continues to wait for the address."""
 
 Found = TypeVar("Found")
 
 
 def once_at_home(find: Callable[[], tuple[str, Found]], tell: Callable[[str], None]) -> Found:
-    """What `find` gives along with this node's numeric address, once this machine has that address: however long that
-    takes, and looking again meanwhile. `tell` is told what is waited for."""
+    """Call `find` until this host has the numeric address that it returns, then return its second result.
+
+    There is no timeout. `tell` receives progress messages.
+    """
     awaited = ""
     ready_at = time.monotonic() + BOOT_S
     with ExitStack() as opened:
@@ -52,7 +52,7 @@ def once_at_home(find: Callable[[], tuple[str, Found]], tell: Callable[[str], No
 
 def _wait(address: str, changes: AddressMonitor | None, *, is_late: bool) -> None:
     status = f"STATUS={one_line(f'waiting for the address {address}')}"
-    # The watchdog also runs when a daemon that has served loses its address and starts over.
+    # The watchdog is also active when a running daemon loses its address and starts over.
     notify_service_manager(status, "WATCHDOG=1", *(["READY=1"] if is_late else []), wait_s=0)
     select.select([] if changes is None else [changes], [], [], LOOK_S)
     if changes is not None:

@@ -1,6 +1,6 @@
-"""The machine's own addresses, as the kernel tells them by rtnetlink(7).
+"""The host's own addresses, read from the kernel through rtnetlink(7).
 
-Asked at the start and whenever the kernel tells of a change; one question and its answer cost some 30 us.
+They are queried at startup and whenever the kernel reports a change. One query takes about 30 us.
 """
 
 import errno
@@ -23,24 +23,24 @@ NLM_F_REQUEST: Final = 1
 NLM_F_DUMP: Final = 0x300
 IFA_ADDRESS: Final = 1
 IFA_LOCAL: Final = 2
-"""Our end where there is another one, too, which IFA_ADDRESS then has."""
+"""The local address of a point-to-point interface, where IFA_ADDRESS holds the peer's."""
 
 _HEADER: Final = struct.Struct("=IHHII")
 _MESSAGE: Final = struct.Struct("=BBBBI")
 _ATTRIBUTE: Final = struct.Struct("=HH")
 _ERROR: Final = struct.Struct("=i")
 _ANSWER_SIZE_MAX: Final = 1 << 16
-"""Of one datagram; the kernel makes them at most half of it."""
+"""Receive buffer for one netlink datagram. The kernel fills at most half of it."""
 
 _PATIENCE_S: Final = 1.0
-"""The kernel has its answer ready at once."""
+"""Timeout for the kernel's reply, which is normally immediate."""
 
 RTMGRP_LINK: Final = 1
 RTMGRP_IPV4_IFADDR: Final = 0x10
 RTMGRP_IPV6_IFADDR: Final = 0x100
 
 NOTICES_MAX: Final = 1000
-"""Read together; more wait."""
+"""Maximum number of notifications read in one call. The rest stay queued."""
 
 SIOCGIFFLAGS: Final = 0x8913
 SIOCGIFMTU: Final = 0x8921
@@ -64,10 +64,10 @@ class Interface:
 
 
 class AddressMonitor:
-    """Becomes readable when an interface or an address of this machine comes, changes or goes."""
+    """A netlink socket that becomes readable when an interface or address is added, changed or removed."""
 
     def __init__(self) -> None:
-        """OSError if the kernel does not tell."""
+        """Subscribe to the kernel's notifications. Raises OSError."""
         kind = socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK
         self._socket = socket.socket(socket.AF_NETLINK, kind, socket.NETLINK_ROUTE)
         try:
@@ -80,14 +80,14 @@ class AddressMonitor:
         return self._socket.fileno()
 
     def forget(self) -> None:
-        """Drop the notices that wait; what they say is to be asked for."""
+        """Discard pending notifications. The caller queries the current state instead."""
         for _ in range(NOTICES_MAX):
             try:
                 self._socket.recv(_ANSWER_SIZE_MAX)
             except BlockingIOError:
                 return
             except OSError as error:
-                # There were more than the kernel keeps: a change, too.
+                # ENOBUFS means that the notification queue overflowed, which also signals a change.
                 if error.errno != errno.ENOBUFS:
                     return
 
@@ -96,12 +96,12 @@ class AddressMonitor:
 
 
 def machine_addresses() -> list[str]:
-    """All numeric addresses of this machine's interfaces, without scopes. MachineError if they cannot be told."""
+    """Return all numeric addresses of this host's interfaces, without scopes. Raises MachineError."""
     return [address for address, _ in machine_subnets()]
 
 
 def machine_subnets() -> list[tuple[str, int]]:
-    """The same, each with how many of its first bits its neighbours have, too."""
+    """Like `machine_addresses`, but pair each address with its prefix length."""
     try:
         return [
             (socket.inet_ntop(socket.AF_INET if len(packed) == 4 else socket.AF_INET6, packed), prefix)
@@ -112,7 +112,7 @@ def machine_subnets() -> list[tuple[str, int]]:
 
 
 def may_bind(address: str) -> bool:
-    """Whether sockets may have the numeric `address` now; whatever else may be wrong will show."""
+    """Return whether the numeric `address` is available for binding. Other errors are left for the real bind."""
     with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
             probe.bind(socket_address(address, 0))
@@ -129,8 +129,8 @@ def socket_address(address: str, port: int) -> SocketAddress:
 def scope_of(address: str) -> int:
     """Return the scope id of one of this host's addresses: 0, or the index of a link-local address's interface.
 
-    A zone that names an existing interface decides; otherwise the first interface with the address does. While there is
-    none the scope is the loopback interface, so that the address counts as away like any other.
+    A zone that names an existing interface takes precedence; otherwise the first interface with the address is used. If
+    there is none, return the loopback interface, so that the address is treated like any other missing address.
     """
     if not needs_zone(address):
         return 0
@@ -145,15 +145,17 @@ def _zone_index(address: str) -> int:
 
 
 def interfaces_with(address: str) -> list[int]:
-    """Return the indexes of the interfaces that have the numeric `address`, ascending; a zone that names an existing
-    interface rules out the others. OSError if the kernel does not tell."""
+    """Return the indexes of the interfaces that have the numeric `address`, in ascending order.
+
+    A zone that names an existing interface excludes the others. Raises OSError if the query fails.
+    """
     wanted = socket.inet_pton(socket.AF_INET6 if ":" in address else socket.AF_INET, without_zone(address))
     zone = _zone_index(address)
     return sorted(index for index, packed, _ in _interface_addresses() if packed == wanted and zone in (0, index))
 
 
 def interface_index(address: str) -> int:
-    """Index of the interface that has the numeric `address`; OSError if none has."""
+    """Return the index of the interface that has the numeric `address`. Raise OSError if there is none."""
     indexes = interfaces_with(address)
     if not indexes:
         raise OSError(errno.EADDRNOTAVAIL, f"no interface has the address {address}")
@@ -161,8 +163,10 @@ def interface_index(address: str) -> int:
 
 
 def interface_of(address: str) -> Interface | None:
-    """The interface that has the numeric `address`; lo for loopback addresses, None if none has it. OSError if the
-    kernel cannot be asked, say for want of descriptors."""
+    """Return the interface that has the numeric `address` (lo for loopback addresses), or None if there is none.
+
+    Raises OSError if the query fails, for example for lack of file descriptors.
+    """
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as probe:
         try:
@@ -174,7 +178,7 @@ def interface_of(address: str) -> Interface | None:
         try:
             name = socket.if_indextoname(interface_index(address))
         except OSError:
-            # 127.0.0.2 and its like are on lo without being listed.
+            # Addresses such as 127.0.0.2 are on lo without being listed.
             name = "lo"
         _, flags = _IFREQ_FLAGS.unpack(fcntl.ioctl(probe, SIOCGIFFLAGS, _IFREQ_FLAGS.pack(name.encode(), 0)))
         _, mtu = _IFREQ_MTU.unpack(fcntl.ioctl(probe, SIOCGIFMTU, _IFREQ_MTU.pack(name.encode(), 0)))
@@ -182,8 +186,10 @@ def interface_of(address: str) -> Interface | None:
 
 
 def address_is_up(settings: TransportSettings) -> bool:
-    """Whether the machine has our address now, and on an interface that is up (an IPv4 address stays on one that is
-    not). When the kernel cannot be asked, nothing is known to be wrong."""
+    """Return whether the host has the node's address on an interface that is up.
+
+    An IPv4 address stays on an interface that is down, so both are checked. If the query fails, return True.
+    """
     try:
         interface = interface_of(settings.local_address)
     except OSError:
@@ -192,8 +198,7 @@ def address_is_up(settings: TransportSettings) -> bool:
 
 
 def _interface_addresses() -> Iterator[tuple[int, bytes, int]]:
-    """Each interface's index with each of its packed IPv4 and IPv6 addresses, and the length of its prefix. OSError if
-    the kernel does not tell."""
+    """Yield (interface index, packed address, prefix length) for every IPv4 and IPv6 address. Raises OSError."""
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE) as asked:
         asked.settimeout(_PATIENCE_S)
         question = _MESSAGE.pack(socket.AF_UNSPEC, 0, 0, 0, 0)
@@ -214,7 +219,7 @@ def _interface_addresses() -> Iterator[tuple[int, bytes, int]]:
 
 
 def _messages(answer: bytes) -> Iterator[tuple[int, bytes]]:
-    """The types and bodies of one datagram's messages (netlink(7))."""
+    """Yield the type and body of each message in one datagram (netlink(7))."""
     while len(answer) >= _HEADER.size:
         length, kind, *_ = _HEADER.unpack_from(answer)
         if not _HEADER.size <= length <= len(answer):

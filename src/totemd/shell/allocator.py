@@ -1,8 +1,8 @@
-"""What becomes of memory that is free again.
+"""Tuning of the C allocator, so that it reuses freed memory.
 
-A message of 1 MiB takes several buffers of that size on its way. The C library gives each back to the machine as soon
-as it is free, and every page of the next one has to be fetched and cleared anew. That is half of what a large message
-costs, so some of it stays here.
+A 1 MiB message passes through several buffers of that size. By default the C library returns each one to the kernel as
+soon as it is freed, so every page of the next must be faulted in and zeroed again. That is half the cost of a large
+message, so some free memory is kept in the process.
 """
 
 import ctypes
@@ -14,20 +14,20 @@ from totemd.limits import MESSAGE_SIZE_MAX
 from totemd.shell.portability import MADV_HUGEPAGE
 
 LARGE_BYTES: Final = 2 * MESSAGE_SIZE_MAX
-"""Smaller buffers may lie where others lay before."""
+"""The mmap threshold: smaller buffers come from the heap, where they can reuse freed memory."""
 KEPT_BYTES: Final = 8 * MESSAGE_SIZE_MAX
-"""So much stays at most, besides what is in use."""
+"""The maximum amount of free memory that is kept."""
 
 _TRIM_THRESHOLD: Final = -1
 _TOP_PAD: Final = -2
 _MMAP_THRESHOLD: Final = -3
-"""mallopt(3)"""
+"""Parameter numbers from mallopt(3)."""
 
 _USUAL_PAD_BYTES: Final = 128 * 1024
 
 
 def keep_memory(kept_bytes: int = KEPT_BYTES) -> None:
-    """Have the C library do so, if it is one that can be told."""
+    """Make the C library keep up to `kept_bytes` of free memory, if it supports mallopt."""
     with suppress(AttributeError):
         choose = ctypes.CDLL(None).mallopt
         choose(_MMAP_THRESHOLD, LARGE_BYTES)
@@ -35,14 +35,17 @@ def keep_memory(kept_bytes: int = KEPT_BYTES) -> None:
 
 
 def reserve_huge_pages(size: int) -> None:
-    """Have the heap grow by so much, which is less than `keep_memory` keeps, and ask for huge pages there: a file of
-    half a megabyte is otherwise fetched in more than a hundred pages. Nothing is taken before it is used."""
+    """Grow the heap by `size` and request huge pages for the new part.
+
+    Otherwise a file of half a megabyte causes more than a hundred page faults. `size` must be less than the amount that
+    `keep_memory` keeps. No memory is committed until it is used.
+    """
     with suppress(AttributeError):
         library = ctypes.CDLL(None)
         library.sbrk.restype = library.malloc.restype = ctypes.c_size_t
         library.mallopt(_TOP_PAD, size)
         begin, blocks = library.sbrk(0), list[int]()
-        # What is free already comes first.
+        # malloc uses up existing free memory first, so allocate until the heap grows.
         while library.sbrk(0) == begin and len(blocks) < size // MESSAGE_SIZE_MAX:
             blocks.append(library.malloc(MESSAGE_SIZE_MAX))
         library.mallopt(_TOP_PAD, _USUAL_PAD_BYTES)

@@ -1,4 +1,4 @@
-"""Requests of clients that take time: carried out in a task of their own, and answered whatever becomes of them."""
+"""Slow client requests, each run in its own task and always answered, whether it succeeds or fails."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from contextvars import ContextVar
@@ -15,26 +15,26 @@ Work: TypeAlias = Callable[[], Awaitable[Mapping[str, object]]]
 
 
 class Client:
-    """Who waits for what a task does."""
+    """The client that waits for a task's result."""
 
     def __init__(self) -> None:
         self.gone = False
         self.when_gone: Callable[[], None] | None = None
-        """Called once it is."""
+        """Callback for when the client disconnects."""
 
     def leave(self) -> None:
-        """It does not wait any more."""
+        """Record that the client has stopped waiting."""
         self.gone = True
         if self.when_gone is not None:
             self.when_gone()
 
 
 CLIENT: Final[ContextVar[Client | None]] = ContextVar("client", default=None)
-"""Of this task; None: it works for the node itself."""
+"""The client that the current task works for, or None if the task works for the node itself."""
 
 
 async def answer(node: Node, pump: Callable[[], None], work: Work, done: Done) -> None:
-    """Do `work`, and tell `done` what it gives, or why it failed: the daemon does not end because of it."""
+    """Run `work` and pass its result or error to `done`, so that a failed request does not stop the daemon."""
     client = Client()
     CLIENT.set(client)
     if isinstance(done, Answer):

@@ -1,7 +1,7 @@
-"""Where several members send and the machine is short of processor time, messages are read together.
+"""Batched reading of messages when several members send and the host is short of CPU time.
 
-To be woken for a message costs several times as much as to deliver one more. A daemon that does it for each takes the
-processor from the programs that are to read them, and these fall behind by far more than a batch takes.
+Waking up for a message costs several times as much as delivering one more. A daemon that wakes for every message takes
+the CPU from the clients that should read them, and they then fall behind by far more than the delay of a batch.
 """
 
 from collections.abc import Callable
@@ -9,32 +9,34 @@ from math import inf
 from typing import Final
 
 BATCH_S: Final = 0.05
-"""The token is taken at once, with all that has come before it; if it stays away, messages are read after so long."""
+"""Maximum delay before messages are read. The token is always handled at once, with all messages before it."""
 
 LOOK_S: Final = 0.01
 SHORT_SHARE: Final = 0.25
-"""The processor is short for a daemon that has waited for it during this part of so long a time."""
+"""The CPU counts as contended if the daemon waited for it during this fraction of LOOK_S."""
 
 LASTS_S: Final = 2.0
-"""Batches end the waiting, so whether they are still needed is only seen without them."""
+"""How long batching stays on. It removes the CPU wait, so the need for it can be measured only while it is off."""
 
 
 class Batching:
-    """One per driver."""
+    """The batching state of one driver."""
 
     def __init__(self, waited_s: Callable[[], float], wake_for_messages: Callable[[bool], bool]) -> None:
-        """`waited_s` tells how long this process has waited for a processor in all. `wake_for_messages` says whether
-        that can be chosen."""
+        """`waited_s` returns this process's total CPU wait time.
+
+        `wake_for_messages` turns wake-ups for messages on or off, and returns whether the transport supports that.
+        """
         self._waited_s = waited_s
         self._wake_for_messages = wake_for_messages
         self._looked_at = -inf
         self._waited_before_s = 0.0
         self._short_until = -inf
         self.read_at = inf
-        """When messages have to be read; inf: they wake the daemon."""
+        """The time at which messages must next be read; inf while they wake the daemon."""
 
     def look(self, now: float, *, busy: bool) -> None:
-        """Begin or end batches. `busy`: the token rotates, as several members send."""
+        """Turn batching on or off. `busy` is true while the token rotates because several members send."""
         if busy and now >= self._looked_at + LOOK_S:
             waited_s = self._waited_s()
             if waited_s - self._waited_before_s > SHORT_SHARE * (now - self._looked_at):
@@ -49,6 +51,6 @@ class Batching:
             self.read_at = inf
 
     def all_read(self, now: float) -> None:
-        """No message lies in the socket."""
+        """Record that the socket has been drained."""
         if self.read_at != inf:
             self.read_at = now + BATCH_S

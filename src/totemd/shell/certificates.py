@@ -1,4 +1,4 @@
-"""Certificates that are self-signed, for whoever is to trust one is told its fingerprint: by a ticket, or a login."""
+"""Self-signed certificates. Peers trust them by fingerprint, which they get from a ticket or a login."""
 
 import os
 import ssl
@@ -16,18 +16,18 @@ if TYPE_CHECKING:
     from cryptography.x509 import GeneralName
 
 CERTIFICATE_FILE: Final = "join_certificate.pem"
-"""In the state directory: key and certificate; mode 0600."""
+"""The key and certificate, in the state directory with mode 0600."""
 
 FILE_SIZE_MAX: Final = 65536
 
 
 def open_certificate(state_dir: Path) -> tuple[ssl.SSLContext, bytes]:
-    """The TLS settings of a member that others join, and its certificate's SHA-256. Blocks. MachineError."""
+    """Return the join server's TLS context and its certificate's SHA-256. Blocks. Raises MachineError."""
     file = state_dir / CERTIFICATE_FILE
     found = own_certificate(file)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    # Each ticket is for its own conversation; sessions that could be taken up again would only be kept.
+    # Each join uses its own connection, so TLS session resumption would only cost memory.
     context.num_tickets = 0
     try:
         context.load_cert_chain(file)
@@ -37,8 +37,11 @@ def open_certificate(state_dir: Path) -> tuple[ssl.SSLContext, bytes]:
 
 
 def own_certificate(file: Path, names: Iterable[str] = ()) -> bytes:
-    """The SHA-256 of the certificate in `file`, where its key is as well; made, for hosts with these names or
-    addresses, if there is none. Blocks. MachineError."""
+    """Return the SHA-256 of the certificate in `file`, which also holds its key.
+
+    If there is no usable certificate, create one for the host names or addresses in `names`. Blocks. Raises
+    MachineError.
+    """
     data = read_file(file, FILE_SIZE_MAX)
     if data is None or not _is_usable(data):
         data = _made(names)
@@ -69,7 +72,7 @@ def _made(names: Iterable[str]) -> bytes:
 
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "totemd")])
-    # Nobody looks at this name, nor at the dates: a ticket says for how long it may be used.
+    # Neither the subject nor the dates are checked: a join ticket carries its own expiry.
     begin = datetime.now(UTC) - timedelta(days=365)
     builder = (
         x509.CertificateBuilder()

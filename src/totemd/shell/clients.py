@@ -1,4 +1,4 @@
-"""The native socket: accepts clients, moves bytes between their connections and the node's sessions."""
+"""The native socket's server: it accepts clients and moves bytes between their connections and the node's sessions."""
 
 import resource
 import select
@@ -21,25 +21,25 @@ from totemd.shell.listener import Listener
 from totemd.shell.output import Output
 
 READ_SIZE: Final = 64 * 1024
-"""Of a client's requests so many bytes are read between two turns of the ring."""
+"""Bytes read from one client before the ring gets its next turn."""
 
 FILES_READ_SIZE: Final = 128 * 1024
-"""Of the store's: one part of a large file."""
+"""The read size for the file store's connection: one part of a large file."""
 
 FAREWELL_S: Final = 2.0
-"""How long a client that is being closed may take to read what is left for it."""
+"""How long a client that is being disconnected may take to read its remaining output."""
 
 HELLO_TIMEOUT_S: Final = 10.0
-"""How long a client may be connected without a hello: strangers must not use the connections up."""
+"""Timeout for a client's hello, so that silent peers cannot use up all connections."""
 
 DESCRIPTORS_RESERVED: Final = 64
-"""Descriptors that clients cannot take: the ring's, the disk's and the log's."""
+"""File descriptors reserved for the ring, the disk and the log."""
 
 _UCRED = struct.Struct("3i")
 
 
 class Connection:
-    """One client: its socket, its session and what has not been written yet."""
+    """One client's socket, session and unwritten output."""
 
     def __init__(self, sock: socket.socket, session: Session) -> None:
         self.socket = sock
@@ -48,12 +48,12 @@ class Connection:
         self.wants_to_write = trio.Event()
         self.broken = False
         self.watched = False
-        """Whether its descriptor is in the epoll."""
+        """Whether the socket is registered in the epoll."""
         self.reading = trio.CancelScope()
-        """Cancelled when no more is to be read: the client may be silent for ever."""
+        """Cancelled to stop reading, because the client may never send anything again."""
 
     def flush(self) -> None:
-        """Write what the session has and the socket takes, now."""
+        """Write as much of the session's output as the socket accepts without blocking."""
         more = self.session.take_output()
         if (more or self.unwritten) and not self.broken:
             self._send(more)
@@ -61,7 +61,7 @@ class Connection:
             self.reading.cancel()
 
     async def flush_all(self) -> None:
-        """Write until nothing is left. One task at a time may be in here."""
+        """Write all remaining output. Only one task may call this at a time."""
         while self.unwritten and not self.broken:
             await trio.lowlevel.wait_writable(self.socket)
             self.flush()
@@ -81,17 +81,17 @@ class Connection:
 
 
 class Clients:
-    """All connections. `pump` performs the node's effects; it is called after every input of a client."""
+    """All native client connections. `pump` performs the node's effects and is called after every client input."""
 
     def __init__(self, node: Node, listener: Listener, pump: Callable[[], None], epoll: select.epoll) -> None:
-        """`epoll` becomes readable when a client that has been greeted wants something; then call `ready`."""
+        """`epoll` becomes readable when a client that has sent its hello has data. The caller then calls `ready`."""
         self._node = node
         self._listener = listener.socket
         self._epoll = epoll
         self.by_descriptor: dict[int, Connection] = {}
-        """Those whose descriptors are in the epoll."""
+        """The connections that are registered in the epoll."""
         self._unfinished: dict[Connection, None] = {}
-        """Those that have sent more than has been handled."""
+        """The connections with buffered requests that have not been handled yet."""
         self._by_session: dict[Session, Connection] = {}
         self._pump = pump
         self._connections: set[Connection] = set()
@@ -118,7 +118,7 @@ class Clients:
                     nursery.start_soon(self._serve_one, sock)
 
     def flush(self) -> None:
-        """Write what sessions have for their clients."""
+        """Write the sessions' pending output to their clients."""
         front = self._node.api
         if front.resumable:
             for session in front.resumable:
@@ -139,7 +139,7 @@ class Clients:
         return bool(self._unfinished)
 
     def ready(self, descriptor: int, _events: int) -> None:
-        """Read and handle some of what a client sent, now."""
+        """Read one chunk from a client and handle some of its requests."""
         connection = self.by_descriptor[descriptor]
         if connection.reading.cancel_called:
             self._forget(connection)
@@ -158,7 +158,7 @@ class Clients:
             connection.reading.cancel()
 
     def go_on(self) -> None:
-        """Handle some more of what a client has sent before; each has its turn."""
+        """Handle more of one client's buffered requests, in round-robin order."""
         connection = next(iter(self._unfinished))
         del self._unfinished[connection]
         self._handle(connection, b"")
@@ -175,7 +175,7 @@ class Clients:
         self._pump()
 
     def _watch(self, connection: Connection, *, on: bool) -> None:
-        """Hear more of a connection, or nothing for now; before its hello its task listens."""
+        """Resume or pause reading from a connection. Before the hello, the connection's own task reads it."""
         if not connection.session.greeted or connection.watched is on:
             return
         connection.watched = on
@@ -187,7 +187,7 @@ class Clients:
             self._epoll.unregister(connection.socket.fileno())
 
     def _forget(self, connection: Connection) -> None:
-        """Hear no more of a connection: its task ends it."""
+        """Stop reading from a connection. Its task closes it."""
         self._unfinished.pop(connection, None)
         self._watch(connection, on=False)
 
@@ -226,19 +226,19 @@ class Clients:
             self._pump()
 
     def _report(self, session: Session) -> None:
-        """Tell the operator of a client that did not go by itself."""
+        """Log a client that the daemon disconnected."""
         if session.closing is None or self._ending:
             return
         who = f"a client of user {session.credentials.uid}"
         if session.greeted:
-            # Of strangers there may be many; their lines are to be the same, for the log counts those.
+            # Give details only after a hello: other peers may be many, and the log collapses identical lines.
             who = (
                 f"{session.client_name or 'client'} (process {session.credentials.pid}, user {session.credentials.uid})"
             )
         self._node.log("warning", "IPC", f"{who} was disconnected: {session.closing}")
 
     async def _greet(self, connection: Connection) -> None:
-        """Hear the client's hello, have the loop hear the rest, and stay until nothing more is to be read."""
+        """Read the client's hello, hand the connection to the main loop, and wait until reading ends."""
         session = connection.session
         connection.reading.deadline = trio.current_time() + HELLO_TIMEOUT_S
         while not session.greeted:
@@ -258,7 +258,7 @@ class Clients:
         await trio.sleep_forever()
 
     async def _write(self, connection: Connection) -> None:
-        """Go on where a client's socket was full."""
+        """Resume writing whenever a client's full socket has room again."""
         while True:
             await connection.wants_to_write.wait()
             connection.wants_to_write = trio.Event()
@@ -266,8 +266,10 @@ class Clients:
 
 
 def connections_max(wanted: int, *, each: int = 1, others: int = 0) -> int:
-    """How many connections that take `each` so many descriptors this process may have, up to `wanted`, after asking for
-    enough (setrlimit(2)). `others` is what others may take: half of all, if there are less than enough."""
+    """Raise the file descriptor limit if needed (setrlimit(2)) and return how many connections fit, up to `wanted`.
+
+    Each connection needs `each` descriptors. `others` are reserved for other uses, but at most half of the limit.
+    """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     asked = each * wanted + others + DESCRIPTORS_RESERVED
     if soft != resource.RLIM_INFINITY and soft < asked:
@@ -282,13 +284,13 @@ def connections_max(wanted: int, *, each: int = 1, others: int = 0) -> int:
 
 
 def refuse(sock: socket.socket, message: str) -> None:
-    """Close a connection that there is no room for, with the reason."""
+    """Send a no_resources error with `message` and close the connection."""
     with suppress(OSError):
         sock.send(encode_frame({"error": {"code": "no_resources", "message": message}}))
     sock.close()
 
 
 def peer_credentials(sock: socket.socket) -> Credentials:
-    """Who is at the other end, as the kernel knows it (unix(7))."""
+    """Return the peer's credentials as reported by the kernel (unix(7))."""
     pid, uid, gid = _UCRED.unpack(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
     return Credentials(pid, uid, gid)

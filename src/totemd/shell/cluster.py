@@ -1,4 +1,4 @@
-"""A managed node's part in its cluster's membership: invites, lets in, counts, removes, leaves, and answers probes.
+"""Cluster administration on a managed node: invitations, joins, vote activation, removal, leaving and probe replies.
 
 totemctl -> ipc -> ClusterFront -> Proposer -> service "changes"
 a joining node -> JoinServer -> Sponsor ---^
@@ -41,20 +41,20 @@ from totemd.shell.link_trials import LinkTrier
 from totemd.shell.proposing import Proposer, explained
 
 KILL_PATIENCE_S: Final = 15.0
-"""How long a member that is to be removed by force may take to be gone."""
+"""How long to wait for a forcibly removed member to disappear."""
 
 LEAVE_PAUSE_S: Final = 0.2
-"""From the change by which this node leaves to its end: whoever asked for it is told first."""
+"""Delay between committing this node's departure and stopping, so that the requester gets its reply first."""
 
 SYNC_PATIENCE_S: Final = 5.0
 """How long a request may wait for a ring that is forming."""
 
 NO_QUORUM: Final = Code.NO_RESOURCES
-"""What a client is told for lack of quorum."""
+"""The error code that clients get when there is no quorum."""
 
 
 class ClusterFront:
-    """One per managed node; `ipc.cluster_requests.ClusterPort` for clients, `cluster.joining.ClusterView` for joins."""
+    """Implements `ipc.cluster_requests.ClusterPort` for clients and `cluster.joining.ClusterView` for joins."""
 
     def __init__(
         self,
@@ -65,7 +65,7 @@ class ClusterFront:
         pump: Callable[[], None],
         random_bytes: Callable[[int], bytes],
     ) -> None:
-        """MachineError if the tickets cannot be read."""
+        """Raises MachineError if the tickets cannot be read."""
         self._node = node
         self._changes = changes
         self._random_bytes = random_bytes
@@ -92,7 +92,7 @@ class ClusterFront:
         node.quorum.track_start(self, MODEL_MEMBERSHIP, current=False, changes=True)
 
     async def run(self, nursery: trio.Nursery) -> None:
-        """Serve until cancelled; what takes time goes into `nursery`."""
+        """Serve until cancelled. Slow requests run in `nursery`."""
         self._nursery = nursery
         if self._node.sealing is not None:
             self._trier.serve(nursery)
@@ -100,15 +100,15 @@ class ClusterFront:
         await self._complete()
 
     def push(self, event: object) -> None:
-        """Membership or quorum has changed."""
+        """Handle a membership or quorum event."""
         self.notice()
 
     def notice(self) -> None:
-        """Membership, quorum or configuration has changed."""
+        """Wake the tasks that wait for a change of membership, quorum or configuration."""
         self._news.set()
         self._news = trio.Event()
 
-    # What clients ask for
+    # Client requests
 
     def invite(self, ttl_s: int, node_name: str | None, votes: int, done: Done) -> None:
         async def invite() -> dict[str, object]:
@@ -177,7 +177,8 @@ class ClusterFront:
         self._answer(add, done)
 
     async def _try(self, plan: NewLink) -> list[str]:
-        """What does not work on a network that is to be added. OperatorError: a member cannot have it at all."""
+        """Test a proposed link and return the problems found. Raise OperatorError if a member does not support
+        links."""
         assert self._node.sealing is not None, "else there is no plan"
         members = self._listed_members()
         shown = {nodeid: self._node.sealing.seal.shown_by(nodeid) for nodeid in members if nodeid != self._node.nodeid}
@@ -203,7 +204,7 @@ class ClusterFront:
             check_removable(self.configuration, number)
 
             def compose(base: Change) -> str:
-                # Each time: somebody else may have removed the one that was to be left.
+                # Check on every attempt: a concurrent change may have removed the link that was meant to remain.
                 text = without_link(base.text, number)
                 needed = self._not_reached_over(link_numbers(text))
                 if needed and not force:
@@ -221,9 +222,9 @@ class ClusterFront:
         self._answer(remove, done)
 
     def _not_reached_over(self, numbers: Collection[int]) -> list[str]:
-        """Members with which none of these networks connects this one now, as far as it sees."""
+        """Return the names of the members that this node currently cannot reach over any of these links."""
         if self._node.sealing is None:
-            # Without a seal the first network alone is used.
+            # An unencrypted ring uses only the first link.
             return []
         networks = self._node.sealing.networks
         return [
@@ -233,7 +234,7 @@ class ClusterFront:
         ]
 
     async def _end(self) -> None:
-        """This node's part is over; the others take it out when it is gone."""
+        """Leave the ring. The other members remove this node from the configuration once it is gone."""
         await trio.sleep(LEAVE_PAUSE_S)
         self._node.leave(trio.current_time(), "this node has left the cluster")
         self._pump()
@@ -260,7 +261,7 @@ class ClusterFront:
         return self._done(plan, outcome)
 
     async def _lower_votes(self, kind: Kind, plan: Removal, who: str) -> None:
-        """Take all votes of a node but one, one by one, so that each majority has a node of the one before."""
+        """Reduce a node's votes to one, a single vote per change, so that successive majorities always overlap."""
         while (node := self.configuration.node(plan.nodeid)) is not None and node.quorum_votes > 1:
             votes = node.quorum_votes - 1
             what = f"node {plan.nodeid} ({plan.name}) has {votes} vote{'' if votes == 1 else 's'} left"
@@ -269,7 +270,7 @@ class ClusterFront:
             self._check_accepted(outcome)
 
     async def _end_member(self, plan: Removal, who: str) -> dict[str, object]:
-        """Take a member out, which ends it. Its votes go first, for with it the quorum might go."""
+        """Remove a running member, which stops it. Its votes are removed first, or its exit could cost the quorum."""
         label = f"node {plan.nodeid} ({plan.name})"
         outcome = await self._proposer.propose(
             "remove", lambda base: mark_leaving(base.text, plan.nodeid), who=who, what=f"{label} is to be removed"
@@ -282,7 +283,7 @@ class ClusterFront:
         self._node.set_time(trio.current_time())
         self._node.cfg.kill_node(plan.nodeid, "is removed from the cluster")
         self._pump()
-        # The acting member takes it out as soon as it is gone.
+        # The acting member completes the removal as soon as the node is gone.
         with trio.move_on_after(KILL_PATIENCE_S):
             while self.configuration.node(plan.nodeid) is not None:
                 news = self._news
@@ -295,39 +296,41 @@ class ClusterFront:
             )
         return self._done(plan, Outcome(True, self._changes.current().version))
 
-    # What joins need to know
+    # The view for joins
 
     @property
     def configuration(self) -> Configuration:
-        """The one in force."""
+        """The active configuration."""
         return self._node.configuration
 
     @property
     def text(self) -> str:
-        """Its text."""
+        """The text of the committed configuration."""
         return self._changes.current().text
 
     @property
     def quorate(self) -> bool:
-        """Whether this node's component may change the configuration, or might before the ring that is forming: changes
-        wait for that one."""
+        """Whether this node's partition may change the configuration.
+
+        While a ring is forming, this is the previous ring's value; changes wait for the new ring.
+        """
         if not self._node.sync_in_progress:
             self._may_change = not self._changes.obstacle()
         return self._may_change
 
     def record(self) -> bytes:
-        """The committed change, for a joiner's state; without boxes, of which none is for it."""
+        """Return the committed change for a joiner's state, without the key boxes, none of which is for the joiner."""
         return replace(self._changes.current(), boxes={}).encode()
 
     def key_ring(self) -> bytes:
-        """What goes into the joiner's key file; nothing in an open cluster."""
+        """Return the content of the joiner's key file; empty in an unencrypted cluster."""
         if self._node.sealing is None:
             return b""
         return self._node.sealing.seal.keys.for_newcomer().to_bytes()
 
     def probe_order(self, address: str) -> tuple[ProbeOrder, Proofs]:
-        """A fresh order for the joiner at `address` to probe the members that are present, and what it has to bring
-        back at least from the first network."""
+        """Return a new order for the joiner at `address` to probe the online members, and the proofs that it must bring
+        back from the first link."""
         further = tuple(self._order_for(link.number, link.port) for link in self.configuration.transport.links[1:])
         order = self._order_for(0, self.configuration.transport.port, further)
         return order, self.proofs(order, address)
@@ -355,8 +358,10 @@ class ClusterFront:
         )
 
     def proofs(self, order: ProbeOrder, address: str) -> Proofs:
-        """What the joiner has to bring back at least if it has `address` on the network of `order`: the answers of
-        those that put a proof into them."""
+        """Return the proofs required from a joiner with `address` on the link of `order`.
+
+        Only members that include a proof in their replies are covered.
+        """
         of_order = (
             secret for secret in self._secrets() if probe_key(secret, self._cluster_id, order.probe_id) == order.key
         )
@@ -367,7 +372,7 @@ class ClusterFront:
         return tuple((*way, proof) for way, proof in zip(ways, wanted, strict=True))
 
     def _proves(self, nodeid: NodeId) -> bool:
-        """Whether that member puts a proof into its answers to probes: this node does, and who has announced it."""
+        """Return whether a member includes a proof in its probe replies: this node, and those that announce it."""
         assert self._node.sealing is not None, "else nobody is probed"
         shown = self._node.sealing.seal.shown_by(nodeid)
         return nodeid == self._node.nodeid or (shown is not None and bool(shown.features & PROVES_ANSWERS))
@@ -378,7 +383,7 @@ class ClusterFront:
         )
 
     async def _carry(self, sponsor: Sponsor, kind: str) -> list[SponsorAction]:
-        """Propose what a sponsor asks for."""
+        """Propose the change that a sponsor requests."""
         who = f"ticket {sponsor.ticket} of node {self._node.nodeid}"
         change_kind: Kind = "join" if kind == "join" else "abort-join"
         try:
@@ -387,7 +392,7 @@ class ClusterFront:
                 lambda base: sponsor.compose(),
                 who=who,
                 what=lambda: sponsor.what,
-                # It may have been told the key, on its way out of the cluster or before.
+                # Rotate the key, because the aborted joiner may already have received it.
                 new_key_without=sponsor.nodeid if change_kind == "abort-join" else None,
             )
         except OperatorError as error:
@@ -398,7 +403,7 @@ class ClusterFront:
             return sponsor.rejected((explained(outcome, self._name_of),))
         return sponsor.committed()
 
-    # What becomes of joins
+    # Completion of joins and removals
 
     async def _complete(self) -> None:
         while True:
@@ -424,14 +429,14 @@ class ClusterFront:
         except Overtaken:
             return
         except OperatorError as error:
-            # If it is not listed any more, somebody else was faster.
+            # If the node is no longer listed, another member has already made the change.
             if self.configuration.node(due.nodeid) is not None:
                 self._log("warning", f"{due.what}, but that cannot be recorded: {error}")
             return
         if not outcome.accepted:
             self._log("warning", f"{due.what}, but that was not recorded: {explained(outcome, self._name_of)}")
 
-    # The node
+    # Helpers
 
     def _log(self, level: str, text: str) -> None:
         self._node.log(level, "JOIN", text)
@@ -440,7 +445,7 @@ class ClusterFront:
         return self._node.quorum.membership.members
 
     def _listed_members(self) -> tuple[NodeId, ...]:
-        """Without one that was taken out, and has not gone yet."""
+        """Return the members, excluding any that were removed from the nodelist but have not left yet."""
         return tuple(nodeid for nodeid in self._members() if self.configuration.node(nodeid))
 
     def _name_of(self, nodeid: NodeId) -> str:
@@ -454,7 +459,7 @@ class ClusterFront:
         return [key.secret for key in (keys.sending, *keys.accepted)]
 
     def _stranger(self, data: bytes, source: str) -> bool:
-        """Whether it is a probe; what is to be answered is."""
+        """Answer a probe from a non-member if it is valid. Return whether the datagram was a probe."""
         if not data.startswith(MAGIC):
             return False
         answer = self._responder.answer(data, trio.current_time())
@@ -463,7 +468,7 @@ class ClusterFront:
         return True
 
     async def _check_quorum(self) -> None:
-        """ServiceError if there is none, also when a ring that is forming has formed."""
+        """Wait for a forming ring to finish, then raise ServiceError if there is no quorum."""
         with trio.move_on_after(SYNC_PATIENCE_S):
             while self._node.sync_in_progress:
                 await trio.sleep(0.05)
@@ -479,7 +484,7 @@ class ClusterFront:
 
 
 def _shown(ticket: IssuedTicket, now: int) -> dict[str, object]:
-    """A ticket as clients are told of it: nothing with which one could join."""
+    """Return a ticket's description for clients, without anything that would allow a join."""
     uses = [{"when": use.when, "who": use.who, "what": use.what, "nodeid": use.nodeid or None} for use in ticket.uses]
     return {
         "id": ticket.ident,

@@ -1,12 +1,12 @@
 """The replicated configuration on this node's disk (protocol/, chapter "Replicated configuration").
 
-    STATE_DIR/changes/               records of the service "changes": what is committed, what is prepared, the history
-    STATE_DIR/configuration_written  what was last written into corosync.conf
+    STATE_DIR/changes/               records of the service "changes": committed and prepared changes, the history
+    STATE_DIR/configuration_written  the digest of the last text written to corosync.conf
     corosync.conf                    the committed text, for people and for other programs
-    totem.keyfile                    the key ring that goes with it (key_file.py)
+    totem.keyfile                    the matching key ring (key_file.py)
 
-What is committed decides: a managed node runs with that text, whatever the file says, and when it starts it finishes
-what a crash has left undone of file and keys. All of this blocks for as long as the disk takes.
+The committed record is authoritative: a managed node runs with that text, whatever corosync.conf says. At startup it
+completes any update of the file and the keys that a crash interrupted. Everything here blocks on disk IO.
 """
 
 import os
@@ -46,29 +46,29 @@ from totemd.shell.state import read_file, replace_file
 CHANGES_DIRECTORY: Final = "changes"
 
 COMMITTED: Final = COMMITTED_FILE
-"""The record of the version in force, an encoded `Change`."""
+"""The record of the committed version, an encoded `Change`."""
 
 WRITTEN: Final = "configuration_written"
-"""SHA-256 of what was last written: a file that is something else was edited by hand."""
+"""The file with the SHA-256 of the last text written. A corosync.conf that differs was edited by hand."""
 
 RECORD_SIZE_MAX: Final = 16 * 1024 * 1024
-"""Bytes of one record: a history with its texts is the largest."""
+"""Maximum size of one record in bytes. The history, with its texts, is the largest."""
 
 FILE_SIZE_MAX: Final = 1024 * 1024
-"""Bytes of a corosync.conf."""
+"""Maximum size of corosync.conf in bytes."""
 
 EDITED_SUFFIX: Final = ".edited"
-"""Behind the name of a file that was edited by hand and is replaced by a committed version: it is kept."""
+"""Suffix for the backup of a hand-edited file that a committed version replaces."""
 
 ADOPTED: Final = "as corosync.conf was"
-"""What the history says of the first version."""
+"""The description of the first version in the history."""
 
 _RECORD_NAME: Final = re.compile(r"[a-z0-9_][a-z0-9._-]{0,63}")
 
 
 @record
 class FileState:
-    """What corosync.conf is, compared with the committed version; `problem` says it for people ("": no difference)."""
+    """The state of corosync.conf relative to the committed version. `problem` describes any difference, or is ""."""
 
     path: str
     edited: bool
@@ -76,9 +76,9 @@ class FileState:
 
 
 def committed_change(state_dir: Path) -> Change | None:
-    """The version that this machine last knew to be committed; None if its cluster, if any, is not a managed one.
+    """Return the last version that this host knew to be committed, or None if it is not in a managed cluster.
 
-    MachineError, or OperatorError if the record is damaged.
+    Raises MachineError, or OperatorError if the record is damaged.
     """
     file = state_dir / CHANGES_DIRECTORY / COMMITTED
     data = read_file(file, RECORD_SIZE_MAX)
@@ -94,7 +94,10 @@ def committed_change(state_dir: Path) -> Change | None:
 
 
 def adopted(text: str, version: int, cluster_id: bytes) -> Change:
-    """The first record of a file that has none: the same on all nodes that have the same file. OperatorError."""
+    """Return the initial record for a file that has none. It is identical on all nodes with the same file.
+
+    Raises OperatorError.
+    """
     seed = b"totemd adopted" + cluster_id + version.to_bytes(8, "big") + digest(text)
     change = Change(sha256(seed).digest()[:16], "create", version, version, text, what=ADOPTED)
     try:
@@ -105,10 +108,10 @@ def adopted(text: str, version: int, cluster_id: bytes) -> Change:
 
 
 class ConfigurationFiles:
-    """One managed node's files. `committed` is the change in force, as far as this machine's disk is concerned."""
+    """The configuration files of one managed node. `committed` is the latest committed change on this host's disk."""
 
     def __init__(self, *, file: Path, state_dir: Path, keyfile: Path | None, committed: Change | None) -> None:
-        # A link is followed, for it is the file behind it that is to be replaced.
+        # Resolve symbolic links, so that the target is replaced and not the link.
         self.file = Path(os.path.realpath(file))
         self.keys = KeyFile(keyfile, state_dir)
         self.committed = committed
@@ -117,16 +120,19 @@ class ConfigurationFiles:
         self._directory = state_dir / CHANGES_DIRECTORY
         self._written = b""
         self._late = ""
-        """Why the file does not have what is committed."""
+        """The error that keeps corosync.conf from having the committed text, if any."""
         self._order = WriteOrder()
         self._seen: tuple[int, ...] | None = None
         self._state = FileState(str(self.file), edited=False, problem="")
         self._lock = threading.RLock()
-        """Threads look and write: what one of them replaces has one temporary name."""
+        """Serializes the threads that check and write the file, because they share one temporary file name."""
 
     def open(self, configuration: Configuration) -> dict[str, bytes]:
-        """Make the records' directory, adopt the file as the first version if there are no records, finish what was
-        left undone; gives all records by name. MachineError, OperatorError."""
+        """Prepare the files at startup and return all records by name. Raises MachineError or OperatorError.
+
+        Creates the record directory, then either adopts corosync.conf as the first version or completes interrupted
+        writes.
+        """
         try:
             self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
@@ -141,14 +147,14 @@ class ConfigurationFiles:
         return self._records()
 
     def store(self, name: str, data: bytes) -> None:
-        """Make a record durable; without data, have it removed. MachineError."""
+        """Write a record durably, or delete it if `data` is empty. Raises MachineError."""
         if not _RECORD_NAME.fullmatch(name):
             raise MachineError(f"{name!r} is no name of a record")
         objection = self._order.objection(name)
         if objection:
             raise MachineError(f"cannot write {self._directory / name}: {objection}")
         if name == STATE_FILE:
-            # What it says may become the next version, and that is to be written as well.
+            # A prepared change may become the next version, which must then be writable too.
             self.check_writable()
         if data:
             self._order.written(name, stored=False)
@@ -161,8 +167,10 @@ class ConfigurationFiles:
             self.committed = Change.decode(data)
 
     def write(self, text: str, key_ring: bytes | None) -> str | None:
-        """Give the key file and corosync.conf what is committed; the name under which a file edited by hand was kept,
-        if it was. MachineError."""
+        """Write the committed text and keys to corosync.conf and the key file. Raises MachineError.
+
+        If this replaces a hand-edited file, return the path of its backup.
+        """
         if key_ring is not None:
             self.write_keys(key_ring)
         self.keys.follow(text)
@@ -182,28 +190,28 @@ class ConfigurationFiles:
         return None if kept is None else str(kept)
 
     def _place_for_edited(self, data: bytes) -> Path:
-        """Where a file edited by hand is kept: what was kept before is not overwritten by anything else."""
+        """Return a backup path for a hand-edited file that does not overwrite a different, earlier backup."""
         plain = self.file.with_name(self.file.name + EDITED_SUFFIX)
         places = (plain if number == 1 else plain.with_name(f"{plain.name}.{number}") for number in count(1))
         return next(place for place in places if _is_free(place, data))
 
     def write_keys(self, key_ring: bytes) -> None:
-        """Give the key file this content. MachineError."""
+        """Write the key file. Raises MachineError."""
         self.keys.write(key_ring)
 
     def check_writable(self) -> None:
-        """MachineError if a new version could not be written."""
+        """Raise MachineError if a new version could not be written."""
         for file in (self.file, self.keys.path):
             if file is not None and not os.access(file.parent, os.W_OK):
                 raise MachineError(f"cannot write {file}: {file.parent} is not writable for this daemon")
 
     def objections(self, configuration: Configuration) -> tuple[str, ...]:
-        """What of a configuration that is proposed this machine does not write, or cannot. MachineError."""
+        """Return the reasons why this host cannot or will not write a proposed configuration. Raises MachineError."""
         objections = (*self.places.objections(configuration), self.keys.objection(configuration.seal))
         return tuple(objection for objection in objections if objection)
 
     def look(self) -> FileState:
-        """What corosync.conf is now; read anew only if it has changed. One that is gone is written again."""
+        """Return the state of corosync.conf, rereading it only if it has changed. Recreate it if it is missing."""
         with self._lock:
             return self._look()
 
@@ -239,8 +247,10 @@ class ConfigurationFiles:
         return FileState(path, edited=True, problem=problem)
 
     def _number_put_right(self, data: bytes, version: int) -> str:
-        """Give a file that means what is in force that version's number again, if somebody has written another one: its
-        comments stay. What there is to say of it."""
+        """Restore config_version in a file that is otherwise equivalent to the committed text, keeping its comments.
+
+        Returns a note for the log, or "".
+        """
         text = _text(data)
         counted = with_version(text, version)
         if counted == text or text.encode() != data:
@@ -258,14 +268,14 @@ class ConfigurationFiles:
             raise MachineError(f"{self.file} is gone; start again when it is there")
         change = adopted(_text(data), configuration.config_version, configuration.cluster_id)
         self._note_written(data)
-        # When it was first seen here: of no matter to the change, which is the same on all nodes.
+        # The local adoption time goes only into the history, because the change must be identical on all nodes.
         entry = replace(entry_of(change, "committed"), when=int(time.time()))
         self.store(HISTORY_FILE, encode_entries([entry]))
         self.store(COMMITTED, change.encode())
         self.keys.open(change.text)
 
     def _finish(self, committed: Change, configuration: Configuration) -> None:
-        """Write what was committed and not written when the last life ended. A file edited by hand stays as it is."""
+        """Write whatever was committed but not yet written when the daemon last stopped. Keep a hand-edited file."""
         self.keys.open(committed.text)
         key_ring = self._keys_of(committed, configuration)
         if key_ring is not None:
@@ -276,11 +286,11 @@ class ConfigurationFiles:
             try:
                 self._replace(committed.text.encode())
             except MachineError as error:
-                # What is committed is in the records, and counts.
+                # Start anyway: the committed record is authoritative.
                 self._late = str(error)
 
     def _keys_of(self, change: Change, configuration: Configuration) -> bytes | None:
-        """The keys that came with `change`, if they did and can be had."""
+        """Return the key ring that came with `change`, or None if there is none or it cannot be decrypted."""
         box = change.boxes.get(configuration.local.nodeid)
         data = read_file(self._state_dir / IDENTITY_FILE, FILE_SIZE_MAX)
         if box is None or data is None:
@@ -288,7 +298,7 @@ class ConfigurationFiles:
         assert configuration.cluster_id is not None
         context = box_context(configuration.cluster_id, change)
         for text in (change.text, self._text_before()):
-            # Who proposed it may have left by it.
+            # The change may have removed its own proposer, whose public key is then in the previous text.
             sender = _public_key(text, change.proposer)
             if sender is not None:
                 with suppress(BadPacket):
@@ -307,7 +317,7 @@ class ConfigurationFiles:
         records = {}
         for entry in sorted(self._directory.iterdir()):
             if entry.name.endswith(".new"):
-                # A crash left it; it never counted.
+                # This temporary file was left by a crash and never took effect.
                 entry.unlink(missing_ok=True)
             elif _RECORD_NAME.fullmatch(entry.name) and (data := read_file(entry, RECORD_SIZE_MAX)) is not None:
                 records[entry.name] = data
@@ -320,7 +330,7 @@ class ConfigurationFiles:
             self._written = noted
 
     def _mode_and_owner(self) -> tuple[int, tuple[int, int] | None]:
-        """Those of corosync.conf, which a new one gets as well."""
+        """Return the mode and owner of corosync.conf, for its replacement."""
         try:
             found = os.stat(self.file)
         except OSError:
@@ -329,7 +339,7 @@ class ConfigurationFiles:
 
 
 def _is_free(place: Path, data: bytes) -> bool:
-    """Whether nothing is lost when `data` is written there."""
+    """Return whether `data` can be written to `place` without losing anything."""
     try:
         return read_file(place, FILE_SIZE_MAX) in (None, data)
     except MachineError:
@@ -337,7 +347,7 @@ def _is_free(place: Path, data: bytes) -> bool:
 
 
 def _public_key(text: str, nodeid: NodeId) -> bytes | None:
-    """What a configuration's text says of that node."""
+    """Return a node's public key from a configuration text."""
     with suppress(ConfigError):
         for table in Document(text, "configuration").nodes:
             if table.number("nodeid") == nodeid:
@@ -346,9 +356,9 @@ def _public_key(text: str, nodeid: NodeId) -> bytes | None:
 
 
 def _text(data: bytes) -> str:
-    """What can be replicated: UTF-8, with other bytes spelt out."""
+    """Decode a file to text that can be replicated: UTF-8, with invalid bytes escaped."""
     try:
         return legible(decode(data, ""))
     except ConfigError:
-        # Nobody can read it, and it is only compared.
+        # The file is unreadable, and the result is used only for comparison.
         return data.decode("utf-8", "backslashreplace")

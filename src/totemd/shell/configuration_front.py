@@ -1,7 +1,6 @@
-"""What clients ask of the replicated configuration, carried out: `ipc.config_requests.ConfigurationPort` of a managed
-node.
+"""Client requests about the replicated configuration: a managed node's `ipc.config_requests.ConfigurationPort`.
 
-totemctl -> ipc -> ConfigurationFront -> Proposer -> service "changes"
+totemctl -> ipc -> ConfigurationFront -> Proposer -> service "changes".
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -24,25 +23,24 @@ from totemd.shell.configuration_keeper import ParseText
 from totemd.shell.proposing import Compose, Proposer
 
 NOBODY: Final[NodeId] = 0
-"""No node: a new key is for all of them."""
+"""A node id that matches no node, so that all nodes get a new key."""
 
 VERSIONS_OF: Final = ("committed", "superseded", "reverted", "rolled-back")
-"""Outcomes of changes that were in force once."""
+"""The outcomes of changes that were active at some time."""
 
 DRY_RUNS_MAX: Final = 20
 DRY_RUN_PAUSE_S: Final = 0.5
 
 READINGS_MAX: Final = 8
-"""Texts of clients that are read at once: names in them may take minutes to be looked up, and the disk needs threads,
-too."""
+"""Maximum number of client texts parsed at once. Name lookups may take minutes, and disk IO needs threads too."""
 
 
 class _TooLate(OperatorError):
-    """What the change was made from is not in force any more."""
+    """The change's base version is no longer the current one."""
 
 
 def _made_from(base: int, text: str) -> Compose:
-    """`text`, as long as the version in force is `base`."""
+    """Return a `Compose` that gives `text`, provided that the current version is still `base`."""
 
     def compose(current: Change) -> str:
         if current.version != base:
@@ -76,7 +74,7 @@ def _check(current: str, text: str, remedy: str) -> None:
 
 
 class ConfigurationFront:
-    """One per managed node. `file_state` tells what corosync.conf was when it was last looked at."""
+    """The handler for one managed node. `file_state` returns the state of corosync.conf at its last check."""
 
     def __init__(
         self,
@@ -96,10 +94,10 @@ class ConfigurationFront:
         self._readings = trio.CapacityLimiter(READINGS_MAX)
 
     async def run(self, nursery: trio.Nursery) -> None:
-        """What takes time goes into `nursery`."""
+        """Set the nursery in which slow requests run."""
         self._nursery = nursery
 
-    # What clients ask for
+    # Client requests
 
     def show(self, version: int | None) -> Mapping[str, object]:
         current, active = self._changes.current(), self._changes.active()
@@ -160,7 +158,7 @@ class ConfigurationFront:
         if entry.text is None:
             raise ServiceError(Code.NOT_EXIST, f"the text of version {entry.version} is not kept any more")
         text = entry.text
-        # What is committed in between (a removal, say) was not seen by the check, and would be undone.
+        # Pin the base: a change committed meanwhile, such as a removal, would bypass the check and be undone.
         compose = _made_from(base, text)
 
         async def propose() -> dict[str, object]:
@@ -186,7 +184,7 @@ class ConfigurationFront:
 
         self._answer(propose, done)
 
-    # Within
+    # Helpers
 
     async def _dry_run(self, text: str) -> Outcome:
         decided = trio.Event()
@@ -206,19 +204,19 @@ class ConfigurationFront:
         self._nursery.start_soon(answer, self._node, self._pump, work, done)
 
     async def _after_restart(self, text: str) -> list[str]:
-        """Keys that the text changes and that a running daemon does not take over."""
+        """Return the keys that `text` changes and that a running daemon cannot apply."""
         try:
             meaning = await trio.to_thread.run_sync(self._parse, text, abandon_on_cancel=True, limiter=self._readings)
         except (TotemdError, OSError):
-            # What is wrong with it every node will say.
+            # Every node will report the error when it validates the text.
             return []
         if meaning is None:
             return []
         return [change.key for change in compare(self._node.configuration, meaning).kept]
 
     async def _check(self, text: str, remedy: str = "Keep what section removed has") -> None:
-        """ServiceError if the text takes a node out by the way, undoes a removal, or is no configuration at all."""
-        # The ring does not wait for a text that takes long to be read.
+        """Raise ServiceError if the text silently drops a node, undoes a removal, or cannot be parsed."""
+        # Parse in a thread, so that a slow text does not hold up the ring.
         await trio.to_thread.run_sync(
             _check, self._changes.current().text, text, remedy, abandon_on_cancel=True, limiter=self._readings
         )

@@ -1,7 +1,7 @@
-"""The shell's side of the replicated configuration: its effects performed, and corosync.conf kept an eye on.
+"""IO for the replicated configuration: performing its effects and monitoring corosync.conf.
 
-Records and files are written by one task in the order of the effects, in threads, so that a slow disk never stops the
-token; nothing but the answers to them waits. Texts are read beside it: names may have to be looked up.
+One task writes records and files in the order of the effects. It uses threads, so a slow disk delays only the replies
+to those effects and never the token. Texts are parsed separately, because that may involve name lookups.
 """
 
 from collections.abc import Callable
@@ -20,23 +20,23 @@ from totemd.shell.configuration_files import ConfigurationFiles, FileState
 from totemd.shell.logs import Logger
 
 LOOK_PERIOD_S: Final = 2.0
-"""How often corosync.conf is looked at."""
+"""Interval between checks of corosync.conf."""
 
 RETRY_S: Final = 1.0
 RETRY_MAX_S: Final = 30.0
-"""How long after a failure files are written again, at first and at most."""
+"""Initial and maximum delay before a failed write is retried."""
 
 WAITING_MAX: Final = 1000
-"""Effects that wait for the disk."""
+"""Maximum number of effects queued for the disk."""
 
 ConfigurationEffect: TypeAlias = CheckConfiguration | StoreChange | WriteConfiguration
 
 ParseText: TypeAlias = Callable[[str], Configuration | None]
-"""What a text means here, None if this node is not in its nodelist; TotemdError or OSError."""
+"""Parses a text as this node's configuration; None if the node is not in its nodelist. Raises TotemdError, OSError."""
 
 
 class ConfigurationKeeper:
-    """`files` are open; `changed` is called when another configuration may be in force."""
+    """The configuration's disk worker. `files` must be open; `changed` is called when the configuration may change."""
 
     def __init__(
         self,
@@ -49,7 +49,7 @@ class ConfigurationKeeper:
         pump: Callable[[], None],
     ) -> None:
         self.state = FileState(str(files.file), edited=False, problem="")
-        """What corosync.conf was when it was last looked at."""
+        """The state of corosync.conf at its last check."""
         self._node = node
         self._files = files
         self._parse = parse
@@ -60,13 +60,13 @@ class ConfigurationKeeper:
         self._ask, self._asked = trio.open_memory_channel[CheckConfiguration](WAITING_MAX)
         self._disk = trio.Lock()
         self._pending = 0
-        """Effects that wait for the disk, the one at work included."""
+        """The number of effects queued for the disk, including the one in progress."""
         self._late: WriteConfiguration | None = None
-        """What the files must be and are not yet, because they cannot be written."""
+        """The write that has failed and must be retried, if any."""
         self._delay_s = RETRY_S
 
     def perform(self, effect: ConfigurationEffect) -> None:
-        """Take an effect. What is written is written in order; what is to be read does not wait for that."""
+        """Queue an effect. Writes happen in order; configuration checks do not wait for them."""
         if isinstance(effect, WriteConfiguration):
             self._changed()
         try:
@@ -78,7 +78,7 @@ class ConfigurationKeeper:
         except trio.WouldBlock:
             self._log("err", "the disk does not answer; a change of the configuration is lost")
             if isinstance(effect, StoreChange):
-                # Not from here: who emits is not to be called.
+                # Report the failure from another task, because the node must not be re-entered while it emits.
                 trio.lowlevel.spawn_system_task(self._refuse, effect)
 
     @property
@@ -87,7 +87,7 @@ class ConfigurationKeeper:
         return self._pending > 0 or self._late is not None
 
     async def run(self) -> None:
-        """Perform effects for good."""
+        """Perform effects until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch)
             nursery.start_soon(self._keep)
@@ -121,8 +121,10 @@ class ConfigurationKeeper:
             return str(error)
 
     async def _store(self, effect: StoreChange) -> None:
-        """Nothing is stored while the files are late: the next version would hide that this one's keys are not written.
-        Whoever wants it stored is told at once."""
+        """Store a record, or fail at once while an earlier write of the files keeps failing.
+
+        A newer version would otherwise hide the fact that the current version's keys were never written.
+        """
         error = "" if self._late is None else await self._write(None)
         try:
             if not error:
@@ -137,7 +139,7 @@ class ConfigurationKeeper:
         self._pump()
 
     async def _write(self, effect: WriteConfiguration | None) -> str:
-        """Write the files, or (None) what is late; why that cannot be done, "" if it is. It is tried again then."""
+        """Write the files, or with None retry the failed write. Return the error and schedule a retry, or return ""."""
         late = self._late
         wanted = effect or late
         assert wanted is not None, "one of them"

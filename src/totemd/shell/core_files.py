@@ -1,6 +1,6 @@
-"""Core files: none of a process that has keys in its memory.
+"""Suppression of core dumps for a process that has keys in memory.
 
-The service manager's watchdog ends a daemon that stands still by SIGABRT, of which the kernel would make one.
+The service manager's watchdog kills a stalled daemon with SIGABRT, which would normally produce a core dump.
 """
 
 import ctypes
@@ -12,15 +12,20 @@ _PR_SET_DUMPABLE: Final = 4
 
 
 def keep_memory_secret() -> None:
-    """From here on no core file is made of this process, and others of the same user cannot look into it (prctl(2)). A
-    limit would not do: it does not hold where cores are piped to a program (core(5))."""
-    # It cannot fail with this value.
+    """Disable core dumps, and memory inspection by other processes of the same user (prctl(2)).
+
+    A resource limit would not be enough: it is ignored when cores are piped to a program (core(5)).
+    """
+    # The call cannot fail with this argument.
     ctypes.CDLL(None).prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0)
 
 
 def tell_where_it_ended() -> None:
-    """Have a signal that would make a core file write to stderr what the thread was doing that gets it, the loop's as a
-    rule, without any value. Not all of them: others run on meanwhile, and reading what they do can end in a fault."""
-    # Somebody may have closed stderr.
+    """On a signal that would dump core, write the receiving thread's traceback, without any values, to stderr.
+
+    That is usually the event loop's thread. Other threads are left out: they keep running, and reading their stacks
+    could cause a fault.
+    """
+    # stderr may be closed.
     with suppress(RuntimeError, ValueError, OSError):
         faulthandler.enable(all_threads=False)

@@ -1,4 +1,4 @@
-"""The loop that drives a node: datagrams, timers, clients, signals and the disk, on trio."""
+"""The daemon, which drives a node on trio: datagrams, timers, clients, signals and disk IO."""
 
 import gc
 import os
@@ -65,30 +65,30 @@ if TYPE_CHECKING:
 
 SOCKET_NAME = "totemd.sock"
 STOP_MAX_S = 5.0
-"""How long a stop that was asked for may wait for the disk."""
+"""How long a requested stop may wait for the disk."""
 
 PORT_S = 0.3
-"""How long the ring's port may still be taken at the start: who says the last will of the daemon before has it for some
-hundredths of a second."""
+"""How long to wait at startup for the ring's port. The previous daemon's crash notifier holds it for a few hundredths
+of a second."""
 
 KEEPER_AGAIN_S = 10.0
-"""How long after the end of the last will's keeper there is another one."""
+"""Delay before a crash notifier that has exited is restarted."""
 
 LOOK_AGAIN_S = 60.0
-"""How often the interfaces are looked at though nothing is heard of them: a port that was taken may be free."""
+"""Interval for checking the interfaces without a kernel notification, because a busy port may have become free."""
 
 TELL_AGAIN_S = 600.0
-"""How often it is told, as long as it lasts, that nothing can be sent to an address, and the like."""
+"""Interval for repeating the log line about a persistent problem, such as an unreachable address."""
 
 LOOK_AT_DISK_S = 30.0
-"""How often it is looked whether the disk has room, which nobody would notice else until something has to be stored."""
+"""Interval for checking free disk space. A full disk would otherwise go unnoticed until the next write."""
 
 FILES_MAX_S = 1.0
-"""How long the end waits for the small files that nothing else waits for."""
+"""How long shutdown waits for pending writes of small files, which nothing else waits for."""
 
 
 class Daemon:
-    """One running node. `read_configuration` reads the file again and gives the result, or raises TotemdError."""
+    """One running node. `read_configuration` rereads the file and returns the result, or raises TotemdError."""
 
     def __init__(
         self,
@@ -101,10 +101,12 @@ class Daemon:
         managed: "Managed | None" = None,
         keeper: Keeper | None = None,
     ) -> None:
-        """Opens everything that can fail; MachineError or OperatorError say what. `managed` is there in a managed
-        cluster. Without a `keeper` nobody says the node's last will."""
+        """Open every resource that can fail. Raises MachineError or OperatorError.
+
+        `managed` is given in a managed cluster. Without a `keeper` (the crash notifier), no last will is sent.
+        """
         if configuration.transport.knet is not None:
-            # Imported here, as all of knet: others start without it.
+            # Imported here, like all knet code, so that other transports start without it.
             from totemd.shell.knet import with_key
 
             configuration, read = with_key(configuration), read_configuration
@@ -120,10 +122,10 @@ class Daemon:
         self._will: LastWill | None = None
         self._stored_changes: Mapping[str, bytes] = {}
         self._told: set[str] = set()
-        """What is not to be told again before `_told_until`."""
+        """Log lines that are suppressed until `_told_until`."""
         self._told_until = 0.0
         with ExitStack() as opened:
-            # One daemon has the socket's directory and the ring's port: a second one must not get as far as the state.
+            # Take the socket directory and the ring's port first, so that a second daemon never touches the state.
             self._listener = opened.enter_context(closing(Listener(run_dir / SOCKET_NAME)))
             self._epoll = opened.enter_context(closing(select.epoll()))
             self._transport = opened.enter_context(closing(self._open_transport()))
@@ -139,7 +141,7 @@ class Daemon:
         self._held = HeldEffects(self._perform, self._write_ring_seq, stored_at_start(self._stored_ring_seq))
         self._emitter = Emitter(self._transport, self._held, self._perform, self._give_up)
         self._first_up = self._address_up = True
-        """Whether the machine has this node's address on the first link, and on any."""
+        """Whether the host has this node's address on the first link, and on any link."""
         self._stalls = Stalls(lambda text: logger.log("warning", "MAIN", text))
         self._pressure = Pressure()
         self._opened.callback(self._pressure.close)
@@ -148,11 +150,11 @@ class Daemon:
 
     @property
     def ended(self) -> bool:
-        """Whether nothing is left to do but to end the process."""
+        """Whether the node has stopped and the process only needs to exit."""
         return self._exit is not None
 
     async def run(self) -> int:
-        """Serve until told to stop; gives the process's exit status."""
+        """Serve until told to stop, and return the process's exit status."""
         with self._opened:
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
@@ -175,7 +177,7 @@ class Daemon:
                 nursery.start_soon(keep_informed, lambda: summary(self._node))
                 await self._ended.wait()
                 if self._managed is not None and self._managed.needs_new_start:
-                    # This process goes on, and is ready again soon.
+                    # The process stays alive and will be ready again shortly.
                     tell_reloading()
                 else:
                     notify_service_manager("STOPPING=1")
@@ -223,7 +225,7 @@ class Daemon:
             if self._knet is None:
                 self._warn_of_open_ring("secauth: on and a key (totemctl cluster keygen)")
             return None
-        # Imported here, as everything that seals: open rings start without it.
+        # Imported here, like all encryption code, so that unencrypted rings start without it.
         from totemd.shell.sealing import read_keys, seal_maker
 
         keys, warning = read_keys(Path(settings.keyfile))
@@ -232,7 +234,7 @@ class Daemon:
         return seal_maker(settings, keys)
 
     def _renew_session(self) -> None:
-        """An administrator's hook says that this machine was put back or cloned."""
+        """Start a new encryption session, after an administrator's hook has reported a snapshot restore or a clone."""
         from totemd.shell.sealing import new_session
 
         assert self._node.sealing is not None
@@ -240,7 +242,7 @@ class Daemon:
         self._node.sealing.renew(new_session())
 
     def _make_node(self) -> None:
-        """The node, whose services may have effects from the first moment on, and what goes with it."""
+        """Create the node and the objects around it. Its services may emit effects during construction."""
         self._node = Node(
             self._configuration,
             stored_ring_seq=self._stored_ring_seq,
@@ -289,8 +291,8 @@ class Daemon:
         )
         self._loop = Loop(self._driver, self._epoll)
         self._set_stall_bound()
-        # What lives now lives for good; the collector need not look at it in the token's way. Looking once more, for
-        # the little that does not live, would take a tenth of the start's time.
+        # Everything allocated so far is permanent, so keep the garbage collector from scanning it and delaying the
+        # token. Collecting the little garbage first would add a tenth to the startup time.
         gc.freeze()
         keep_memory()
         hindrance = raise_priority(self._configuration.system)
@@ -298,11 +300,11 @@ class Daemon:
             self._logger.log("info", "MAIN", hindrance)
 
     def _pump(self) -> None:
-        """After each input: see to what follows from it."""
+        """Perform the consequences of an input. Call this after each input."""
         self._driver.pump()
 
     def _statistics(self) -> dict[str, object]:
-        """What the shell adds to `stats`."""
+        """Return the shell's additions to `stats`."""
         return {**self._transport.statistics(), "stalls": self._stalls.statistics()}
 
     def _stood_still(self, length_s: float, what: str) -> None:
@@ -313,7 +315,7 @@ class Daemon:
         self._node.processor.looked_at(self._pressure.look())
 
     def _set_stall_bound(self) -> None:
-        # By then others send the token again, for they believe that it was lost.
+        # After this long, the other nodes assume that the token was lost and retransmit it.
         self._stalls.bound_s = self._configuration.totem.token_retransmit_timeout_s
 
     def _perform(self, effect: NodeEffect) -> None:
@@ -326,7 +328,7 @@ class Daemon:
         elif isinstance(effect, Log):
             self._logger.log(effect.level, effect.subsystem, effect.text)
         elif isinstance(effect, PersistRingSeq):
-            # Where everything after it waits the ring goes on listening.
+            # Later effects are held until the write is done, but the ring keeps receiving.
             self._held.persist(effect)
         elif isinstance(effect, PersistFile):
             self._files[effect.name] = effect
@@ -421,7 +423,7 @@ class Daemon:
         self._pump()
 
     async def _persist_files(self) -> None:
-        """Write the latest of each file, one at a time, so that no older content overtakes a newer one."""
+        """Write the latest content of each file, one at a time, so that older content never overwrites newer."""
         while self._files:
             file, failure = next(iter(self._files.values())), None
             try:
@@ -431,7 +433,7 @@ class Daemon:
                 self._logger.log("err", "MAIN", failure)
             if self._files[file.name] is file:
                 del self._files[file.name]
-            # It may want the next one written.
+            # This call may request another write.
             self._node.file_stored(file.name, file.ticket, failure, trio.current_time())
             self._pump()
         self._writes_files = False
@@ -442,14 +444,14 @@ class Daemon:
                 self._read_configuration, abandon_on_cancel=True
             )
         except (TotemdError, OSError) as error:
-            # Also when the file is not there just now: the node goes on with what it has.
+            # The node keeps its current configuration, even if the file is missing at the moment.
             configuration = str(error)
         self._node.configuration_read(configuration, trio.current_time())
         self._take_configuration()
         self._pump()
 
     async def _look_for_key(self) -> None:
-        # What cannot be read now is told of when somebody asks for a reload.
+        # Ignore read errors here; an explicit reload reports them.
         with suppress(TotemdError, OSError):
             found = await trio.to_thread.run_sync(self._read_configuration, abandon_on_cancel=True)
             if found.transport.knet is not None:
@@ -457,7 +459,7 @@ class Daemon:
                 self._pump()
 
     def _take_configuration(self) -> None:
-        """What is in force may be another one now."""
+        """Apply the node's active configuration, which may have changed."""
         self._configuration = self._node.configuration
         self._set_stall_bound()
         self._configure_logs(self._configuration.logging)
@@ -486,7 +488,7 @@ class Daemon:
         self._log_seldom("warning", "TOTEM", f"cannot send to {address}: {reason}")
 
     def _log_seldom(self, level: str, subsystem: str, text: str) -> None:
-        """Tell of something that is tried again and again, for as long as it fails."""
+        """Log a recurring failure at most once per TELL_AGAIN_S."""
         now = time.monotonic()
         if now >= self._told_until:
             self._told.clear()
@@ -496,13 +498,13 @@ class Daemon:
             self._logger.log(level, subsystem, text)
 
     async def _watch_interface(self) -> None:
-        """Notice that our address goes and comes. While it is away nothing is rebound to another one."""
+        """Track the node's address as it disappears and returns. Sockets are never rebound to a different address."""
         with ExitStack() as opened:
             changes = None
             with suppress(OSError):
                 changes = opened.enter_context(closing(AddressMonitor()))
             while True:
-                # What changes is looked at twice: at once, and when it has settled.
+                # Each change is checked twice: immediately, and again after it has settled.
                 await trio.sleep(self._configuration.totem.downcheck_timeout_s)
                 self._look_at_interface()
                 if changes is not None and self._first_up:
@@ -545,5 +547,5 @@ class Daemon:
         self._pump()
 
     def _is_up(self, address: str) -> bool:
-        """Whether the machine has this address of the node."""
+        """Return whether the host has this address of the node."""
         return address_is_up(replace(self._configuration.transport, local_address=address))

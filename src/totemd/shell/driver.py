@@ -1,7 +1,7 @@
-"""What the daemon does whenever something is readable or due, from the sleep in one epoll to the next.
+"""The daemon's inner loop: everything between one epoll wait and the next.
 
-`loop` calls it in trio's place, and trio gets its turn as soon as it has something to do. All of a token's visit and of
-a message's delivery goes through here, so this module is compiled, and nothing in it knows of tasks.
+`loop` calls the driver in place of trio's own wait, and trio gets its turn as soon as it has work. Every token visit
+and message delivery passes through here, so this module is compiled and does not use tasks.
 """
 
 import select
@@ -23,22 +23,24 @@ if TYPE_CHECKING:
     from totemd.shell.knet_transport import KnetTransport
 
 EVENTS_MAX: Final = 256
-"""Descriptors looked at together; with more the kernel lets each have its turn."""
+"""Maximum events per epoll call. If more are ready, the kernel returns them in round-robin order."""
 
 CLIENTS_TURN_S: Final = 0.0003
-"""How long clients that want something together may keep the ring from its turn; at least one is served."""
+"""Time budget for serving clients before the ring gets its turn. At least one client is always served."""
 
 
 TOGETHER_S: Final = 0.0002
-"""Datagrams that come so soon after others are read until there are none: more follow, as a rule. What comes alone is
-worth no look for another one, for the next turn has it."""
+"""If a datagram follows the previous one within this time, drain the socket, because more usually follow.
+
+After an isolated datagram an extra read does not pay; the next iteration picks up anything new.
+"""
 
 ROW_MIN: Final = 2
-"""After so many times that there were messages like those before, more of them are expected."""
+"""After this many consecutive fast-path messages, more of them are expected."""
 
 
 class Driver:
-    """Drives one node. Whatever else gives it an input calls `pump` afterwards."""
+    """The driver of one node. Other code that gives the node an input must call `pump` afterwards."""
 
     def __init__(
         self,
@@ -53,9 +55,11 @@ class Driver:
         busy_poll_s: float,
         waited_s: Callable[[], float],
     ) -> None:
-        """`epoll` has the transport's and the clients' descriptors. `clock` is that of the node's inputs.
-        `busy_poll_s`: for how long after any of them the processor is kept, asking the kernel for the next.
-        `waited_s` tells how long this process has waited for a processor in all."""
+        """`epoll` holds the descriptors of the transport and the clients. `clock` timestamps the node's inputs.
+
+        `busy_poll_s` is how long to keep polling after an event instead of sleeping. `waited_s` returns this process's
+        total CPU wait time.
+        """
         self._node = node
         self._transport = transport
         self._clients = clients
@@ -63,24 +67,22 @@ class Driver:
         self._epoll = epoll
         self._stalls = stalls
         self._clock = clock
-        # These are never replaced.
+        # These objects are never replaced, so the references can be cached.
         self._output, self._resumable = node.api.with_output, node.api.resumable
         self._busy_poll_s = busy_poll_s
         self._spin_until = 0.0
         self.deadline_stale = True
-        """Set by whoever may have changed when the node wants to be called."""
+        """Set by any code that may have changed the node's next deadline."""
         self._deadline = 0.0
-        """When the node wanted to be called, by the last look at it. Tokens only move it away: it is looked at again
-        when it comes true."""
+        """The node's next deadline, cached. Tokens only postpone it, so it is recomputed when it expires."""
         self._served_last = -1
-        """The client's descriptor behind which the next turn begins, if there is not time for all."""
+        """The descriptor of the last client served. If time ran out, the next turn starts after it."""
         self._read_at = 0.0
-        """When messages were read last."""
+        """The time at which messages were last read."""
         self._row = 0
-        """How often there were messages like those before, from the same node, since anything else was read from that
-        socket."""
+        """The number of consecutive fast-path messages from the same node on the data socket."""
         self._speaker: Sender = ""
-        """Where they came from."""
+        """The sender of those messages."""
         take = library()
         self._short_way: ShortWay | None = None
         if take is not None and isinstance(transport, Transport) and not busy_poll_s:
@@ -90,10 +92,10 @@ class Driver:
         self.trio_wanted = False
         """Set when a task becomes runnable."""
         self.trio_descriptor = -1
-        """trio's own epoll, if `epoll` has it."""
+        """The descriptor of trio's epoll if it is registered in `epoll`, else -1."""
 
     def serve(self, timeout: float) -> None:
-        """Handle what comes until trio wants its turn, after `timeout` seconds at the latest."""
+        """Handle events until trio needs its turn, or for at most `timeout` seconds."""
         clock, poll, transport, stalls = self._clock, self._epoll.poll, self._transport, self._stalls
         node, qb, clients = self._node, self._qb, self._clients
         core = node.ring.core
@@ -126,11 +128,11 @@ class Driver:
                 first = ready[0][0]
                 if first == transport.token_descriptor:
                     token = transport.receive_token()
-                    # A grant counts from a time at which its packet had arrived.
+                    # Read the clock again: a lease grant must count from a time after its packet arrived.
                     now = clock()
                 elif first == transport.data_descriptor:
                     messages_alone = len(ready) == 1 and now < self._deadline
-            # Most visits of the token end here.
+            # Fast path: most token visits end here.
             if (
                 token is not None
                 and len(ready) == 1
@@ -140,7 +142,7 @@ class Driver:
                 if self._output or qb.unannounced or transport.unsent or core.lending.wanted or core.lending.parked:
                     self.pump()
                 elif core.membership.merge_deadline < self._deadline:
-                    # That one and the parked token's come nearer.
+                    # Only this deadline and that of a parked token can move earlier.
                     self._deadline = core.membership.merge_deadline
             elif messages_alone:
                 self._receive_messages(now)
@@ -156,7 +158,7 @@ class Driver:
                 return
 
     def pump(self) -> None:
-        """After each input: write to clients, and have it seen when the node wants to be called."""
+        """Flush output to clients and the network, and mark the deadline as stale. Call this after each input."""
         node = self._node
         if node.ring.core.lending.wanted:
             node.use_token(self._clock())
@@ -172,7 +174,7 @@ class Driver:
         self.deadline_stale = True
 
     def _read_batch(self, now: float) -> float:
-        """Read the messages that have not woken the daemon, if it is time; when it is next."""
+        """Read the batched messages if they are due, and return the time of the next batch."""
         batching = self._batching
         if batching is None:
             return inf
@@ -184,7 +186,7 @@ class Driver:
         return batching.read_at
 
     def _wait(self, timeout: float) -> Ready:
-        """Sleep like the epoll, and take more lone messages meanwhile, if no more is to be done for them."""
+        """Wait like `epoll.poll`, handling fast-path messages meanwhile if no other work is pending."""
         qb, way, ready = self._qb, self._short_way, None
         if way is not None and not (self._output or qb.unannounced or qb.has_work or self._transport.unsent):
             ready = way.wait(timeout, self._clock)
@@ -200,8 +202,10 @@ class Driver:
         return self._epoll.poll(timeout, EVENTS_MAX) if ready is None else ready
 
     def _handle(self, ready: list[tuple[int, int]], token: Datagram | None, now: float) -> bool:
-        """Handle what is `ready`, a `token` that has been read already, timers, and some of what clients have asked
-        for before. Whether trio's epoll is among it."""
+        """Handle the `ready` descriptors, a `token` that was already read, timers and some buffered client requests.
+
+        Returns whether trio's epoll was among the ready descriptors.
+        """
         transport, trio_ready = self._transport, False
         tokens, data = False, False
         wanting: list[tuple[int, int]] = []
@@ -228,7 +232,7 @@ class Driver:
         return trio_ready
 
     def _receive_messages(self, now: float) -> None:
-        """Nothing else is ready, or due."""
+        """Receive messages when nothing else is ready or due."""
         node, qb = self._node, self._qb
         alone = now - self._read_at > TOGETHER_S and not node.stale_joins
         self._read_at = now
@@ -237,7 +241,7 @@ class Driver:
             data, source = datagrams[0]
             if node.alike.take(data, source, now):
                 self._follow(source)
-                # Nothing came nearer by it, and most clients need no more than to be told.
+                # No deadline has moved earlier, and most clients only need a wake-up.
                 if node.ring.core.lending.wanted or qb.has_work or self._output:
                     self.pump()
                 elif qb.unannounced:
@@ -250,7 +254,7 @@ class Driver:
             self._row = 0
 
     def _follow(self, source: Sender) -> None:
-        """One more time messages like those before: the next ones are expected from there, too."""
+        """Count another fast-path message from `source`, and expect the next one from there too."""
         self._row = self._row + 1 if source == self._speaker else 1
         self._speaker = source
 
@@ -265,11 +269,11 @@ class Driver:
             self._node.receive_datagrams(datagrams, self._clock(), exhausted=exhausted)
             self.pump()
         else:
-            # The seal may have heard something of its own.
+            # The encryption layer may have consumed a control packet, which can change the deadline.
             self.deadline_stale = True
 
     def _serve_clients(self, ready: list[tuple[int, int]]) -> None:
-        """Some of what clients want: the token must not wait for all of them."""
+        """Serve clients for up to CLIENTS_TURN_S, so that the token does not wait for all of them."""
         qb, clients, clock = self._qb, self._clients, self._clock
         end = clock() + CLIENTS_TURN_S
         if qb.busy:
@@ -280,7 +284,7 @@ class Driver:
             last = self._served_last
             ready.sort(key=lambda entry: (entry[0] <= last, entry[0]))
         for descriptor, events in ready:
-            # By what was handled before it the connection may have ended.
+            # Handling an earlier client may have closed this connection.
             if descriptor in qb.by_descriptor:
                 qb.ready(descriptor, events)
             elif descriptor in clients.by_descriptor:

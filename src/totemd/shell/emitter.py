@@ -1,4 +1,4 @@
-"""Performs a node's effects as they come: the token, and messages, go out without a detour."""
+"""Immediate execution of a node's effects, so that the token and messages are sent without queueing."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class Emitter:
-    """The `emit` of a node."""
+    """The provider of a node's `emit` callback."""
 
     def __init__(
         self,
@@ -23,16 +23,16 @@ class Emitter:
         perform: Callable[[NodeEffect], None],
         give_up: Callable[[str], None],
     ) -> None:
-        """`perform` does what is no packet; `give_up` is told why the node cannot go on."""
+        """`perform` handles all effects other than packets. `give_up` is called with the reason for a fatal error."""
         self._transport = transport
         self._held = held
         self._perform = perform
         self._give_up = give_up
         self.node: Node | None = None
-        """To be set before it starts."""
+        """Must be set before the node starts."""
 
     def emit(self, effect: NodeEffect) -> bool:
-        """Perform an effect at once, or queue it after those that wait for the disk. Whether that is writing."""
+        """Perform an effect now, or queue it after those that wait for the disk. Return whether a write is pending."""
         held, transport = self._held, self._transport
         if held.holding:
             if not held.add(effect):
@@ -40,7 +40,7 @@ class Emitter:
         elif isinstance(effect, Unicast):
             transport.unicast(effect.nodeid, effect.data)
         elif isinstance(effect, Broadcast):
-            # A lone one waits until our own clients have it: sending to many others takes longer than telling them.
+            # Hold back a single message until local clients have it: sending to many nodes takes longer than that.
             more = not transport.unsent or (self.node is not None and self.node.sends_more)
             transport.broadcast(effect.data, more=more)
         else:

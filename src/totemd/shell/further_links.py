@@ -1,4 +1,4 @@
-"""The sockets of a sealed ring's further networks: each has its own, as the first one has."""
+"""The sockets for an encrypted ring's additional links. Each link has its own set, like the first."""
 
 import select
 import socket
@@ -15,26 +15,29 @@ from totemd.shell.outlet import Outlet
 from totemd.shell.sockets import RingSockets
 
 BATCH_MAX: Final = 600
-"""Datagrams read from one socket before anybody else gets a turn."""
+"""Maximum datagrams read from one socket before other work gets a turn."""
 
 
 class FurtherLinks:
-    """Of one node. A network whose address this machine does not have is opened when it has."""
+    """One node's additional links. A link whose address the host lacks is opened when the address appears."""
 
     def __init__(self, lost: Callable[[int, str, str, int], None], cannot_open: Callable[[int, str], None]) -> None:
-        """`lost` is told of datagrams that the machine refuses to send: the link, where to, why, and how many;
-        `cannot_open` of a link that has no socket, and why."""
+        """Create the set, with two error callbacks.
+
+        `lost(link, address, reason, count)` reports datagrams that the kernel refused to send. `cannot_open(link,
+        reason)` reports a link whose sockets could not be opened.
+        """
         self._lost = lost
         self._cannot_open = cannot_open
         self._ready = select.epoll()
         self.descriptor = self._ready.fileno()
-        """Readable when a datagram waits."""
+        """Readable when any of the links has a datagram."""
         self.outlets: dict[int, Outlet] = {}
         self._sockets: dict[int, RingSockets] = {}
         self._receivers: dict[int, socket.socket] = {}
 
     def configure(self, configuration: Configuration) -> None:
-        """Open what the configuration has, as far as it can be, and close all else."""
+        """Open the configured links where possible, and close all others."""
         transport, addresses = configuration.transport, configuration.local.bind_addresses
         wanted = {
             link.number: replace(transport, local_address=addresses[link.number], port=link.port)
@@ -58,7 +61,7 @@ class FurtherLinks:
                 self._ready.register(receiver.fileno(), select.EPOLLIN)
 
     def look(self, configuration: Configuration) -> None:
-        """See whether addresses have come or gone, and memberships of groups with them."""
+        """Reopen links whose addresses have changed, because multicast group memberships are lost with them."""
         for number, sockets in list(self._sockets.items()):
             if not address_is_up(sockets.settings) or sockets.have_moved:
                 self._close(number)
@@ -75,7 +78,7 @@ class FurtherLinks:
         del self.outlets[number]
 
     def receive(self, errors: Counter[str]) -> tuple[list[tuple[bytes, str]], bool]:
-        """What waits, with its sources; and whether that was all."""
+        """Return the waiting datagrams with their source addresses, and whether the sockets were drained."""
         datagrams: list[tuple[bytes, str]] = []
         exhausted = True
         for descriptor, _ in self._ready.poll(0):
@@ -83,7 +86,6 @@ class FurtherLinks:
         return datagrams, exhausted
 
     def close(self) -> None:
-        """Close everything."""
         for number in list(self._sockets):
             self._close(number)
         self._ready.close()

@@ -1,8 +1,8 @@
-"""Whether this machine is a virtual one that has been put back or cloned, with its memory, since we looked.
+"""Detection of a virtual machine that was cloned or restored from a memory snapshot.
 
-Then a sealed ring's counters would repeat. Linux tells programs by one means alone, a page that the hypervisor writes
-(vmclock, from Linux 6.13 on, where the machine has such a device); what it learns from a generation id (vmgenid) it
-keeps to its own random numbers.
+After such an event, an encrypted ring's packet counters would repeat. Linux exposes it to user space in only one way: a
+page written by the hypervisor (vmclock, from Linux 6.13, if the VM has the device). The kernel uses the VM generation
+id (vmgenid) only for its own random number generator.
 """
 
 import mmap
@@ -15,7 +15,7 @@ from typing import Final
 DEVICE: Final = Path("/dev/vmclock0")
 
 _HEAD: Final = Struct("<II8xQQ")
-"""Magic, size, the marker of disruptions, flags."""
+"""The page header: magic, size, disruption marker, flags."""
 _MAGIC: Final = 0x4B4C4356
 _HAS_GENERATION: Final = 1 << 8
 _MARKER_AT: Final = 16
@@ -24,10 +24,10 @@ _WORD: Final = 8
 
 
 class Generation:
-    """Of this machine. Where only disruptions are told, moves to another host count as well."""
+    """The VM's generation counter. If the hypervisor offers only the disruption marker, migrations count too."""
 
     def __init__(self, device: Path) -> None:
-        """OSError or ValueError: it is not told."""
+        """Map the vmclock page. Raise OSError or ValueError if it is not available."""
         descriptor = os.open(device, os.O_RDONLY | os.O_CLOEXEC)
         try:
             page = mmap.mmap(descriptor, mmap.PAGESIZE, mmap.MAP_SHARED, mmap.PROT_READ)
@@ -42,7 +42,7 @@ class Generation:
         self._seen = self._words[self._at]
 
     def has_changed(self) -> bool:
-        """Since the last call."""
+        """Return whether the generation has changed since the last call."""
         now = self._words[self._at]
         if now == self._seen:
             return False
@@ -51,7 +51,7 @@ class Generation:
 
 
 def open_generation(device: Path | None = None) -> Generation | None:
-    """None: this machine is not told, or is none that could be put back."""
+    """Return the generation counter, or None if the host has no vmclock device."""
     with suppress(OSError, ValueError):
         return Generation(device or DEVICE)
     return None

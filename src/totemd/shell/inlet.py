@@ -1,4 +1,4 @@
-"""Reads what waits on a socket of the ring: many datagrams in a call, where the kernel can."""
+"""Reading from a ring socket, with many datagrams per system call where the kernel supports that."""
 
 import socket
 from collections import Counter
@@ -8,8 +8,10 @@ from totemd.shell.segments import CONTROL_SIZE, split
 
 
 def drain(receiver: socket.socket, into: list[tuple[bytes, str]], limit: int, errors: Counter[str]) -> bool:
-    """Read datagrams, with the addresses that they came from, until there are none, or `into` has `limit` or some more.
-    Whether there are none. What the machine says instead is counted in `errors`."""
+    """Append (datagram, source address) pairs to `into` until the socket is empty or `into` has at least `limit`.
+
+    Returns whether the socket was drained. Socket errors are counted in `errors`.
+    """
     receive = receiver.recvmsg
     while len(into) < limit:
         try:
@@ -17,7 +19,7 @@ def drain(receiver: socket.socket, into: list[tuple[bytes, str]], limit: int, er
         except BlockingIOError:
             return True
         except OSError as error:
-            # An ICMP error of an earlier send, or the interface going down.
+            # This is an ICMP error from an earlier send, or the interface went down.
             errors[error.strerror or "error"] += 1
             return True
         address: str = source[0]

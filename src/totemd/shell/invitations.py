@@ -1,4 +1,4 @@
-"""The tickets of this member, and the door that is open while somebody may come with one."""
+"""The join tickets issued by this member, and the join port, which is open only while a ticket is valid."""
 
 import os
 import ssl
@@ -22,14 +22,14 @@ from totemd.shell.state import read_file, replace_file
 FILE_SIZE_MAX: Final = 256 * 1024
 BACKLOG: Final = 16
 LISTEN_AGAIN_S: Final = 5.0
-"""After the address or the port was not to be had."""
+"""Retry delay after the address or port was unavailable."""
 
 LOOK_S: Final = 60
-"""How often it is looked whether tickets have expired, for the clock may be set."""
+"""Interval for checking ticket expiry. Polling is needed because the wall clock may be stepped."""
 
 
 class Invitations:
-    """Tickets on the disk and in memory; `run` keeps the door."""
+    """The tickets, on disk and in memory. `run` opens and closes the join port."""
 
     def __init__(
         self,
@@ -41,8 +41,11 @@ class Invitations:
         log: Callable[[str, str], None],
         unix_now: Callable[[], int] = lambda: int(time.time()),
     ) -> None:
-        """`where` gives address and TCP port to listen at; `new_sponsor` is given the tickets, and the certificate's
-        fingerprint. Tickets that cannot be read are void, which is logged."""
+        """Load the tickets. If they cannot be read, log that and treat them as void.
+
+        `where` returns the address and TCP port to listen on. `new_sponsor` is called with the tickets and the
+        certificate's fingerprint.
+        """
         self._state_dir = state_dir
         self._where = where
         self._new_sponsor = new_sponsor
@@ -50,24 +53,24 @@ class Invitations:
         self._log = log
         self._unix_now = unix_now
         self._news = trio.Event()
-        """Tickets were issued or revoked."""
+        """Set when tickets are issued or revoked."""
         self._open_at: tuple[str, int] | None = None
-        """Where this node listens for joining ones, while it does."""
+        """The address and port of the join listener while it is open."""
         self._storing = trio.Lock()
         self._opening = trio.Lock()
-        """Of the certificate and of the port, which who asks for a ticket tries and `run` keeps."""
+        """Guards the certificate and the port, which `invite` tests and `run` keeps open."""
         self._opened: tuple[ssl.SSLContext, bytes] | None = None
         self.tickets = self._load()
 
     async def invite(self, cluster: str, ttl_s: int, node_name: str | None, votes: int) -> Ticket:
-        """A new ticket, once it is on the disk and the door is open. OperatorError, MachineError."""
+        """Issue a ticket, after checking the join port and storing the ticket. Raises OperatorError or MachineError."""
         _, fingerprint = await self._certificate()
         async with self._opening:
             if self._open_at is None:
-                # Now, so that who asks for a ticket is told if nobody can use it.
+                # Test the port now, so that the requester learns if the ticket would be unusable.
                 (await self._listen()).socket.close()
         now = self._unix_now()
-        # Where earlier tickets lead as well, also when the port was changed since.
+        # Prefer the open listener, as in earlier tickets, even if the configured port has changed since.
         where = self._open_at or self._where()
         ticket = Ticket((where,), fingerprint, os.urandom(SECRET_SIZE), cluster, now + ttl_s, votes)
         try:
@@ -83,7 +86,7 @@ class Invitations:
         return ticket
 
     async def revoke(self, ident: str) -> list[IssuedTicket]:
-        """Let nobody come any more with a ticket of this node; gives what was revoked. OperatorError, MachineError."""
+        """Revoke one or all of this node's tickets and return them. Raises OperatorError or MachineError."""
         revoked = self.tickets.revoke(ident, self._unix_now())
         if not revoked and ident != ALL:
             raise OperatorError(
@@ -98,13 +101,13 @@ class Invitations:
         self._news = trio.Event()
 
     async def store(self) -> None:
-        """Write the tickets as they are. MachineError."""
+        """Write the tickets to disk. Raises MachineError."""
         async with self._storing:
             data = self.tickets.to_bytes()
             await trio.to_thread.run_sync(replace_file, self._state_dir / TICKETS_FILE, data)
 
     async def run(self) -> None:
-        """Keep the door open while a ticket is valid."""
+        """Keep the join port open while any ticket is valid."""
         told = ""
         while True:
             news = self._news
@@ -116,7 +119,7 @@ class Invitations:
                 told = ""
             except (MachineError, OperatorError) as error:
                 if str(error) != told:
-                    # A ticket may be valid for a week.
+                    # Log each error only once, because a ticket may be valid for a week.
                     told = str(error)
                     self._log("err", told)
                 await trio.sleep(LISTEN_AGAIN_S)
@@ -147,7 +150,7 @@ class Invitations:
         self._log("info", f"no ticket is valid any more: TCP port {port} is closed")
 
     async def _carry_and_store(self, sponsor: Sponsor, kind: str) -> list[SponsorAction]:
-        # Whose the ticket is must be durable before it lets anybody in.
+        # The ticket's holder must be on disk before the ticket admits anyone.
         try:
             await self.store()
         except MachineError as error:

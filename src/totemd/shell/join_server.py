@@ -1,7 +1,7 @@
-"""Where nodes with a ticket knock: a TLS server, open only while there is a ticket that somebody may bring.
+"""The TLS server for joining nodes. It runs only while a valid ticket exists.
 
-Strangers cost little: connections are few at once and short, the first message is small, and who has not shown a ticket
-makes room for who comes next. All decisions are in `cluster.joining`.
+Unauthenticated peers cost little: connections are few and short, the first message is small, and a peer that has shown
+no ticket is dropped to make room for the next. All decisions are made in `cluster.joining`.
 """
 
 import ssl
@@ -23,24 +23,24 @@ from totemd.cluster.sponsor import Sponsor
 from totemd.errors import BadPacket
 
 CONNECTIONS_MAX: Final = 16
-"""At once; past it the oldest that has shown no ticket is cut off."""
+"""Maximum concurrent connections. Beyond it, the oldest unauthenticated connection is closed."""
 
 ACCEPT_PAUSE_S: Final = 0.02
-"""Between connections: the handshakes of a flood leave the ring its time."""
+"""Delay between accepts, so that a flood of TLS handshakes cannot starve the ring."""
 
 GREETING_TIMEOUT_S: Final = 10.0
-"""For the TLS handshake and the first message."""
+"""Timeout for the TLS handshake and the first message."""
 
 ANSWER_TIMEOUT_S: Final = 60.0
-"""For each message after that: the joiner probes, or writes to its disk."""
+"""Timeout for each later message. The joiner may be probing or writing to disk."""
 
 Log = Callable[[str, str], None]
 Carry = Callable[[Sponsor, str], Awaitable[list[SponsorAction]]]
-"""Carries out the change of that kind that a sponsor asks for; gives what the sponsor wants done then."""
+"""A callback that proposes a sponsor's change of the given kind and returns the sponsor's next actions."""
 
 
 class _Visitor:
-    """One connection."""
+    """The state of one connection."""
 
     def __init__(self) -> None:
         self.scope = trio.CancelScope()
@@ -48,7 +48,7 @@ class _Visitor:
 
 
 class JoinServer:
-    """Listens at one address while `serve` runs."""
+    """A join server, which listens on one address while `serve` runs."""
 
     def __init__(self, context: ssl.SSLContext, new_sponsor: Callable[[], Sponsor], carry: Carry, log: Log) -> None:
         self._context = context
@@ -59,17 +59,17 @@ class JoinServer:
 
     @property
     def busy(self) -> bool:
-        """Whether somebody is here who has shown a ticket."""
+        """Whether any connected peer has presented a valid ticket."""
         return any(visitor.sponsor is not None and visitor.sponsor.authenticated for visitor in self._visitors)
 
     async def serve(self, listener: trio.SocketListener) -> None:
-        """Serve until cancelled. The connections that have shown a ticket are ended as well then."""
+        """Serve until cancelled. Cancellation also closes authenticated connections."""
         async with trio.open_nursery() as nursery, listener:
             while True:
                 try:
                     stream = await listener.accept()
                 except OSError as error:
-                    # No descriptors left, most likely.
+                    # The most likely cause is a lack of file descriptors.
                     self._log("warning", f"cannot accept a joining node's connection: {error.strerror or error}")
                     await trio.sleep(1)
                     continue
@@ -82,7 +82,8 @@ class JoinServer:
                 await trio.sleep(ACCEPT_PAUSE_S)
 
     def _make_room(self) -> bool:
-        """Whether there is room for one more."""
+        """Make room for another connection by dropping an unauthenticated one if needed. Return whether there is
+        room."""
         if len(self._visitors) < CONNECTIONS_MAX:
             return True
         for visitor in self._visitors:
@@ -100,7 +101,7 @@ class JoinServer:
                 try:
                     await self._converse(visitor, secured)
                 except BadPacket as error:
-                    # Without what it sent, so that lines of a flood are the same line and most of them only counted.
+                    # Omit the peer's data from the warning, so that the log can collapse a flood of identical lines.
                     self._log("warning", f"a joining node at {source} is cut off: {error.reason}")
                     self._log("debug", f"a joining node at {source} is cut off: {error}")
                 except (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError, ssl.SSLError, OSError):
@@ -108,7 +109,7 @@ class JoinServer:
         finally:
             self._visitors.pop(visitor, None)
             with trio.CancelScope(shield=True):
-                # Without a word of goodbye in TLS: the last message has said it.
+                # Skip the TLS close notification: the last message has already ended the exchange.
                 await trio.aclose_forcefully(stream)
         if visitor.sponsor is not None:
             try:
@@ -132,7 +133,7 @@ class JoinServer:
     async def _perform(
         self, sponsor: Sponsor, stream: "trio.SSLStream[trio.SocketStream] | None", actions: list[SponsorAction]
     ) -> bool:
-        """Whether the conversation goes on."""
+        """Perform the sponsor's actions and return whether the exchange continues."""
         while actions:
             action = actions.pop(0)
             if isinstance(action, Send):
@@ -144,21 +145,21 @@ class JoinServer:
             elif isinstance(action, Close):
                 if stream is not None:
                     with trio.move_on_after(1.0), suppress(trio.BrokenResourceError):
-                        # Until the other end has read it all.
+                        # Wait for the peer to close, so that it has read everything.
                         await stream.receive_some(1)
                 return False
         return True
 
 
 class _Reader:
-    """Takes messages out of a stream."""
+    """A reader of length-prefixed messages."""
 
     def __init__(self, stream: "trio.SSLStream[trio.SocketStream]") -> None:
         self._stream = stream
         self._buffer = bytearray()
 
     async def take(self, size_max: int) -> bytes:
-        """The next message's body. BadPacket if it is larger than `size_max`, BrokenResourceError at the end."""
+        """Return the next message's body. Raise BadPacket if it exceeds `size_max`, and BrokenResourceError at EOF."""
         await self._fill(LENGTH_SIZE)
         size = int.from_bytes(self._buffer[:LENGTH_SIZE], "big")
         if size > size_max:

@@ -1,12 +1,12 @@
-"""The keeper of a daemon's last will, a process of its own: when the daemon has ended it says what it was given last
-(protocol/, chapter "Membership", section "The last will").
+"""The crash notifier: a separate process that sends the daemon's last will when the daemon dies (protocol/, chapter
+"Membership", section "The last will").
 
     python -I -S keeper.py CHANNEL [DAEMON]
 
-It is there as long as the daemon and does nothing, so nothing is imported that is not needed: contextlib and typing
-alone would be two thirds of its memory. It knows of the daemon's end by the CHANNEL between them, however that end
-comes. With a DAEMON it is process 1 of a container and the daemon its child: all others end with process 1, so it must
-be the one that is left.
+The process idles for the daemon's whole lifetime, so it imports as little as possible: contextlib and typing alone
+would account for two thirds of its memory. It detects the daemon's exit, whatever the cause, by EOF on the CHANNEL
+socket. If DAEMON is given, the notifier is PID 1 of a container and the daemon is its child: all other processes die
+with PID 1, so the notifier must be the one that survives.
 """
 
 # ruff: noqa: SIM105
@@ -19,17 +19,17 @@ from errno import EADDRINUSE
 from marshal import loads
 
 MESSAGE_MAX = 1 << 18
-"""Bytes: a datagram and the addresses of all nodes."""
+"""Maximum size of a will in bytes: a datagram plus the addresses of all nodes."""
 
 REPEATED_S = (0.0, 0.01, 0.05)
-"""When it is said, from the daemon's end on."""
+"""The times at which the will is sent, in seconds after the daemon's exit."""
 
 PORT_S = 0.1
-"""How long the ring's port may still be taken. After that another daemon has it, which speaks for itself."""
+"""How long to wait for the ring's port. If it stays busy, a new daemon has it and no notice is needed."""
 
 
 def wait(channel: socket) -> bytes:
-    """What was given last, once the other end is closed."""
+    """Wait until the daemon closes the channel, and return the last will received."""
     will = b""
     while message := channel.recv(MESSAGE_MAX):
         will = message
@@ -37,7 +37,7 @@ def wait(channel: socket) -> bytes:
 
 
 def say(will: bytes) -> bool:
-    """Say it in the daemon's place; False: it says nothing, or another daemon is there."""
+    """Send the will from the daemon's addresses. Return False if nothing was sent or a new daemon has the port."""
     words, repeat = loads(will)
     begun = time.monotonic()
     said = []
@@ -50,7 +50,7 @@ def say(will: bytes) -> bool:
                 return False
             time.sleep(0.001)
         if not problem:
-            # Else the address of this link is away.
+            # A link whose address is missing is skipped.
             said += [(sender, data, target) for target in targets for data in datagrams]
     begun = time.monotonic()
     for after_s in REPEATED_S if repeat else REPEATED_S[:1]:
@@ -64,7 +64,7 @@ def say(will: bytes) -> bool:
 
 
 def _bind(sender: socket, source: tuple[object, ...]) -> int | None:
-    """What is in the way, by its number."""
+    """Bind the socket. Return the errno on failure, else None."""
     try:
         sender.bind(source)
     except OSError as error:
@@ -73,8 +73,10 @@ def _bind(sender: socket, source: tuple[object, ...]) -> int | None:
 
 
 def be_process_1(daemon: int) -> list[int]:
-    """Hand signals on to the daemon, and take leave of processes that have lost their parent. The list gets the
-    daemon's exit status."""
+    """Act as init: forward signals to the daemon and reap orphans.
+
+    The daemon's exit status is appended to the returned list when it exits.
+    """
     import signal
 
     ended: list[int] = []
@@ -94,13 +96,13 @@ def be_process_1(daemon: int) -> list[int]:
     own = {signal.SIGKILL, signal.SIGSTOP, signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL}
     for number in signal.valid_signals() - own:
         signal.signal(number, reap if number == signal.SIGCHLD else hand_on)
-    # Those that came since the daemon was made are handled now.
+    # Signals that have been pending since the fork are handled now.
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
     return ended
 
 
 def main(channel: str, daemon: str = "") -> int:
-    """The process. Gives its exit status: as process 1 that of the daemon, as a shell would."""
+    """Run the notifier and return its exit status. As PID 1, return the daemon's status in the shell's convention."""
     ended = be_process_1(int(daemon)) if daemon else [0]
     will = wait(socket(fileno=int(channel)))
     if will and say(will):

@@ -1,9 +1,9 @@
-"""A managed node's key file, which gets a new key ring when the cluster changes its key.
+"""A managed node's key file, which is rewritten when the cluster rotates its key.
 
-The cluster's configuration names the file (unless this node has one of its own: totemd --keyfile), and so could name
-any file of this machine. Only this cluster's key ring is ever overwritten: what this node seals with, what it wrote, or
-what has a key in common with the new ring. A new name is obeyed at the daemon's next start; until then both files are
-kept.
+The cluster configuration names the file (unless totemd --keyfile overrides it), so it could name any file on this host.
+A file is therefore overwritten only if it holds this cluster's key ring: the one this node encrypts with, one that it
+wrote, or one that shares a key with the new ring. A new path takes effect at the daemon's next start; until then both
+files are kept up to date.
 """
 
 import os
@@ -20,33 +20,33 @@ from totemd.seal.keys import FILE_SIZE_MAX, KeyRing
 from totemd.shell.state import read_file, replace_file
 
 WRITTEN: Final = "keys_written"
-"""In the state directory: SHA-256 of the key ring that was last written or used."""
+"""The file in the state directory with the SHA-256 of the key ring last written or used."""
 
 
 class KeyFile:
-    """`path` None: the ring is open."""
+    """The key file of one node. `path` is None for an unencrypted ring."""
 
     def __init__(self, path: Path | None, state_dir: Path) -> None:
         self.path = path
         self.warning = ""
-        """Why another file that the configuration names has not got the key ring, if it has not."""
+        """The reason why a newly configured key file could not be given the key ring, if any."""
         self._note = state_dir / WRITTEN
         self._known: set[bytes] = set()
-        """SHA-256 of contents that are this cluster's."""
+        """The SHA-256 digests of file contents known to belong to this cluster."""
         self._next = path
-        """What the configuration in force names."""
+        """The path named by the active configuration."""
         self._own_name = False
 
     def open(self, text: str) -> None:
-        """A start with the configuration `text`. MachineError."""
-        # A daemon that has a key file of its own does not look for the configuration's.
+        """Initialize at startup with the configuration `text`. Raises MachineError."""
+        # A daemon started with its own key file ignores the path in the configuration.
         self._own_name = _named(text) != self.path
         noted = read_file(self._note, FILE_SIZE_MAX)
         if noted is not None:
             self._known.add(noted)
 
     def finish(self, key_ring: bytes) -> None:
-        """Write what a crash has kept from being written, before the file is read. MachineError."""
+        """Complete a write that a crash interrupted. Call this before the file is read. Raises MachineError."""
         found = self._read(self.path)
         if self.path is None or (found is not None and _sending(found) == _sending(key_ring)):
             return
@@ -54,18 +54,18 @@ class KeyFile:
         self.write(key_ring if found is None else _succeeded(found, key_ring))
 
     def use(self) -> None:
-        """What the file has now is what this node seals with. MachineError."""
+        """Record the file's current content as the key ring that this node encrypts with. Raises MachineError."""
         found = self._read(self.path)
         if found is None:
             return
         try:
             self._note_written(found)
         except MachineError:
-            # A full disk keeps no node from starting; the note is written with the next keys.
+            # A full disk must not prevent startup. The digest is stored with the next keys.
             self._known.add(sha256(found).digest())
 
     def write(self, key_ring: bytes) -> None:
-        """Have the file say this. MachineError, also if something else is there."""
+        """Write `key_ring` to the file. Raise MachineError on failure, or if the file holds anything foreign."""
         if self.path is None:
             return
         found = self._read(self.path)
@@ -76,15 +76,17 @@ class KeyFile:
         self._write_next(key_ring)
 
     def follow(self, text: str) -> None:
-        """The configuration `text` is in force: if it names another file, that has the key ring, too, by the next
-        start. MachineError."""
+        """Copy the key ring to the file that the active configuration `text` names, for the next start.
+
+        Raises MachineError.
+        """
         self._next = self.path if self._own_name else _named(text)
         key_ring = self._read(self.path)
         if key_ring is not None:
             self._write_next(key_ring)
 
     def objection(self, seal: SealSettings | None) -> str:
-        """Why a configuration that is proposed cannot have its key file here; "" if it can."""
+        """Return the reason why a proposed configuration's key file is unusable on this host, or ""."""
         path = None if seal is None else Path(seal.keyfile)
         if path is None or path == self.path:
             return ""
@@ -112,7 +114,7 @@ class KeyFile:
         try:
             self._check_ours(self._next, found, key_ring)
         except MachineError as error:
-            # It matters at the next start alone.
+            # Only warn: this file is not needed until the next start.
             self.warning = str(error)
             return
         replace_file(Path(os.path.realpath(self._next)), key_ring)
@@ -136,7 +138,7 @@ class KeyFile:
 
 
 def _succeeded(found: bytes, key_ring: bytes) -> bytes:
-    """`found` with the sending key of `key_ring`: of former keys a node has those that it has used itself."""
+    """Return `found` with the sending key of `key_ring`. A node keeps only the former keys that it has used itself."""
     with suppress(OperatorError):
         return KeyRing.parse(found).sending_with(KeyRing.parse(key_ring).sending).to_bytes()
     return key_ring

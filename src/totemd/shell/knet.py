@@ -1,5 +1,4 @@
-"""What a ring on knet needs of the machine: the key file, packages for compression, and random bytes. Imported for such
-rings alone."""
+"""Host resources for a knet ring: the key file, compression packages and random bytes. Imported only for knet."""
 
 import os
 import stat
@@ -20,7 +19,7 @@ from totemd.node.knet_links import KnetMaker
 
 
 class RandomBytes:
-    """The machine's, drawn many at once: asking it for a few takes as long as encrypting a short packet."""
+    """A buffered os.urandom. One system call for a few bytes costs as much as encrypting a short packet."""
 
     DRAWN: Final = 4096
 
@@ -37,7 +36,7 @@ class RandomBytes:
 
 
 def read_protection(settings: KnetSettings) -> Protection:
-    """Cipher, hash and key. MachineError or ConfigError name the file and what to do."""
+    """Return the cipher, hash and key. Raise MachineError or ConfigError with the file name and a remedy."""
     key = settings.key
     if settings.keyfile is not None:
         key = _read_key(Path(settings.keyfile))
@@ -61,8 +60,10 @@ def _read_key(path: Path) -> bytes:
 
 
 def with_key(configuration: Configuration) -> Configuration:
-    """The configuration with the key that its file names. ConfigError or MachineError: that cannot be read, or this
-    machine lacks something else that knet is to use."""
+    """Return the configuration with the key loaded from its key file.
+
+    Raises ConfigError or MachineError if the key cannot be read or the compression package is missing.
+    """
     transport = configuration.transport
     if transport.knet is None:
         return configuration
@@ -87,9 +88,9 @@ def _check_compression(configuration: Configuration, model: str) -> None:
 
 
 def knet_maker(settings: KnetSettings) -> KnetMaker:
-    """What makes the node's knet, by the key in `settings`."""
+    """Return a factory for the node's knet instance, using the key in `settings`."""
     protection = Protection(settings.cipher, settings.hash, settings.key)
-    # The library takes its time to load: now, and not when the daemon can be seen already, and yet hears no signals.
+    # Load the slow crypto library now, not later when the daemon is visible but does not handle signals yet.
     make_cipher(protection, os.urandom)
 
     def make(nodeid: NodeId, changed: Callable[[Link], None]) -> Knet:

@@ -1,7 +1,6 @@
-"""knet's sockets, one for each link; as many datagrams as there are at once, and without waiting.
+"""The knet transport: one non-blocking socket per link, read in batches.
 
-To the loop it is what `Transport` is for the transports with one link: everything comes from the "data" descriptor,
-which is an epoll of its own.
+The main loop uses it like `Transport`. Everything arrives through the "data" descriptor, which is a nested epoll.
 """
 
 import select
@@ -31,14 +30,14 @@ _MTU_DISCOVER: Final = {
     socket.AF_INET6: (socket.IPPROTO_IPV6, 23),
 }
 _PMTUDISC_PROBE: Final = 3
-"""Never in fragments: knet finds out by itself how much a link carries (ip(7))."""
+"""Never fragment, because knet discovers each link's MTU itself (ip(7))."""
 
 
 class KnetTransport:
-    """Sends and receives for one node on knet."""
+    """The knet sockets of one node."""
 
     def __init__(self, configuration: Configuration, epoll: select.epoll) -> None:
-        """`epoll` becomes readable when a datagram is waiting. MachineError if the sockets cannot be opened."""
+        """Open the sockets, or raise MachineError. `epoll` becomes readable when a datagram is waiting."""
         self._links: KnetLinks | None = None
         self._configuration = configuration
         self.receive_errors: Counter[str] = Counter()
@@ -47,7 +46,7 @@ class KnetTransport:
         self.token_descriptor = self.further_descriptor = -1
         self._outlets: dict[int, Outlet] = {}
         self._numbers: dict[int, int] = {}
-        """Of links, by the descriptors of their sockets."""
+        """Link numbers by socket descriptor."""
         self._ready = select.epoll()
         self.data_descriptor = self._ready.fileno()
         try:
@@ -59,21 +58,21 @@ class KnetTransport:
         epoll.register(self.data_descriptor, select.EPOLLIN)
 
     def use_links(self, links: KnetLinks, clock: Callable[[], float]) -> None:
-        """What opens datagrams and knows their ways. `clock` is the one of the node's inputs."""
+        """Set the object that decrypts and routes datagrams. `clock` is the clock for the node's inputs."""
         self._links = links
         self._clock = clock
         self.link_changed()
 
     def configure(self, configuration: Configuration) -> None:
-        """Take the (new) links."""
+        """Apply the links of a new configuration."""
         self._configuration = configuration
         self.link_changed()
 
     def _outdated(self) -> list[int]:
-        """Links that are bound to another address or port than they should be, or (link-local) another interface."""
+        """Return the links that are bound to the wrong address, port or (if link-local) interface."""
         addresses, outdated = self._addresses(), []
         for number, outlet in self._outlets.items():
-            # If the kernel cannot be asked, nothing is known to have changed.
+            # If the query fails, assume that nothing has changed.
             with suppress(OSError):
                 if number not in addresses or outlet.socket.getsockname() != socket_address(*addresses[number]):
                     outdated.append(number)
@@ -81,17 +80,17 @@ class KnetTransport:
 
     @property
     def has_moved(self) -> bool:
-        """Whether a link-local address is on another interface now, so that it is time to `reopen`."""
+        """Whether a link-local address has moved to another interface, so that `reopen` is needed."""
         return bool(self._outdated())
 
     def _addresses(self) -> dict[int, tuple[str, int]]:
-        """This node's address and port on each link."""
+        """Return this node's address and port on each link."""
         knet, addresses = self._configuration.transport.knet, self._configuration.local.bind_addresses
         assert knet is not None
         return {link.number: (addresses[link.number], link.port) for link in knet.links}
 
     def _missing(self) -> list[int]:
-        """Links that have no socket."""
+        """Return the links that have no socket."""
         return [number for number in self._addresses() if number not in self._outlets]
 
     def _open_link(self, number: int) -> None:
@@ -119,11 +118,11 @@ class KnetTransport:
         return lost
 
     def statistics(self) -> dict[str, object]:
-        """Datagrams that the machine would not send or give us, by what it said."""
+        """Return the counts of send and receive errors, by error message."""
         return {"send_errors": dict(self.send_errors), "receive_errors": dict(self.receive_errors)}
 
     def link_changed(self) -> None:
-        """See anew how much the interfaces carry, and try again to open what could not be opened."""
+        """Reread the interfaces' MTUs, and retry the links that could not be opened."""
         for number in self._outdated():
             self._close_link(number)
         for number in self._missing():
@@ -140,17 +139,16 @@ class KnetTransport:
                     self._links.interface_carries(number, interface.mtu_bytes, self._clock())
 
     def reopen(self) -> None:
-        """Bind anew what has moved. Other sockets outlive their addresses."""
+        """Rebind the links that have moved. Other sockets stay valid while their addresses are missing."""
         self.link_changed()
 
     def close(self) -> None:
-        """Close everything."""
         for number in list(self._outlets):
             self._close_link(number)
         self._ready.close()
 
     def receive_token(self) -> Datagram | None:
-        """Tokens come with everything else."""
+        """Return None: on knet, tokens arrive together with all other packets."""
         return None
 
     def receive(
@@ -161,11 +159,11 @@ class KnetTransport:
         tokens: bool = True,
         data: bool = True,
     ) -> tuple[list[Datagram], bool]:
-        """What is waiting, and whether that was all of it."""
+        """Return the waiting datagrams, and whether the sockets were drained."""
         return self.receive_messages(BATCH_MAX)
 
     def receive_messages(self, limit: int) -> tuple[list[Datagram], bool]:
-        """The same; of each link up to `limit` datagrams, or some more."""
+        """Like `receive`, but stop reading a link after about `limit` datagrams."""
         datagrams: list[Datagram] = []
         exhausted = True
         for descriptor, _ in self._ready.poll(0):
@@ -183,17 +181,16 @@ class KnetTransport:
         return exhausted
 
     def broadcast(self, data: bytes, *, more: bool = False) -> None:
-        """To every other node. `more`: another one may follow at once, and this one may wait for it until `flush` or a
-        unicast."""
+        """Send to all other nodes. With `more`, the packet may be buffered until the next `flush` or unicast."""
         assert self._links is not None
-        # Not in one statement: what knet has to say itself goes out meanwhile, and what waits before it.
+        # Keep these statements separate: `wrap` may send knet control packets, which flushes and replaces `unsent`.
         datagrams = self._links.wrap(data, None, self._clock())
         self.unsent += datagrams
         if not more or len(self.unsent) >= SEGMENTS_MAX:
             self.flush()
 
     def flush(self) -> None:
-        """Send the multicasts that wait."""
+        """Send the buffered multicasts."""
         datagrams = self.unsent
         if not datagrams:
             return
@@ -204,7 +201,7 @@ class KnetTransport:
             send_over(knet.ways(peer.nodeid), datagrams, self._outlets.get)
 
     def unicast(self, nodeid: NodeId, data: bytes) -> None:
-        """To one node."""
+        """Send to one node."""
         assert self._links is not None
         datagrams = self._links.wrap(data, nodeid, self._clock())
         if self.unsent:
@@ -212,7 +209,7 @@ class KnetTransport:
         send_over(self._links.knet.ways(nodeid), datagrams, self._outlets.get)
 
     def send_as_it_is(self, address: str | None, data: bytes, number: int = 0) -> None:
-        """To the node at that address of a link, whatever else is sent or waits."""
+        """Send raw bytes to an address on link `number`, bypassing the send buffer."""
         assert self._links is not None
         assert address is not None
         outlet = self._outlets.get(number)
@@ -220,12 +217,12 @@ class KnetTransport:
             outlet.send(data, (address, self._links.port_of(number)))
 
     def wrap(self, nodeid: NodeId, data: bytes) -> bytes:
-        """The datagram with this packet for a node, to be sent by another socket; it is short."""
+        """Return the datagram that carries a short packet to a node, for sending through another socket."""
         assert self._links is not None
         return self._links.wrap(data, nodeid, self._clock())[0]
 
     def last_words(self, data: bytes) -> list[Words]:
-        """How `data` goes to every other node when this one has ended: over all links."""
+        """Prepare `data` as the last will, to be sent to all other nodes over all links."""
         if not data:
             return []
         assert self._links is not None
@@ -237,7 +234,7 @@ class KnetTransport:
 
 
 def _prepare(opened: socket.socket) -> None:
-    """The address may come later, and go."""
+    """Allow binding to an address that the host does not have yet, and disable fragmentation."""
     if opened.family == socket.AF_INET6:
         opened.setsockopt(socket.IPPROTO_IPV6, _IPV6_FREEBIND, 1)
     else:

@@ -1,4 +1,4 @@
-"""The daemon's side of its last will: another process keeps what is to be said should this one end without a leave."""
+"""The daemon's side of the crash notifier, which sends a last will if the daemon dies without leaving the ring."""
 
 import os
 import signal
@@ -29,12 +29,12 @@ _COPIED: Final = {
     ),
 }
 _COPIED_LAST: Final = ((socket.SOL_SOCKET, socket.SO_BROADCAST), (socket.SOL_SOCKET, socket.SO_PRIORITY))
-"""Options that make another socket send as the ring's does. The type of service changes the priority."""
+"""Socket options to copy to the notifier's sockets. These come last, because setting the TOS changes the priority."""
 
 
 @record
 class Words:
-    """Datagrams for some nodes, as `sender` would send them."""
+    """Datagrams for a list of targets, to be sent with the address and options of `sender`."""
 
     sender: socket.socket
     targets: Sequence[tuple[str, int]]
@@ -42,13 +42,16 @@ class Words:
 
 
 class Keeper:
-    """The process that keeps the will. It has nothing of what this process learns after it was made: no keys, say."""
+    """The crash notifier process. It knows nothing that the daemon loads after spawning it, such as keys."""
 
     def __init__(self) -> None:
-        """As process 1 of a container, with which all others end, this process becomes the keeper, and its child goes
-        on here."""
+        """Start the notifier.
+
+        If this is PID 1 of a container, whose exit kills all other processes, this process becomes the notifier and the
+        call returns in its child.
+        """
         self.hindrance: str | None = None
-        """Why there is no keeper."""
+        """The reason why the notifier could not be started, if any."""
         self._pid = 0
         self._begin()
 
@@ -62,7 +65,7 @@ class Keeper:
                 _step_aside(command)
                 return
             self.hindrance = None
-            # What ends the daemon does not end the keeper: it is deaf to signals, and in a group of its own.
+            # Block signals and use a separate process group, so that whatever kills the daemon spares the notifier.
             deaf = signal.valid_signals()
             try:
                 self._pid = os.posix_spawn(command[0], command, os.environ, setpgroup=0, setsigmask=deaf)
@@ -73,7 +76,7 @@ class Keeper:
                 )
 
     def begin_anew(self) -> None:
-        """The keeper has ended (`channel` is readable): have another one, which has no will yet."""
+        """Replace a notifier that has exited (`channel` is readable). The new one has no will yet."""
         self.channel.close()
         if self._pid:
             os.waitpid(self._pid, 0)
@@ -81,9 +84,9 @@ class Keeper:
         self._begin()
 
     def hand_over(self, words: Sequence[Words], *, repeat: bool) -> None:
-        """Have these said once this process has ended; nothing if there are none. They take the place of what was
-        handed over before."""
-        # What the keeper has already may be out of date, and is better than nothing.
+        """Replace the notifier's will with `words`, to be sent when this process dies. An empty list cancels the
+        will."""
+        # On failure the notifier keeps its previous will, which may be stale but is better than none.
         with suppress(OSError):
             self.channel.send(dumps(([_packed(each) for each in words], repeat)))
 
@@ -96,7 +99,7 @@ def _packed(words: Words) -> tuple[object, ...]:
 
 
 def _step_aside(command: list[str]) -> None:
-    """Run `command` in this process; returns in its child."""
+    """Fork, exec `command` in the parent, and return in the child."""
     before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     child = os.fork()
     if child:
@@ -104,6 +107,6 @@ def _step_aside(command: list[str]) -> None:
             os.execv(command[0], [*command, str(child)])
         finally:
             os._exit(1)
-    # A terminal's signals come by way of the keeper, and once.
+    # Use a separate process group, so that terminal signals arrive only once, forwarded by the notifier.
     os.setpgid(0, 0)
     signal.pthread_sigmask(signal.SIG_SETMASK, before)

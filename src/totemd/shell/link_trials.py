@@ -1,4 +1,4 @@
-"""Tries a network with the other members before the cluster has it: by sockets of its own there."""
+"""Testing a new link with the other members, on temporary sockets, before it is added to the configuration."""
 
 from collections import Counter
 from collections.abc import Callable, Iterable
@@ -28,7 +28,7 @@ from totemd.shell.inlet import drain
 from totemd.shell.sockets import RingSockets
 
 ANSWER_S: Final = PATIENCE_S + 3.0
-"""For all members to say whom they have heard."""
+"""Timeout for all members to report which nodes they have heard."""
 
 BEGIN_S: Final = 5.0
 LOOK_S: Final = 0.02
@@ -36,7 +36,7 @@ BATCH_MAX: Final = 1000
 
 
 class LinkTrier:
-    """One per managed node that seals."""
+    """The link tester of one managed node on an encrypted ring."""
 
     def __init__(
         self,
@@ -54,10 +54,10 @@ class LinkTrier:
         self._sockets: RingSockets | None = None
 
     def serve(self, nursery: trio.Nursery) -> None:
-        """Take part in trials from here on, by tasks of `nursery`."""
+        """Take part in link trials from now on, in tasks of `nursery`."""
 
         def changed(trial: Trial | None) -> None:
-            # At once: what the configuration has next may need the same ports.
+            # Close at once, because the next configuration may need the same ports.
             self._close()
             if trial is not None and self._node.nodeid in trial.addresses:
                 nursery.start_soon(self._take_part, trial)
@@ -65,7 +65,7 @@ class LinkTrier:
         self._trials.on_change = changed
 
     async def problems(self, trial: Trial, names: Callable[[NodeId], str]) -> list[str]:
-        """Have the members try a network, and give what does not work there. OperatorError: it came to nothing."""
+        """Run a link trial on all members and return the problems. Raise OperatorError if it was interrupted."""
         self._say(lambda: self._trials.begin(trial))
         try:
             with trio.move_on_after(BEGIN_S):
@@ -109,7 +109,7 @@ class LinkTrier:
         part = Participant(self._node.nodeid, trial, network, self._cluster_id, self._secrets)
         patience = trio.current_time() + PATIENCE_S
         next_at, told = 0.0, False
-        # Closed when all have told, or the membership changes.
+        # The sockets are closed when all members have reported or the membership changes.
         while self._sockets is sockets:
             now = trio.current_time()
             if now >= next_at:
@@ -138,7 +138,7 @@ def _tried(configuration: Configuration, number: int) -> TriedLink:
 
 def _send(part: Participant, sockets: RingSockets, port: int) -> None:
     for target, data in part.due():
-        # A way that does not exist: it will be missing.
+        # Ignore send errors: the path will show up as missing in the result.
         with suppress(OSError):
             sockets.sender.sendto(data, sockets.multicast_target if target is None else (target, port))
 

@@ -1,4 +1,4 @@
-"""The native socket's place in the file system: one daemon has it, and what a dead one left there is replaced."""
+"""The native socket's path, which one daemon owns at a time. A socket left by a dead daemon is replaced."""
 
 import errno
 import fcntl
@@ -13,23 +13,27 @@ from typing import Final
 from totemd.errors import MachineError
 
 BACKLOG: Final = 128
-"""Connections that wait to be accepted."""
+"""The listen backlog."""
 
 LOCK_SUFFIX: Final = ".lock"
-"""Behind the socket's name: the file that its daemon has locked."""
+"""The suffix appended to the socket's path to name its lock file."""
 
 STARTING_S: Final = 1.0
-"""How long a daemon may take from its lock on the directory until it listens."""
+"""How long another daemon may take from locking the directory to listening."""
 
 
 class Listener:
-    """The listening socket at `path`. A file beside it, which nobody else may open, is locked for as long, so that no
-    other daemon takes the name: a lock ends with its process, however that ends, and unlike a name two daemons cannot
-    find it free at once."""
+    """The listening socket at `path`, guarded by a lock file next to it that no other user may open.
+
+    The lock keeps other daemons from taking the path. It is released however its process ends, and unlike a check of
+    the path, it cannot be won by two daemons at once.
+    """
 
     def __init__(self, path: Path, mode: int = 0o666) -> None:
-        """Lock and bind; MachineError says what is in the way. By its `mode` everybody may connect: who may do anything
-        is decided by the kernel's word on who it is."""
+        """Lock and bind, or raise MachineError.
+
+        The default `mode` lets everyone connect; authorization uses the peer credentials that the kernel reports.
+        """
         self.path = path
         self._mode = mode
         with ExitStack() as opened:
@@ -53,13 +57,12 @@ class Listener:
         return listener
 
     def close(self) -> None:
-        """Remove the name, stop listening and let another daemon have the place, in this order."""
+        """Unlink the socket, stop listening and release the lock, in that order."""
         self._opened.close()
 
 
 def _lock(path: Path, flags: int) -> int | None:
-    """The descriptor of a file or directory that is locked until it is closed; None: another process has the lock.
-    OSError."""
+    """Lock a file or directory and return the descriptor, or None if another process holds the lock. Raises OSError."""
     descriptor = os.open(path, flags | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -70,10 +73,10 @@ def _lock(path: Path, flags: int) -> int | None:
 
 
 def _lock_file(path: Path, opened: ExitStack) -> bool:
-    """False: another daemon has it. The file goes with us."""
+    """Take the lock file, which is removed on close. Return False if another daemon holds it."""
     while (descriptor := _lock(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW)) is not None:
         opened.callback(os.close, descriptor)
-        # Whoever had the lock may have removed the file after we opened it.
+        # The previous holder may have removed the file after we opened it.
         if os.fstat(descriptor).st_nlink:
             opened.callback(_unlink, path)
             return True
@@ -81,8 +84,11 @@ def _lock_file(path: Path, opened: ExitStack) -> bool:
 
 
 def _lock_directory(path: Path, opened: ExitStack) -> bool:
-    """False: an earlier totemd serves `path`. It locks the directory and nothing else, and sees by that lock that we
-    are here. But anybody may lock a directory that he can read: only who listens as well is a daemon."""
+    """Lock the socket's directory. Return False if an older totemd is serving `path`.
+
+    Older versions lock only the directory, and detect this daemon by that lock. But anyone who can read a directory can
+    lock it, so the holder counts as a daemon only if it also listens.
+    """
     end = time.monotonic() + STARTING_S
     while (descriptor := _lock(path.parent, os.O_RDONLY | os.O_DIRECTORY)) is None:
         if _is_served(path):
@@ -97,7 +103,7 @@ def _lock_directory(path: Path, opened: ExitStack) -> bool:
 def _is_served(path: Path) -> bool:
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
         client.setblocking(False)
-        # EAGAIN: so many others wait already.
+        # EAGAIN means that the listener's backlog is full.
         return client.connect_ex(str(path)) in (0, errno.EAGAIN)
 
 

@@ -1,4 +1,5 @@
-"""Log lines to stderr, syslog and a file, written by a thread: a full pipe or a slow disk must not stop the token."""
+"""Logging to stderr, syslog and a file. A thread does the writing, so a full pipe or slow disk cannot stop the
+token."""
 
 import errno
 import os
@@ -26,13 +27,13 @@ LEVELS: Final = {
 LINES_QUEUED_MAX: Final = 10_000
 REPEATS_PER_PERIOD: Final = 10
 DIFFERENT_PER_PERIOD: Final = 2000
-"""Different lines in one period; strangers, whose addresses are in the log, could otherwise fill a disk."""
+"""Maximum distinct lines per period. Non-members, whose addresses are logged, could otherwise fill the disk."""
 
 PERIOD_S: Final = 10.0
 
 
 class Logger:
-    """Takes lines from the daemon; never blocks, and says how many lines it had to drop."""
+    """The daemon's logger. It never blocks, and reports how many lines it had to drop."""
 
     def __init__(self, settings: LoggingSettings) -> None:
         self._queue: queue.Queue[tuple[float, str, str, str] | None] = queue.Queue(LINES_QUEUED_MAX)
@@ -48,8 +49,11 @@ class Logger:
         self._thread.start()
 
     def configure(self, settings: LoggingSettings) -> None:
-        """Take (new) settings. The thread opens the log file before the next line; one that cannot be opened is
-        reported in the other logs and done without."""
+        """Apply new settings.
+
+        The thread opens the log file before writing the next line. A file that cannot be opened is reported in the
+        other logs and skipped.
+        """
         self._settings = settings
         levels = ("debug", "debug") if settings.debug else (settings.level, settings.logfile_level)
         self._least = _priorities(*levels)
@@ -57,17 +61,17 @@ class Logger:
         self._by_subsystem = {name: _priorities(*own) for name, *own in settings.subsystems}
 
     def reopen(self) -> None:
-        """Have the thread close the log file and open it anew; what it writes next is in the new one."""
+        """Make the thread reopen the log files before it writes the next line."""
         self._settings = replace(self._settings)
         self._put(time.time(), "notice", "MAIN", "log files were opened anew")
 
     def log(self, level: str, subsystem: str, text: str) -> None:
-        """Queue one line; the same line more than a few times in ten seconds is counted, not written."""
+        """Queue one line. Beyond a few repeats in ten seconds, identical lines are only counted."""
         priority = LEVELS.get(level, syslog.LOG_INFO)
         if priority > max(self._by_subsystem.get(subsystem, self._least)):
             return
         if not text.isprintable():
-            # Some of it comes from outside; one event is one line, and no control sequence reaches a terminal.
+            # The text may contain external input. Keep each event on one line and control sequences off terminals.
             text = text.encode("unicode_escape").decode("ascii")
         now = time.time()
         if time.monotonic() > self._period_end:
@@ -82,7 +86,7 @@ class Logger:
             self._put(now, level, subsystem, text)
 
     def close(self) -> None:
-        """Write what is queued, waiting a second at most for a reader that does not read."""
+        """Flush the queue, waiting at most about a second for a stuck reader."""
         self._summarize(time.time())
         try:
             self._queue.put(None, timeout=0.5)
@@ -109,7 +113,7 @@ class Logger:
     def _write_all(self) -> None:
         while True:
             item = self._queue.get()
-            # Whatever is wrong with a log, the daemon must go on.
+            # A logging error must never stop the daemon.
             with suppress(OSError, ValueError):
                 if self._settings is not self._in_force:
                     self._open(self._settings)
@@ -122,7 +126,7 @@ class Logger:
         self._in_force = settings
         files, self._files = self._files, {}
         for file in files.values():
-            # A full disk does not take what is left for it.
+            # Closing flushes, which fails on a full disk.
             with suppress(OSError):
                 file.close()
         places: tuple[LoggingSettings | LogPlaces, ...] = (settings, *self._places.values())
@@ -144,13 +148,13 @@ class Logger:
         priority = LEVELS.get(level, syslog.LOG_INFO)
         usual, in_file = self._by_subsystem.get(subsystem, self._least)
         place = self._places.get(subsystem, settings)
-        # One log's reader may have gone, another one's disk be full: the others have the line all the same. In the
-        # journal it is once, by the better of two ways.
+        # A closed pipe or full disk on one destination must not affect the others. If both stderr and syslog lead to
+        # the journal, use only syslog, so that the line appears once.
         to_stderr = place.to_stderr and not (place.to_syslog and self._journal)
         if to_stderr and priority <= usual and self._stderr is not None:
-            # The journal has a clock of its own, and takes the priority from such a prefix: sd-daemon(3).
+            # The journal adds its own timestamp and takes the priority from this prefix (sd-daemon(3)).
             told = f"<{priority}>[{subsystem}] {text}\n" if self._journal else line
-            # Not sys.stderr: a thread that is stuck in its lock would abort the interpreter's end.
+            # Avoid sys.stderr: a thread stuck holding its lock would abort interpreter shutdown.
             with suppress(OSError):
                 os.write(self._stderr, told.encode(errors="replace"))
         file = self._files.get(place.logfile or "") if place.to_logfile else None
@@ -163,12 +167,12 @@ class Logger:
 
 
 def _priorities(level: str, logfile_level: str) -> tuple[int, int]:
-    """Of the least urgent lines: for syslog and stderr, and for the log file."""
+    """Return the priority thresholds for syslog and stderr, and for the log file."""
     return LEVELS[level], LEVELS[logfile_level]
 
 
 def _open_file(path: str, flags: int) -> int:
-    """Where others may write, one of them may have laid a link to a file that only we can write: it is not followed."""
+    """Open a log file without following another user's symbolic link, which could point at a privileged file."""
     try:
         return os.open(path, flags | os.O_NOFOLLOW, 0o666)
     except OSError as error:
@@ -180,7 +184,7 @@ def _open_file(path: str, flags: int) -> int:
 
 
 def leads_to_journal(descriptor: int | None) -> bool:
-    """Whether systemd has connected it with the journal, where syslog's lines are as well (systemd.exec(5))."""
+    """Return whether systemd connected `descriptor` to the journal, which also receives syslog (systemd.exec(5))."""
     named = os.environ.get("JOURNAL_STREAM", "")
     if descriptor is None or not named:
         return False
@@ -191,7 +195,7 @@ def leads_to_journal(descriptor: int | None) -> bool:
 
 
 def _descriptor(stream: TextIO | None) -> int | None:
-    """A stream's descriptor; None if it was closed before we started, when the number may be another file's by now."""
+    """Return a stream's descriptor, or None if it was closed before startup and its number may have been reused."""
     try:
         return None if stream is None else stream.fileno()
     except (OSError, ValueError):

@@ -1,9 +1,9 @@
 /*
- * Messages that are alike, one after the other: from the socket to the clients' memory, and back to sleep, with no Python
- * between them; and the token, where it only needs to be passed on. shell/short_way.py says when that may be, and what
- * the next message and the next token have to look like; whatever is not just that is given back to it, unjudged.
+ * The C fast path for runs of uniform messages. It copies them from the socket to the clients' shared memory and goes
+ * back to sleep without entering Python, and it forwards a token that only needs passing on. shell/short_way.py decides
+ * when this is allowed and supplies templates of the next message and token. Anything else is returned unprocessed.
  *
- * Clients' memory is written by pwrite(2) and futex(2), never touched: see shell/qb_memory.py.
+ * Clients' memory is written only through pwrite(2) and futex(2), never accessed directly: see shell/qb_memory.py.
  */
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
@@ -22,14 +22,14 @@ enum {
 	DATAGRAM_SIZE_MAX = 65536,
 	EVENTS_MAX = 256,
 	CLIENTS_MAX = 16,
-	TOGETHER_MAX = 1024, /* messages written at once, and their bytes: more than two reads can bring */
+	TOGETHER_MAX = 1024, /* messages per write, and (below) their bytes: more than two reads can bring */
 	TOGETHER_BYTES = 1 << 18,
-	NUMBERS_SIZE = 8, /* of a datagram: its place in the order, and its sender's own count */
-	PACKET_HEAD = 8,  /* in front of the lengths of the messages in it; the last two bytes are their number */
+	NUMBERS_SIZE = 8, /* a datagram's sequence number and its sender's own counter */
+	PACKET_HEAD = 8,  /* precedes the message lengths; its last two bytes are the message count */
 	COUNT_SIZE = 2,
 	LENGTH_SIZE = 2,
 	WORD = 4,
-	SPARE = 12, /* bytes that stay free in a ring, besides what is written */
+	SPARE = 12, /* bytes that must stay free in a ring buffer after a write */
 	UDP_LEVEL = 17,
 	GRO = 104, /* linux/udp.h */
 	WAKE_OP = 5,
@@ -37,7 +37,7 @@ enum {
 	COUNT_SHIFT = 12,
 };
 
-/* Where a token has what, if it asks for nothing: see wire/packets.py. All numbers are little endian. */
+/* Field offsets in a token without retransmit requests: see wire/packets.py. All numbers are little-endian. */
 enum {
 	TOKEN_SENDER = 5,
 	TOKEN_TARGET = 9,
@@ -56,7 +56,7 @@ struct address {
 	unsigned char bytes[sizeof(struct in6_addr)];
 };
 
-/* What the next datagram is like if there is one message in it, but for its numbers and the message's data. */
+/* Template of the next datagram, with one message. Its sequence numbers and the message data may differ. */
 struct expected {
 	const char *like;
 	Py_ssize_t size, numbers_at, payload_at, data_at;
@@ -64,24 +64,24 @@ struct expected {
 	unsigned int seq;
 };
 
-/* What the next token is like, but for its numbers, and where it goes. */
+/* Template of the next token, whose counters may differ, and its route. */
 struct relay {
-	int receiver, sender; /* -1: it is not passed on here */
+	int receiver, sender; /* -1: the token is not forwarded here */
 	const char *like;
 	struct address source;
 	unsigned int me, fcc_max;
 	struct sockaddr_storage next;
 	char received[TOKEN_SIZE + 1], sent[TOKEN_SIZE];
-	Py_ssize_t after; /* so many datagrams it was passed on, -1: it was not */
+	Py_ssize_t after; /* datagrams taken before the token was forwarded; -1: not forwarded */
 	double at;
 };
 
-/* How far a client has got the last messages. */
+/* The first step of delivering the last messages to a client that was not completed. */
 enum undone { NOTHING, NOTICE, ANNOUNCEMENT, MESSAGE };
 
 static const char notices[TOGETHER_MAX];
 
-/* What is being put together; nobody else has Python's lock meanwhile. */
+/* The output being assembled. The GIL is held while it is in use. */
 static char together[TOGETHER_BYTES];
 
 struct client {
@@ -89,10 +89,10 @@ struct client {
 	Py_ssize_t size, at, free;
 	unsigned long long semaphore;
 	enum undone undone;
-	int behind; /* of so many messages */
+	int behind; /* the number of messages that `undone` applies to */
 };
 
-/* What is to be written to each client at once. */
+/* The ring buffer chunks to write to each client in one batch. */
 struct chunks {
 	const char *head;
 	Py_ssize_t head_size, data_size, each, most, count;
@@ -101,7 +101,7 @@ struct chunks {
 struct received {
 	char data[DATAGRAM_SIZE_MAX];
 	Py_ssize_t size;
-	int segment; /* bytes of each datagram, if the kernel has put some together */
+	int segment; /* size of each datagram, if the kernel coalesced several (UDP_GRO) */
 	struct sockaddr_storage from;
 };
 
@@ -112,7 +112,7 @@ static double monotonic(void)
 	return (double)now.tv_sec + (double)now.tv_nsec * 1e-9;
 }
 
-/* Rounded up, so that nobody wakes just before it is time. */
+/* Convert to milliseconds, rounding up so that the wait does not end just before the deadline. */
 static int milliseconds(double seconds)
 {
 	double exact = seconds * 1000;
@@ -152,7 +152,7 @@ static bool is_from(const struct sockaddr_storage *from, const struct address *s
 	return from->ss_family == source->family && !memcmp(address_of(from), source->bytes, size);
 }
 
-/* 0, or the errno. */
+/* Receive without blocking. Return 0, or the errno. */
 static int receive(int receiver, struct received *received)
 {
 	union {
@@ -179,7 +179,7 @@ static int receive(int receiver, struct received *received)
 	return 0;
 }
 
-/* How many messages are in a datagram, if it is the next one and has nothing but such messages; else 0. */
+/* Return a datagram's message count if it is next in sequence and all its messages match the template; else 0. */
 static Py_ssize_t messages_in(const struct expected *expected, const char *data, Py_ssize_t size, unsigned int seq)
 {
 	const char *like = expected->like;
@@ -202,14 +202,14 @@ static Py_ssize_t messages_in(const struct expected *expected, const char *data,
 	return count;
 }
 
-/* How many bytes the datagram at `at` has, of those that were received together. */
+/* Return the size of the datagram at offset `at` in a coalesced buffer. */
 static Py_ssize_t datagram_size(const struct received *received, Py_ssize_t at)
 {
 	Py_ssize_t left = received->size - at;
 	return received->segment > 0 && received->segment < left ? received->segment : left;
 }
 
-/* How many messages were received, if all that was received are the next datagrams, `most` at most; else 0. */
+/* Return the message count if the buffer holds only the next expected datagrams, at most `most` of them; else 0. */
 static Py_ssize_t next_messages(const struct expected *expected, const struct received *received, Py_ssize_t most)
 {
 	Py_ssize_t at, size, found, count = 0;
@@ -235,7 +235,7 @@ static void add_chunk(struct chunks *chunks, const char *data)
 	memset(chunk + size, 0, (size_t)(chunks->each - size));
 }
 
-/* Keep the datagrams that were received, and put their messages together for the clients. -1: there is no memory. */
+/* Append the datagrams to `taken` and assemble their messages for the clients. Return -1 if out of memory. */
 static int keep(struct expected *expected, const struct received *received, PyObject *taken, struct chunks *chunks)
 {
 	Py_ssize_t lengths = expected->payload_at + PACKET_HEAD, each = expected->size - lengths - LENGTH_SIZE;
@@ -259,7 +259,7 @@ static int keep(struct expected *expected, const struct received *received, PyOb
 	return 0;
 }
 
-/* Write chunks into the client's ring, count them there, and send the bytes that wake the client. */
+/* Write the chunks to the client's ring buffer, post its semaphore, and send the wake-up bytes. */
 static void give(struct client *client, const struct chunks *chunks)
 {
 	Py_ssize_t size = chunks->count * chunks->each, sent;
@@ -288,7 +288,7 @@ static bool have_room(const struct client *clients, int count, Py_ssize_t size)
 	return true;
 }
 
-/* Pass the token on, if it is the expected one and counts no message that is not here. What is not passed on waits on. */
+/* Forward the token if it matches the template and no message is missing here. Otherwise leave it in the socket. */
 static bool pass_token(struct relay *relay, unsigned int seq)
 {
 	struct sockaddr_storage from;
@@ -301,7 +301,7 @@ static bool pass_token(struct relay *relay, unsigned int seq)
 	    memcmp(token + TOKEN_ARU_ADDR, like + TOKEN_ARU_ADDR, TOKEN_BACKLOG - TOKEN_ARU_ADDR) ||
 	    memcmp(token + TOKEN_REQUESTS, like + TOKEN_REQUESTS, TOKEN_SIZE - TOKEN_REQUESTS) ||
 	    word(token + TOKEN_SEQ) != seq || word(token + TOKEN_ARU) > seq || word(token + TOKEN_FCC) > relay->fcc_max ||
-	    /* Near the end of the numbers they are compared in another way. */
+	    /* Leave large token numbers to Python: near wraparound they compare differently. */
 	    word(token + TOKEN_NUMBER) <= word(like + TOKEN_NUMBER) || word(token + TOKEN_NUMBER) >> 31)
 		return false;
 	memcpy(sent, token, TOKEN_SIZE);
@@ -368,7 +368,7 @@ static int read_clients(PyObject *given, struct client *clients)
 	return (int)count;
 }
 
-/* A datagram that is not the next message, as it came: data, source, and bytes of each if there are some in it. */
+/* Return an unexpected datagram unchanged, as (data, source, segment size). */
 static PyObject *as_it_came(const struct received *received)
 {
 	char source[INET6_ADDRSTRLEN] = "";
@@ -389,11 +389,11 @@ static PyObject *result(PyObject *taken, const struct epoll_event *events, int f
 	passed = relay->after < 0 ? Py_NewRef(Py_None)
 				  : Py_BuildValue("(ndy#y#)", relay->after, relay->at, relay->received,
 						  (Py_ssize_t)TOKEN_SIZE, relay->sent, (Py_ssize_t)TOKEN_SIZE);
-	/* It takes them all, and is NULL if one is missing. */
+	/* "N" steals the references, and the result is NULL if any of them is NULL. */
 	return Py_BuildValue("(NNNiNN)", taken, ready, left, error, states, passed);
 }
 
-/* Whether nothing but messages and the token is ready; which of them. */
+/* Return whether only the message and token sockets are ready, and report which of them are. */
 static bool is_expected(const struct epoll_event *events, int found, int receiver, const struct relay *relay,
 			bool *messages, bool *token)
 {
@@ -478,10 +478,10 @@ static PyObject *take(PyObject *module, PyObject *arguments)
 			break;
 		found = 0;
 		if (token_waits && relay.after >= 0)
-			/* The node has to know of the last one first. */
+			/* The node must first be told about the previous token. */
 			break;
 		chunks.count = 0;
-		/* A token counts the messages before it. */
+		/* Drain the socket before a token, because the token covers all messages sent before it. */
 		more = token_waits || now - read_at < together_s;
 		if (messages_wait)
 			read_at = now;
@@ -521,7 +521,7 @@ static PyObject *take(PyObject *module, PyObject *arguments)
 			relay.at = now;
 		}
 	}
-	/* A signal, or something that the caller's own look will tell. */
+	/* epoll_wait was interrupted by a signal, or failed in a way that the caller's own poll will report. */
 	if (found < 0)
 		found = 0;
 	return result(taken, events, found, left ? left : Py_NewRef(Py_None), error, clients, count, &relay);

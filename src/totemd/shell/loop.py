@@ -1,9 +1,9 @@
-"""The loop under trio: the daemon sleeps in one epoll, and handles datagrams and requests at once.
+"""The event loop underneath trio: the daemon sleeps in one epoll and handles datagrams and requests immediately.
 
-trio asks its instruments before it goes to sleep; this one has the `driver` sleep in its place, in an epoll that holds
-the ring's sockets, the clients' and trio's own epoll. What concerns the ring or a client is handled there, without a
-task being woken; as soon as trio has something to do (its epoll is readable, a task is due or was made runnable by what
-was handled) it gets its turn. With no limit but the next deadline on the sleep an idle daemon stays asleep.
+trio calls its instruments before it sleeps. This instrument makes the `driver` sleep instead, in an epoll that holds
+the ring's sockets, the clients' sockets and trio's own epoll. Ring and client events are handled there without waking a
+task. trio gets its turn as soon as it has work: its epoll is readable, a timer is due, or a handler made a task
+runnable. Only the next deadline limits the sleep, so an idle daemon does not wake up.
 """
 
 import select
@@ -16,26 +16,26 @@ import trio
 from totemd.shell.portability import Wakeup
 
 BLIND_S: Final = 0.005
-"""How long trio may have to wait where its epoll cannot be found."""
+"""Maximum delay for trio if its epoll descriptor cannot be found."""
 
 
 class Sleeper(Protocol):
-    """Who sleeps in trio's place: the daemon's `Driver`, or another process's."""
+    """The object that sleeps in trio's place: the daemon's `Driver`, or its equivalent in another process."""
 
     trio_wanted: bool
     """Set when a task becomes runnable."""
     trio_descriptor: int
-    """trio's own epoll, if the one that is slept in has it."""
+    """The descriptor of trio's epoll, if it is registered in the sleeper's epoll."""
 
     def serve(self, timeout: float) -> None:
-        """Handle what comes until trio wants its turn, after `timeout` seconds at the latest."""
+        """Handle events until trio needs its turn, or for at most `timeout` seconds."""
 
 
 class Loop(trio.abc.Instrument):
-    """Serves the ring and its clients in one trio run, from `run` on until cancelled. One in a run at most."""
+    """The instrument that serves the ring and its clients while `run` runs. Use at most one per trio run."""
 
     def __init__(self, driver: Sleeper, epoll: select.epoll) -> None:
-        """`epoll` is the driver's."""
+        """`epoll` is the driver's epoll."""
         self._driver = driver
         self._epoll = epoll
         self._wakeup: Wakeup
@@ -43,7 +43,7 @@ class Loop(trio.abc.Instrument):
         self._failure: BaseException | None = None
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serve until cancelled. What a handler raises is raised here."""
+        """Serve until cancelled. Exceptions from handlers are re-raised here."""
         self._wakeup = Wakeup()
         try:
             async with trio.open_nursery() as nursery:
@@ -71,10 +71,10 @@ class Loop(trio.abc.Instrument):
             if self._failure is not None:
                 raise self._failure
 
-    # -- what trio calls ---------------------------------------------------------------------------------------------
+    # Instrument hooks, called by trio
 
     def task_scheduled(self, task: trio.lowlevel.Task) -> None:
-        """A task became runnable; if it is because of something that was handled here, it shall not wait."""
+        """Make the driver yield to trio, so that a task woken by a handler does not wait."""
         self._driver.trio_wanted = True
 
     def before_io_wait(self, timeout: float) -> None:
@@ -86,23 +86,23 @@ class Loop(trio.abc.Instrument):
                 timeout = min(timeout, BLIND_S)
             self._driver.serve(timeout)
             if timeout > 0:
-                # Else trio would begin to sleep now, also if its epoll was readable: a socket that had room may have
-                # been filled since.
+                # Keep trio from sleeping now. It could do so even if its epoll was readable, because a socket that was
+                # writable may have filled up since.
                 self._wakeup.set()
         except BaseException as error:
-            # trio would log it and go on without us.
+            # trio would only log the exception and disable this instrument.
             self._failure = error
             self._wakeup.set()
 
 
 def watching_epoll(descriptor: int) -> int:
-    """The epoll of this process that watches `descriptor`, as proc(5) shows it; -1 if none is seen."""
+    """Return the descriptor of this process's epoll that watches `descriptor`, found through proc(5), or -1."""
     try:
         entries = list(Path("/proc/self/fdinfo").iterdir())
     except OSError:
         return -1
     for entry in entries:
-        # What was open for the listing alone is gone by now.
+        # The descriptor used for the directory listing is already closed.
         with suppress(OSError):
             for line in entry.read_text().splitlines():
                 words = line.split()

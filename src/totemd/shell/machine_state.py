@@ -1,4 +1,4 @@
-"""What the node is told of the machine: when it was started, what it is short of, whether its disk has room."""
+"""Host state for the node: the boot id, resource pressure and free disk space."""
 
 import os
 from contextlib import suppress
@@ -6,10 +6,10 @@ from pathlib import Path
 from typing import Final
 
 ROOM_BYTES: Final = 256 * 1024
-"""With less than this the daemon's files do not fit on a disk any more."""
+"""The minimum free disk space for the daemon's files."""
 
 LINES_SIZE: Final = 512
-"""Of a file in which the kernel counts."""
+"""Read size for the kernel's statistics files."""
 
 _BOOT: Final = Path("/proc/sys/kernel/random/boot_id")
 _PRESSURE: Final = Path("/proc/pressure")
@@ -19,7 +19,7 @@ _GROUPS: Final = Path("/sys/fs/cgroup")
 
 
 def boot_word() -> str:
-    """A word that is new whenever the machine has started; empty if the kernel has none."""
+    """Return the boot id, which changes on every boot, or "" if the kernel has none."""
     try:
         return _BOOT.read_text().strip()
     except OSError:
@@ -27,8 +27,10 @@ def boot_word() -> str:
 
 
 class Pressure:
-    """For how long this process had to wait for a processor, and its service, or else the machine, for memory or disks.
-    Kernels that do not count it tell nothing."""
+    """Time spent waiting for the CPU (by this process) and for memory or disk (by its cgroup, or else the host).
+
+    Figures that the kernel does not provide are omitted.
+    """
 
     def __init__(self) -> None:
         group = _own_group()
@@ -39,14 +41,17 @@ class Pressure:
         self._before = self._waited_s(waits)
 
     def close(self) -> None:
-        """Look no more."""
+        """Close the statistics files."""
         for descriptor in (self._processor, *self._others.values()):
             if descriptor is not None:
                 os.close(descriptor)
 
     def look(self) -> float:
-        """Begin anew: what is to be judged later should have begun not long after a look. Gives for how long, since the
-        last one, the daemon had to wait for a processor whenever it had something to do."""
+        """Start a new measurement interval, and return the mean CPU wait per scheduling in the previous one, in
+        seconds.
+
+        Call this regularly: `during` is accurate only for a period that began soon after a call.
+        """
         waits = self._processor_waits()
         self._before = self._waited_s(waits)
         (waited_before_ns, turns_before), self._turns = self._turns, waits or (0, 0)
@@ -54,21 +59,21 @@ class Pressure:
         return (waited_ns - waited_before_ns) / (turns - turns_before) / 1e9 if turns > turns_before else 0.0
 
     def processor_waited_s(self) -> float:
-        """Since the daemon's start."""
+        """Return the total CPU wait time since the daemon started."""
         waits = self._processor_waits()
         return 0.0 if waits is None else waits[0] / 1e9
 
     def during(self, length_s: float) -> dict[str, float]:
-        """Per cent of a time of that length, which ends now."""
+        """Return the wait time for each resource as a percentage of the last `length_s` seconds."""
         before, self._before = self._before, self._waited_s(self._processor_waits())
         waited = {name: waited_s - before.get(name, waited_s) for name, waited_s in self._before.items()}
         return {name: round(min(100.0, 100 * waited_s / length_s), 1) for name, waited_s in waited.items()}
 
     def _waited_s(self, waits: tuple[int, int] | None) -> dict[str, float]:
-        """Since the machine was started; `waits` are those for the processor."""
+        """Return the cumulative wait time for each resource. `waits` is the result of `_processor_waits`."""
         found = {}
         if waits is not None:
-            # Who is stopped or frozen does not wait, however busy the machine is.
+            # A stopped or frozen process accumulates no wait time, however busy the host is.
             found["cpu"] = waits[0] / 1e9
         for name, descriptor in self._others.items():
             with suppress(OSError, ValueError, IndexError):
@@ -77,7 +82,7 @@ class Pressure:
         return found
 
     def _processor_waits(self) -> tuple[int, int] | None:
-        """How long the thread that drives the node has waited for a processor (ns), and how often it got one."""
+        """Return the main thread's total CPU wait time in ns, and the number of times it was scheduled."""
         with suppress(OSError, ValueError):
             _, waited_ns, turns = _read(self._processor).split()
             return int(waited_ns), int(turns)
@@ -85,7 +90,7 @@ class Pressure:
 
 
 def _opened(*files: Path) -> int | None:
-    """The first of them that can be read. It stays open, for it is read every few seconds."""
+    """Open the first readable file. It stays open because it is read every few seconds."""
     for file in files:
         with suppress(OSError):
             descriptor = os.open(file, os.O_RDONLY | os.O_CLOEXEC)
@@ -103,14 +108,14 @@ def _read(descriptor: int | None) -> bytes:
 
 
 def _own_group() -> Path:
-    """Our service's control group: the service sees nothing of /proc/pressure."""
+    """Return the path of this service's cgroup. The service cannot see /proc/pressure."""
     with suppress(OSError):
         return _GROUPS / _GROUP.read_text().partition("0::/")[2].strip()
     return _GROUPS
 
 
 def disk_problem(directory: Path) -> str | None:
-    """Why nothing can be stored there, as far as that can be told without trying."""
+    """Return the reason why `directory` is not writable, judging by statvfs alone, or None."""
     try:
         found = os.statvfs(directory)
     except OSError as error:

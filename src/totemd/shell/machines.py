@@ -1,5 +1,8 @@
-"""Whether other machines are there, whatever their daemons do: their kernels refuse what is sent to a port that nobody
-has. Nothing that anybody could forge here makes a living node count as gone: it says that it is there."""
+"""The host prober, which checks whether other hosts are alive, independently of their daemons.
+
+A live kernel answers a datagram to an unused port with ICMP port unreachable. A forged reply cannot make a live node
+count as failed, because a reply only ever shows that the host is up.
+"""
 
 import socket
 from collections.abc import Callable, Mapping, Sequence
@@ -18,26 +21,28 @@ from totemd.shell.addresses import LOOPBACK_INDEX, interface_index, socket_addre
 from totemd.shell.sockets import allow_away
 
 NOBODYS_PORT: Final = 7
-"""How far above the ring's port the one is that nobody has. firewalld's service "high-availability" lets 5404 to 5412
-through."""
+"""The offset of the unused port from the ring's port. firewalld's "high-availability" service allows 5404 to 5412."""
 
 IP_RECVERR: Final = 11
 IPV6_RECVERR: Final = 25
 MSG_ERRQUEUE: Final = 0x2000
 _ERROR: Final = Struct("=IBBBBII")
-"""sock_extended_err: its errno is first."""
+"""struct sock_extended_err, whose first field is the errno."""
 _CONTROL_SIZE: Final = 512
 
 
 def places_of(node: NodeEntry, settings: TransportSettings, local: NodeEntry | None = None) -> list[tuple[str, int]]:
-    """The addresses and ports that a node's daemon has: on knet one on each link. A link-local address gets the index
-    of the `local` node's interface as its zone, because another host may have the same address on another network."""
+    """Return the addresses and ports of a node's daemon; on knet, one per link.
+
+    A link-local address gets the index of the `local` node's interface as its zone, because another host may have the
+    same address on another network.
+    """
     if settings.knet is None:
         places = [(node.address, settings.port, settings.local_address)]
     else:
         ports = {link.number: link.port for link in settings.knet.links}
         own = {} if local is None else local.bind_addresses
-        # One socket asks for all of them, and speaks one family.
+        # One socket sends all probes, so only addresses of its family are usable.
         links = node.links or ((settings.knet.links[0].number, node.address),)
         places = [
             (address, ports[number], own.get(number, settings.local_address))
@@ -57,11 +62,14 @@ def _zoned(address: str, own_address: str) -> str:
 
 
 class Machines:
-    """Asks them by a socket of its own."""
+    """The host prober, with its own UDP socket."""
 
     def __init__(self, settings: TransportSettings, answered: Callable[[NodeId, bool], None]) -> None:
-        """`answered` is told of each machine that is there, and whether it has a daemon that takes the ring's packets.
-        OSError if there can be no such socket."""
+        """Open the socket, or raise OSError.
+
+        `answered(nodeid, has_daemon)` is called for each host that replies. `has_daemon` is false if the reply shows
+        that the ring's port is closed.
+        """
         above = settings.port + NOBODYS_PORT
         self._nobodys_port = above if above <= PORT_MAX else settings.port - NOBODYS_PORT
         self._answered = answered
@@ -73,21 +81,19 @@ class Machines:
             level, option = (socket.IPPROTO_IPV6, IPV6_RECVERR) if settings.ipv6 else (socket.IPPROTO_IP, IP_RECVERR)
             self._socket.setsockopt(level, option, 1)
             if settings.knet is None:
-                # Of several networks the first may come later.
+                # With several links, the first link's address may appear later.
                 allow_away(self._socket)
                 self._socket.bind(socket_address(settings.local_address, 0))
-            # On knet nodes are asked on all links: each question goes out from the address there.
+            # On knet the socket stays unbound, so that each probe leaves from the address of its own link.
         except OSError:
             self._socket.close()
             raise
 
     def close(self) -> None:
-        """Ask no more."""
         self._socket.close()
 
     def ask(self, places: Mapping[NodeId, Sequence[tuple[str, int]]], packets: Mapping[NodeId, bytes]) -> None:
-        """Ask the machines of these nodes, and the daemons of some for which there are `packets`, at each address and
-        port that a node's daemon has."""
+        """Probe these nodes' hosts at all their addresses. Also send each entry of `packets` to its node's daemon."""
         self._nodes = {address: nodeid for nodeid, found in places.items() for address, _ in found}
         for nodeid, found in places.items():
             for address, port in found:
@@ -101,21 +107,21 @@ class Machines:
             try:
                 self._socket.sendto(data, (address, target[1], 0, int(zone)) if zone else target)
             except ConnectionRefusedError:
-                # The answer to an earlier question; `watch` reads it.
+                # This error is the reply to an earlier probe, which `watch` reads. Send again.
                 continue
             except OSError:
-                # No way there: nothing is learnt.
+                # The host is not routable, so the probe gives no information.
                 pass
             return
 
     async def watch(self) -> None:
-        """Hand answers on as they come."""
+        """Pass replies to the callback as they arrive."""
         while True:
             await trio.lowlevel.wait_readable(self._socket)
             with suppress(BlockingIOError):
                 while True:
                     self._read()
-            # Whoever sends something here would keep this busy for ever.
+            # Discard any ordinary datagram, which would otherwise keep the socket readable forever.
             with suppress(OSError):
                 self._socket.recv(1)
 

@@ -1,7 +1,7 @@
-"""What a managed node has besides: its replicated configuration, and its part in the cluster's membership.
+"""The extra components of a managed node: the replicated configuration and cluster administration.
 
-Made before the daemon, which opens it with its other files, attaches it to the node and runs it. Imported for managed
-clusters alone.
+`Managed` is created before the daemon, which opens it with its other files, attaches it to the node and runs it. This
+module is imported only for managed clusters.
 """
 
 import os
@@ -29,14 +29,14 @@ from totemd.shell.node_files import JOINING_FILE, load_identity, remove
 from totemd.shell.proposing import Proposer
 
 DAMAGED_SUFFIX: Final = ".damaged~"
-"""Behind the name of a record that cannot be read and is kept for people; no record has such a name."""
+"""The suffix for an unreadable record that is kept for inspection. No valid record name can end with it."""
 
 
 class Managed:
-    """One per managed node. `parse` reads a text as this node's configuration."""
+    """The managed-cluster components of one node. `parse` parses a text as this node's configuration."""
 
     def __init__(self, *, file: Path, state_dir: Path, committed: Change | None, parse: ParseText) -> None:
-        """MachineError or OperatorError if the identity cannot be read."""
+        """Load the node's identity. Raises MachineError or OperatorError if it cannot be read."""
         self.identity = load_identity(state_dir)
         self._file = file
         self._state_dir = state_dir
@@ -45,10 +45,10 @@ class Managed:
         self._keeper: ConfigurationKeeper | None = None
         self._warnings: list[str] = []
         self._early: list[ConfigurationEffect] = []
-        """Effects of a node that is being made."""
+        """Effects emitted while the node is still being constructed."""
 
     def open(self, configuration: Configuration) -> Mapping[str, bytes]:
-        """The records; what a crash left undone is finished first. MachineError, OperatorError."""
+        """Complete any writes that a crash interrupted and return the records. Raises MachineError or OperatorError."""
         check_identity(configuration, self.identity)
         keyfile = None if configuration.seal is None else Path(configuration.seal.keyfile)
         self._files = ConfigurationFiles(
@@ -58,8 +58,10 @@ class Managed:
         return self._usable(self._files.open(configuration))
 
     def _usable(self, records: dict[str, bytes]) -> Mapping[str, bytes]:
-        """The records without a history that cannot be read, for that is for people; OperatorError if what decides
-        about the configuration is damaged."""
+        """Return the records, setting aside a damaged history, which is only informational.
+
+        Raises OperatorError if a record that determines the configuration is damaged.
+        """
         directory = self._state_dir / CHANGES_DIRECTORY
         try:
             load(records)
@@ -84,7 +86,7 @@ class Managed:
         return records
 
     def open_box(self, change: Change) -> bytes | None:
-        """The key ring that comes with a change for this node. BadPacket: it cannot be had."""
+        """Return the key ring that a change carries for this node. Raise BadPacket if it cannot be decrypted."""
         configuration = self._configuration
         box = change.boxes.get(configuration.local.nodeid)
         if box is None:
@@ -95,7 +97,7 @@ class Managed:
         return open_box(self.identity, sender.public_key, box, box_context(configuration.cluster_id, change))
 
     def attach(self, node: Node, logger: Logger, changed: Callable[[], None], pump: Callable[[], None]) -> None:
-        """Take a place around the node. `changed` is called when another configuration is in force."""
+        """Connect the components to the node. `changed` is called when a new configuration becomes active."""
         assert node.changes is not None
         for warning in self._warnings:
             logger.log("warning", "CONFIG", warning)
@@ -122,7 +124,7 @@ class Managed:
         self._tell_of_log_file(logger)
 
     def permitted(self, settings: LoggingSettings) -> LoggingSettings:
-        """The settings of the cluster's configuration, without a log file where this machine lets it write none."""
+        """Return the logging settings without any log file that this host's path allowlist forbids."""
         return self._files.places.permitted(settings)
 
     def _tell_of_log_file(self, logger: Logger) -> None:
@@ -132,7 +134,7 @@ class Managed:
             logger.log("warning", "CONFIG", f"nothing is logged to {settings.logfile}, {text}")
 
     def _end_joining(self, logger: Logger) -> None:
-        """A node that is counted joins no more: its files are not to be written anew."""
+        """Remove the join marker once the node has its votes, so that another join cannot overwrite its files."""
         if joining_votes(self._configuration, self._configuration.local) is not None:
             return
         try:
@@ -141,7 +143,7 @@ class Managed:
             logger.log("warning", "JOIN", str(error))
 
     def perform(self, effect: ConfigurationEffect) -> None:
-        """Perform an effect of the node's."""
+        """Perform one of the node's configuration effects."""
         if self._keeper is None:
             self._early.append(effect)
         else:
@@ -149,12 +151,12 @@ class Managed:
 
     @property
     def busy(self) -> bool:
-        """Whether the disk has something of ours still to do."""
+        """Whether any disk writes are pending."""
         return self._keeper is not None and self._keeper.busy
 
     @property
     def needs_new_start(self) -> bool:
-        """Whether the committed version is not the one in force: it takes a new start to have it."""
+        """Whether the committed version differs from the active one, and needs a restart to take effect."""
         committed = self._files.committed
         return committed is not None and committed.version != self._configuration.config_version
 
@@ -167,7 +169,7 @@ class Managed:
             await self._cluster.run(nursery)
 
     def text_in_force(self) -> str:
-        """What is read when the configuration is to be read again. OperatorError if the file was edited by hand."""
+        """Return the committed text for a reload. Raise OperatorError if the file was edited by hand."""
         found = self._files.look()
         if found.edited:
             raise OperatorError(
@@ -179,7 +181,7 @@ class Managed:
 
 
 def check_identity(configuration: Configuration, identity: Identity | None) -> None:
-    """OperatorError unless this machine is who the nodelist says."""
+    """Raise OperatorError unless this host's identity matches its nodelist entry."""
     local = configuration.local
     if local.uuid is None:
         return

@@ -1,4 +1,4 @@
-"""A node's identity on its disk, and the other files that `totemctl cluster create` and `join` write."""
+"""A node's identity on disk, and the other files that `totemctl cluster create` and `join` write."""
 
 import shutil
 from pathlib import Path
@@ -12,11 +12,11 @@ PUBLIC: Final = 0o644
 SECRET: Final = 0o600
 
 JOINING_FILE: Final = "joining"
-"""In the state directory while a join is under way: what is there may be written anew."""
+"""A marker in the state directory during a join. While it exists, the files there may be overwritten."""
 
 
 def write_file(file: Path, data: bytes, mode: int) -> None:
-    """Write all of `file`, durably, and make its directory if need be. MachineError."""
+    """Write `file` atomically and durably, creating its directory if needed. Raises MachineError."""
     try:
         file.parent.mkdir(parents=True, exist_ok=True)
     except OSError as error:
@@ -25,7 +25,7 @@ def write_file(file: Path, data: bytes, mode: int) -> None:
 
 
 def remove(path: Path) -> None:
-    """Remove a file, or a directory with all that is in it, durably; no error if there is none. MachineError."""
+    """Durably remove a file or directory tree, if it exists. Raises MachineError."""
     try:
         if path.is_dir() and not path.is_symlink():
             shutil.rmtree(path)
@@ -39,7 +39,7 @@ def remove(path: Path) -> None:
 
 
 def load_identity(state_dir: Path) -> Identity | None:
-    """The node's identity; None if it has none. MachineError, or OperatorError if it cannot be used."""
+    """Return the node's identity, or None if it has none. Raises MachineError, or OperatorError if it is invalid."""
     file = state_dir / IDENTITY_FILE
     data = read_file(file, FILE_SIZE_MAX)
     if data is None:
@@ -51,5 +51,5 @@ def load_identity(state_dir: Path) -> Identity | None:
 
 
 def store_identity(state_dir: Path, identity: Identity) -> None:
-    """Write the node's identity, readable by its owner alone. MachineError."""
+    """Write the node's identity, readable only by its owner. Raises MachineError."""
     write_file(state_dir / IDENTITY_FILE, identity.to_bytes(), SECRET)

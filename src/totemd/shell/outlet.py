@@ -1,4 +1,4 @@
-"""Sends datagrams by one socket: many of them in a call, where the kernel can."""
+"""Sending through one socket, with many datagrams per system call where the kernel supports that."""
 
 import socket
 from collections.abc import Callable, Iterable
@@ -15,17 +15,17 @@ Target: TypeAlias = tuple[str, int]
 
 
 class Outlet:
-    """One of them."""
+    """The sending side of one socket."""
 
     def __init__(self, sender: socket.socket, lost: Callable[[Target, str, int], None]) -> None:
-        """`lost` is told of datagrams that the machine refuses to send: where to, why, and how many."""
+        """`lost(target, reason, count)` is called for datagrams that the kernel refuses to send."""
         self.socket = sender
         self._lost = lost
         self._together = can_segment(sender)
         self.link_changed()
 
     def link_changed(self) -> None:
-        """What the kernel has refused to send together it may take now."""
+        """Try segmentation offload again for sizes that the kernel has rejected."""
         self._refused_size = DATAGRAM_SIZE_MAX
 
     def send(self, data: bytes, target: Target) -> None:
@@ -33,11 +33,11 @@ class Outlet:
         try:
             self.socket.sendto(data, target)
         except OSError as error:
-            # Like on the wire; the ring repairs it or notices that it is alone.
+            # Treat this as packet loss: the ring retransmits, or notices that it is isolated.
             self._lost(target, error.strerror or "error", 1)
 
     def send_many(self, datagrams: list[bytes], target: Target) -> None:
-        """Send datagrams in their order."""
+        """Send datagrams in order."""
         if len(datagrams) == 1:
             self.send(datagrams[0], target)
             return
@@ -48,12 +48,12 @@ class Outlet:
                     self.send(data, target)
 
     def _send_run(self, run: list[bytes], target: Target) -> bool:
-        """Send datagrams in one call; False if they must be sent one by one, as all of their size from here on."""
+        """Send datagrams in one call. Return False if this size must be sent one by one from now on."""
         try:
             send_together(self.socket, run, target)
         except OSError as error:
             if error.errno in REFUSALS:
-                # Larger than the link's packets, as a rule. A device that cannot do it at all soon shows.
+                # Usually the datagrams exceed the MTU. A device with no support at all soon rejects every size.
                 self._refused_size = len(run[0])
                 return False
             self._lost(target, error.strerror or "error", len(run))
@@ -63,7 +63,7 @@ class Outlet:
 def send_over(
     ways: "Iterable[Link | ToAll]", datagrams: list[bytes], outlet_of: Callable[[int], Outlet | None]
 ) -> None:
-    """Send datagrams with packets of the ring over each of these ways; `outlet_of` gives a link's, if there is one."""
+    """Send ring datagrams over each of `ways`. `outlet_of` returns a link's outlet, or None if it is not open."""
     for way in ways:
         outlet = outlet_of(way.number)
         if outlet is not None:

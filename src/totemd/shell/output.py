@@ -1,6 +1,6 @@
-"""Bytes that wait until a client's socket takes them.
+"""The output buffer for a client's socket.
 
-Many clients are told the same: what waits is kept in the chunks in which it came, never in a copy for each client.
+Many clients receive the same data, so chunks are queued by reference and never copied per client.
 """
 
 from collections import deque
@@ -10,31 +10,33 @@ from typing import Final
 from totemd.wire.groups import Buffer
 
 WRITE_SIZE: Final = 256 * 1024
-"""Written at once, bytes: more than a socket usually has room for. The ring has its turn before the next."""
+"""Maximum bytes written before the ring gets its next turn. This is more than a socket usually has room for."""
 
 
 class Output:
-    """Chunks, in order; true while there are any."""
+    """A queue of chunks, which is true while it is not empty."""
 
     __slots__ = ("_begun_bytes", "_chunks", "_full")
 
     def __init__(self) -> None:
         self._chunks: deque[bytes] = deque()
         self._begun_bytes = 0
-        """Of the first chunk so many have been written."""
+        """The number of bytes of the first chunk that have been written."""
         self._full = False
-        """Whether the last write ended for want of room."""
+        """Whether the last write stopped because the socket was full."""
 
     def __bool__(self) -> bool:
         return bool(self._chunks)
 
     def write(self, more: Sequence[bytes], send: Callable[[Buffer], int]) -> int:
-        """Give `send` what waits, and `more` after it, as far as it takes that without waiting; how many bytes it
-        took. OSError of `send`, but for BlockingIOError."""
+        """Pass the queued data and then `more` to `send` without blocking, and return the number of bytes written.
+
+        The rest stays queued. Any OSError from `send` other than BlockingIOError is raised.
+        """
         if self._chunks or not more:
             self._chunks += more
             return self._write_waiting(send)
-        # The way of nearly all.
+        # Fast path: nothing is queued.
         data = more[0] if len(more) == 1 else b"".join(more)
         try:
             count = send(data)
@@ -62,7 +64,7 @@ class Output:
         return written
 
     def _next(self) -> Buffer:
-        """What is to be written next: the first chunks together, unless there may be no room yet."""
+        """Return the next data to write: the leading chunks joined, or only the first if the socket may be full."""
         if self._full or self._begun_bytes:
             return memoryview(self._chunks[0])[self._begun_bytes :]
         together, size = [], 0

@@ -1,4 +1,4 @@
-"""The daemon's own user, whom it trusts as it does root."""
+"""The daemon's own user, which it trusts like root."""
 
 import os
 import pwd
@@ -8,8 +8,11 @@ SERVICE_USER: Final = "totemd"
 
 
 def own_uid() -> int:
-    """Who runs it. Where root does, as in corosync's place, it is the service's user all the same: the key is theirs,
-    and they keep the cluster's files."""
+    """Return the uid of the daemon's user.
+
+    If the daemon runs as root, as when it replaces corosync, return the service user instead: that user owns the key
+    and runs the shared file store.
+    """
     uid = os.geteuid()
     if uid == 0:
         try:

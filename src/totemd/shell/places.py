@@ -1,8 +1,8 @@
-"""Where a managed cluster's configuration may have this machine write.
+"""The path allowlist, which limits where a managed cluster's configuration can make this host write.
 
-Every node has the same text, and whoever changes it on one machine has root's files written on all of them. So log
-files are below /var/log, and the state directory stays. What the configuration said when this machine's part in the
-cluster began is its own administrator's word, and goes on to hold.
+All nodes share one configuration, so whoever changes it on one host could make root write files on all of them. Log
+files must therefore be below /var/log, and the state directory cannot change. Paths that were configured when this host
+first became a member count as its own administrator's choice and stay allowed.
 """
 
 from dataclasses import replace
@@ -17,18 +17,18 @@ from totemd.shell.state import read_file, replace_file
 LOG_DIRECTORY: Final = Path("/var/log")
 
 NOTED: Final = "log_files"
-"""In the state directory: log files elsewhere that are the administrator's choice, one on a line."""
+"""The file in the state directory that lists the allowed log files outside /var/log, one per line."""
 
 _SIZE_MAX: Final = 1024 * 1024
 
 
 def is_below_log_directory(path: str) -> bool:
-    """Whether a file is where logs are, also behind all links."""
+    """Return whether a path is below /var/log after resolving symbolic links."""
     return ".." not in Path(path).parts and Path(realpath(path)).is_relative_to(realpath(LOG_DIRECTORY))
 
 
 def log_files(configuration: Configuration) -> list[str]:
-    """What the configuration has log lines written to."""
+    """Return the log files that the configuration names, or none if logging to files is off."""
     entries = configuration.entries
     if not any(key.endswith(".to_logfile") and entry.value in ("yes", "on") for key, entry in entries.items()):
         return []
@@ -36,24 +36,24 @@ def log_files(configuration: Configuration) -> list[str]:
 
 
 class Places:
-    """One managed node's; MachineError where its state directory cannot be read or written."""
+    """One managed node's path allowlist. Raises MachineError if the state directory cannot be read or written."""
 
     def __init__(self, state_dir: Path) -> None:
         self._file = state_dir / NOTED
         noted = read_file(self._file, _SIZE_MAX)
         self._noted: list[str] | None = None if noted is None else noted.decode("utf-8", "replace").split("\n")
-        """None: this machine's part in the cluster begins."""
+        """The allowed log files outside /var/log, or None before this host's first start as a member."""
         self._state_dir: str | None = None
 
     def open(self, configuration: Configuration) -> None:
-        """A start with this configuration."""
+        """Initialize at startup. On the first start, record the configured log files as allowed."""
         self._state_dir = configuration.system.state_dir
         if self._noted is None:
             self._noted = [path for path in log_files(configuration) if not is_below_log_directory(path)]
             replace_file(self._file, "\n".join(self._noted).encode())
 
     def objections(self, configuration: Configuration) -> list[str]:
-        """What a configuration that is proposed may not have this machine do."""
+        """Return the reasons why a proposed configuration violates the allowlist."""
         found = [
             f"logging.logfile: {path} is not below {LOG_DIRECTORY}, where all that a cluster has its nodes log must be"
             for path in log_files(configuration)
@@ -64,7 +64,7 @@ class Places:
         return found
 
     def permitted(self, settings: LoggingSettings) -> LoggingSettings:
-        """The settings, without log files that are at no permitted place."""
+        """Return the settings with disallowed log files turned off."""
         places = tuple(
             (name, replace(place, to_logfile=place.to_logfile and self._may_log_to(place.logfile or "")))
             for name, place in settings.places

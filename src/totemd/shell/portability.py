@@ -23,7 +23,7 @@ RUSAGE_THREAD: Final[int] = getattr(resource, "RUSAGE_THREAD", 1)
 RWF_DSYNC: Final[int] = getattr(os, "RWF_DSYNC", 2)
 
 _UNSUPPORTED: Final = frozenset({errno.ENOSYS, errno.EOPNOTSUPP, errno.EPERM})
-"""Errors of a system call that the kernel lacks, or that a seccomp filter refuses."""
+"""Errors from a system call that the kernel lacks or a seccomp filter denies."""
 
 _SHARED_MEMORY: Final = "/dev/shm"
 _ONE: Final = (1).to_bytes(8, sys.byteorder)
@@ -57,7 +57,7 @@ def write_durably(descriptor: int, data: memoryview, offset: int) -> int:
 
 
 def set_attribute(file: Path | int, name: str, value: bytes) -> None:
-    """Set an extended attribute. Raises OSError, as for a file system without them if Python has no such call."""
+    """Set an extended attribute. Raises OSError, with EOPNOTSUPP if this Python lacks `os.setxattr`."""
     if not hasattr(os, "setxattr"):
         raise OSError(errno.EOPNOTSUPP, "this Python cannot set extended attributes")
     os.setxattr(file, name, value)
@@ -76,7 +76,7 @@ class Wakeup:
 
     @property
     def is_eventfd(self) -> bool:
-        """Whether the kernel can signal it, too."""
+        """Whether the descriptor is an eventfd, which the kernel can signal too."""
         return self.descriptor == self._writing
 
     def set(self) -> None:

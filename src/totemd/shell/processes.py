@@ -1,10 +1,10 @@
-"""What the machine says about other processes."""
+"""Information about other processes, from /proc."""
 
 from pathlib import Path
 
 
 def process_name(pid: int) -> str:
-    """What the kernel calls the process now; "" if it is gone, or of another pid namespace."""
+    """Return a process's current name, or "" if it has exited or is in another pid namespace."""
     try:
         name = Path(f"/proc/{pid}/comm").read_bytes()
     except OSError:

@@ -1,4 +1,4 @@
-"""Changes of the configuration that this node's own tasks propose, one attempt after the other until one is decided."""
+"""Proposal of configuration changes by this node's tasks, with retries until the change is decided."""
 
 import os
 import time
@@ -22,14 +22,14 @@ from totemd.shell.answering import CLIENT
 
 ATTEMPTS_MAX: Final = 8
 PAUSE_S: Final = 0.25
-"""Attempts that fail because something else changed first, and the time between them, growing."""
+"""Retry policy for a proposal that loses to a concurrent change. The pause grows with each attempt."""
 
 Compose = Callable[[Change], str]
-"""The new text, from the committed change. OperatorError: it cannot be made (any more)."""
+"""A function that derives the new text from the committed change, or raises OperatorError if it cannot."""
 
 
 class Proposer:
-    """One per managed node."""
+    """The proposer of one managed node."""
 
     def __init__(
         self, node: Node, changes: ReplicatedConfiguration, pump: Callable[[], None], identity: Identity | None
@@ -49,10 +49,10 @@ class Proposer:
         new_key_without: NodeId | None = None,
         rollback_after_s: int = ROLLBACK_AFTER_DEFAULT_S,
     ) -> Outcome:
-        """Propose what `compose` makes, again if something else was committed first. OperatorError of `compose`.
+        """Propose the text that `compose` returns, retrying if another change is committed first.
 
-        `what` may be a function, called when the text is made. With `new_key_without` a new key comes with the change,
-        for every node but that one.
+        `what` may be a function, which is called after the text is composed. With `new_key_without`, the change carries
+        a new key for every node except that one. An OperatorError from `compose` propagates.
         """
         for attempt in range(1, ATTEMPTS_MAX + 1):
             client = CLIENT.get()
@@ -94,7 +94,7 @@ class Proposer:
         self._pump()
         client = CLIENT.get()
         if client is not None:
-            # What the others have heard of by then is decided on, and this task goes on from what becomes of it.
+            # A change that the other nodes have already received is still decided, and this task handles the outcome.
             client.when_gone = lambda: self._changes.drop(change.ident)
         await decided.wait()
         return outcomes[0]
@@ -105,7 +105,7 @@ class Proposer:
             return change
         if self._identity is None:
             raise OperatorError("this node has no identity, so it cannot hand a new key to the others")
-        # Who is in the nodelist now has the present key; not all have had those before.
+        # Leave out former keys: every listed node has the current key, but not all have had the earlier ones.
         keys = sealing.seal.keys.for_newcomer().sending_with(new_key(os.urandom))
         recipients: Mapping[NodeId, bytes] = {
             node.nodeid: node.public_key
@@ -113,7 +113,7 @@ class Proposer:
             if node.public_key is not None and node.nodeid != without
         }
         context = box_context(configuration.cluster_id, change)
-        # Half a millisecond for each node: too long for the token to wait.
+        # Encrypt in a thread: half a millisecond per node is too long for the token to wait.
         try:
             boxes = await trio.to_thread.run_sync(
                 seal_boxes, self._identity, recipients, keys.to_bytes(), context, os.urandom
@@ -126,6 +126,6 @@ class Proposer:
 
 
 def explained(outcome: Outcome, names: Callable[[NodeId], str]) -> str:
-    """Why a change was not made, for people."""
+    """Return the human-readable reason why a change was not made."""
     reasons = [f"{names(nodeid)}: {reason}" for nodeid, reason in sorted(outcome.reasons.items())]
     return "; ".join([*([outcome.why] if outcome.why else []), *reasons]) or "it was not accepted"

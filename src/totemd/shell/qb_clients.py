@@ -1,6 +1,7 @@
-"""The front for corosync's own client libraries: accepts their connections, and looks after those that wait.
+"""The libqb server for corosync's client libraries: it accepts connections and retries blocked output.
 
-What an open connection has to say goes through the `door`, which the daemon's loop calls without the scheduler.
+Traffic on established connections goes through the libqb dispatcher (`door`), which the daemon's loop calls directly,
+without trio's scheduler.
 """
 
 import errno
@@ -32,27 +33,30 @@ from totemd.shell.qb_sockets import DIRECTORIES, FILES_WANTED, QbSockets, receiv
 from totemd.shell.shared_buffers import OPEN_MAX
 
 HANDSHAKE_S: Final = 10.0
-"""How long a client may take to say what it wants."""
+"""Timeout for a client's handshake."""
 STRANGERS_MAX: Final = 200
-"""Connections in their handshake; more wait to be accepted."""
+"""Maximum connections in their handshake. Further ones wait in the listen backlog."""
 UNINVITED_MAX: Final = 50
-"""So many of them may be of users who will be refused: they must not keep others out by saying nothing."""
+"""Maximum handshakes by unauthorized users, so that they cannot lock others out by staying silent."""
 TURN_S: Final = 0.001
-"""How long clients that want something together may keep the ring from its turn; at least one is served."""
+"""Time budget for serving clients before the ring gets its turn. At least one client is always served."""
 DESCRIPTORS_EACH: Final = 7
-"""Of one connection: its stream and six files."""
+"""File descriptors per connection: its stream socket and six files."""
 DESCRIPTORS_OTHERS: Final = CLIENTS_MAX + STRANGERS_MAX + OPEN_MAX
-"""What the native socket's clients, those who are not let in yet, and buffers of multicasts may take."""
+"""File descriptors reserved for native clients, pending handshakes and zero-copy multicast buffers."""
 RETRY_S: Final = (0.002, 0.05)
-"""How soon, and how late at most, a full ring is looked at again: nothing tells when a client has read."""
+"""Minimum and maximum interval for polling a full ring buffer. There is no notification when a client reads."""
 
 
 class QbClients:
-    """All connections. `pump` performs what follows from an input."""
+    """All libqb connections. `pump` performs the consequences of an input."""
 
     def __init__(self, node: Node, sockets: QbSockets | None, pump: Callable[[], None], epoll: select.epoll) -> None:
-        """`epoll` becomes readable when a client wants something: call `door.ready`; `pump` is to call `door.flush`. No
-        `sockets`: this front is off."""
+        """Create the server. It is disabled if `sockets` is None.
+
+        `epoll` becomes readable when a client has data; the caller then calls `door.ready`. `pump` must call
+        `door.flush`.
+        """
         self._node = node
         self._sockets = sockets
         wants_sockets = node.configuration.system.qb_ipc_type == "socket"
@@ -63,14 +67,14 @@ class QbClients:
         self._by_session: dict[QbSession, QbConnection] = {}
         self._work = trio.Event()
         self._retrying = False
-        """Whether a task looks at full rings from time to time already."""
+        """Whether the retry task is already polling full ring buffers."""
         self._strangers = 0
         self._uninvited = 0
         self._door = trio.Lock()
-        """One client comes in at a time, and the ring has its turn in between: its files take a while."""
+        """Admits one client at a time and lets the ring run in between, because creating a client's files is slow."""
         self._connections_max = connections_max(QB_CLIENTS_MAX, each=DESCRIPTORS_EACH, others=DESCRIPTORS_OTHERS)
 
-    # -- tasks -------------------------------------------------------------------------------------------------------
+    # Tasks
 
     async def serve(self) -> None:
         """Accept and serve clients until cancelled."""
@@ -90,7 +94,7 @@ class QbClients:
                 self._close(session)
 
     async def _accept(self, nursery: trio.Nursery, service: QbService, listener: socket.socket) -> None:
-        # Connections have it from their first moment then: who sends before it is set would be nobody.
+        # Set this on the listener so that connections inherit it: data sent before it is set has no credentials.
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
         while True:
             await trio.lowlevel.wait_readable(listener)
@@ -101,7 +105,7 @@ class QbClients:
             except BlockingIOError:
                 continue
             except OSError:
-                # Too many descriptors or strangers: clients wait in the backlog until there are less.
+                # Too many descriptors or pending handshakes: clients wait in the backlog until there are fewer.
                 await trio.sleep(0.1)
                 continue
             uninvited = self._is_uninvited(stream)
@@ -134,7 +138,7 @@ class QbClients:
                 stream.close()
 
     def _let_in(self, service: QbService, stream: socket.socket, message_max: int, credentials: Credentials) -> bool:
-        """Answer the handshake; False: the client was refused."""
+        """Answer the handshake. Return False if the client was rejected."""
         refusal = self._node.qb.refusal(credentials)
         if not refusal and len(self._by_session) >= self._connections_max:
             refusal = errno.EMFILE
@@ -163,7 +167,7 @@ class QbClients:
     def _open(
         self, service: QbService, stream: socket.socket, message_max: int, credentials: Credentials
     ) -> tuple[QbConnection, bytes]:
-        """A connection of the kind that the configuration wants, and the answer that says where it is."""
+        """Return a new connection of the configured type, and the handshake reply with its paths."""
         number, sessions = stream.fileno(), self._node.qb
         name = process_name(credentials.pid)
         if self._kind is ConnectionType.SOCKET:
@@ -180,12 +184,12 @@ class QbClients:
         return connection, handshake.accept(self._kind, message_max, number, *paths)
 
     def _look_soon(self) -> None:
-        """Something waits for room."""
+        """Wake the retry task, because output is waiting for buffer space."""
         if not self._retrying:
             self._work.set()
 
     async def _retry(self) -> None:
-        """Look at full rings again."""
+        """Poll full ring buffers until their pending output is written."""
         sessions = self._node.qb
         while True:
             await self._work.wait()
@@ -213,13 +217,13 @@ class QbClients:
                         await self._work.wait()
             self._retrying = False
 
-    # -- within ------------------------------------------------------------------------------------------------------
+    # Helpers
 
     def _change(self, descriptor: int, events: int) -> None:
         self._epoll.modify(descriptor, events)
 
     def _close(self, session: QbSession) -> None:
-        """End a connection that cannot go on, and remove all that there was of it."""
+        """Close a failed connection and release all its resources."""
         connection = self._by_session.pop(session)
         if session.closing:
             who = session.credentials
@@ -231,7 +235,7 @@ class QbClients:
             )
         self.door.forget(connection)
         for descriptor in connection.descriptors:
-            # Not there if the kernel had no memory to watch it.
+            # The descriptor is not registered if the kernel had no memory to watch it.
             with suppress(OSError):
                 self._epoll.unregister(descriptor)
         self._node.set_time(trio.current_time())
@@ -240,7 +244,7 @@ class QbClients:
 
 
 class Turn:
-    """What a task has of the processor before the ring must have it again."""
+    """A task's time slice, after which it must yield to the ring."""
 
     def __init__(self) -> None:
         self._end = trio.current_time() + TURN_S
@@ -250,14 +254,14 @@ class Turn:
         return trio.current_time() >= self._end
 
     async def end_in_time(self) -> None:
-        """To be called after each client."""
+        """Yield if the time slice is over. Call this after each client."""
         if self.over:
             await trio.lowlevel.checkpoint()
             self._end = trio.current_time() + TURN_S
 
 
 async def receive_request(stream: socket.socket) -> tuple[bytes, Credentials]:
-    """The first message of a client, and who it is. BadRing, OSError: it goes away, or says something else."""
+    """Return a client's first message and credentials. Raise BadRing or OSError if the handshake is incomplete."""
     data = b""
     credentials: Credentials | None = None
     while len(data) < handshake.REQUEST_SIZE:
@@ -276,7 +280,7 @@ async def receive_request(stream: socket.socket) -> tuple[bytes, Credentials]:
 
 
 def open_qb_sockets(node: Node, settings: SystemSettings) -> QbSockets | None:
-    """The sockets that corosync's libraries connect to; None, and a line in the log, if there will be none."""
+    """Open the sockets that corosync's libraries connect to. If they are disabled or fail, log why and return None."""
     services = node.qb.offered
     if not settings.qb_ipc:
         node.log("info", "IPC", "corosync's client libraries are not served: system.qb_ipc is no")

@@ -1,4 +1,4 @@
-"""One client of corosync's libraries: its stream, the way of its messages and its session."""
+"""One libqb client connection: its stream socket, its message channel and its session."""
 
 import select
 import socket
@@ -17,79 +17,79 @@ from totemd.shell.qb_memory import SharedMemory
 NOTICES_PER_TURN: Final = 1024
 """Bytes read from a stream at once."""
 REQUESTS_PER_TURN: Final = 128
-"""Requests of one client before others, and the ring, have their turn; each LARGE_BYTES count as one more."""
+"""Requests handled per client before other clients and the ring get a turn. Every LARGE_BYTES count as one more."""
 LARGE_BYTES: Final = 4096
 UNSERVED_MAX: Final = 1_000_000
-"""Requests that a client may announce ahead; a ring has no room for so many."""
+"""Maximum announced but unhandled requests. A ring buffer cannot really hold that many."""
 NOTICES_MAX: Final = 4096
 """Bytes written to a stream at once."""
 
 HASTY_S: Final = 0.0005
 HASTY_REQUESTS: Final = 4
 HASTY_TIMES: Final = 4
-"""A client is hasty that has come so many times in a row, so soon, with no more than so many requests, and without
-having read its events: it does not wait for what becomes of them."""
+"""A client is hasty if, HASTY_TIMES times in a row, it sends at most HASTY_REQUESTS requests within HASTY_S of its
+previous ones while it has unread events. Such a client is not waiting for the results."""
 
 _NOTICE: Final = bytes(1)
 
 FLOW: Final = Struct("=i")
 
 Place: TypeAlias = tuple[int, int, int, int, int, int]
-"""Where somebody else may write events: the data's descriptor, the ring's size, offset, free bytes, the semaphore's
-address, and the stream's descriptor."""
+"""The position at which the C fast path may write events: data file descriptor, ring buffer size, offset, free bytes,
+semaphore address and stream descriptor."""
 
 UNDONE_NOTICE: Final = 1
 UNDONE_ANNOUNCEMENT: Final = 2
 UNDONE_MESSAGE: Final = 3
-"""What is left to do of the last events: their bytes in the stream, that and the semaphore, everything."""
+"""The work that the C fast path left for its last events: the wake-up bytes, those and the semaphore, or everything."""
 
 Watch = Callable[[int, int], None]
-"""Changes for which events (epoll(7)) a descriptor is watched."""
+"""A callback that changes the epoll(7) event mask of a descriptor."""
 
 
 class QbConnection(ABC):
-    """What of one client is open."""
+    """The open resources of one client."""
 
     def __init__(self, stream: socket.socket, session: QbSession) -> None:
         self.stream = stream
         self.session = session
         self.announced = 0
-        """Requests that have been announced and not been taken; at most so many are there."""
+        """The number of requests announced but not yet read. This is an upper bound on those really present."""
         self.is_hasty = False
-        """Whether it has the next request as soon as it has the processor back, which each takes from it."""
+        """Whether the client sends again as soon as it is rescheduled, so that the daemon preempts it each time."""
 
     @property
     def descriptors(self) -> tuple[int, ...]:
-        """To be watched."""
+        """The descriptors to register in the epoll."""
         return (self.stream.fileno(),)
 
     @abstractmethod
     def handle(self, descriptor: int, events: int, now: float) -> None:
-        """A descriptor has something; what follows for the client's requests is for `serve`."""
+        """Handle readiness on a descriptor. The requests themselves are handled by `serve`."""
 
     def listen(self, *, at_once: bool) -> None:
-        """Whether the requests of a hasty client wake the daemon."""
+        """Set whether a hasty client's requests wake the daemon."""
         self.is_hasty = False
 
     @abstractmethod
     def take(self, count: int) -> Sequence[bytes]:
-        """The next requests, up to so many; none if there are none. BadRing."""
+        """Return up to `count` pending requests. Raises BadRing."""
 
     @abstractmethod
     def put_back(self, requests: Sequence[bytes]) -> None:
-        """The last of them are to be taken again."""
+        """Return the most recently taken requests to the queue, to be taken again."""
 
     @abstractmethod
     def give_back(self) -> None:
-        """What has been taken may be written over. BadRing."""
+        """Release the buffer space of the requests taken. Raises BadRing."""
 
     @property
     def has_requests(self) -> bool:
-        """Whether `serve` has something to do, now."""
+        """Whether `serve` has requests to handle now."""
         return self.announced > 0 and self.session.accepts
 
     def serve(self) -> None:
-        """Handle a few requests; `give_back` is to follow, once their consequences are on their way."""
+        """Handle a few requests. Call `give_back` afterwards, once their effects have been sent."""
         session = self.session
         left = REQUESTS_PER_TURN
         if not session.accepts:
@@ -98,11 +98,11 @@ class QbConnection(ABC):
             while left > 0 and self.announced:
                 messages = self.take(left)
                 if not messages:
-                    # A byte too many, and no more than that.
+                    # The client only sent a surplus wake-up byte, which is harmless.
                     self.announced = 0
                     break
                 if len(messages[0]) >= LARGE:
-                    # So that there is room for the next.
+                    # Free the space early, so that the client can write its next request.
                     self.give_back()
                 handled = session.receive_all(messages)
                 if handled < len(messages):
@@ -115,14 +115,15 @@ class QbConnection(ABC):
             session.cut(str(error))
 
     def close(self) -> None:
-        """Close and remove everything; the session has been told."""
+        """Release all resources. The session has already been closed."""
         self.stream.close()
 
 
 class MemoryChannel:
-    """The way to the client: rings for messages, and one byte in the stream for each event.
+    """The channel to a client: shared-memory ring buffers, plus one wake-up byte on the stream for each event.
 
-    Events are announced together, by `announce`: many may come of one packet of the ring."""
+    `announce` signals events in batches, because one Totem packet may produce many.
+    """
 
     def __init__(
         self,
@@ -132,7 +133,7 @@ class MemoryChannel:
         watch: Watch,
         unannounced: dict["MemoryChannel", None],
     ) -> None:
-        """`unannounced`: where channels put themselves that have events to announce."""
+        """`unannounced` is the shared set to which a channel adds itself when it has events to announce."""
         self._stream = stream
         self._memory = memory
         self._message_max = message_max
@@ -142,7 +143,7 @@ class MemoryChannel:
         self._put_response = memory.responses.put
         self._write_event = memory.events.write
         self._owed = 0
-        """Bytes that the stream had no room for."""
+        """The number of wake-up bytes that did not fit into the stream yet."""
         self._listens = True
         self.session: QbSession | None = None
 
@@ -152,7 +153,7 @@ class MemoryChannel:
 
     def put_response(self, message: bytes) -> bool:
         if self._events.unannounced:
-            # They happened before.
+            # Announce earlier events first, to preserve the order.
             self.announce()
         return self._put_response(message)
 
@@ -161,7 +162,7 @@ class MemoryChannel:
             self._unannounced[self] = None
             return True
         if self._events.unannounced:
-            # What is not announced will never be read, and no room be made.
+            # The client reads only announced events, so without this the buffer would never drain.
             self.announce()
         return False
 
@@ -174,7 +175,7 @@ class MemoryChannel:
         return count
 
     def announce(self) -> None:
-        """Let the client know of the events that have been put. BadRing."""
+        """Signal the written events to the client. Raises BadRing."""
         count = self._events.unannounced
         if not count:
             return
@@ -197,13 +198,15 @@ class MemoryChannel:
         self._watch(self._stream.fileno(), events)
 
     def listen(self, *, at_once: bool) -> None:
-        """Whether what the client sends makes the stream ready."""
+        """Set whether data from the client wakes the daemon."""
         self._listens = at_once
         self._watch_stream()
 
     def place(self, least: int) -> Place | None:
-        """Where somebody else may write the next events and announce them; None: there are less than `least` bytes, or
-        something is to be done before. BadRing."""
+        """Return the position at which the C fast path may write and announce the next events. Raises BadRing.
+
+        Returns None if fewer than `least` bytes are free or other work must be done first.
+        """
         place = None if self._owed else self._events.place(least)
         if place is None:
             return None
@@ -211,7 +214,7 @@ class MemoryChannel:
         return memory.events_data.descriptor, *place, memory.events_semaphore.address, self._stream.fileno()
 
     def went_on(self, at: int, undone: int, behind: int) -> None:
-        """That was done, up to the offset `at`, but for what is `undone` of the last `behind` events."""
+        """Record that the C fast path wrote up to offset `at`, and left `undone` work for the last `behind` events."""
         self._events.went_on(at, behind if undone == UNDONE_ANNOUNCEMENT else 0)
         if undone == UNDONE_ANNOUNCEMENT:
             self._unannounced[self] = None
@@ -220,7 +223,7 @@ class MemoryChannel:
             self._watch_stream()
 
     def pay(self) -> None:
-        """Write owed bytes. BadRing: the client is gone."""
+        """Write the pending wake-up bytes. Raise BadRing if the client is gone."""
         if not self._owed:
             return
         try:
@@ -236,14 +239,14 @@ class MemoryChannel:
         self._memory.flow_file.write(ring.FLOW, FLOW.pack(word))
 
     def end(self) -> None:
-        """Let the client see that nobody serves it any more."""
+        """Mark the shared memory as abandoned, so that the client notices the disconnect."""
         with suppress(BadRing):
             for offset, data in ring.ABANDONED:
                 self._memory.flow_file.write(offset, data)
 
 
 class MemoryConnection(QbConnection):
-    """A client that shares memory with us."""
+    """A client connection over shared memory."""
 
     def __init__(self, stream: socket.socket, memory: SharedMemory, channel: MemoryChannel, session: QbSession) -> None:
         super().__init__(stream, session)
@@ -277,7 +280,7 @@ class MemoryConnection(QbConnection):
                 self.session.cut(str(error))
             if events == select.EPOLLOUT:
                 return
-        # What the stream has: a byte for each request, or its end.
+        # The stream carries one byte per request, or EOF.
         try:
             count = len(self._receive(NOTICES_PER_TURN))
         except BlockingIOError:

@@ -1,7 +1,7 @@
-"""The way of messages by datagrams, for clients where `system.qb_ipc_type` is socket.
+"""The datagram channel for libqb clients, used if `system.qb_ipc_type` is socket.
 
-A message is a datagram, so that none is larger than what the kernel takes as one (net.core.wmem_max); libqb's clients
-take part whatever the daemon chooses. Anybody may send to an abstract name: datagrams of other users are dropped.
+Each message is one datagram, so its size is limited by net.core.wmem_max. libqb's clients accept whichever channel the
+daemon chooses. Anyone can send to an abstract socket name, so datagrams from other users are dropped.
 """
 
 import errno
@@ -22,14 +22,14 @@ from totemd.shell.qb_sockets import abstract_address, receive_with_credentials
 CONTROL_SIZE: Final = 24
 
 FOREIGN_PER_TURN: Final = 16
-"""Datagrams of other users that are dropped at once; they may come without end."""
+"""Maximum datagrams from other users dropped per turn, because they may never stop coming."""
 
 
 class Datagrams:
-    """The two sockets of one connection, and its control file. Also the connection's `Channel`."""
+    """The two sockets and the control file of one connection. Implements `Channel`."""
 
     def __init__(self, service: str, credentials: Credentials, descriptor: int, message_max: int) -> None:
-        """MachineError: there is no space, or it may not be given to the client."""
+        """Create the sockets and control file. Raise MachineError if space or permissions are lacking."""
         self.message_max = message_max
         self._owner = credentials
         self._opened = ExitStack()
@@ -78,7 +78,7 @@ class Datagrams:
             sock.send(message)
         except OSError as error:
             if error.errno in (errno.EAGAIN, errno.ENOBUFS) or sock in self._unconnected:
-                # The client reads slowly, or has not made its own sockets yet.
+                # The client reads slowly, or has not created its own sockets yet.
                 return False
             if error.errno == errno.EMSGSIZE:
                 raise BadRing(f"a message of {len(message)} bytes is no datagram; see net.core.wmem_max") from None
@@ -89,7 +89,7 @@ class Datagrams:
         self._control.write(CONTROL_FLOW, FLOW.pack(word))
 
     def receive(self) -> bytes | None:
-        """The next request, None if there is none for now. BadRing: the client is gone."""
+        """Return the next request, or None if there is none now. Raise BadRing if the client is gone."""
         for _ in range(FOREIGN_PER_TURN):
             try:
                 message, sender = receive_with_credentials(self.requests, self.message_max)
@@ -102,12 +102,12 @@ class Datagrams:
         return None
 
     def close(self) -> None:
-        """Close and remove everything."""
+        """Close the sockets and remove the files."""
         self._opened.close()
 
 
 class DatagramConnection(QbConnection):
-    """A client that sends datagrams. Its stream says only when it ends."""
+    """A client connection over datagrams. Its stream socket only signals disconnection."""
 
     def __init__(self, stream: socket.socket, datagrams: Datagrams, session: QbSession, watch: Watch) -> None:
         super().__init__(stream, session)
@@ -121,7 +121,7 @@ class DatagramConnection(QbConnection):
 
     def handle(self, descriptor: int, events: int, now: float) -> None:
         if descriptor == self._descriptor:
-            # Not watched until it has been emptied, which may have to wait.
+            # Stop watching the socket until it has been drained, which may not happen immediately.
             self._watch(descriptor, 0)
             self.announced = 1
             return
@@ -142,13 +142,13 @@ class DatagramConnection(QbConnection):
         return (message,)
 
     def put_back(self, requests: Sequence[bytes]) -> None:
-        """Never asked for: one that is taken alone is handled."""
+        """Do nothing. Requests are taken one at a time, and a single request is always handled."""
 
     def give_back(self) -> None:
-        """What is taken is gone from the socket."""
+        """Do nothing. Reading a datagram has already freed its space."""
 
     def close(self) -> None:
-        # A client that was told to hold would not find out that nobody is there.
+        # Lift flow control first: a throttled client would never notice that the daemon is gone.
         with suppress(BadRing):
             self._datagrams.set_flow(RUN)
         super().close()

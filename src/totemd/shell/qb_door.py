@@ -1,7 +1,7 @@
-"""Requests and events of the connections that corosync's client libraries have: whatever needs no waiting.
+"""The libqb dispatcher, which handles the non-blocking work of corosync clients' requests and events.
 
-The loop hands over each descriptor that has something, and calls `flush` after every input of the node. Accepting,
-handshakes and full rings are for the tasks of `qb_clients`.
+The loop passes in each ready descriptor and calls `flush` after every input to the node. Accepting, handshakes and full
+ring buffers are handled by the tasks of `qb_clients`.
 """
 
 from collections.abc import Callable
@@ -14,12 +14,15 @@ from totemd.qb.session import QbSession
 from totemd.shell.qb_connection import MemoryChannel, QbConnection
 
 GATHERS_S: Final = 0.001
-"""For so long the requests of a hasty client are left to gather. The daemon goes before its clients: on a processor
-that they share it would be woken for each, and send each in a packet of its own."""
+"""How long a hasty client's requests are left to accumulate.
+
+The daemon has a higher priority than its clients. On a shared CPU it would otherwise wake for every request and send
+each in its own packet.
+"""
 
 
 class QbDoor:
-    """All connections that are open."""
+    """The dispatcher for all established libqb connections."""
 
     def __init__(
         self,
@@ -29,8 +32,11 @@ class QbDoor:
         close: Callable[[QbSession], None],
         wake: Callable[[], None],
     ) -> None:
-        """`clock` is that of the node's inputs. `pump` performs what follows from an input; it calls `flush`. `close`
-        ends a connection that cannot go on; `wake` has somebody look after sessions that wait for room."""
+        """Create the dispatcher.
+
+        `clock` timestamps the node's inputs. `pump` performs the consequences of an input, and calls `flush`. `close`
+        closes a failed connection. `wake` schedules a retry for sessions that wait for buffer space.
+        """
         self._node = node
         self._clock = clock
         self._pump = pump
@@ -39,17 +45,17 @@ class QbDoor:
         self._with_work = node.qb.with_work
         self.by_descriptor: dict[int, QbConnection] = {}
         self.unannounced: dict[MemoryChannel, None] = {}
-        """Those whose clients `flush` tells of events."""
+        """Channels with events that `flush` must announce."""
         self._waiting: dict[QbConnection, None] = {}
-        """Those whose requests wait until they are accepted again."""
+        """Connections whose requests must wait until the session accepts requests again."""
         self._unfinished: dict[QbConnection, None] = {}
-        """Those that have requests to be handled."""
+        """Connections with requests that are ready to be handled."""
         self._served: QbConnection | None = None
-        """Whose requests have been handled since the last `flush`."""
+        """The connection whose requests were handled since the last `flush`."""
         self._unheard: dict[QbConnection, None] = {}
-        """Those whose requests gather."""
+        """Hasty connections whose requests are being left to accumulate."""
         self.listen_at = inf
-        """When `listen` is to be called."""
+        """The time at which `listen` must be called."""
 
     @property
     def busy(self) -> bool:
@@ -58,11 +64,11 @@ class QbDoor:
 
     @property
     def has_work(self) -> bool:
-        """Whether `flush` has more to do than to tell clients of events, as long as the ring is as it was."""
+        """Whether `flush` has work beyond announcing events, assuming that the ring's state has not changed."""
         return len(self._with_work) > 0 or len(self._waiting) > 0 or self._served is not None
 
     def ready(self, descriptor: int, events: int) -> None:
-        """Handle what a client has sent, now; if that is much, some of it."""
+        """Handle a client's input now, up to the limit for one turn."""
         connection, now = self.by_descriptor[descriptor], self._clock()
         connection.handle(descriptor, events, now)
         if connection.is_hasty:
@@ -70,27 +76,29 @@ class QbDoor:
             self._unheard[connection] = None
             self.listen_at = min(self.listen_at, now + GATHERS_S)
         if connection not in self._unfinished:
-            # Who asks more than its turn allows goes on behind the others, and the token.
+            # A client that exceeds its turn continues after the other clients and the token.
             self._serve(connection)
         self._pump()
 
     def listen(self) -> None:
-        """Hasty clients are heard again."""
+        """Resume listening to hasty clients."""
         for connection in self._unheard:
             connection.listen(at_once=True)
         self._unheard.clear()
         self.listen_at = inf
 
     def go_on(self) -> None:
-        """Handle some more of what a client has sent before; each has its turn."""
+        """Handle more of one client's pending requests, in round-robin order."""
         connection = next(iter(self._unfinished))
         del self._unfinished[connection]
         self._serve(connection)
         self._pump()
 
     def flush(self) -> None:
-        """After each input of the node: tell clients of their events and whether they may send, go on where they may
-        again, and end the connections that cannot go on. Not from within a service's push."""
+        """Announce events and flow control state, resume unblocked clients and close failed connections.
+
+        Call this after each input to the node, but never from within a service's push.
+        """
         if self.unannounced:
             self.announce()
         if self._served is not None:
@@ -108,11 +116,11 @@ class QbDoor:
                 del self._waiting[connection]
                 self._unfinished[connection] = None
         if self.unannounced:
-            # Ends of connections are news, too.
+            # Closing a connection can produce events for other clients.
             self.announce()
 
     def forget(self, connection: QbConnection) -> None:
-        """It is gone."""
+        """Remove all references to a closed connection."""
         self._waiting.pop(connection, None)
         self._unheard.pop(connection, None)
         self._unfinished.pop(connection, None)
@@ -120,7 +128,7 @@ class QbDoor:
             self.by_descriptor.pop(descriptor, None)
 
     def announce(self) -> None:
-        """Tell clients of their events."""
+        """Signal pending events to their clients."""
         for channel in self.unannounced:
             try:
                 channel.announce()
@@ -130,7 +138,8 @@ class QbDoor:
         self.unannounced.clear()
 
     def _give_back(self, connection: QbConnection) -> None:
-        """Let a client use the room of its requests again: the last thing, for it waits for their consequences."""
+        """Release the buffer space of a client's requests. This is done last, because the client awaits their
+        effects."""
         self._served = None
         session = connection.session
         if session.closing is None:

@@ -1,11 +1,11 @@
-"""Files in /dev/shm that are shared with a client: rings and their semaphores.
+"""Files in /dev/shm that are shared with a client: ring buffers and their semaphores.
 
-A client owns its files and may truncate them at any moment. Touching mapped memory behind a file's end kills a process
-(SIGBUS), and no check beforehand helps against a truncation that comes just after it; files in a file system cannot be
-sealed against it either. So the daemon touches no mapped memory at all. It moves bytes with pread(2) and pwrite(2),
-which come short or make the file longer, and it counts semaphores by futex(2): FUTEX_WAKE_OP adds to a word and wakes
-who waits in one step, within the kernel, for which a missing page is an error like any other (EFAULT). Only for futex's
-sake one page of each header is mapped.
+A client owns its files and may truncate them at any moment. Accessing mapped memory past the end of a file kills the
+process (SIGBUS). No prior check can rule out a truncation just after it, and files in a file system cannot be sealed
+against truncation. So the daemon never accesses mapped memory. It moves bytes with pread(2) and pwrite(2), which return
+short or extend the file, and it updates semaphores with futex(2): FUTEX_WAKE_OP adds to a word and wakes the waiters in
+one step inside the kernel, where a missing page is an ordinary error (EFAULT). One page of each header is mapped, only
+to give futex an address.
 """
 
 import ctypes
@@ -37,24 +37,24 @@ BASE_NAME: Final = "qb"
 DIRECTIONS: Final = ("request", "response", "event")
 
 PAGE_SIZE = max(mmap.PAGESIZE, 16384) if platform.machine().startswith("ppc") else mmap.PAGESIZE
-"""What libqb takes for the size of a page, bytes: there its memory is aligned to more than some machines need."""
+"""The page size in bytes that libqb assumes. On ppc it aligns memory to more than some hosts need."""
 
 CONTROL_FLOW: Final = 4
-"""Of a control file, which clients have that send datagrams: the flow word of requests, behind a count that only
+"""The offset of the request flow-control word in a datagram client's control file. It follows a counter that only
 libqb's own server needs."""
 
 _WORD: Final = Struct("=I")
 _FUTEX_NUMBERS: Final = {"x86_64": 202, "aarch64": 98, "riscv64": 98, "loongarch64": 98, "ppc64le": 221}
-"""Of the system call futex(2), where a semaphore's count is the first word of its eight or more (64-bit, little
-endian)."""
+"""The futex(2) system call numbers, for the 64-bit little-endian architectures on which a semaphore's count is its
+first word."""
 _WAKE_OP: Final = 5
 _ADD: Final = 1 << 28
 _LESS_THAN: Final = 2 << 24
-"""FUTEX_OP: add, and wake no more if the word was less than 0 before (which it never is)."""
+"""FUTEX_OP: add, and wake further waiters only if the word was negative before, which it never is."""
 _STEP_MAX: Final = 2047
-"""Largest number that fits into FUTEX_OP's field."""
+"""The largest operand that fits into FUTEX_OP."""
 _STEP_KEPT: Final = 16
-"""Calls for steps up to this are made once: to make one takes as long as to deliver several messages."""
+"""Prepared calls for steps up to this size are cached. Building one costs as much as delivering several messages."""
 _READ_WRITE: Final = 3
 _SHARED: Final = 1
 
@@ -75,7 +75,7 @@ def _operation(step: int) -> int:
 
 
 class SharedFile:
-    """A file that the client has, too."""
+    """A file that is shared with a client."""
 
     __slots__ = ("descriptor",)
 
@@ -98,25 +98,25 @@ class SharedFile:
 
 
 class SharedSemaphore:
-    """The semaphore in a ring's header."""
+    """The semaphore in a ring buffer's header."""
 
     __slots__ = ("_add_one", "_file", "_page", "_steps", "_take_one")
 
     def __init__(self, descriptor: int) -> None:
-        """`descriptor`: of the header, which is long enough. MachineError if it cannot be mapped."""
+        """Map the header file `descriptor`, which must be long enough. Raises MachineError."""
         self._file = SharedFile(descriptor)
         begin = ring.SEMAPHORE // PAGE_SIZE * PAGE_SIZE
         page: int | None = _LIBC.mmap(None, PAGE_SIZE, _READ_WRITE, _SHARED, descriptor, begin)
         if page is None or page == _NO_MAP:
             raise MachineError(f"cannot map shared memory: {os.strerror(ctypes.get_errno())}")
         self._page: int | None = page
-        # Made here, for this is in every message's way.
+        # Prepare these calls in advance, because every message needs them.
         self._add_one = self._adding(1)
         self._take_one = self._adding(-1)
         self._steps: dict[int, Callable[[], int]] = {}
 
     def _adding(self, step: int) -> Callable[[], int]:
-        """A system call that adds `step` to the count, and wakes who waits for it."""
+        """Return a prepared system call that adds `step` to the count and wakes a waiter."""
         if self._page is None:
             return _no_semaphore
         address = ctypes.c_void_p(self.address)
@@ -126,7 +126,7 @@ class SharedSemaphore:
 
     @property
     def address(self) -> int:
-        """For the system call; 0 once it is closed."""
+        """The semaphore's address for futex(2), or 0 after `close`."""
         return 0 if self._page is None else self._page + ring.SEMAPHORE % PAGE_SIZE
 
     def post(self, count: int) -> None:
@@ -161,7 +161,7 @@ class SharedSemaphore:
         return value
 
     def close(self) -> None:
-        """Unmap. Not to be used any more."""
+        """Unmap the page. The semaphore must not be used afterwards."""
         if self._page is not None:
             _LIBC.munmap(self._page, PAGE_SIZE)
             self._page = None
@@ -179,7 +179,7 @@ def _gone() -> BadRing:
 
 
 def new_semaphore(value: int = 0) -> bytes:
-    """The bytes of a semaphore for more than one process, as this machine's C library makes it."""
+    """Return the bytes of a process-shared semaphore, as initialized by this host's C library."""
     memory = ctypes.create_string_buffer(ring.SEMAPHORE_SIZE)
     if _LIBC.sem_init(memory, 1, value) != 0:
         raise MachineError(f"cannot make a semaphore: {os.strerror(ctypes.get_errno())}")
@@ -187,7 +187,7 @@ def new_semaphore(value: int = 0) -> bytes:
 
 
 def check_machine() -> None:
-    """MachineError, with the reason, where semaphores cannot be counted in the way that this module does it."""
+    """Raise MachineError if this module's way of updating semaphores does not work on this host."""
     if _FUTEX < 0 or sys.byteorder != "little":
         raise MachineError(f"shared semaphores of {platform.machine()} machines are not known")
     try:
@@ -216,10 +216,10 @@ def _try_semaphore() -> None:
 
 
 class ClientDirectory:
-    """A directory in /dev/shm for one connection; removed at the end with the files made here."""
+    """One connection's directory in /dev/shm. On exit it is removed, along with the files created through it."""
 
     def __init__(self, owner: Credentials, descriptor: int) -> None:
-        """`descriptor`: of the connection. OSError."""
+        """Create the directory for the connection with socket `descriptor`. Raises OSError."""
         prefix = f"{DIRECTORY_PREFIX}{os.getpid()}-{owner.pid}-{descriptor}-"
         self.path = Path(tempfile.mkdtemp(prefix=prefix, dir=DIRECTORY))
         self._owner = owner
@@ -228,7 +228,7 @@ class ClientDirectory:
         self._identity = _identity(os.lstat(self.path))
 
     def make(self, name: str) -> int:
-        """A new file that the client may read and write; its descriptor lives as long as the directory. OSError."""
+        """Create a file that the client may read and write. Its descriptor is closed on exit. Raises OSError."""
         descriptor = os.open(self.path / name, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
         self._descriptors.append(descriptor)
         self._names.append(name)
@@ -237,12 +237,14 @@ class ClientDirectory:
         return descriptor
 
     def give_away(self) -> None:
-        """Let the client in, now that all files are there, and nobody else: not its group either, whose members could
-        put files of their own in place of these. OSError."""
+        """Give the client access to the directory, once all files exist. Raises OSError.
+
+        No one else gets access, not even the client's group, whose members could replace the files.
+        """
         self._give_away(self.path, READ | WRITE | ENTER)
 
     def _give_away(self, what: Path | int, permissions: int) -> None:
-        """To the client; root needs no more than it has. A daemon that may not give files away lets the client in."""
+        """Chown to the client. Without the privilege for that, use an ACL instead, unless the client is root."""
         owner = self._owner
         if (owner.uid, owner.gid) != (os.geteuid(), os.getegid()):
             try:
@@ -255,7 +257,7 @@ class ClientDirectory:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Close and remove. The directory is the client's: there may be anything else in its place by now."""
+        """Close and remove the files. The client owns the directory and may have replaced it with anything."""
         for descriptor in self._descriptors:
             os.close(descriptor)
         self._descriptors.clear()
@@ -272,10 +274,10 @@ class ClientDirectory:
 
 
 class SharedMemory:
-    """The three rings of one connection."""
+    """The three ring buffers of one connection."""
 
     def __init__(self, service: str, credentials: Credentials, descriptor: int, message_max: int) -> None:
-        """Make the files, and give them to the client. MachineError: there is no space, or it may not be given away."""
+        """Create the files and hand them to the client. Raise MachineError if space or permissions are lacking."""
         self._size = ring.data_size(message_max, PAGE_SIZE)
         self._opened = ExitStack()
         try:
@@ -318,8 +320,10 @@ def _identity(status: os.stat_result) -> tuple[int, int]:
 
 
 def sweep(services: frozenset[str]) -> int:
-    """Remove what daemons that are dead have left of these services' connections; how many directories. Clients that
-    still have the files open are told."""
+    """Remove the connection directories that dead daemons left for these services, and return their number.
+
+    Clients that still have the files open are notified.
+    """
     ours = {
         f"{BASE_NAME}-{direction}-{service}-{part}"
         for direction in DIRECTIONS
@@ -343,8 +347,10 @@ def sweep(services: frozenset[str]) -> int:
 
 
 def _abandon(path: str, owner: int) -> None:
-    """Have the client who looks into a file before it sends see that it is alone. It is `owner`'s, who can put anything
-    in its place. OSError."""
+    """Mark a file as abandoned, so that a client that checks it before sending notices. Raises OSError.
+
+    The file belongs to `owner`, who may have replaced it with anything.
+    """
     name = os.path.basename(path)
     if name.startswith(f"{BASE_NAME}-request-") and name.endswith("-header"):
         changes = ring.ABANDONED
@@ -368,6 +374,6 @@ def _is_dead(pid: int) -> bool:
     except ProcessLookupError:
         return True
     except (OSError, OverflowError):
-        # Anybody may make a directory whose name has a number that is no process's.
+        # Anyone can create a directory whose name contains an invalid pid.
         pass
     return False

@@ -1,6 +1,6 @@
-"""The sockets of corosync's services, and the credentials that come with a client's first bytes.
+"""The listening sockets of corosync's services, and the credentials that arrive with a client's first bytes.
 
-They have abstract names. Where an administrator has made FILES_WANTED, programs look for files instead.
+The sockets have abstract names. If an administrator has created FILES_WANTED, clients look for socket files instead.
 """
 
 import errno
@@ -17,9 +17,9 @@ from totemd.errors import MachineError
 from totemd.ipc.ports import Credentials
 
 FILES_WANTED: Final = Path("/etc/libqb/force-filesystem-sockets")
-"""If it is there, libqb's clients connect to files, and to no abstract names."""
+"""If this file exists, libqb's clients connect to socket files instead of abstract names."""
 DIRECTORIES: Final = (Path("/run"), Path("/tmp"))
-"""Where they look for them: it depends on who has built libqb."""
+"""The directories in which clients look for socket files, depending on how libqb was built."""
 
 BACKLOG: Final = 128
 _PATH_SIZE: Final = 108
@@ -28,25 +28,25 @@ _ANCILLARY_SIZE: Final = socket.CMSG_SPACE(_UCRED.size)
 
 
 def abstract_address(name: str) -> bytes:
-    """As libqb has it: filled with NULs to the end of the address."""
+    """Return an abstract socket address in libqb's format, padded with NULs to its full length."""
     return ("\0" + name).encode().ljust(_PATH_SIZE, b"\0")
 
 
 class QbSockets:
-    """The listening sockets, by their service's name."""
+    """The listening sockets, by service name."""
 
     def __init__(self, names: Iterable[str]) -> None:
-        """All or none: MachineError says what is in the way."""
+        """Open all sockets, or none and raise MachineError."""
         self.by_name: dict[str, socket.socket] = {}
         self.files: list[tuple[str, socket.socket]] = []
-        """More sockets of the same names."""
+        """Additional listening sockets in the file system, each with its service name."""
         with ExitStack() as opened:
             for name in names:
                 self.by_name[name] = opened.enter_context(_listen(name))
             self._opened = opened.pop_all()
 
     def make_files(self, directories: Iterable[Path]) -> Iterator[str]:
-        """Listen there, too; what is in the way of it, directory by directory."""
+        """Also listen on socket files in `directories`. Yield an error message for each directory that fails."""
         for directory in directories:
             try:
                 for name in self.by_name:
@@ -56,7 +56,7 @@ class QbSockets:
                 yield f"{directory / name}: {error.strerror or error}"
 
     def close(self) -> None:
-        """Give the names back."""
+        """Close the sockets and release their names."""
         self._opened.close()
 
 
@@ -76,19 +76,19 @@ def _listen(name: str) -> socket.socket:
 
 
 def _listen_at(path: Path) -> socket.socket:
-    """A socket in the place of what a daemon that is gone has left there. OSError."""
+    """Listen on `path`, replacing a socket left by a dead daemon. Raises OSError."""
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         listener.setblocking(False)
         with suppress(FileNotFoundError):
             if not stat.S_ISSOCK(os.lstat(path).st_mode):
                 raise OSError(errno.EEXIST, "something else is there")
-            # EAGAIN: so many others wait already.
+            # EAGAIN means that the listener's backlog is full.
             if listener.connect_ex(str(path)) in (0, errno.EAGAIN):
                 raise OSError(errno.EADDRINUSE, "another daemon serves it")
             path.unlink()
         listener.bind(str(path))
-        # Who may do anything is decided by the kernel's word on who it is.
+        # Anyone may connect; authorization uses the peer credentials that the kernel reports.
         path.chmod(0o777)
         listener.listen(BACKLOG)
     except OSError:
@@ -103,7 +103,7 @@ def _remove(path: Path) -> None:
 
 
 def receive_with_credentials(sock: socket.socket, size: int) -> tuple[bytes, Credentials | None]:
-    """Up to `size` bytes, and who sent them, as the kernel says. OSError as recvmsg(2)."""
+    """Return up to `size` bytes and the sender's credentials from the kernel. Raises OSError like recvmsg(2)."""
     data, ancillary, _, _ = sock.recvmsg(size, _ANCILLARY_SIZE)
     credentials = None
     for level, kind, content in ancillary:
@@ -115,6 +115,6 @@ def receive_with_credentials(sock: socket.socket, size: int) -> tuple[bytes, Cre
 
 
 def close_received(content: bytes) -> None:
-    """Descriptors that a client has sent without being asked must not stay open."""
+    """Close file descriptors that a client sent unasked, so that they do not leak."""
     for (descriptor,) in struct.iter_unpack("i", content[: len(content) // 4 * 4]):
         os.close(descriptor)

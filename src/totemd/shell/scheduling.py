@@ -1,7 +1,7 @@
-"""Real-time scheduling, as corosync has it by default (corosync.conf(5), section system).
+"""Real-time scheduling, which is also corosync's default (corosync.conf(5), section system).
 
-A daemon that waits for the processor behind a busy machine's other processes loses the token, and its cluster a node.
-Where the right is missing (no root, no CAP_SYS_NICE, a container) totemd runs at the ordinary priority.
+A daemon that waits for the CPU behind other processes on a busy host loses the token, and its cluster loses a node.
+Without the privilege (not root, no CAP_SYS_NICE, or in a container), totemd runs at normal priority.
 """
 
 import os
@@ -16,12 +16,12 @@ Argument = TypeVar("Argument")
 
 
 def raise_priority(settings: SystemSettings) -> str | None:
-    """Become a round-robin real-time process if the configuration wants it. Gives why not, None if all is as wanted."""
+    """Switch to round-robin real-time scheduling if configured. Return the reason for a failure, or None."""
     if not settings.sched_rr:
         return _be_nice(settings.nice)
     try:
         priority = os.sched_get_priority_max(os.SCHED_RR)
-        # Not for children, should there ever be one.
+        # Child processes must not inherit the policy.
         os.sched_setscheduler(0, os.SCHED_RR | os.SCHED_RESET_ON_FORK, os.sched_param(priority))
     except AttributeError:
         _be_nice(NICE_BEST)
@@ -36,14 +36,16 @@ def raise_priority(settings: SystemSettings) -> str | None:
 
 
 def at_this_priority(action: Callable[[Argument], None]) -> Callable[[Argument], None]:
-    """`action` for another thread, which runs it at this thread's priority: the ring waits for it. A thread begins at
-    the ordinary one, and is to go on at that."""
+    """Wrap `action` so that a worker thread runs it at the calling thread's priority, because the ring waits for it.
+
+    Worker threads start at normal priority and return to it afterwards.
+    """
     try:
         policy, parameters = os.sched_getscheduler(0), os.sched_getparam(0)
         if policy & ~os.SCHED_RESET_ON_FORK != os.SCHED_RR:
             return action
     except (AttributeError, OSError):
-        # Optional in Python builds, and musl refuses these calls.
+        # These calls are optional in Python builds, and musl rejects them.
         return action
 
     def run(argument: Argument) -> None:

@@ -1,4 +1,4 @@
-"""What a sealed ring needs of the machine: the key file, and random bytes. Imported for sealed rings alone."""
+"""Host resources for an encrypted ring: the key file and random bytes. Imported only for encrypted rings."""
 
 import os
 import stat
@@ -21,7 +21,10 @@ from totemd.shell.generation import open_generation
 
 
 def read_keys(path: Path) -> tuple[KeyRing, str | None]:
-    """The keys in a file, and what is doubtful about it. MachineError or ConfigError name the file and what to do."""
+    """Return the keys in a file, and a warning if its permissions are too open.
+
+    Raises MachineError or ConfigError with the file name and a remedy.
+    """
     make = "'totemctl cluster keygen FILE' makes one for a new ring; of a ring that there is, copy another node's"
     try:
         with path.open("rb") as file:
@@ -49,8 +52,11 @@ def read_keys(path: Path) -> tuple[KeyRing, str | None]:
 
 
 def seal_maker(settings: SealSettings, keys: KeyRing) -> SealMaker:
-    """What makes the node's seal. The session is new, so that no counter is ever used twice under one key; and it is
-    renewed whenever this machine has been put back or cloned, if that is told."""
+    """Return a factory for the node's encryption layer.
+
+    It uses a new session, so that no counter is ever reused under one key. The session is renewed whenever the
+    hypervisor reports a snapshot restore or a clone.
+    """
     session = new_session()
     generation = open_generation()
 
@@ -58,7 +64,7 @@ def seal_maker(settings: SealSettings, keys: KeyRing) -> SealMaker:
         assert generation is not None
         return new_session() if generation.has_changed() else None
 
-    # The library takes its time to load: now, and not when the daemon can be seen already, and yet hears no signals.
+    # Load the slow crypto library now, not later when the daemon is visible but does not handle signals yet.
     Suite(settings.suite, bytes(16))
 
     def make(
@@ -88,7 +94,7 @@ def seal_maker(settings: SealSettings, keys: KeyRing) -> SealMaker:
 
 
 def new_session() -> bytes:
-    """A session that nobody has had."""
-    # A machine that was put back twice has the same random numbers for a while, if its kernel is not told; and another
-    # time.
+    """Return a unique session id."""
+    # Mix in the time: a VM restored twice from one snapshot repeats its random numbers for a while, unless its kernel
+    # is notified.
     return sha256(os.urandom(32) + time.time_ns().to_bytes(8, "little")).digest()[:SESSION_SIZE]

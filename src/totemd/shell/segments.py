@@ -1,8 +1,8 @@
-"""Many datagrams in one system call: UDP_SEGMENT and UDP_GRO (udp(7)). On the wire they are what they were.
+"""Many datagrams per system call, with UDP_SEGMENT and UDP_GRO (udp(7)). The packets on the wire do not change.
 
-A sender hands the kernel datagrams of one size, the last of which may be shorter; where the kernel or a device refuses
-that, as the kernel does for datagrams that would leave in fragments, they are sent one by one. A receiver is given what
-arrived in a row together, with the size of each.
+A sender passes the kernel a run of equal-sized datagrams, of which the last may be shorter. If the kernel or a device
+rejects the run, as the kernel does for datagrams that would be fragmented, they are sent one by one. A receiver gets
+consecutive datagrams in one buffer, together with the segment size.
 """
 
 import errno
@@ -15,26 +15,26 @@ from typing import Final
 SOL_UDP: Final = 17
 UDP_SEGMENT: Final = 103
 UDP_GRO: Final = 104
-"""linux/udp.h"""
+"""Constants from linux/udp.h."""
 
 SEGMENTS_MAX: Final = 64
 SEGMENTS_BYTES_MAX: Final = 65000
-"""Of one call: no more than 65507 bytes fit (IPv4), and kernels before 6.9 take no more than 64 datagrams."""
+"""Limits per call: at most 65507 bytes fit (IPv4), and kernels before 6.9 accept at most 64 datagrams."""
 
 REFUSALS: Final = frozenset((errno.EIO, errno.EINVAL, errno.EMSGSIZE, errno.EOPNOTSUPP, errno.ENOPROTOOPT))
-"""What a kernel or device says that cannot do it, or not for datagrams so large."""
+"""Errors from a kernel or device that cannot segment at all, or not at this size."""
 
 _SIZE: Final = Struct("=H")
 _RECEIVED_SIZE: Final = Struct("=i")
 CONTROL_SIZE: Final = socket.CMSG_SPACE(_RECEIVED_SIZE.size)
-"""Room for what the kernel says about received datagrams, bytes."""
+"""Buffer size in bytes for the control message of a receive call."""
 
 Control = list[tuple[int, int, bytes]]
-"""Control messages as `recvmsg` gives them."""
+"""Control messages as returned by `recvmsg`."""
 
 
 def can_segment(sock: socket.socket) -> bool:
-    """Whether the kernel knows how; devices may still refuse."""
+    """Return whether the kernel supports UDP_SEGMENT. A device may still reject it."""
     try:
         sock.getsockopt(SOL_UDP, UDP_SEGMENT)
     except OSError:
@@ -43,18 +43,18 @@ def can_segment(sock: socket.socket) -> bool:
 
 
 def coalesce(sock: socket.socket) -> None:
-    """Have the kernel give `sock` many datagrams at once, if it knows how."""
+    """Enable UDP_GRO on `sock`, if the kernel supports it."""
     with suppress(OSError):
         sock.setsockopt(SOL_UDP, UDP_GRO, 1)
 
 
 def send_together(sock: socket.socket, run: list[bytes], target: tuple[str, int]) -> None:
-    """Send what `runs` has put together. OSError; one of REFUSALS: nothing was sent, and must be one by one."""
+    """Send one run from `runs`. Raises OSError; after one of REFUSALS, nothing was sent, so send them one by one."""
     sock.sendmsg(run, [(SOL_UDP, UDP_SEGMENT, _SIZE.pack(len(run[0])))], 0, target)
 
 
 def runs(datagrams: Iterable[bytes]) -> Iterator[list[bytes]]:
-    """In order, what may go in one call each: one size, the last may be shorter."""
+    """Split datagrams, in order, into runs for one call each: of equal size, except that the last may be shorter."""
     run: list[bytes] = []
     size = left = 0
     for data in datagrams:
@@ -71,7 +71,7 @@ def runs(datagrams: Iterable[bytes]) -> Iterator[list[bytes]]:
 
 
 def split(data: bytes, control: Control) -> list[bytes]:
-    """The datagrams that were received together as `data`; `control` is the kernel's word on it."""
+    """Split a coalesced receive buffer into datagrams, using the segment size in `control`."""
     for level, kind, value in control:
         if level == SOL_UDP and kind == UDP_GRO and len(value) >= _RECEIVED_SIZE.size:
             return parts(data, _RECEIVED_SIZE.unpack_from(value)[0])
@@ -79,5 +79,5 @@ def split(data: bytes, control: Control) -> list[bytes]:
 
 
 def parts(data: bytes, size: int) -> list[bytes]:
-    """The datagrams of `size` bytes each in `data`; 0: it is one."""
+    """Split `data` into datagrams of `size` bytes. A size of 0 means a single datagram."""
     return [data[at : at + size] for at in range(0, len(data), size)] if 0 < size < len(data) else [data]

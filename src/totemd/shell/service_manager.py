@@ -1,9 +1,14 @@
-"""What a service manager is told of the daemon: sd_notify(3), as systemd.service(5) has it with Type=notify.
+"""Notifications to the service manager: sd_notify(3), for Type=notify in systemd.service(5).
 
-Datagrams to the socket that NOTIFY_SOCKET names: READY=1 once clients are served, STOPPING=1 at the end, RELOADING=1
-while the configuration is read again, STATUS= in a line for people (`systemctl status`), and WATCHDOG=1 from the loop
-as often as the manager wants to hear that it still turns. Nothing depends on them, and nobody waits for them but for
-the first and the last.
+These datagrams go to the socket named by NOTIFY_SOCKET:
+
+- READY=1 once clients are served;
+- STOPPING=1 at shutdown;
+- RELOADING=1 while the configuration is reloaded;
+- STATUS= with a human-readable line for `systemctl status`;
+- WATCHDOG=1 from the event loop, at the rate that the manager requests.
+
+The daemon does not depend on them, and blocks only on the first and the last notification.
 """
 
 import os
@@ -16,25 +21,25 @@ from typing import Final
 import trio
 
 NOTIFY_TIMEOUT_S: Final = 0.5
-"""How long a service manager that does not read may keep us, at the beginning and at the end."""
+"""How long startup and shutdown may block on a service manager that does not read."""
 
 FIRST_RING_S: Final = 10.0
-"""How long the manager waits for this node's first ring at most: the machine has to boot without one, too."""
+"""Maximum wait for the first ring before READY=1 is sent, because the host must boot even without a ring."""
 
 LOOK_S: Final = 0.01
 
 STATUS_PERIOD_S: Final = 2.0
-"""How old the status line may be."""
+"""Update interval of the status line."""
 
 WATCHDOG_SHARE: Final = 3
-"""The watchdog is told so many times in its period: two may be late."""
+"""Watchdog notifications per watchdog period, so that two may be late."""
 
 STATUS_SIZE_MAX: Final = 1000
-"""Characters of the status line."""
+"""Maximum length of the status line in characters."""
 
 
 def notify_service_manager(*assignments: str, wait_s: float = NOTIFY_TIMEOUT_S) -> None:
-    """Tell it, if there is one and it asked to be told; wait for `wait_s` at most if it does not read."""
+    """Notify the service manager, if NOTIFY_SOCKET is set. Block for at most `wait_s`."""
     address = os.environ.get("NOTIFY_SOCKET", "")
     if not address:
         return
@@ -47,7 +52,7 @@ def notify_service_manager(*assignments: str, wait_s: float = NOTIFY_TIMEOUT_S) 
 
 
 async def tell_ready(served: Callable[[], bool], ended: Callable[[], bool]) -> None:
-    """Say READY=1 when clients are `served`: corosync's programs that start next do not try a second time."""
+    """Send READY=1 once clients are `served`, because corosync clients that start next do not retry."""
     if not os.environ.get("NOTIFY_SOCKET"):
         return
     with trio.move_on_after(FIRST_RING_S):
@@ -57,12 +62,12 @@ async def tell_ready(served: Callable[[], bool], ended: Callable[[], bool]) -> N
 
 
 def tell_reloading() -> None:
-    """The configuration is being read; READY=1 follows when that is done."""
+    """Send RELOADING=1. READY=1 must follow when the reload is done."""
     notify_service_manager("RELOADING=1", f"MONOTONIC_USEC={time.monotonic_ns() // 1000}", wait_s=0)
 
 
 def watchdog_period_s() -> float | None:
-    """How often the manager wants to hear of this process at least, if it does (sd_watchdog_enabled(3))."""
+    """Return the watchdog period for this process, or None if the watchdog is off (sd_watchdog_enabled(3))."""
     try:
         period_us = int(os.environ.get("WATCHDOG_USEC", ""))
         whose = int(os.environ.get("WATCHDOG_PID", "") or os.getpid())
@@ -72,7 +77,7 @@ def watchdog_period_s() -> float | None:
 
 
 async def keep_informed(summary: Callable[[], str]) -> None:
-    """Tell the manager, until cancelled, that the loop turns, and the node's state in a line when it has changed."""
+    """Send watchdog notifications, and the status line whenever it changes, until cancelled."""
     if not os.environ.get("NOTIFY_SOCKET"):
         return
     watchdog_s = watchdog_period_s()
@@ -90,5 +95,5 @@ async def keep_informed(summary: Callable[[], str]) -> None:
 
 
 def one_line(text: str) -> str:
-    """Names in it come from a file, and a line's end would begin another assignment."""
+    """Collapse `text` to one line. It contains configured names, and a newline would start another assignment."""
     return " ".join(text.split())[:STATUS_SIZE_MAX]

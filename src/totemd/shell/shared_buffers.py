@@ -1,8 +1,8 @@
-"""Files in /dev/shm that clients of libcpg make for multicasts without a copy.
+"""Files in /dev/shm that libcpg clients create for zero-copy multicasts.
 
-A client names a path, so that the path is hostile: only files directly in /dev/shm with libcpg's prefix are opened, no
-links are followed, and the file must be the client's own and have no other name. It is read with pread(2) and not
-mapped: a client that truncates a mapped file would kill the daemon (SIGBUS).
+The client supplies the path, so it is untrusted. Only files directly in /dev/shm with libcpg's prefix are opened,
+symbolic links are not followed, and the file must belong to the client and have no other hard link. It is read with
+pread(2) instead of being mapped, because a client could kill the daemon (SIGBUS) by truncating a mapped file.
 """
 
 import errno
@@ -19,9 +19,9 @@ from totemd.shell.portability import O_PATH
 DIRECTORY: Final = "/dev/shm"
 PREFIX: Final = b"corosync_zerocopy-"
 OPEN_MAX: Final = 128
-"""Buffers of all clients; each takes a descriptor."""
+"""Maximum open buffers across all clients. Each needs a file descriptor."""
 SIZE_MAX: Final = MESSAGE_SIZE_MAX + 65536
-"""Bytes of a buffer: a message and what stands in front of it."""
+"""Maximum buffer size in bytes: a message plus its headers."""
 
 _NOT_A_FILE: Final = (errno.ELOOP, errno.ENXIO, errno.ENAMETOOLONG)
 
@@ -37,7 +37,7 @@ class FileBuffers:
         return len(self._open)
 
     def open(self, path: bytes, size_bytes: int, owner: Credentials) -> "FileBuffer":
-        """Open a client's file of at least `size_bytes`, and remove its name."""
+        """Open a client's file of at least `size_bytes`, and unlink it."""
         name = self._name(path)
         if size_bytes > SIZE_MAX:
             raise ServiceError(Code.INVALID_PARAM, f"a buffer has at most {SIZE_MAX} bytes, not {size_bytes}")
@@ -51,7 +51,7 @@ class FileBuffers:
             os.close(directory)
 
     def forget(self, buffer: "FileBuffer") -> None:
-        """It has been closed."""
+        """Remove a closed buffer from the set."""
         self._open.discard(buffer)
 
     def _name(self, path: bytes) -> bytes:
@@ -61,7 +61,7 @@ class FileBuffers:
         return name
 
     def _open_in(self, directory: int, name: bytes, size_bytes: int, owner: Credentials) -> "FileBuffer":
-        # O_NONBLOCK: a fifo must not hold the daemon up
+        # O_NONBLOCK keeps a FIFO from blocking the daemon.
         flags = os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
         try:
             descriptor = os.open(name, flags, dir_fd=directory)
@@ -82,7 +82,7 @@ class FileBuffers:
 
 
 class FileBuffer:
-    """One file, without a name by now. Implements `ipc.ports.SharedBuffer`."""
+    """One open, already unlinked buffer file. Implements `ipc.ports.SharedBuffer`."""
 
     def __init__(self, descriptor: int, size_bytes: int, buffers: FileBuffers) -> None:
         self._descriptor = descriptor
@@ -91,7 +91,7 @@ class FileBuffer:
         self._closed = False
 
     def read(self, offset: int, size_bytes: int) -> bytes:
-        """What is there now; shorter, if the file is."""
+        """Read from the buffer. The result is short if the file is."""
         count = min(size_bytes, self._size_bytes - offset)
         if count <= 0:
             return b""
@@ -101,14 +101,13 @@ class FileBuffer:
             raise _refusal(error) from None
 
     def write(self, offset: int, data: bytes) -> None:
-        """Change the file."""
         try:
             os.pwrite(self._descriptor, data, offset)
         except OSError as error:
             raise _refusal(error) from None
 
     def close(self) -> None:
-        """Give it up; calling it again is fine."""
+        """Close the buffer. This is idempotent."""
         if not self._closed:
             self._closed = True
             os.close(self._descriptor)

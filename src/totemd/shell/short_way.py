@@ -1,10 +1,10 @@
-"""Sleeps in the loop's place, and handles what is alike meanwhile, by the library `lone` (lone.c), where there is one.
+"""The C fast path (`lone`, from lone.c), if it is built: it sleeps in the loop's place and handles uniform messages.
 
-Nearly all that wakes a node while programs elsewhere send is one more message like the last, or several. What takes the
-time then is not the work, but to fetch Python's code and data for it from memory once more, after other processes have
-had the processor. So some C does what can be done without looking at the node: compare, write to the clients, keep the
-datagram. A token that only needs to be passed on goes the same way, for who sends waits until it has been everywhere.
-The node is told of all of them together before anything else happens.
+While clients on other nodes send, nearly every wake-up brings one or more messages just like the previous one. The main
+cost is then not the work itself, but reloading Python's code and data into the CPU caches after other processes have
+run. So C code does everything that needs no node state: it compares the datagram, writes to the clients and keeps the
+datagram. It also forwards a token that only needs passing on, because senders wait for the token's rotation. The node
+is told about all of these together, before anything else happens.
 """
 
 import os
@@ -30,12 +30,12 @@ from totemd.totem.ordering.plain_messages import room_in_a_row
 from totemd.wire.packets import MCAST_NUMBERS_BEGIN
 
 TAKEN_MAX: Final = 40
-"""Datagrams after which the node is told of them at the latest: what comes next may have to wait for that, and few take
-nearly as long as many."""
+"""Maximum datagrams handled before the node is told. The next event may have to wait for that update, and a small batch
+takes nearly as long as a large one."""
 SPREAD: Final = 16
-"""By up to so many sooner, so that not all members do it after the same message."""
+"""Each node lowers TAKEN_MAX by up to this much, so that members do not all update after the same message."""
 CLIENTS_MAX: Final = 16
-"""Clients of this node that the library writes to."""
+"""Maximum number of local clients that the C code writes to."""
 
 READING_S: Final = 0.001
 READINGS_MAX: Final = 8
@@ -55,7 +55,7 @@ _Take: TypeAlias = Callable[
 
 
 def library() -> _Take | None:
-    """What is compiled with the hot modules; None: this is the plain form."""
+    """Return the C function, which is built with the compiled modules, or None in a pure Python installation."""
     try:
         take: _Take = import_module("totemd.shell.lone").take
     except ImportError:
@@ -64,7 +64,7 @@ def library() -> _Take | None:
 
 
 def _by_clock(monotonic_s: float, clock: Callable[[], float]) -> float:
-    """Convert a time of CLOCK_MONOTONIC. Leases count from it, so a stall between the two readings must not move it."""
+    """Convert a CLOCK_MONOTONIC time to `clock`. Leases count from it, so retry if a stall separates the readings."""
     for _ in range(READINGS_MAX):
         before, system = clock(), time.monotonic()
         if clock() - before < READING_S:
@@ -73,10 +73,10 @@ def _by_clock(monotonic_s: float, clock: Callable[[], float]) -> float:
 
 
 class ShortWay:
-    """One per driver."""
+    """The C fast path of one driver."""
 
     def __init__(self, take: _Take, node: Node, transport: Transport, epoll: select.epoll, together_s: float) -> None:
-        """`epoll` is the driver's. Behind datagrams that come within `together_s` of others more are looked for."""
+        """`epoll` is the driver's. If a datagram follows another within `together_s`, the socket is drained."""
         self._take = take
         self._node = node
         self._transport = transport
@@ -84,13 +84,16 @@ class ShortWay:
         self._together_s = together_s
         self._taken_max = TAKEN_MAX - node.nodeid % SPREAD
         self.taken = 0
-        """Datagrams that the last `wait` has handled, the token among them."""
+        """The number of datagrams that the last `wait` handled, including the token."""
         self.left: list[Datagram] = []
-        """What it has read besides, for the node."""
+        """Datagrams that the last `wait` read but did not handle. They must be passed to the node."""
 
     def wait(self, timeout: float, clock: Callable[[], float]) -> Ready | None:
-        """What the epoll finds within `timeout` seconds, but for messages that are handled; None: that is not possible
-        now, and nothing has happened. Clients may have to be told of events afterwards."""
+        """Wait up to `timeout` seconds, handle fast-path messages, and return the remaining epoll events.
+
+        Returns None, having done nothing, if the fast path is not usable now. Clients may have unannounced events
+        afterwards.
+        """
         self.taken = 0
         known = self._node.alike.next_known()
         if known is None or not self._transport.is_bare or not isinstance(known.source, str):
@@ -137,7 +140,7 @@ class ShortWay:
                 unwritten = behind if undone == UNDONE_MESSAGE else 0
                 session.events_written(count - unwritten)
                 if unwritten:
-                    # The usual way says what is the matter.
+                    # Retry on the normal path, which reports the error.
                     messages = [message for datagram in datagrams for message in known.data_of(datagram)]
                     session.send_events([head + message for message in messages[count - unwritten :]])
         if error_number:
@@ -148,7 +151,7 @@ class ShortWay:
         return ready
 
     def _token(self) -> _Token | None:
-        """What the next token is like, and where it comes from and goes; None: it is not just to be passed on."""
+        """Return the next token's template, source and target, or None if it needs more than passing on."""
         token = next_token(self._node.ring.core)
         way = None if token is None else self._transport.way_of_token(token.sender, token.target)
         if token is None or way is None or self._node.gate.node_of(way[2]) != token.sender:
@@ -157,7 +160,7 @@ class ShortWay:
         return receiver, sender, token.like, source, token.me, token.fcc_max, address, port
 
     def _hearers(self, known: Known, least: int) -> list[tuple[QbSession, MemoryChannel, Place]] | None:
-        """The clients that get the messages, each with room for `least` bytes; None: some need more than that."""
+        """Return the recipients, each with room for `least` bytes, or None if any of them needs the normal path."""
         listeners = self._node.cpg.who_hears(known.sender, known.head.group)
         if listeners is None or len(listeners) > CLIENTS_MAX:
             return None

@@ -1,4 +1,4 @@
-"""The ring's sockets: multicast and unicast UDP as corosync lays them out (protocol/, chapter "Packets").
+"""The ring's multicast and unicast UDP sockets, laid out as in corosync (protocol/, chapter "Packets").
 
 udp:  multicasts arrive at (group, P), tokens at (own address, P); everything leaves from (own address, P - 1).
 udpu: everything arrives at and leaves from (own address, P); a multicast is one datagram for each other node.
@@ -17,7 +17,7 @@ from totemd.shell.addresses import interface_index, may_bind, socket_address
 from totemd.shell.segments import coalesce
 
 BUFFER_SIZE = 4 * 1024 * 1024
-"""Asked of the kernel for each direction, bytes; a burst from every member must not overflow it."""
+"""The socket buffer size requested for each direction, in bytes. It must hold a burst from every member."""
 
 IP_MULTICAST_ALL = getattr(socket, "IP_MULTICAST_ALL", 49)
 IPV6_MULTICAST_ALL = 29
@@ -26,18 +26,21 @@ SO_SNDBUFFORCE = getattr(socket, "SO_SNDBUFFORCE", 32)
 IP_FREEBIND = 15
 IPV6_FREEBIND = 78
 TOKEN_PRIORITY = 6
-"""SO_PRIORITY of what we send: tokens wait for nobody (socket(7))."""
+"""The SO_PRIORITY of outgoing packets, so that tokens do not queue behind other traffic (socket(7))."""
 
 
 class RingSockets:
     """The open sockets of one transport."""
 
     def __init__(self, settings: TransportSettings, *, may_be_away: bool = False) -> None:
-        """Open and bind; MachineError names the address and what to look at. `may_be_away`: the machine need not have
-        the address yet. Nothing comes or goes until the sockets are opened again when it has."""
+        """Open and bind the sockets, or raise MachineError with the address and a hint.
+
+        With `may_be_away`, the host need not have the address yet. No traffic then flows until the sockets are reopened
+        after the address has appeared.
+        """
         self.settings = settings
         self.away = may_be_away and not may_bind(settings.local_address)
-        """Whether the machine did not have the address."""
+        """Whether the host lacked the address when the sockets were opened."""
         self.multicast_receiver: socket.socket | None = None
         self._interface = _interface_at(settings.local_address)
         self._opened: list[socket.socket] = []
@@ -57,13 +60,13 @@ class RingSockets:
             coalesce(self.token_receiver)
             return
         self.sender = self._socket(settings.local_address, settings.port - 1)
-        # The group's address is for all nodes of this machine; the others are this node's alone.
+        # All nodes on this host share the group address; the other addresses belong to this node alone.
         group = settings.mcast_address or "255.255.255.255"
         if settings.broadcast:
             group = "255.255.255.255"
         self.multicast_target = (group, settings.port)
         if self.away:
-            # No interface can join the group.
+            # Without the address, there is no interface on which to join the group.
             return
         if settings.broadcast:
             self.sender.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
@@ -77,12 +80,12 @@ class RingSockets:
 
     @property
     def receivers(self) -> list[socket.socket]:
-        """Those that datagrams come to."""
+        """The sockets that receive datagrams."""
         return [receiver for receiver in (self.token_receiver, self.multicast_receiver) if receiver is not None]
 
     @property
     def have_moved(self) -> bool:
-        """Whether the address is on another interface now: multicast and link-local sockets stay on the old one."""
+        """Whether the address has moved to another interface. Multicast and link-local sockets stay on the old one."""
         if self.away:
             return may_bind(self.settings.local_address)
         interface = _interface_at(self.settings.local_address)
@@ -117,14 +120,14 @@ class RingSockets:
         return opened
 
     def close(self) -> None:
-        """Close all of them; again is fine."""
+        """Close all sockets. This is idempotent."""
         for sock in self._opened:
             sock.close()
         self._opened = []
 
 
 def _interface_at(address: str) -> int | None:
-    """The index of its interface; None if that is not told, as of most loopback addresses."""
+    """Return the index of the address's interface, or None if it is not listed, like most loopback addresses."""
     try:
         return interface_index(address)
     except OSError:
@@ -140,12 +143,12 @@ def open_socket(
     shared: bool = False,
     prepare: Callable[[socket.socket], None] | None = None,
 ) -> socket.socket:
-    """A socket for the ring's datagrams, bound; `prepare` is called before that. OSError."""
+    """Return a bound socket for ring datagrams. `prepare` is called before binding. Raises OSError."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     sock = socket.socket(family, socket.SOCK_DGRAM)
     try:
         sock.setblocking(False)
-        # With it on an address of ours a second daemon would take our tokens away, and neither would be told.
+        # With SO_REUSEADDR on a unicast address, a second daemon could silently steal this node's tokens.
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, int(shared))
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, dscp << 2)
@@ -175,7 +178,7 @@ def open_problem(error: OSError) -> str:
 
 
 def allow_away(sock: socket.socket) -> None:
-    """Have it be bound to an address that the machine may get later."""
+    """Allow binding to an address that the host does not have yet."""
     if sock.family == socket.AF_INET6:
         sock.setsockopt(socket.IPPROTO_IPV6, IPV6_FREEBIND, 1)
     else:
@@ -183,7 +186,7 @@ def allow_away(sock: socket.socket) -> None:
 
 
 def enlarge(sock: socket.socket, option: int, force: int) -> None:
-    """Ask for large buffers: beyond the system's limit where we may (CAP_NET_ADMIN), else up to it."""
+    """Request a large buffer: above the system limit with CAP_NET_ADMIN, otherwise up to that limit."""
     try:
         sock.setsockopt(socket.SOL_SOCKET, force, BUFFER_SIZE)
     except OSError:

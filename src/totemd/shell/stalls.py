@@ -1,4 +1,4 @@
-"""A self-check: times in which the daemon's loop should have run and did not, or took too long for what it did."""
+"""Detection of event loop stalls: times when the loop was not scheduled, or spent too long on one step."""
 
 from collections.abc import Callable
 from typing import Final
@@ -6,21 +6,21 @@ from typing import Final
 import trio
 
 QUIET_S: Final = 10.0
-"""A line about a stall is not followed by another one for so long."""
+"""Minimum interval between log lines about stalls."""
 
 LOOK_S: Final = 2.0
-"""How often it is looked for how long the daemon has waited for the machine."""
+"""Interval for sampling how long the daemon has waited for host resources."""
 
 
 class Stalls:
-    """Counts stalls, and tells of them. `bound_s` is where they begin."""
+    """A counter and reporter of stalls. `bound_s` is the shortest delay that counts as a stall."""
 
     def __init__(self, log: Callable[[str], None]) -> None:
         self._log = log
         self.on_stall: Callable[[float, str], None] = _ignore
-        """Told of those that the log has: how long, and what completes "this process"."""
+        """Callback for each logged stall, with its length and its description (see `add`)."""
         self.on_look: Callable[[], None] = _rest
-        """Called every `LOOK_S`, or at the next turn after that: no sleep ends for it."""
+        """Callback that runs every `LOOK_S`, at the next loop iteration. The loop never wakes up just for it."""
         self.look_at = 0.0
         self.bound_s = 1.0
         self.count = 0
@@ -29,7 +29,7 @@ class Stalls:
         self._quiet_until = 0.0
 
     def add(self, length_s: float, what: str) -> None:
-        """The loop stood still for `length_s`; `what` it was doing completes "this process"."""
+        """Record a stall of `length_s`. `what` completes a sentence that starts with "this process"."""
         self.count += 1
         self.longest_s = max(self.longest_s, length_s)
         now = trio.current_time()
@@ -43,18 +43,18 @@ class Stalls:
         self.on_stall(length_s, what)
 
     def look(self, now: float) -> None:
-        """It is time to."""
+        """Run the periodic `on_look` callback. Call this when `look_at` has passed."""
         self.look_at = now + LOOK_S
         self.on_look()
 
     def statistics(self) -> dict[str, object]:
-        """For `stats`."""
+        """Return the figures for `stats`."""
         return {"count": self.count, "longest_ms": round(self.longest_s * 1000, 1)}
 
 
 def _rest() -> None:
-    """Nobody looks."""
+    """Do nothing; the default for `on_look`."""
 
 
 def _ignore(length_s: float, what: str) -> None:
-    """The log is enough."""
+    """Do nothing; the default for `on_stall`."""

@@ -1,8 +1,8 @@
-"""The state directory: files that must survive a crash whole (protocol/, chapter "Membership").
+"""The state directory: files that must survive a crash intact (protocol/, chapter "Membership").
 
-`ringid_<nodeid>` holds the ring sequence number as corosync stores it, 8 bytes in native order. Each write goes to a
-temporary file that is synced and renamed, then the directory is synced: after a crash there is the old or the new
-content, never half of one.
+`ringid_<nodeid>` holds the ring sequence number in corosync's format, 8 bytes in native order. Each write goes to a
+temporary file that is synced and renamed, and then the directory is synced. After a crash a file has either its old or
+its new content, never a mixture.
 """
 
 import errno
@@ -21,10 +21,10 @@ _RING_SEQ = struct.Struct("=Q")
 
 
 class StateDirectory:
-    """One node's files. Every MachineError names the file and what to do."""
+    """One node's state files. Every MachineError names the file and a remedy."""
 
     def __init__(self, path: Path, nodeid: NodeId) -> None:
-        """Create the directory if needed and prove that it can be written."""
+        """Create the directory if needed."""
         self.path = path
         self._ring_file = path / f"ringid_{nodeid}"
         try:
@@ -33,8 +33,11 @@ class StateDirectory:
             raise MachineError(f"cannot create the state directory {path}: {error.strerror}") from error
 
     def load_ring_seq(self) -> int:
-        """The ring number that an earlier life made durable, 0 for a first one. What a new life needs on the disk is
-        written at once (`stored_at_start`): so one that cannot be written is found now and not when that matters."""
+        """Return the ring sequence number stored by the previous incarnation, or 0 if there was none.
+
+        The value for this incarnation (`stored_at_start`) is written immediately, so an unwritable disk is detected at
+        startup.
+        """
         data = read_file(self._ring_file, STATE_FILE_BYTES_MAX)
         if data is None:
             seq = 0
@@ -51,7 +54,7 @@ class StateDirectory:
         return int(seq)
 
     def store_ring_seq(self, seq: int) -> None:
-        """Make `seq` durable. Blocks for as long as the disk takes."""
+        """Write `seq` durably. Blocks on disk IO."""
         data = _RING_SEQ.pack(seq)
         try:
             replace_file(self._ring_file, data)
@@ -63,8 +66,10 @@ class StateDirectory:
             ) from error
 
     def _overwrite_ring_seq(self, data: bytes) -> bool:
-        """A full disk has no room for another file, but keeps that of the one that is there. These 8 bytes lie in one
-        sector, which a disk writes whole or not at all."""
+        """Overwrite the file in place, for a disk that is too full for a temporary file. Return whether that worked.
+
+        This is safe because the 8 bytes lie in one sector, which a disk writes atomically.
+        """
         try:
             descriptor = os.open(self._ring_file, os.O_WRONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
             try:
@@ -78,11 +83,11 @@ class StateDirectory:
             return False
 
     def load(self, name: str) -> bytes | None:
-        """Another file's content; None if there is none."""
+        """Return the content of another state file, or None if it does not exist."""
         return read_file(self.path / name, STATE_FILE_BYTES_MAX)
 
     def store(self, name: str, data: bytes) -> None:
-        """Write another file. Blocks for as long as the disk takes."""
+        """Write another state file. Blocks on disk IO."""
         replace_file(self.path / name, data)
 
 
@@ -91,7 +96,7 @@ def _is_full(error: MachineError) -> bool:
 
 
 def read_file(file: Path, size_max: int) -> bytes | None:
-    """What is in a file, None if there is none; MachineError if it cannot be read or has more than `size_max` bytes."""
+    """Return a file's content, or None if it is missing. Raise MachineError if it is unreadable or over `size_max`."""
     try:
         with file.open("rb") as opened:
             data = opened.read(size_max + 1)
@@ -105,11 +110,11 @@ def read_file(file: Path, size_max: int) -> bytes | None:
 
 
 def replace_file(file: Path, data: bytes, mode: int = 0o600, owner: tuple[int, int] | None = None) -> None:
-    """Give a file a new content: after a crash there is all of the old one or all of the new one. MachineError."""
-    # Not corosync.conf.new: so administrators call what they are about to edit.
+    """Replace a file's content atomically and durably. Raises MachineError."""
+    # Use a hidden name, because administrators use corosync.conf.new for their own drafts.
     temporary = file.with_name(f".{file.name}.new")
     try:
-        # What is there is of a crash, or somebody's who may write here and wants us to follow a link of his.
+        # An existing file is either left from a crash, or a symbolic link planted by someone with write access.
         temporary.unlink(missing_ok=True)
         descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         try:
@@ -118,7 +123,7 @@ def replace_file(file: Path, data: bytes, mode: int = 0o600, owner: tuple[int, i
             if owner is not None and owner != (os.geteuid(), os.getegid()):
                 with suppress(PermissionError):
                     os.fchown(descriptor, *owner)
-            # The umask does not apply to what must be readable.
+            # Set the mode explicitly, so that the umask does not apply.
             os.fchmod(descriptor, mode)
             os.fsync(descriptor)
         finally:
@@ -127,13 +132,13 @@ def replace_file(file: Path, data: bytes, mode: int = 0o600, owner: tuple[int, i
         sync_directory(file.parent)
     except OSError as error:
         with suppress(OSError):
-            # On a full disk a part of it would be in the way of everybody.
+            # Do not leave a partial file on a full disk.
             temporary.unlink(missing_ok=True)
         raise MachineError(f"cannot write {file}: {error.strerror}") from error
 
 
 def sync_directory(path: Path) -> None:
-    """Make durable which files are in a directory. OSError."""
+    """Fsync a directory. Raises OSError."""
     directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(directory)

@@ -1,8 +1,8 @@
-"""The ring's datagrams in and out, in bounded batches and without waiting.
+"""Non-blocking sending and receiving of the ring's datagrams, in bounded batches.
 
-Per wake-up a token is read, and then the multicasts, if it has to wait for them (`node.arrival.Reading`). The loop's
-epoll has both sockets, so that it costs one wait per token, not one per socket or packet. Multicasts of one visit of
-the token leave together.
+On each wake-up the token is read first, followed by the multicasts if the token must wait for them
+(`node.arrival.Reading`). The loop's epoll holds both sockets, so there is one wait per token, not one per socket or
+packet. The multicasts of one token visit are sent together.
 """
 
 import select
@@ -27,24 +27,26 @@ if TYPE_CHECKING:
     from totemd.shell.further_links import FurtherLinks
 
 BATCH_MAX: Final = 600
-"""Datagrams read per wake-up, but for the rest of one call: clients and timers get their turn under any flood."""
+"""Approximate maximum of datagrams read per wake-up, so that clients and timers get their turn under any flood."""
 
 
 TOKENS_MAX: Final = BATCH_MAX
-"""Of a stranger, that are read in search of one that opens, before anybody else gets a turn."""
+"""Maximum foreign datagrams skipped in search of a valid token before other work gets a turn."""
 
 TokenWay: TypeAlias = tuple[int, int, str, str, int]
-"""Descriptors of the sockets that the token comes to and leaves by, the address it comes from, and where it goes."""
+"""The token's route: receiving and sending socket descriptors, source address, target address and port."""
 
 
 class Transport:
-    """Sends and receives for one node; may be reopened after its interface was away."""
+    """The udp or udpu sockets of one node. They can be reopened after the interface was down."""
 
     def __init__(
         self, configuration: Configuration, cannot_send: Callable[[str, str], None], epoll: select.epoll
     ) -> None:
-        """`cannot_send` is told of each datagram that the machine refuses to send: to which address, and why. `epoll`
-        becomes readable when a datagram is waiting. MachineError if the sockets cannot be opened."""
+        """Open the sockets, or raise MachineError. `epoll` becomes readable when a datagram is waiting.
+
+        `cannot_send(address, reason)` is called for each datagram that the kernel refuses to send.
+        """
         self._cannot_send = cannot_send
         self._envelope: OneLink | None = None
         self._reading = Reading()
@@ -53,31 +55,34 @@ class Transport:
         self._sockets = RingSockets(configuration.transport, may_be_away=configuration.uses_several_networks)
         self._epoll = epoll
         self.unsent: list[bytes] = []
-        """Multicasts that `flush` sends."""
+        """Buffered multicasts, which `flush` sends."""
         self.token_descriptor = self.data_descriptor = -1
-        """Of the sockets that datagrams come from (by udpu all come to the second); changed by `reopen`."""
+        """The receiving sockets' descriptors, which `reopen` changes. With udpu, everything arrives on the second."""
         self._networks: Networks | None = None
         self._several: Networks | None = None
-        """The same, while there is more than one network."""
+        """The same as `_networks` while there are several links, else None."""
         self._further: FurtherLinks | None = None
         self.further_descriptor = -1
-        """Readable when something came over another network than the first."""
+        """Readable when a datagram has arrived on any link but the first."""
         self.gone = b""
-        """A token that somebody else has sent already: the next unicast, if it is the same."""
+        """A token that the C fast path has already sent. A unicast with the same bytes is skipped once."""
         self._register()
         self.configure(configuration)
 
     def use_envelope(self, envelope: OneLink, clock: Callable[[], float], networks: "Networks | None" = None) -> None:
-        """Open what is read and wrap what is sent by `envelope`, before anything is read or sent: at once, and last of
-        all, so that datagrams leave in the order of their counters. `clock` is the one of the node's inputs. Without
-        this, datagrams are the ring's packets. `networks` knows over which of them datagrams go."""
+        """Decrypt and encrypt all datagrams with `envelope`. Call this before any traffic.
+
+        Packets are wrapped as the last step before sending, so that datagrams leave in counter order. Without an
+        envelope, datagrams are plain ring packets. `clock` is the clock for the node's inputs. `networks` selects the
+        links to send on.
+        """
         self._envelope = envelope
         self._clock = clock
         self._networks = networks
         self._take_networks()
 
     def configure(self, configuration: Configuration) -> None:
-        """Take the (new) nodelist."""
+        """Apply the nodelist of a new configuration."""
         settings = configuration.transport
         self._settings, self._configuration = settings, configuration
         self._targets: dict[NodeId, tuple[str, int]] = {
@@ -87,7 +92,7 @@ class Transport:
         self._take_networks()
 
     def _take_networks(self) -> None:
-        """See whether there are others than the first."""
+        """Open or close the additional links to match the configuration."""
         networks = self._networks
         self._several = networks if networks is not None and networks.several else None
         if self._several is not None and self._further is None:
@@ -102,7 +107,7 @@ class Transport:
             self._cannot_open(0, f"this machine does not have the address {self._settings.local_address} yet")
 
     def statistics(self) -> dict[str, object]:
-        """Datagrams that the machine would not send or give us, by what it said."""
+        """Return the counts of send and receive errors, by error message."""
         return {"send_errors": dict(self.send_errors), "receive_errors": dict(self.receive_errors)}
 
     def _register(self) -> None:
@@ -118,53 +123,54 @@ class Transport:
                 self._epoll.register(descriptor, select.EPOLLIN)
 
     def wake_for_messages(self, wake: bool) -> bool:
-        """Whether the epoll becomes readable by multicasts. False: it always does, for tokens come the same way."""
+        """Set whether multicasts wake the epoll. Return False if they always do, because tokens share their socket."""
         if self.token_descriptor < 0:
             return False
         self._epoll.modify(self.data_descriptor, select.EPOLLIN if wake else 0)
         return True
 
     def link_changed(self) -> None:
-        """What the kernel has refused to send together it may take now."""
+        """Retry segmentation offload and recheck the additional links, after an interface change."""
         self._outlet.link_changed()
         if self._further is not None:
             self._further.look(self._configuration)
 
     @property
     def has_moved(self) -> bool:
-        """Whether this node's address is on another interface, so that it is time to `reopen`."""
+        """Whether this node's address has moved to another interface, so that `reopen` is needed."""
         return self._sockets.have_moved
 
     def reopen(self) -> None:
-        """Open the sockets afresh (a group membership is gone with its interface). MachineError if that fails: nothing
-        is sent or received then until another try succeeds."""
-        # Closed first, for the address is ours alone; the epoll forgets them by itself.
+        """Reopen the sockets, because a multicast group membership is lost with its interface.
+
+        Raises MachineError on failure. Nothing is then sent or received until another attempt succeeds.
+        """
+        # Close first, because the address is bound exclusively. The epoll drops closed sockets by itself.
         self._sockets.close()
-        # A client may get these numbers before another try succeeds.
+        # A client connection may reuse these descriptor numbers before another attempt succeeds.
         self.token_descriptor = self.data_descriptor = -1
         self._sockets = RingSockets(self._settings, may_be_away=self._configuration.uses_several_networks)
         self._register()
 
     def close(self) -> None:
-        """Close everything."""
         self._sockets.close()
         if self._further is not None:
             self._further.close()
 
     @property
     def is_bare(self) -> bool:
-        """Whether nothing but a socket is between this node and the others' messages."""
+        """Whether datagrams are plain ring packets on a single link, without encryption."""
         return self._envelope is None and self._further is None
 
     def way_of_token(self, sender: NodeId, target: NodeId) -> TokenWay | None:
-        """How the token comes from one node, and goes to another; None: not by sockets of its own."""
+        """Return the token's route from `sender` to `target`, or None if tokens have no socket of their own."""
         source, to = self._targets.get(sender), self._targets.get(target)
         if self.token_descriptor < 0 or source is None or to is None:
             return None
         return self.token_descriptor, self._sockets.sender.fileno(), source[0], *to
 
     def receive_token(self) -> Datagram | None:
-        """What waits on the socket for tokens alone, if there is one that opens."""
+        """Return the next valid datagram from the token socket, or None."""
         if self._envelope is None:
             return self._read_token()
         for _ in range(TOKENS_MAX):
@@ -196,10 +202,12 @@ class Transport:
         tokens: bool = True,
         data: bool = True,
     ) -> tuple[list[Datagram], bool]:
-        """What is waiting, after a `token` read already, and whether that was all of it. `has_all_up_to` is the
-        node's; `tokens` and `data` are False where the caller knows that nothing was waiting on that socket."""
+        """Return the waiting datagrams, after a `token` that was already read, and whether the sockets were drained.
+
+        `has_all_up_to` is the node's method. `tokens` and `data` are False if the caller knows that socket to be empty.
+        """
         if token is None and tokens:
-            # One token is all that a healthy ring has; should there be more, the next turn comes at once.
+            # A healthy ring has only one token. If more are waiting, the next iteration reads them at once.
             token = self.receive_token()
         if self._reading.is_token_enough(token, has_all_up_to, messages_wait=data):
             assert token is not None
@@ -210,7 +218,7 @@ class Transport:
         return [token, *datagrams], exhausted
 
     def receive_messages(self, limit: int) -> tuple[list[Datagram], bool]:
-        """What is waiting but for tokens, up to `limit` or some more, and whether that was all of it."""
+        """Return up to about `limit` datagrams from all but the token socket, and whether they were drained."""
         closed: list[tuple[bytes, str]] = []
         exhausted = self._drain(closed, limit)
         envelope = self._envelope
@@ -225,7 +233,7 @@ class Transport:
         return datagrams, exhausted
 
     def _drain(self, into: list[tuple[bytes, str]], limit: int) -> bool:
-        """Read messages until there are none, or `limit` or some more have been read. Whether there are none."""
+        """Read up to about `limit` messages into `into`. Return whether the sockets were drained."""
         exhausted = drain(self._data_receiver, into, limit, self.receive_errors)
         if self._further is not None:
             others, all_read = self._further.receive(self.receive_errors)
@@ -234,8 +242,7 @@ class Transport:
         return exhausted
 
     def broadcast(self, data: bytes, *, more: bool = False) -> None:
-        """To every other node. `more`: another one may follow at once, and this one may wait for it until `flush` or a
-        unicast."""
+        """Send to all other nodes. With `more`, the packet may be buffered until the next `flush` or unicast."""
         if self._several is not None:
             self._several.sends(data, None, self._clock())
         if self._envelope is not None:
@@ -245,7 +252,7 @@ class Transport:
             self.flush()
 
     def flush(self) -> None:
-        """Send the multicasts that wait."""
+        """Send the buffered multicasts."""
         datagrams = self.unsent
         if not datagrams:
             return
@@ -257,7 +264,7 @@ class Transport:
             self._outlet.send_many(datagrams, target)
 
     def unicast(self, nodeid: NodeId, data: bytes) -> None:
-        """To one node."""
+        """Send to one node."""
         if data == self.gone:
             self.gone = b""
             return
@@ -275,13 +282,13 @@ class Transport:
             self._outlet.send(data, target)
 
     def _outlet_of(self, number: int) -> Outlet | None:
-        """None: this machine does not have its address on that network now."""
+        """Return a link's outlet, or None if the host currently lacks its address on that link."""
         if not number:
             return None if self._sockets.away else self._outlet
         return None if self._further is None else self._further.outlets.get(number)
 
     def send_as_it_is(self, address: str | None, data: bytes, link: int = 0) -> None:
-        """To the node at that address, or to every other node, whatever else is sent or waits."""
+        """Send raw bytes to `address`, or with None to all other nodes, bypassing the send buffer."""
         if link:
             self._send_over(link, address, data)
         elif self._sockets.away:
@@ -302,7 +309,7 @@ class Transport:
             outlet.send(data, target)
 
     def last_words(self, data: bytes) -> list[Words]:
-        """How `data` goes to every other node when this one has ended."""
+        """Prepare `data` as the last will, to be sent to all other nodes."""
         if not data:
             return []
         if self._envelope is not None:
@@ -316,7 +323,7 @@ class Transport:
         return words
 
     def wrap(self, nodeid: NodeId, data: bytes) -> bytes:
-        """The datagram with this packet for a node, to be sent by another socket."""
+        """Return the datagram that carries a packet to a node, for sending through another socket."""
         return data if self._envelope is None else self._envelope.wrap(data, nodeid)
 
     def _everybody(self) -> list[tuple[str, int]]:
