@@ -1,1 +1,1 @@
-"""What makes nodes a managed cluster, without IO: identities, tickets, joining, edits of the configuration's text."""
+"""The logic of a managed cluster, without IO: node identities, tickets, joining and edits to the configuration text."""

@@ -1,7 +1,7 @@
-"""The configuration of a ring that was made by hand, as that of a managed cluster of the same nodes.
+"""Conversion of a hand-configured ring's corosync.conf into that of a managed cluster with the same nodes.
 
-What the file says stays: comments, order, networks, times, votes, options, names of its own. New are the cluster's id,
-who each node is, and the seal; what only transport knet obeys goes.
+Existing content is kept: comments, order, links, timeouts, votes, options and custom names. The cluster id, each node's
+identity and encryption are added, and settings that only the knet transport uses are removed.
 """
 
 import base64
@@ -21,7 +21,7 @@ from totemd.record import record
 
 @record
 class AdoptedNode:
-    """Who a node of the nodelist is."""
+    """The name and identity of one node in the nodelist."""
 
     name: str
     uuid: bytes
@@ -36,9 +36,9 @@ def adopted_text(
     cluster_id: bytes,
     transport: TransportKind,
 ) -> tuple[str, list[str]]:
-    """The new text, of the next version, and the keys that went. `configuration` is what `text` means.
+    """Return the text of the next version and the keys that were removed. `configuration` is the parsed `text`.
 
-    OperatorError if a node cannot be written, or has no address on link 0.
+    Raises OperatorError if a node cannot be written or has no address on link 0.
     """
     file = EditedText(text)
     left_out: dict[str, None] = {}
@@ -51,7 +51,7 @@ def adopted_text(
         who = nodes[node.nodeid]
         check_node_name(who.name)
         public_key = base64.b64encode(who.public_key).decode()
-        # A name of an address may mean something else where the file is read next.
+        # Write numeric addresses, because a host name may resolve differently on another node.
         settings = {f"ring{number}_addr": address for number, address in node.links}
         settings |= {"nodeid": str(node.nodeid), "name": who.name}
         for key, value in {**settings, "uuid": who.uuid.hex(), "public_key": public_key}.items():
@@ -59,7 +59,7 @@ def adopted_text(
     if configuration.transport.kind is TransportKind.KNET:
         _drop_what_knet_has(file, left_out)
     for block in file.all("totem"):
-        # A managed cluster is sealed, and says so by its cipher.
+        # A managed cluster is always encrypted, which crypto_cipher expresses.
         _drop(file, block, "secauth".__eq__, {})
     totem = file.one("totem")
     assert totem is not None, "it has a version"
@@ -69,17 +69,17 @@ def adopted_text(
     if cipher is None or cipher.value == "none":
         file.set(totem, "crypto_cipher", DEFAULT_SUITE)
     if transport is TransportKind.UDP and any(":" in address for _, address in configuration.local.links):
-        # By default a ring with multicast is one of IPv4.
+        # A multicast ring defaults to IPv4.
         file.set(totem, "ip_version", "ipv6-4")
     return with_version(file.checked(), configuration.config_version + 1), list(left_out)
 
 
 def _drop_what_knet_has(file: EditedText, left_out: dict[str, None]) -> None:
-    """Take out what no other transport obeys. Further links get their ports from the first one."""
+    """Remove the settings that only knet uses. Additional links derive their ports from the first."""
     for path in ("totem", "totem.interface"):
         keys = {entry.key for entry in SCHEMA.directives if entry.section == path and entry.status is Status.BY_KNET}
         for block in file.all(path):
-            # With knet it is no size of datagrams.
+            # Drop netmtu too: with knet it does not mean the datagram size.
             _drop(file, block, (keys | {"netmtu"}).__contains__, left_out)
             if path == "totem.interface" and block.value("linknumber") not in (None, "0"):
                 left_out[f"interface {block.value('linknumber')}"] = None

@@ -1,12 +1,12 @@
-"""How the nodes of a ring that was made by hand become those of a managed cluster (protocol/, chapter "Joining").
+"""The protocol that turns a hand-configured ring into a managed cluster (protocol/, chapter "Joining").
 
-`totemctl cluster adopt` runs on every node. The commands are members of one process group of the ring, so they see the
-same messages in the same order, and who is there. One of them leads:
+`totemctl cluster adopt` runs on every node. The commands join one process group on the ring, so they see the same
+messages in the same order and know who is present. One of them is the leader:
 
-    led: Card ->  leader: Offer (the new text; the key in a box for each node) -> led: Ready -> leader: Go
+    follower: Card -> leader: Offer (new text, key in a box for each node) -> follower: Ready -> leader: Go
 
-Each message is authenticated by a code that the administrator carries from the leader to the others, for the ring may
-be open to others. Nothing happens here: what is to be sent, stored and started is for the commands.
+The ring may be unencrypted, so each message is authenticated with a code that the administrator copies from the leader
+to the other nodes. This module does no IO: the commands do the sending, storing and starting.
 """
 
 import base64
@@ -37,14 +37,14 @@ _TEXT_MAX: Final = 1024
 
 @record
 class Here:
-    """Leader: this node leads; to whoever comes. `digest` is that of what its file means."""
+    """The leader's announcement to each newcomer. `digest` is the semantic digest of its configuration."""
 
     digest: bytes
 
 
 @record
 class Card:
-    """Led: who it is, the version of its totemd, and the digest of its file."""
+    """A follower's identity, totemd version and configuration digest."""
 
     name: str
     uuid: bytes
@@ -55,7 +55,7 @@ class Card:
 
 @record
 class Offer:
-    """Leader: the new text, and the new key ring in a box for each node, sealed with the leader's `public_key`."""
+    """The leader's new configuration text, and the new key ring in a box from `public_key` for each node."""
 
     ident: bytes
     public_key: bytes
@@ -65,14 +65,14 @@ class Offer:
 
 @record
 class Ready:
-    """Led: all of that offer is on its disk."""
+    """A follower's confirmation that the whole offer is on its disk."""
 
     ident: bytes
 
 
 @record
 class Unfit:
-    """Led: it cannot use that offer, and why."""
+    """A follower's rejection of an offer, with the reason."""
 
     ident: bytes
     reason: str
@@ -80,7 +80,7 @@ class Unfit:
 
 @record
 class Go:
-    """Leader: all have it, change over."""
+    """The leader's signal that all nodes have the offer and must switch over."""
 
     ident: bytes
 
@@ -89,16 +89,16 @@ Message: TypeAlias = Here | Card | Offer | Ready | Unfit | Go
 
 
 class WrongCode(OperatorError):
-    """The leader's code is another one."""
+    """The leader uses a different adoption code."""
 
 
 def code_of(secret: bytes) -> str:
-    """The text that people carry."""
+    """Return the adoption code: the secret in a form that people can copy."""
     return CODE_PREFIX + base64.b32encode(secret).decode().rstrip("=").lower()
 
 
 def parse_code(text: str) -> bytes:
-    """The secret of the code in `text`, which may have other text around it. OperatorError."""
+    """Return the secret of the code in `text`, which may be surrounded by other text. Raises OperatorError."""
     for body in candidates(text, CODE_PREFIX):
         try:
             secret = base64.b32decode(body.upper() + "=" * (-len(body) % 8))
@@ -113,14 +113,17 @@ def parse_code(text: str) -> bytes:
 
 
 def encode(secret: bytes, sender: NodeId, message: Message) -> bytes:
-    """The message as node `sender` multicasts it."""
+    """Encode and authenticate a message from node `sender`."""
     fields = {name: getattr(message, name) for name in message.__slots__}  # type: ignore[union-attr] # records have them
     body: bytes = msgpack.packb({"do": _WORDS[type(message)], **fields})
     return _mac(secret, sender, body) + body
 
 
 def decode(secret: bytes, sender: NodeId, data: bytes) -> Message | None:
-    """What node `sender` says; None if nobody with the code did. WrongCode if it leads, with another one. BadPacket."""
+    """Decode a message from node `sender`, or return None if it fails authentication.
+
+    Raises WrongCode if the sender is a leader with a different code, and BadPacket if the message is malformed.
+    """
     mac, body = data[:_MAC_SIZE], data[_MAC_SIZE:]
     try:
         fields = msgpack.unpackb(body, strict_map_key=False)
@@ -133,7 +136,7 @@ def decode(secret: bytes, sender: NodeId, data: bytes) -> Message | None:
     except (BadPacket, WrongCode):
         raise
     except Exception as error:
-        # msgpack raises half a dozen kinds, and the readers the usual ones for what is missing or of another type.
+        # msgpack raises half a dozen exception types, and the readers add others for missing or mistyped fields.
         raise BadPacket("bad adoption message", f"{type(error).__name__}: {error}"[:200]) from None
 
 
@@ -202,7 +205,7 @@ _READERS: Final[dict[object, Callable[[dict[str, Any]], Message]]] = {
 
 
 def keys_in(offer: Offer, nodeid: NodeId, identity: Identity) -> bytes:
-    """The new key ring, from this node's box. BadPacket."""
+    """Return the new key ring from this node's box. Raises BadPacket."""
     return open_box(identity, offer.public_key, offer.boxes.get(nodeid, b""), _context(offer.ident))
 
 
@@ -211,8 +214,10 @@ def _context(ident: bytes) -> bytes:
 
 
 class Leader:
-    """What the leader knows of all nodes, of which it is one. `compose` makes the new text from all cards, or raises
-    OperatorError."""
+    """The leader's view of all nodes, including its own.
+
+    `compose` builds the new text from all cards, or raises OperatorError.
+    """
 
     def __init__(
         self,
@@ -227,7 +232,7 @@ class Leader:
         self.cards = {nodeid: card}
         self.offer: Offer | None = None
         self.unfit: dict[NodeId, str] = {}
-        """Who cannot use the offer, and why."""
+        """The nodes that rejected the offer, with their reasons."""
         self._nodeids = nodeids
         self._nodeid = nodeid
         self._identity = identity
@@ -238,16 +243,16 @@ class Leader:
 
     @property
     def missing(self) -> frozenset[NodeId]:
-        """On which nodes the command does not run."""
+        """The nodes on which the command is not running."""
         return self._nodeids - self.cards.keys()
 
     @property
     def complete(self) -> bool:
-        """Whether all nodes have the offer on their disks."""
+        """Whether all nodes have the offer on disk."""
         return self.offer is not None and self._ready == self._nodeids
 
     def receive(self, sender: NodeId, message: Message) -> None:
-        """Somebody says something."""
+        """Handle a message from `sender`."""
         match message:
             case Card() if sender in self._nodeids and self.cards.get(sender) != message:
                 self.cards[sender] = message
@@ -258,12 +263,12 @@ class Leader:
                 self.unfit[sender] = message.reason
 
     def gone(self, nodeid: NodeId) -> None:
-        """The command of that node has ended: what it has on its disk counts no more."""
+        """Handle the exit of a node's command, which invalidates the current offer."""
         self.cards.pop(nodeid, None)
         self._forget_offer()
 
     def next_offer(self) -> Offer | None:
-        """What is to be offered to all now."""
+        """Return a new offer if all cards are present and no offer is outstanding, else None."""
         if self.missing or self.offer is not None:
             return None
         text = self._compose(self.cards)

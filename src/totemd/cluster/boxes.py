@@ -1,11 +1,11 @@
-"""Secrets for one node, carried where others see them: the new keys in a change of the configuration.
+"""Boxes: secrets encrypted for one node, such as the new keys in a configuration change that all nodes see.
 
     box = 1 | ephemeral public key (32) | AES-256-GCM(data) with its tag (16)
 
-The key comes by HKDF-SHA256 from two X25519 secrets: of the ephemeral key and the recipient's, and of the sender's and
-the recipient's. So only the recipient can open it, and only the sender (or the recipient) can have made it; what was
-carried stays secret when the sender's private key is lost later, but not when the recipient's is. The nonce is zero:
-each key seals one box (protocol/, chapter "Joining").
+The AES key is derived with HKDF-SHA256 from two X25519 shared secrets: ephemeral with recipient, and sender with
+recipient. So only the recipient can open a box, and only the sender (or the recipient) can have made it. The content
+stays secret if the sender's private key leaks later, but not if the recipient's does. The nonce is zero, because each
+key encrypts only one box (protocol/, chapter "Joining").
 """
 
 from collections.abc import Callable, Mapping
@@ -22,7 +22,7 @@ BOX_VERSION: Final = 1
 TAG_SIZE: Final = 16
 BOX_OVERHEAD_BYTES: Final = 1 + KEY_SIZE + TAG_SIZE
 BOX_DATA_MAX: Final = 64 * 1024
-"""Bytes in one box; a ring of eight keys of the largest size has fewer."""
+"""Maximum bytes in one box. A key ring with eight keys of the largest size needs less."""
 
 _NONCE: Final = bytes(12)
 
@@ -34,8 +34,11 @@ def seal_box(
     context: bytes,
     random_bytes: Callable[[int], bytes],
 ) -> bytes:
-    """`data` for the owner of `recipient_public_key` alone. It opens only with the same `context`, which says what the
-    box is for. BadPacket if the public key is none, ValueError if `data` is larger than BOX_DATA_MAX."""
+    """Encrypt `data` for the owner of `recipient_public_key`.
+
+    `context` states the box's purpose, and must match when it is opened. Raises BadPacket if the public key is invalid,
+    and ValueError if `data` exceeds BOX_DATA_MAX.
+    """
     if len(data) > BOX_DATA_MAX:
         raise ValueError(f"{len(data)} bytes do not fit into a box; at most {BOX_DATA_MAX} do")
     ephemeral = Identity(bytes(16), random_bytes(KEY_SIZE))
@@ -47,8 +50,7 @@ def seal_box(
 
 
 def open_box(identity: Identity, sender_public_key: bytes, box: bytes, context: bytes) -> bytes:
-    """What `seal_box` of the sender put in. BadPacket if it is for somebody else, of somebody else, for another purpose
-    or damaged."""
+    """Decrypt a box. Raise BadPacket if it is damaged or has a different recipient, sender or context."""
     from cryptography.exceptions import InvalidTag
 
     if not BOX_OVERHEAD_BYTES <= len(box) <= BOX_DATA_MAX + BOX_OVERHEAD_BYTES or box[0] != BOX_VERSION:
@@ -69,7 +71,7 @@ def seal_boxes(
     context: bytes,
     random_bytes: Callable[[int], bytes],
 ) -> dict[NodeId, bytes]:
-    """A box with the same `data` for each of `recipients`, their public keys by node; else as `seal_box`."""
+    """Like `seal_box`, but return one box for each of `recipients`, which maps node ids to public keys."""
     boxes = {}
     for nodeid, public_key in recipients.items():
         try:
@@ -86,7 +88,7 @@ def _exchange(private_key: bytes, public_key: bytes) -> bytes:
         public = X25519PublicKey.from_public_bytes(public_key)
         return X25519PrivateKey.from_private_bytes(private_key).exchange(public)
     except ValueError:
-        # Not 32 bytes, or a point that gives the same secret with every key.
+        # The key is not 32 bytes long, or is a low-order point that gives the same secret with every key.
         raise BadPacket("bad public key", f"{len(public_key)} bytes that are no usable X25519 key") from None
 
 

@@ -1,4 +1,4 @@
-"""Find a ticket or an adoption code in what was pasted or piped: a command's whole output, its JSON, or a mail."""
+"""Extraction of a ticket or adoption code from pasted or piped text: a command's whole output, JSON or an email."""
 
 import re
 from collections.abc import Iterator

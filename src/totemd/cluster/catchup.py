@@ -1,16 +1,16 @@
-"""How a node that was away gets the configuration that the cluster has by now (protocol/, chapter "Replicated
+"""Catch-up: how a node that was offline fetches the current configuration (protocol/, chapter "Replicated
 configuration", section "Catching up").
 
     stale node                                   member
-        FETCH(nonce, version, 0)        ---->
-                                        <----    PIECE(nonce, 0..7 of n)
-        FETCH(nonce, version, 8)        ---->
-                                        <----    PIECE(nonce, 8..n-1 of n)
+    FETCH(nonce, version, 0)        ---->
+                                    <----    PIECE(nonce, 0..7 of n)
+    FETCH(nonce, version, 8)        ---->
+                                    <----    PIECE(nonce, 8..n-1 of n)
 
-What is carried (`totemd.cluster.handover`) is sealed with the member's own key for the stale node's own key: knowing
-the cluster's key is not enough to make it or to read it. The nonce is part of it, so that an old answer answers no new
-question. The messages are bodies of the seal's control datagrams, which pass between nodes that have shown who they are
-and differ in the version alone.
+The payload, called a parcel (`totemd.cluster.handover`), is encrypted from the member's node key to the stale node's,
+so the cluster key alone is not enough to forge or read it. The parcel is bound to the nonce, so an old reply cannot be
+replayed. The messages travel in the encryption layer's control datagrams, which pass between nodes that have
+authenticated each other and differ only in their configuration version.
 """
 
 from collections.abc import Callable
@@ -33,33 +33,33 @@ PIECE_SIZE: Final = 1100
 """Bytes of the parcel in one message."""
 
 WINDOW_PIECES: Final = 8
-"""Pieces that answer one FETCH."""
+"""Pieces sent in reply to one FETCH."""
 
 ANSWER_S: Final = 0.3
-"""After which a FETCH is repeated."""
+"""Timeout after which a FETCH is repeated."""
 
 TRIES_MAX: Final = 10
-"""Repetitions without a new piece, after which another member is asked."""
+"""Retries without progress before another member is asked."""
 
 FETCH_MAX_S: Final = 30.0
-"""For how long a member may keep us waiting for the rest, piece by piece."""
+"""How long a member may prolong a transfer by sending pieces slowly."""
 
 PAUSE_S: Final = 2.0
-"""After all members were asked in vain."""
+"""Delay before starting over when no member has supplied the configuration."""
 
 CANDIDATES_MAX: Final = 64
 SERVED_MAX: Final = 16
-"""Nodes that are answered at a time."""
+"""Maximum number of nodes served at once."""
 
 NEW_PARCEL_S: Final = 0.5
-"""How often one node may have a new parcel: making one costs more than asking for it."""
+"""Minimum interval between new parcels for one node, because building a parcel costs more than requesting it."""
 
 PARCELS_PER_S: Final = 10
-"""To all nodes together, after the first SERVED_MAX."""
+"""Rate limit for new parcels across all nodes, after a burst of SERVED_MAX."""
 
 PIECES_PER_S: Final = 200.0
 BURST_PIECES: Final = 64
-"""To one node: what it asks for must not fill the network."""
+"""Rate limit for pieces to one node, so that its requests cannot flood the network."""
 
 _HEAD: Final = Struct("<B16s")
 _FETCH: Final = Struct("<B16sQI")
@@ -69,31 +69,36 @@ _CONTEXT: Final = b"totemd catching up"
 
 
 class Environment(Protocol):
-    """What the state machine needs of the node."""
+    """The node services that the state machine needs."""
 
     @property
     def version(self) -> int:
-        """Of the configuration in force."""
+        """The version of the active configuration."""
 
     def send(self, nodeid: NodeId, body: bytes) -> None:
-        """Say `body` to a node; it may be lost."""
+        """Send `body` to a node, unreliably."""
 
     def public_key(self, nodeid: NodeId) -> bytes | None:
-        """A node's, as this node's configuration lists it."""
+        """Return a node's public key from this node's configuration."""
 
     def handover(self) -> Handover | None:
-        """What this node has to hand over; None: nothing that is committed."""
+        """Return the data to hand over, or None if nothing is committed."""
 
     def take(self, nodeid: NodeId, handed: Handover) -> int:
-        """A member handed this over. Nothing but that it comes from there is checked. Gives the version in it that is
-        to be in force, 0 if there is none."""
+        """Apply a member's handover, and return the version that will become active, or 0 if there is none.
+
+        Only the handover's origin has been verified.
+        """
 
     def log(self, level: str, text: str) -> None: ...
 
 
 class CatchUp:
-    """Both sides, for one node. `identity` None: this cluster's nodes have no keys of their own, so what the seal says
-    of the sender must do, and no keys are handed over."""
+    """The client and server sides of catch-up for one node.
+
+    If `identity` is None, the cluster's nodes have no keys of their own. Senders are then authenticated only by the
+    ring's encryption, and no keys are handed over.
+    """
 
     def __init__(
         self,
@@ -111,7 +116,7 @@ class CatchUp:
         self._random_bytes = random_bytes
         self._server = _Server(self)
         self._candidates: dict[NodeId, int] = {}
-        """Members that have shown a newer version than ours."""
+        """The members that have shown a newer version than this node's, with that version."""
         self._asked: set[NodeId] = set()
         self._told: tuple[NodeId, int] | None = None
         self._fetch: _Fetch | None = None
@@ -119,11 +124,11 @@ class CatchUp:
 
     @property
     def fetching_from(self) -> NodeId | None:
-        """Which member is being asked."""
+        """The member that is currently being asked, if any."""
         return None if self._fetch is None else self._fetch.source
 
     def behind(self, nodeid: NodeId, version: int, now: float) -> None:
-        """A node has shown, or said, that it has the newer configuration `version`."""
+        """Record that a node has the newer configuration `version`, and start fetching it."""
         if not self._can_trust(nodeid):
             return
         if nodeid not in self._candidates and len(self._candidates) >= CANDIDATES_MAX:
@@ -133,11 +138,11 @@ class CatchUp:
             self._deadline = now
 
     def next_deadline(self) -> float:
-        """When `handle_timer` has something to do."""
+        """Return the time at which `handle_timer` must next be called."""
         return self._deadline
 
     def handle_timer(self, now: float) -> None:
-        """Ask, ask again, or ask somebody else."""
+        """Send or repeat a FETCH, or move on to another member."""
         if now < self._deadline:
             return
         fetch = self._fetch
@@ -148,7 +153,7 @@ class CatchUp:
         self._begin(now)
 
     def hear(self, nodeid: NodeId, body: bytes, now: float) -> None:
-        """A body that another node said. BadPacket if it is none of these messages."""
+        """Handle a catch-up message from another node. Raise BadPacket if it is malformed."""
         if len(body) < _HEAD.size:
             raise BadPacket("catch-up message truncated", f"{len(body)} bytes")
         kind, nonce = _HEAD.unpack_from(body)
@@ -165,10 +170,10 @@ class CatchUp:
         else:
             raise BadPacket("catch-up message unknown", str(kind))
 
-    # Asking
+    # Client side
 
     def _begin(self, now: float) -> None:
-        """Ask the next member that has something newer; when all were asked, begin anew after a while."""
+        """Ask the next member with a newer version. When all have been asked, start over after a pause."""
         mine = self._around.version
         self._fetch = None
         self._candidates = {nodeid: version for nodeid, version in self._candidates.items() if version > mine}
@@ -188,7 +193,7 @@ class CatchUp:
         self._ask(self._fetch, now)
 
     def _can_trust(self, nodeid: NodeId) -> bool:
-        """Whether what that node hands over could be told from a forgery, as far as this cluster can at all."""
+        """Return whether a handover from this node could be authenticated, as far as the cluster supports that."""
         return self._identity is None or self._around.public_key(nodeid) is not None
 
     def _ask(self, fetch: "_Fetch", now: float) -> None:
@@ -215,20 +220,20 @@ class CatchUp:
             self._around.log("warning", f"what node {nodeid} handed over cannot be used: {problem}")
             self._begin(now)
             return
-        # If that is not in force after a while it is asked for again.
+        # If that version is not active after the pause, it is fetched again.
         self._candidates[nodeid] = self._around.take(nodeid, handed)
 
-    # Answering
+    # Server side
 
     def parcel(self, nodeid: NodeId, nonce: bytes, version: int) -> bytes | None:
-        """All that a node that has `version` is to get; None: nothing."""
+        """Return the parcel for a node that has `version`, or None if there is nothing to send."""
         handed = self._around.handover()
-        # Who asks for the version that it has was told that it is stale all the same: it lacks the keys.
+        # A node that asks with the current version was still told that it is stale, so it lacks the keys.
         if handed is None or self._around.version < version:
             return None
         public_key = self._around.public_key(nodeid)
         if self._identity is not None and public_key is None:
-            # Nothing leaves in the open where nodes have keys of their own.
+            # Never send an unboxed parcel in a cluster whose nodes have their own keys.
             return None
         try:
             return wrap(handed, self._identity, public_key, self._context(nonce, nodeid), self._random_bytes)
@@ -240,17 +245,17 @@ class CatchUp:
         return _CONTEXT + self._cluster_id + nonce + asker.to_bytes(4, "little")
 
     def send(self, nodeid: NodeId, body: bytes) -> None:
-        """For the server."""
+        """Send a reply on behalf of `_Server`."""
         self._around.send(nodeid, body)
 
 
 class _Fetch:
-    """One member being asked: what has come of its answer."""
+    """A fetch from one member, with the pieces received so far."""
 
     def __init__(self, source: NodeId, nonce: bytes, until: float) -> None:
         self.source = source
         self.until = until
-        """From then on new pieces do not keep it from being given up."""
+        """The time after which new pieces no longer reset the retry count."""
         self.nonce = nonce
         self.tries = 0
         self._total = 0
@@ -258,7 +263,7 @@ class _Fetch:
         self._asked_from = 0
 
     def take(self, total: int, offset: int, data: bytes) -> bool:
-        """Keep a piece; False if it is none of this parcel, or was here before."""
+        """Store a piece. Return False if it is a duplicate or does not belong to this parcel."""
         if not 0 < total <= PARCEL_SIZE_MAX or (self._total and total != self._total):
             return False
         if offset % PIECE_SIZE or offset in self._pieces or len(data) != min(PIECE_SIZE, total - offset):
@@ -268,14 +273,14 @@ class _Fetch:
         return True
 
     def first_missing(self) -> int:
-        """Where the first piece that is missing begins; the end, if there is none."""
+        """Return the offset of the first missing piece, or the parcel's size if it is complete."""
         offset = 0
         while offset in self._pieces:
             offset += len(self._pieces[offset])
         return offset
 
     def window_done(self) -> bool:
-        """Whether all has come that was asked for last."""
+        """Return whether all pieces of the last request have arrived, and if so advance the window."""
         if self.first_missing() < min(self._asked_from + WINDOW_PIECES * PIECE_SIZE, self._total):
             return False
         self._asked_from = self.first_missing()
@@ -286,7 +291,7 @@ class _Fetch:
 
 
 class _Served:
-    """One node that asks."""
+    """The server's state for one requesting node."""
 
     def __init__(self, nonce: bytes, parcel: bytes | None, now: float) -> None:
         self.nonce = nonce
@@ -297,7 +302,7 @@ class _Served:
 
 
 class _Server:
-    """Answers nodes that ask, each at a bounded rate."""
+    """The server side, which answers each node at a bounded rate."""
 
     def __init__(self, catch_up: CatchUp) -> None:
         self._catch_up = catch_up
@@ -329,7 +334,7 @@ class _Server:
 
 
 def _spend(served: _Served, now: float) -> bool:
-    """Whether one more datagram may go to this node now."""
+    """Take one datagram from the node's rate limit. Return False if it is exhausted."""
     earned = (now - served.credit_at) * PIECES_PER_S
     served.credit = min(float(BURST_PIECES), served.credit + earned)
     served.credit_at = now

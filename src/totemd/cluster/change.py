@@ -1,8 +1,7 @@
-"""A change of the replicated configuration, and its entry in the history (protocol/, chapter "Replicated
-configuration").
+"""A change of the replicated configuration, and its history entry (protocol/, chapter "Replicated configuration").
 
-Both travel and are stored as msgpack lists in a fixed order of fields. What is read here may come from anybody: each
-field has a type and a bound, and BadPacket says what is wrong.
+Both are sent and stored as msgpack lists with a fixed field order. The input is untrusted: each field has a type and a
+bound, and violations raise BadPacket.
 """
 
 from collections.abc import Mapping
@@ -18,26 +17,26 @@ Kind: TypeAlias = Literal["create", "edit", "join", "count", "abort-join", "remo
 KINDS: Final[tuple[str, ...]] = get_args(Kind)
 
 TEXT_MAX_BYTES: Final = 256 * 1024
-"""Of a configuration's text; corosync.conf of 64 nodes has 10 KiB. With its boxes a change fits into one message."""
+"""Maximum size of a configuration text; 64 nodes need 10 KiB. A change with its boxes must fit into one message."""
 
 BOXES_MAX_BYTES: Final = 256 * 1024
-"""Of all boxes of one change together."""
+"""Maximum total size of one change's boxes."""
 
 CHANGE_SIZE_MAX: Final = TEXT_MAX_BYTES + BOXES_MAX_BYTES + 16 * 1024
-"""Bytes of an encoded change."""
+"""Maximum size of an encoded change in bytes."""
 
 IDENT_SIZE: Final = 16
 WHO_MAX: Final = 256
 WHAT_MAX: Final = 1024
 REASON_MAX: Final = 1024
-"""Bytes of UTF-8 of these texts."""
+"""Maximum sizes of the descriptive texts, in bytes of UTF-8."""
 
 VERSION_MAX: Final = 2**63 - 1
 ROLLBACK_AFTER_DEFAULT_S: Final = 30
 ROLLBACK_AFTER_MAX_S: Final = 24 * 3600
 
 REASONS_MAX: Final = 384
-"""Nodes of which an entry of the history keeps the reasons."""
+"""Maximum number of nodes whose reasons a history entry keeps."""
 
 _FORMAT: Final = 1
 _NO_REASONS: Final[Mapping[NodeId, str]] = {}
@@ -46,11 +45,13 @@ _U32_MAX: Final = 2**32 - 1
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One version of the configuration: the whole text, and why it is so.
+    """One version of the configuration: the complete text and its provenance.
 
-    `ident` (16 random bytes) is its identity; `base_version` is what it was made from; `when` is the proposer's time of
-    day, Unix seconds; `boxes` has for each node the key ring that comes with it, sealed for that node by `proposer`
-    (none: the keys stay); without quorum for `rollback_after_s` after its activation a node goes back by itself.
+    - `ident`: the change's id, 16 random bytes.
+    - `base_version`: the version that it was derived from.
+    - `when`: the proposer's wall-clock time, in Unix seconds.
+    - `boxes`: the new key ring, encrypted by `proposer` for each node; empty if the keys do not change.
+    - `rollback_after_s`: how long a node may be without quorum after activation before it rolls back on its own.
     """
 
     ident: bytes
@@ -66,7 +67,7 @@ class Change:
     proposer: NodeId = 0
 
     def encode(self) -> bytes:
-        """The bytes that `decode` reads. ValueError if a field exceeds its bound."""
+        """Serialize the change. Raise ValueError if a field exceeds its bound."""
         fields = [_FORMAT, *_heading(self), self.text, dict(self.boxes), self.rollback_after_s, self.proposer]
         data: bytes = msgpack.packb(fields)
         try:
@@ -77,7 +78,7 @@ class Change:
 
     @staticmethod
     def decode(data: bytes) -> "Change":
-        """The change in `data`; BadPacket if there is none."""
+        """Parse a change. Raise BadPacket if `data` is invalid."""
         reader = _Reader(data, "change", 12, CHANGE_SIZE_MAX)
         if reader.number(1) != _FORMAT:
             raise reader.bad("an unknown format")
@@ -91,9 +92,11 @@ class Change:
 
 @dataclass(frozen=True, slots=True)
 class HistoryEntry:
-    """What became of a change. `outcome` is a word: committed, rejected, aborted, rolled-back, superseded, reverted;
-    `reasons` are those of the nodes that refused it; `text` is kept of the latest changes only; `why` is a reason that
-    is no node's own, kept where the change was refused."""
+    """The outcome of a change: committed, rejected, aborted, rolled-back, superseded or reverted.
+
+    `reasons` come from the nodes that rejected it. `text` is kept only for the latest changes. `why` is a reason that
+    belongs to no single node, and is kept on the node where the change was rejected.
+    """
 
     ident: bytes
     kind: Kind
@@ -108,7 +111,7 @@ class HistoryEntry:
     why: str = ""
 
     def encode(self) -> bytes:
-        """The bytes that `decode` reads."""
+        """Serialize the entry."""
         fields = [_FORMAT, *_heading(self), self.outcome, dict(self.reasons), self.text]
         if self.why:
             fields.append(self.why)
@@ -117,7 +120,7 @@ class HistoryEntry:
 
     @staticmethod
     def decode(data: bytes) -> "HistoryEntry":
-        """The entry in `data`; BadPacket if there is none."""
+        """Parse an entry. Raise BadPacket if `data` is invalid."""
         size_max = TEXT_MAX_BYTES + REASONS_MAX * (REASON_MAX + 16) + 16 * 1024
         reader = _Reader(data, "history entry", 11, size_max, more=1)
         if reader.number(1) != _FORMAT:
@@ -131,18 +134,18 @@ class HistoryEntry:
 
 
 def entry_of(change: Change, outcome: str, reasons: Mapping[NodeId, str] = _NO_REASONS) -> HistoryEntry:
-    """The history's entry of `change`."""
+    """Return the history entry for `change`."""
     text = change.text
     return HistoryEntry(*_heading(change), outcome, reasons, text)
 
 
 def box_context(cluster_id: bytes, change: Change) -> bytes:
-    """What the boxes of `change` are for, as `boxes.seal_box` wants it. The version is not in it: it is given late."""
+    """Return the `boxes.seal_box` context for the boxes of `change`. It omits the version, which is assigned later."""
     return b"totemd key ring" + cluster_id + change.ident
 
 
 def clipped(text: str, size_max: int = REASON_MAX) -> str:
-    """`text` on one line of at most `size_max` bytes of UTF-8."""
+    """Return `text` as one printable line of at most `size_max` bytes of UTF-8."""
     line = "".join(character if character.isprintable() else " " for character in text)
     return line.encode("utf-8", "replace")[:size_max].decode("utf-8", "ignore")
 
@@ -152,19 +155,19 @@ def _heading(source: Change | HistoryEntry) -> tuple[bytes, Kind, int, int, str,
 
 
 class _Reader:
-    """Takes the fields of a list one by one and checks each."""
+    """A validating reader for the fields of a msgpack list."""
 
     def __init__(self, data: bytes, name: str, count: int, size_max: int, more: int = 0) -> None:
-        """`more`: fields that may follow the `count` that there must be."""
+        """Unpack a list of `count` required fields and up to `more` optional ones."""
         self._name = name
         if len(data) > size_max:
             raise self.bad(f"{len(data)} bytes, more than {size_max}")
         try:
-            # Text and blob lengths are those of `data`; only containers can ask for more than was sent.
+            # Strings and blobs are bounded by `data`; only containers can claim more memory than was sent.
             fields = msgpack.unpackb(data, strict_map_key=False, max_array_len=count + more, max_map_len=REASONS_MAX)
         except (ValueError, TypeError, msgpack.exceptions.ExtraData, msgpack.exceptions.UnpackException) as error:
             raise self.bad(f"no msgpack ({type(error).__name__})") from None
-        except RecursionError:  # nested deeper than any of ours
+        except RecursionError:  # No valid record is nested this deeply.
             raise self.bad("nested too deeply") from None
         if not isinstance(fields, list) or not count <= len(fields) <= count + more:
             raise self.bad("not a list of its fields")

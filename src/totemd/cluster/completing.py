@@ -1,13 +1,13 @@
-"""What becomes of a node that is half in the cluster.
+"""Completion of joins and departures, for nodes that are only partly in the cluster.
 
-One that joins is listed and not counted: its votes count once it is a member, or its place goes. One that leaves has
-given its votes back: it is taken out for good, and the others get a new key, as soon as it is gone. Votes change one at
-a time: then every majority before has a node in common with every majority after.
+A joining node is listed without votes. It gets them once it is a member, or else its entry is dropped. A leaving node
+has given up its votes. As soon as it is gone, it is removed permanently and the other nodes get a new key. Votes change
+one at a time, so that every majority before a change overlaps every majority after it.
 
-Every node of a managed cluster has one of these. The lowest member of a quorate component that is wholly in it acts, so
-it does not matter who let a node in or which node left, and whether that one is still there. It acts by proposing a
-change; if nothing comes of it, it tries again. Whoever drives it calls `update` after every change of configuration,
-membership or quorum, and `decide` when `next_deadline` has come.
+Every node of a managed cluster runs this state machine, but only the full member with the lowest id in a quorate
+partition acts. So completion does not depend on the sponsor or the leaving node still being there. The acting member
+proposes a change, and retries if it has no effect. The caller calls `update` after every change of configuration,
+membership or quorum, and `decide` when `next_deadline` is reached.
 """
 
 from collections.abc import Collection
@@ -33,30 +33,32 @@ from totemd.record import record
 
 RETRY_S: Final = 1.0
 RETRY_MAX_S: Final = 60.0
-"""After a proposal of which nothing came yet, at first and at most: each leaves a line in the history."""
+"""Initial and maximum delay between proposals. The delay grows because each attempt leaves a history entry."""
 
 
 class Overtaken(OperatorError):
-    """Nothing is left to be done: the node is wholly in or out."""
+    """Another change has already completed the node's join or removal."""
 
 
 @record
 class Completion:
-    """A change to propose about the node."""
+    """A change to propose for one node."""
 
     kind: Literal["count", "abort-join", "leave"]
     nodeid: NodeId
     name: str
     votes: int = 0
     joins: bool = False
-    """For "count": how many votes it has then, and whether it gets more."""
+    """For "count": the node's votes after the change, and whether it will get more."""
     ends_two_node: bool = False
-    """For "count": it is the third node that votes. Until then one of two is enough, from then on two of three are; in
-    one change, so that who is there has quorum before and after."""
+    """For "count": whether this is the third voting node, which ends two_node.
+
+    Quorum goes from one of two to two of three in a single change, so that the nodes present have it before and after.
+    """
 
     @property
     def what(self) -> str:
-        """The change in words, for the history."""
+        """The description of the change for the history."""
         label = f"node {self.nodeid} ({self.name})"
         if self.kind == "count":
             verb = "joins" if self.joins else "has joined"
@@ -67,8 +69,10 @@ class Completion:
         return f"{label} was not seen within {PATIENCE_S} s of joining"
 
     def edit(self, text: str, version: int) -> str:
-        """The new text, of a configuration of that version; OperatorError if the node is not listed any more, Overtaken
-        if another change has settled meanwhile what becomes of it."""
+        """Return the text for configuration `version`, with this change applied.
+
+        Raises OperatorError if the node is no longer listed, and Overtaken if another change has already settled it.
+        """
         self._check_pending(text)
         if self.kind == "count":
             text = set_votes(text, self.nodeid, self.votes, joins=self.joins)
@@ -88,7 +92,7 @@ class Completion:
 
 
 class Completing:
-    """One per node."""
+    """One node's state machine for completing joins and departures."""
 
     def __init__(self, me: NodeId) -> None:
         self._me = me
@@ -96,11 +100,11 @@ class Completing:
         self._absent_since: dict[NodeId, float] = {}
         self._not_before = -inf
         self._stands: tuple[object, ...] = ()
-        """How things stood when `_pause_s` began to grow: once they change the next try is worth more."""
+        """The cluster state when the backoff began. A change of state resets the backoff."""
         self._pause_s = RETRY_S
 
     def update(self, configuration: Configuration, members: Collection[NodeId], quorate: bool, now: float) -> None:
-        """How things stand; `members` are those of the synchronized configuration."""
+        """Take the current cluster state. `members` are those of the synchronized ring."""
         stands = (configuration.config_version, frozenset(members), quorate)
         if stands != self._stands:
             self._stands, self._pause_s = stands, RETRY_S
@@ -113,7 +117,7 @@ class Completing:
         wholly_in = [nodeid for nodeid in members if nodeid not in half_in]
         self._due = []
         if not quorate or not wholly_in or self._me != min(wholly_in):
-            # Whoever acts gives the node its whole time.
+            # Reset the timers, so that a member that starts acting gives each joiner its full timeout.
             self._absent_since = {}
             return
         absent = half_in.keys() - set(members)
@@ -123,11 +127,11 @@ class Completing:
         self._due.sort(key=lambda due: (due[0], due[1].nodeid))
 
     def next_deadline(self) -> float:
-        """When `decide` has something; inf for never."""
+        """Return the time at which `decide` has a change to propose, or inf."""
         return max(self._due[0][0], self._not_before) if self._due else inf
 
     def decide(self, now: float) -> Completion | None:
-        """The next change to propose, if one is due."""
+        """Return the next change to propose, if one is due."""
         if now < self.next_deadline():
             return None
         self._not_before = now + self._pause_s
@@ -141,7 +145,7 @@ class Completing:
             if absent_since is not None:
                 self._due.append((-inf, Completion("leave", nodeid, name)))
         elif absent_since is not None:
-            # Who has votes already has been a member: it stays, and gets the others when it comes back.
+            # A node with votes has already been a member. It stays listed and gets the rest when it returns.
             if node.quorum_votes == 0:
                 self._due.append((absent_since + PATIENCE_S, Completion("abort-join", nodeid, name)))
         else:

@@ -1,4 +1,4 @@
-"""Whether a node may be added to a configuration: every check for something that is there already, in one place."""
+"""All checks for conflicts between a joining node and the existing configuration."""
 
 from ipaddress import ip_address
 
@@ -11,7 +11,7 @@ from totemd.record import record
 
 @record
 class Candidate:
-    """A node that wants to be listed. `nodeid` None: it takes what it is given."""
+    """A node that wants to be listed. If `nodeid` is None, it accepts any id."""
 
     name: str
     address: str
@@ -19,11 +19,11 @@ class Candidate:
     public_key: bytes
     nodeid: NodeId | None = None
     links: Links = ()
-    """Its addresses on further networks."""
+    """The node's addresses on the additional links."""
 
 
 def free_nodeid(configuration: Configuration) -> NodeId:
-    """The lowest id that no node has, nor as its name, and no removed one had."""
+    """Return the lowest id that is not a node's id, a node's name or a removed node's id."""
     taken = {node.nodeid for node in configuration.nodes} | {tomb.nodeid for tomb in configuration.removed}
     names = {node.name for node in configuration.nodes}
     nodeid = 1
@@ -33,7 +33,7 @@ def free_nodeid(configuration: Configuration) -> NodeId:
 
 
 def objections(configuration: Configuration, candidate: Candidate) -> list[str]:
-    """Why `candidate` cannot be added; all reasons at once, each with what to do. Empty: it can."""
+    """Return all reasons why `candidate` cannot be added, each with a remedy. Empty if it can be added."""
     found = [*_about_names(configuration, candidate), *_about_addresses(configuration, candidate)]
     uuid = candidate.uuid.hex()
     for tomb in configuration.removed:
@@ -63,7 +63,7 @@ def _about_names(configuration: Configuration, candidate: Candidate) -> list[str
         f'the name "{candidate.name}" is that of node {node.nodeid} ({node.address}); '
         "choose another with --node-name, or remove that node first"
         for node in configuration.nodes
-        # Commands and daemons take either for a node.
+        # Commands and daemons accept a name or an id for a node, so a name must match neither.
         if wanted in ((node.name or "").lower(), str(node.nodeid))
     ]
 

@@ -1,4 +1,4 @@
-"""A corosync.conf's text by lines and sections, for edits that leave everything else as it was."""
+"""A corosync.conf text as lines and sections, for edits that preserve everything else."""
 
 import re
 from typing import Final
@@ -11,11 +11,11 @@ INDENT: Final = "    "
 BLANKS: Final = " \t\r\v\f"
 
 _DROPPED: Final = "\0"
-"""In place of a line that goes: no line of a configuration is this."""
+"""The placeholder for a deleted line. No valid configuration line equals it."""
 
 
 class Block:
-    """One section: indexes of the lines with its braces, and its own settings with theirs."""
+    """One section: the line indexes of its braces, and its own settings with their line indexes."""
 
     def __init__(self, path: str, start: int) -> None:
         self.path = path
@@ -23,12 +23,12 @@ class Block:
         self.settings: list[tuple[str, str, int]] = []
 
     def value(self, key: str) -> str | None:
-        """The value of `key`, of which the last one counts."""
+        """Return the value of `key`. The last occurrence wins."""
         return next((value for name, value, _ in reversed(self.settings) if name == key), None)
 
     @property
     def nodeid(self) -> NodeId | None:
-        """Of a node, if it is written there."""
+        """The id of a node section, if it has a valid one."""
         value = self.value("nodeid")
         return int(value) if value is not None and re.fullmatch(r"[0-9]{1,10}", value) else None
 
@@ -37,14 +37,14 @@ class EditedText:
     """A text's lines and sections."""
 
     def __init__(self, text: str) -> None:
-        """ConfigError if the syntax is wrong."""
+        """Parse `text`. Raise ConfigError on a syntax error."""
         parse(text, "corosync.conf")
         self.lines = text.split("\n")
         self.blocks: list[Block] = []
         self._scan()
 
     def _scan(self) -> None:
-        # The parser has seen it: every line is one of these, and the braces match.
+        # The parser has accepted the text, so every line has one of these forms and the braces match.
         open_blocks: list[Block] = []
         for number, raw in enumerate(self.lines):
             line = raw.strip(BLANKS)
@@ -67,11 +67,11 @@ class EditedText:
         return self.all("nodelist.node")
 
     def all(self, path: str) -> list[Block]:
-        """All sections of that path."""
+        """Return all sections with this path."""
         return [block for block in self.blocks if block.path == path]
 
     def one(self, path: str) -> Block | None:
-        """The last section of that path."""
+        """Return the last section with this path, or None."""
         return next(reversed(self.all(path)), None)
 
     def node(self, nodeid: NodeId) -> Block:
@@ -81,7 +81,7 @@ class EditedText:
         raise OperatorError(f"the nodelist has no node {nodeid} any more: another change has taken it out")
 
     def set(self, block: Block, key: str, value: str) -> None:
-        """Change all places where the key stands, or add it at the section's end. No line gets another index."""
+        """Set every occurrence of `key`, or add it at the end of the section. Line indexes do not change."""
         written = [line for known, _, line in block.settings if known == key]
         for line in written:
             self.lines[line] = f"{leading(self.lines[line])}{key}: {value}"
@@ -91,11 +91,11 @@ class EditedText:
             self.lines[block.end] = f"{before}{newline}{indent}{key}: {value}\n{brace}"
 
     def drop(self, first: int, last: int) -> None:
-        """Take out these lines and those between. No line gets another index."""
+        """Delete the lines from `first` to `last` inclusive. Line indexes do not change."""
         self.lines[first : last + 1] = [_DROPPED] * (last + 1 - first)
 
     def checked(self) -> str:
-        """The text as it is now; OperatorError if it is no configuration any more."""
+        """Return the edited text. Raise OperatorError if it no longer parses."""
         text = "\n".join(line for line in self.lines if line != _DROPPED)
         try:
             parse(text, "corosync.conf")
@@ -105,5 +105,5 @@ class EditedText:
 
 
 def leading(line: str) -> str:
-    """The blanks with which it begins."""
+    """Return a line's leading whitespace."""
     return line[: len(line) - len(line.lstrip(BLANKS))]

@@ -1,8 +1,8 @@
-"""What one node hands over to another one that was away, in boxes that only the two can make and read.
+"""The catch-up payload for a node that was offline, in boxes that only sender and recipient can create and read.
 
-The record of the committed version and the present key ring are packed, compressed and cut into parts, each in a box
-of its own (`totemd.cluster.boxes`). In a cluster whose nodes have no keys of their own there are no boxes, and the keys
-of the ring are not handed over (protocol/, chapter "Replicated configuration", section "Catching up").
+The committed record and the current key ring are packed, compressed and split into parts, each in its own box
+(`totemd.cluster.boxes`). If the cluster's nodes have no keys of their own, there are no boxes and the key ring is not
+handed over (protocol/, chapter "Replicated configuration", section "Catching up").
 """
 
 import zlib
@@ -18,10 +18,10 @@ from totemd.errors import BadPacket
 from totemd.record import record
 
 PARCEL_SIZE_MAX: Final = 1024 * 1024
-"""Bytes of all that travels; a record with boxes for 384 nodes has a fifth of it."""
+"""Maximum size of a parcel in bytes. A record with boxes for 384 nodes needs a fifth of it."""
 
 HANDOVER_SIZE_MAX: Final = 4 * 1024 * 1024
-"""Bytes that it unpacks to."""
+"""Maximum decompressed size in bytes."""
 
 _PLAIN: Final = b"\0"
 _BOXED: Final = b"\1"
@@ -30,7 +30,7 @@ _LENGTH: Final = Struct("<I")
 
 @record
 class Handover:
-    """`record` is as the service "changes" makes it; `key_ring` None: the keys stay."""
+    """A record of the service "changes" and the key ring. `key_ring` is None if the keys do not change."""
 
     record: bytes
     key_ring: bytes | None
@@ -43,7 +43,7 @@ def wrap(
     context: bytes,
     random_bytes: Callable[[int], bytes],
 ) -> bytes:
-    """The bytes to send to the owner of the key. BadPacket if the key is none, ValueError if it is too much."""
+    """Return the parcel for the recipient. Raise BadPacket if its key is invalid, ValueError if it is too large."""
     if identity is None or recipient_public_key is None:
         return _bounded(_PLAIN + _pack(Handover(handed.record, None)))
     data = _pack(handed)
@@ -57,8 +57,10 @@ def wrap(
 
 
 def unwrap(parcel: bytes, identity: Identity | None, sender_public_key: bytes | None, context: bytes) -> Handover:
-    """What `wrap` of the owner of that key put in. BadPacket if it is somebody else's, for something else or damaged,
-    or if it is open although this node has a key."""
+    """Decode a parcel made by `wrap`.
+
+    Raises BadPacket if it is damaged, has a different sender or context, or is unboxed although this node has a key.
+    """
     if identity is None:
         if parcel[:1] != _PLAIN:
             raise BadPacket("bad handover", "boxed for a node that has no key")
@@ -78,7 +80,7 @@ def unwrap(parcel: bytes, identity: Identity | None, sender_public_key: bytes | 
 
 
 def _context(context: bytes, number: int, last: bool) -> bytes:
-    """Of one part: parts of one parcel in another order, or fewer of them, do not open."""
+    """Return the context for one part, which makes reordered or truncated parcels fail to open."""
     return context + number.to_bytes(4, "little") + bytes((last,))
 
 

@@ -1,7 +1,7 @@
-"""Who a node is: a random uuid, and an X25519 key pair that goes with it (protocol/, chapter "Joining").
+"""A node's identity: a random uuid and an X25519 key pair (protocol/, chapter "Joining").
 
-A node gets an identity when it creates or joins a cluster and keeps it in STATE_DIR/identity. The nodelist has the uuid
-and the public key. After a removal neither is ever accepted again: who comes back comes with a new identity.
+A node gets its identity when it creates or joins a cluster, and keeps it in STATE_DIR/identity. The nodelist has the
+uuid and the public key. After a removal neither is ever accepted again, so a returning node needs a new identity.
 """
 
 import base64
@@ -18,13 +18,13 @@ KEY_SIZE: Final = 32
 """Bytes of an X25519 key, private or public."""
 
 IDENTITY_FILE: Final = "identity"
-"""Its name in the state directory; mode 0600."""
+"""The file name in the state directory. The file has mode 0600."""
 
 FILE_SIZE_MAX: Final = 4096
 
 
 class BadIdentity(OperatorError):
-    """The identity file is not what it must be; the text says what to do."""
+    """The identity file is invalid. The message includes a remedy."""
 
 
 @record
@@ -36,20 +36,20 @@ class Identity:
 
     @property
     def public_key(self) -> bytes:
-        """What others know of the private key, 32 bytes."""
-        # Imported here, because a daemon without an identity does without OpenSSL.
+        """The X25519 public key, 32 bytes."""
+        # Imported here, so that a daemon without an identity does not load OpenSSL.
         from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
         return X25519PrivateKey.from_private_bytes(self.private_key).public_key().public_bytes_raw()
 
     def to_bytes(self) -> bytes:
-        """The file's content."""
+        """Return the content of the identity file."""
         fields = {"uuid": self.uuid.hex(), "private_key": base64.b64encode(self.private_key).decode()}
         return json.dumps(fields, indent=2).encode() + b"\n"
 
     @staticmethod
     def parse(data: bytes) -> "Identity":
-        """The identity in a file's content; BadIdentity if there is none."""
+        """Parse the content of an identity file. Raise BadIdentity if it is invalid."""
         try:
             if len(data) > FILE_SIZE_MAX:
                 raise ValueError(f"it has more than {FILE_SIZE_MAX} bytes")
@@ -71,7 +71,7 @@ class Identity:
 
 
 def new_identity(random_bytes: Callable[[int], bytes]) -> Identity:
-    """A fresh identity; `random_bytes` must be fit for keys (os.urandom)."""
+    """Return a new identity. `random_bytes` must be cryptographically secure, like os.urandom."""
     return Identity(random_bytes(UUID_SIZE), random_bytes(KEY_SIZE))
 
 

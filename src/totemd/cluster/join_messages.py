@@ -1,7 +1,7 @@
-"""What a joining node and the member that lets it in say to each other (protocol/, chapter "Joining").
+"""The messages between a joining node and its sponsor, the member that admits it (protocol/, chapter "Joining").
 
-Each message is 4 bytes of length, most significant first, and a msgpack map; `do` says which it is. Everything that
-comes in is checked here: types, sizes, ranges.
+Each message is a 4-byte big-endian length followed by a msgpack map, whose `do` field gives the type. All input is
+validated here for types, sizes and ranges.
 """
 
 from collections.abc import Callable
@@ -34,25 +34,25 @@ from totemd.limits import LINKS_MAX, VOTES_MAX
 from totemd.record import record
 
 VERSION: Final = 1
-"""Of the hello, which every member reads."""
+"""The format version of the hello, which every member can read."""
 
 PROVES_IDENTITY: Final = 2
 KNOWS_LINKS: Final = 3
-"""Ways of joining: since then a joiner proves who it is, and can have an address on each of several networks."""
+"""Join protocol revisions: from 2 the joiner proves its identity, and from 3 it can have several links."""
 
 NEWEST: Final = 3
-"""The newest way that is spoken here."""
+"""The newest join protocol revision that this version supports."""
 
 PROOF_SIZE: Final = 32
 LENGTH_SIZE: Final = 4
 FROM_JOINER_MAX: Final = 64 * 1024
-"""Bytes of a message that a member reads; all but a report of many problems are small."""
+"""Maximum size of a joiner's message in bytes. Only a report with many problems is large."""
 
 FIRST_MAX: Final = 2048
-"""Bytes of the first message: its sender has not shown a ticket yet."""
+"""Maximum size in bytes of the first message, whose sender is not authenticated yet."""
 
 FROM_MEMBER_MAX: Final = CHANGE_SIZE_MAX + FROM_JOINER_MAX + 64 * 1024
-"""Bytes of a message that a joiner reads; a reservation carries the whole configuration."""
+"""Maximum size of a member's message in bytes. A reservation carries the whole configuration."""
 
 KEYS_MAX: Final = 64 * 1024
 TEXT_MAX: Final = 1024
@@ -61,8 +61,10 @@ TEXTS_MAX: Final = 100
 
 @record
 class Hello:
-    """Joiner: who it is and its ticket's secret. `nodeid` None: any; `newest`: the newest way to join that it
-    speaks."""
+    """The joiner's identity and ticket secret.
+
+    `nodeid` is None if any id will do. `newest` is the newest join protocol revision that the joiner supports.
+    """
 
     version: int
     secret: bytes
@@ -78,7 +80,7 @@ class Hello:
 
 @record
 class Refused:
-    """Member: no, and why; `code` is for programs. With "busy" it is worth another try in a moment."""
+    """The member's rejection, with a machine-readable `code` and the reasons. After "busy", the joiner may retry."""
 
     code: str
     reasons: tuple[str, ...]
@@ -86,8 +88,10 @@ class Refused:
 
 @record
 class Prove:
-    """Member: show that you have the private key. What is in `box` is sealed with the member's `public_key` of this
-    conversation (`totemd.cluster.proving`)."""
+    """The member's challenge to prove ownership of the private key.
+
+    `box` is made with the member's ephemeral `public_key` for this connection (`totemd.cluster.proving`).
+    """
 
     public_key: bytes
     box: bytes
@@ -95,54 +99,57 @@ class Prove:
 
 @record
 class Proof:
-    """Joiner: what was in the box."""
+    """The joiner's response: the decrypted content of the challenge."""
 
     value: bytes
 
 
 @record
 class Report:
-    """Joiner: what the probes did not prove; empty: all is well, which `proofs` show."""
+    """The joiner's probe results. If there are no `problems`, `proofs` shows that the probes succeeded."""
 
     problems: tuple[str, ...]
     proofs: Proofs = ()
     links: Links = ()
-    """The joiner's addresses on the further networks."""
+    """The joiner's addresses on the additional links."""
 
 
 @record
 class Reservation:
-    """Member: listed as `nodeid`, without votes yet. To be stored: `record`, the committed change with the
-    configuration's text, and the key ring, in a box if the joiner was asked to prove who it is."""
+    """The member's notice that the joiner is listed as `nodeid`, without votes yet.
+
+    The joiner must store `record`, the committed change with the configuration text, and `keys`, the key ring. The keys
+    are in a box if the joiner was challenged.
+    """
 
     nodeid: NodeId
     record: bytes
     keys: bytes
     patience_s: int
-    """For how long the place is kept without the node being seen."""
+    """How long the reservation is kept if the node does not appear in the ring."""
 
 
 @record
 class Stored:
-    """Joiner: everything is on its disk."""
+    """The joiner's confirmation that everything is on disk."""
 
 
 @record
 class Welcome:
-    """Member: start your daemon."""
+    """The member's signal that the joiner may start its daemon."""
 
 
 Message: TypeAlias = Hello | Refused | Prove | Proof | ProbeOrder | Report | Reservation | Stored | Welcome
 
 
 def encode(message: Message) -> bytes:
-    """The bytes on the connection."""
+    """Return the message with its length prefix."""
     body: bytes = msgpack.packb({"do": _WORDS[type(message)], **_fields(message)})
     return len(body).to_bytes(LENGTH_SIZE, "big") + body
 
 
 def decode(body: bytes) -> Message:
-    """A message's body. BadPacket if it is not valid."""
+    """Parse a message body. Raise BadPacket if it is invalid."""
     try:
         fields = msgpack.unpackb(body, strict_map_key=True)
         word = fields.pop("do") if isinstance(fields, dict) else None
@@ -150,7 +157,7 @@ def decode(body: bytes) -> Message:
     except BadPacket:
         raise
     except Exception as error:
-        # msgpack raises half a dozen kinds, and the readers the usual ones for what is missing or of another type.
+        # msgpack raises half a dozen exception types, and the readers add others for missing or mistyped fields.
         raise BadPacket("bad join message", f"{type(error).__name__}: {error}"[:200]) from None
 
 

@@ -1,6 +1,8 @@
-"""Joining, without IO (protocol/, chapter "Joining"): what both sides do, and the joiner; the member is in `sponsor`.
+"""The join protocol without IO: both sides' actions and the joiner's state machine (protocol/, chapter "Joining").
 
-    joiner                              member (the one that gave the ticket)
+The member's state machine is in `sponsor`.
+
+    joiner                              member (the ticket's issuer)
     Hello (ticket's secret) ----------> ticket
     private key <---------------------- Prove
     Proof ----------------------------> quorum, duplicates
@@ -9,11 +11,11 @@
     key, configuration on disk <------- Reservation
     Stored ---------------------------> Welcome: start the daemon
 
-Members of early versions ask for no proof: then `Prove` and `Proof` are left out.
+Members running early versions send no challenge, so `Prove` and `Proof` are skipped.
 
-Then the node comes into the ring, and `completing` has its votes counted. Whatever is lost or dies on the way, nothing
-but a node without votes is listed, which `completing` takes out again; the joiner may begin again with its ticket, and
-is told once more what it was told before.
+The node then enters the ring, and `completing` gives it its votes. A lost message or a crash at any step leaves at most
+a listed node without votes, which `completing` removes again. The joiner may retry with the same ticket and gets the
+same answers.
 """
 
 from typing import Final, TypeAlias
@@ -40,7 +42,7 @@ from totemd.ids import NodeId
 from totemd.record import record
 
 PATIENCE_S: Final = 300
-"""For how long a joining node's place is kept while it is not seen in the ring."""
+"""How long a joining node's reservation is kept while the node is absent from the ring."""
 
 
 @record
@@ -52,34 +54,33 @@ class Send:
 
 @record
 class Close:
-    """Nothing more is to be said; end the connection when all is sent."""
+    """Close the connection once everything has been sent."""
 
 
 @record
 class Propose:
-    """Propose the change that `Sponsor.compose` makes, and report with `committed` or `rejected`."""
+    """Propose the change from `Sponsor.compose`, then call `committed` or `rejected`."""
 
     kind: str
 
 
 @record
 class Probe:
-    """Probe as ordered, and report with `probed`."""
+    """Run the probes in `order`, then call `probed`."""
 
     order: ProbeOrder
 
 
 @record
 class Store:
-    """Write key and configuration, durably, the configuration last; report with `stored`. The keys are out of their
-    box."""
+    """Durably write the keys, which are already decrypted, and then the configuration. Then call `stored`."""
 
     reservation: Reservation
 
 
 @record
 class Finish:
-    """Start the daemon; the place is kept for `patience_s`."""
+    """Start the daemon. The reservation is kept for `patience_s`."""
 
     nodeid: NodeId
     patience_s: int
@@ -87,7 +88,7 @@ class Finish:
 
 @record
 class Fail:
-    """It came to nothing. With `again` it is worth another try in a moment."""
+    """The join failed. If `again` is set, a retry may succeed shortly."""
 
     code: str
     reasons: tuple[str, ...]
@@ -99,7 +100,7 @@ JoinerAction: TypeAlias = Send | Probe | Store | Finish | Fail
 
 
 class Joiner:
-    """The new node's side of one connection. After each input perform the actions in order."""
+    """The new node's side of one connection. Each input returns actions, to be performed in order."""
 
     def __init__(
         self, ticket: Ticket, identity: Identity, *, name: str, address: str, votes: int, nodeid: NodeId | None
@@ -121,11 +122,11 @@ class Joiner:
         self._reservation: Reservation | None = None
 
     def connected(self) -> list[JoinerAction]:
-        """The connection stands, and the other end's certificate is the ticket's."""
+        """Start the exchange. The connection must be up, and the peer's certificate must match the ticket."""
         return [Send(self._hello)]
 
     def receive(self, message: Message) -> list[JoinerAction]:
-        """A message came."""
+        """Handle a message from the member."""
         if isinstance(message, Refused):
             return [Fail(message.code, message.reasons, again=message.code == "busy")]
         if not isinstance(message, self._waiting_for):
@@ -137,7 +138,7 @@ class Joiner:
             return [Fail("protocol", (f"the member sent what is not for this node: {error}",))]
 
     def _heed(self, message: Message) -> list[JoinerAction]:
-        """What was to come has come. BadPacket: a box that cannot be opened."""
+        """Handle an expected message. Raise BadPacket if a box cannot be opened."""
         if isinstance(message, Prove):
             proof = self._prover.answer(message)
             self._waiting_for = (ProbeOrder, Reservation)
@@ -152,14 +153,16 @@ class Joiner:
         return [Finish(self._reservation.nodeid, self._reservation.patience_s)]
 
     def probed(self, problems: tuple[str, ...], proofs: Proofs = (), links: Links = ()) -> list[JoinerAction]:
-        """The probes are done; `proofs` came with the answers, `links` are this machine's addresses on the further
-        networks. With problems it ends here: the other end is told, for its log."""
+        """Report the probe results: the `proofs` from the replies, and this host's addresses on the additional `links`.
+
+        If there are `problems`, the join ends, and the member is told so that it can log them.
+        """
         if problems:
             return [Send(Report(problems)), Fail("unreachable", problems)]
         self._waiting_for = (Reservation,)
         return [Send(Report((), proofs, links))]
 
     def stored(self) -> list[JoinerAction]:
-        """Key and configuration are on the disk."""
+        """Report that the keys and the configuration are on disk."""
         self._waiting_for = (Welcome,)
         return [Send(Stored())]

@@ -1,4 +1,4 @@
-"""Networks that a running cluster gets or loses: who has which address there, and the configuration's text."""
+"""Adding and removing links in a running cluster: address validation and edits to the configuration text."""
 
 from collections.abc import Mapping, Sequence
 
@@ -15,13 +15,13 @@ from totemd.record import record
 
 @record
 class NewLink:
-    """A network to be added, with the address of every node."""
+    """A link to be added, with every node's address on it."""
 
     number: int
     addresses: Mapping[NodeId, str]
 
     def edit(self, text: str) -> str:
-        """The configuration's text with it. OperatorError if nodes or networks have changed meanwhile."""
+        """Return `text` with the link added. Raise OperatorError if the nodes or links have changed meanwhile."""
         file = EditedText(text)
         key = f"ring{self.number}_addr"
         if {block.nodeid for block in file.nodes} != set(self.addresses) or any(
@@ -35,8 +35,10 @@ class NewLink:
 
 
 def plan_link(configuration: Configuration, given: Mapping[str, str]) -> NewLink:
-    """The network on which nodes, by name or id, have the `given` addresses. OperatorError says who is missing, or what
-    is wrong with an address."""
+    """Plan a new link from `given`, which maps node names or ids to addresses.
+
+    Raises OperatorError if a node is missing or an address is unusable.
+    """
     if configuration.seal is None:
         raise OperatorError("packets of this cluster are not sealed, and only a sealed one can have several networks")
     used = {number for number, _ in configuration.local.links}
@@ -80,7 +82,7 @@ def _checked(configuration: Configuration, given: str, others: Mapping[NodeId, s
 
 
 def check_removable(configuration: Configuration, number: int) -> None:
-    """OperatorError if the cluster cannot do without that network, with what to do instead."""
+    """Raise OperatorError, with an alternative, if link `number` cannot be removed."""
     numbers = [known for known, _ in configuration.local.links]
     if number not in numbers:
         raise OperatorError(f"there is no link {number}; there are: {_listed(numbers)}")
@@ -96,7 +98,7 @@ def check_removable(configuration: Configuration, number: int) -> None:
 
 
 def without_link(text: str, number: int) -> str:
-    """The configuration's text without it. OperatorError if it has gone meanwhile."""
+    """Return `text` without link `number`. Raise OperatorError if it has already been removed."""
     file = EditedText(text)
     lines = [line for block in file.nodes for key, _, line in block.settings if key == f"ring{number}_addr"]
     if not lines:
@@ -107,7 +109,7 @@ def without_link(text: str, number: int) -> str:
 
 
 def link_numbers(text: str) -> set[int]:
-    """Which networks the nodes of a configuration's text have."""
+    """Return the link numbers that the nodes in a configuration text use."""
     nodes = EditedText(text).nodes
     return {number for number in range(LINKS_MAX) if any(block.value(f"ring{number}_addr") for block in nodes)}
 

@@ -1,8 +1,7 @@
-"""Whether the members of a cluster reach each other on a network that it is to get (protocol/, chapter "Joining",
-section "Networks").
+"""The connectivity test for a link that is about to be added (protocol/, chapter "Joining", section "Networks").
 
-Each member sends to each other one, alone and to all, in the ring's largest datagrams, and says whom it has heard: so
-for each pair and direction it is known what arrives.
+Each member sends datagrams of the ring's maximum size to every other member, by unicast and multicast, and reports
+which members it has heard. That shows what arrives for each pair and direction.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -14,12 +13,12 @@ from totemd.record import record
 
 PERIOD_S: Final = 0.1
 PATIENCE_S: Final = 3.0
-"""How often a member sends, and after how long it says whom it has heard if that are not all."""
+"""The send interval, and the timeout after which a member reports even if it has not heard all others."""
 
 
 @record
 class Trial:
-    """A network that is tried: its number, and the members' addresses there. `ident` is 16 random bytes."""
+    """A link under test: its number and the members' addresses on it. `ident` is 16 random bytes."""
 
     ident: bytes
     number: int
@@ -28,7 +27,7 @@ class Trial:
 
 @record
 class Heard:
-    """Whom a member has heard: who has sent to it alone, and who to all. `problem`: why it could not listen."""
+    """The nodes that a member heard by unicast (`alone`) and multicast (`to_all`), or why it could not listen."""
 
     alone: frozenset[NodeId] = frozenset()
     to_all: frozenset[NodeId] = frozenset()
@@ -37,7 +36,7 @@ class Heard:
 
 @record
 class TriedLink:
-    """What a trial is about, for people; `group` None: there is no multicast."""
+    """The parameters of the link under test. `group` is None if there is no multicast."""
 
     port: int
     group: str | None
@@ -55,7 +54,7 @@ class Participant:
         cluster_id: bytes,
         secrets: Callable[[], Iterable[bytes]],
     ) -> None:
-        """`secrets` gives the cluster's keys that count now, the one to send with first."""
+        """`secrets` returns the currently valid cluster keys, the sending key first."""
         self._me = me
         self._trial = trial
         self._network = network
@@ -66,24 +65,24 @@ class Participant:
 
     @property
     def complete(self) -> bool:
-        """Whether all others were heard in each way."""
+        """Whether all other members have been heard by unicast and, if it is used, by multicast."""
         ways = (ASK_ALONE,) if self._network.group is None else (ASK_ALONE, ASK_GROUP)
         return all(self._others <= self._heard[way] for way in ways)
 
     @property
     def heard(self) -> Heard:
-        """Whom this member has heard."""
+        """The members heard so far."""
         return Heard(frozenset(self._heard[ASK_ALONE]), frozenset(self._heard[ASK_GROUP]))
 
     def due(self) -> list[tuple[str | None, bytes]]:
-        """What to send now: to an address, or None: to the group."""
+        """Return the (address, datagram) pairs to send now. An address of None means the multicast group."""
         sends: list[tuple[str | None, bytes]] = [
             (self._trial.addresses[nodeid], self._datagram(ASK_ALONE)) for nodeid in sorted(self._others)
         ]
         return sends if self._network.group is None else [*sends, (None, self._datagram(ASK_GROUP))]
 
     def receive(self, data: bytes) -> None:
-        """A datagram came on that network."""
+        """Handle a datagram received on the link."""
         found = parse_probe(data, self._keys)
         if found is not None and found[0].nodeid in self._others and found[0].kind in self._heard:
             self._heard[found[0].kind].add(found[0].nodeid)
@@ -102,7 +101,7 @@ class Participant:
 def trial_problems(
     trial: Trial, heard: Mapping[NodeId, Heard], network: TriedLink, names: Callable[[NodeId], str]
 ) -> list[str]:
-    """What does not work, a sentence for each pair, with what to look at."""
+    """Return the failures, one sentence per pair of nodes, each with a hint."""
     problems = [
         f"{names(nodeid)}: {heard[nodeid].problem}" if nodeid in heard else f"{names(nodeid)} has not answered"
         for nodeid in sorted(trial.addresses)
@@ -117,7 +116,7 @@ def trial_problems(
 
 
 def _lost(one: NodeId, other: NodeId, heard: Mapping[NodeId, Heard]) -> tuple[Collection[int], Collection[int]]:
-    """The ways in which `other` does not hear `one`, and the reverse."""
+    """Return the probe kinds that were lost from `one` to `other`, and those lost in the reverse direction."""
 
     def ways(sender: NodeId, receiver: NodeId) -> set[int]:
         found = heard[receiver]

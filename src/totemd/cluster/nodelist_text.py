@@ -1,8 +1,7 @@
-"""Edits of a corosync.conf's text: a new cluster's, and nodes that come, are counted and go.
+"""Edits to a corosync.conf text: creating a cluster, adding and removing nodes, and setting votes.
 
-Text in, text out, so that comments, order and whatever else the file holds stay as they are. Values that come from
-others are checked here, for they must not be able to write lines of their own. What the result means is for
-`totemd.config.load` to judge.
+The functions map text to text, so comments, order and all other content are preserved. Values from other nodes are
+validated here, so that they cannot inject lines. `totemd.config.load` validates the meaning of the result.
 """
 
 import base64
@@ -21,27 +20,27 @@ CLUSTER_NAME_MAX: Final = 15
 NODE_NAME_MAX: Final = 63
 
 JOINING_VOTES: Final = "joining_votes"
-"""The key of a node that is listed without votes until it has been a member: the votes that it will have then."""
+"""The key that marks a joining node, listed without votes until it has been a member. It holds its future votes."""
 
 LEAVING: Final = "leaving"
-"""The key of a node that has given its votes back and is taken out as soon as it is gone."""
+"""The key that marks a node that has given up its votes and will be removed as soon as it is gone."""
 
 TWO_NODE: Final = "two_node"
-"""The option by which one of two nodes has quorum."""
+"""The option that gives quorum to one of two nodes."""
 
 _CLUSTER_NAME: Final = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9-]*[A-Za-z0-9])?")
 _NODE_NAME: Final = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9.-]*[A-Za-z0-9])?")
 _WORD: Final = re.compile(r"[!-z|~]+")
-"""A value of one line without blanks and braces."""
+"""A single-line value without whitespace or braces."""
 
 
 Links: TypeAlias = tuple[tuple[int, str], ...]
-"""Numbers of networks, and a node's addresses there."""
+"""A node's addresses as (link number, address) pairs."""
 
 
 @record
 class ListedNode:
-    """A node as it is written into the nodelist. `joining_votes` None: it is counted as it stands."""
+    """A node's nodelist entry. `joining_votes` is None for a node that already has all its votes."""
 
     nodeid: NodeId
     name: str
@@ -51,11 +50,11 @@ class ListedNode:
     votes: int = 1
     joining_votes: int | None = None
     links: Links = ()
-    """Its addresses on further networks, by their numbers; `address` is the one on link 0."""
+    """The node's addresses on the additional links. `address` is the one on link 0."""
 
 
 def check_cluster_name(name: str) -> None:
-    """OperatorError unless `name` may be a cluster's."""
+    """Raise OperatorError unless `name` is a valid cluster name."""
     if len(name) > CLUSTER_NAME_MAX:
         raise OperatorError(
             f'the cluster name "{name[:80]}" has {len(name)} characters; at most {CLUSTER_NAME_MAX} are allowed'
@@ -65,7 +64,7 @@ def check_cluster_name(name: str) -> None:
 
 
 def check_node_name(name: str) -> None:
-    """OperatorError unless `name` may be a node's."""
+    """Raise OperatorError unless `name` is a valid node name."""
     if len(name) > NODE_NAME_MAX or not _NODE_NAME.fullmatch(name):
         raise OperatorError(
             f'"{name[:80]}" is no node name: use letters, digits, inner hyphens and dots, '
@@ -85,9 +84,9 @@ def new_cluster(
     join_port: int | None = None,
     keyfile: str | None = None,
 ) -> str:
-    """The configuration of a managed, sealed cluster of one node; None leaves a key out, and its default in force.
+    """Return the configuration for a managed, encrypted cluster of one node.
 
-    OperatorError if a value cannot be written.
+    An argument of None omits its key, so that the default applies. Raises OperatorError if a value cannot be written.
     """
     check_cluster_name(name)
     totem = [
@@ -98,7 +97,7 @@ def new_cluster(
         ("transport", transport),
         ("crypto_cipher", "aes256"),
     ]
-    # By default a ring with multicast is one of IPv4.
+    # A multicast ring defaults to IPv4.
     ip_version = "ipv6" if transport == "udp" and ":" in node.address else None
     optional = (("ip_version", ip_version), ("keyfile", keyfile), ("token", token_ms), ("join_port", join_port))
     for key, value in optional:
@@ -114,13 +113,13 @@ def new_cluster(
         lines += [f"{INDENT}interface {{", *_settings(interface, 2 * INDENT), f"{INDENT}}}"]
     lines += ["}", "", "nodelist {", *_node_lines(node, INDENT, INDENT), "}", ""]
     lines += ["quorum {", f"{INDENT}provider: corosync_votequorum", "}", ""]
-    # Whoever starts the daemon has its standard error: systemd, a container, a terminal.
+    # Log to stderr, which systemd, a container runtime and a terminal all capture.
     lines += ["logging {", f"{INDENT}to_stderr: yes", f"{INDENT}to_syslog: no", "}"]
     return "\n".join(lines) + "\n"
 
 
 def add_node(text: str, node: ListedNode) -> str:
-    """`text` with `node` behind the other nodes. OperatorError if it cannot be: another node has the id, say."""
+    """Return `text` with `node` appended to the nodelist. Raises OperatorError, for example if the id is taken."""
     file = EditedText(text)
     if len(file.nodes) >= PROCESSOR_COUNT_MAX:
         raise OperatorError(f"the nodelist has {len(file.nodes)} nodes; a ring has no more")
@@ -136,16 +135,19 @@ def add_node(text: str, node: ListedNode) -> str:
 
 
 def remove_node(text: str, nodeid: NodeId, version: int) -> str:
-    """`text` without the node, whose id, name and uuid are written into section `removed`, with the configuration's
-    `version` that removes it. OperatorError if there is no such node."""
+    """Return `text` without the node, and with a tombstone for it in the section `removed`.
+
+    The tombstone has the node's id, name and uuid, and the configuration `version` that removes it. Raises
+    OperatorError if there is no such node.
+    """
     block = EditedText(text).node(nodeid)
     tombstone = [("nodeid", str(nodeid))]
-    # As they stood in the file, where blanks are allowed.
+    # Copy the values verbatim, because the file may have whitespace in them.
     tombstone += [(key, value) for key in ("name", "uuid") if (value := block.value(key))]
     tombstone.append(("version", str(version)))
     lines = [f"{INDENT}node {{", *(f"{2 * INDENT}{key}: {value}" for key, value in tombstone), f"{INDENT}}}"]
     file = EditedText(drop_node(text, nodeid))
-    # The oldest go when there are too many: whoever has none but keys of so long ago is not heard anyway.
+    # Drop the oldest tombstones beyond the limit. Those nodes' keys are too old to be accepted anyway.
     tombstones = file.all("removed.node")
     for old in tombstones[: max(0, len(tombstones) + 1 - REMOVED_NODES_MAX)]:
         file.drop(old.start, old.end)
@@ -160,8 +162,10 @@ def remove_node(text: str, nodeid: NodeId, version: int) -> str:
 
 
 def drop_node(text: str, nodeid: NodeId) -> str:
-    """`text` without the node and without a trace of it: for one that never became a member. OperatorError if there is
-    no such node."""
+    """Return `text` without the node and with no tombstone, for a node that never became a member.
+
+    Raises OperatorError if there is no such node.
+    """
     file = EditedText(text)
     block = file.node(nodeid)
     del file.lines[block.start : block.end + 1]
@@ -169,8 +173,10 @@ def drop_node(text: str, nodeid: NodeId) -> str:
 
 
 def set_votes(text: str, nodeid: NodeId, votes: int, *, joins: bool = False) -> str:
-    """`text` with `votes` for the node, which is not a joining one any more, unless it still `joins`. OperatorError if
-    there is no such node."""
+    """Return `text` with the node's votes set, and its joining marker removed unless it still `joins`.
+
+    Raises OperatorError if there is no such node.
+    """
     file = EditedText(text)
     block = file.node(nodeid)
     _check_votes(votes)
@@ -182,7 +188,7 @@ def set_votes(text: str, nodeid: NodeId, votes: int, *, joins: bool = False) -> 
 
 
 def drop_two_node(text: str) -> str:
-    """`text` without quorum.two_node, and so without the wait_for_all that follows from it."""
+    """Return `text` without quorum.two_node, and so without the wait_for_all that it implies."""
     file = EditedText(text)
     lines = {
         line for block in file.blocks if block.path == "quorum" for key, _, line in block.settings if key == TWO_NODE
@@ -192,25 +198,25 @@ def drop_two_node(text: str) -> str:
 
 
 def mark_leaving(text: str, nodeid: NodeId) -> str:
-    """`text` in which the node has no votes and is about to go. OperatorError if there is no such node."""
+    """Return `text` with the node marked as leaving and without votes. Raise OperatorError if it is not listed."""
     file = EditedText(set_votes(text, nodeid, 0))
     file.set(file.node(nodeid), LEAVING, "yes")
     return file.checked()
 
 
 def leaving_nodes(text: str) -> list[str]:
-    """The names (or ids) of the nodes that are about to go. ConfigError if `text` is no configuration."""
+    """Return the names or ids of the nodes marked as leaving. Raise ConfigError if `text` does not parse."""
     blocks = [block for block in EditedText(text).nodes if block.value(LEAVING) == "yes"]
     return [block.value("name") or f"node {block.value('nodeid')}" for block in blocks]
 
 
 def setting(text: str, nodeid: NodeId, key: str) -> str | None:
-    """What `text` says for `key` of the node; None: nothing. OperatorError if there is no such node."""
+    """Return a node's value for `key`, or None if it is not set. Raise OperatorError if there is no such node."""
     return EditedText(text).node(nodeid).value(key)
 
 
 def _indents(file: EditedText, nodelist: Block) -> tuple[str, str]:
-    """How the file indents a node's braces, and by how much more its settings."""
+    """Return the file's indentation for a node's braces, and the extra indentation for its settings."""
     if not file.nodes:
         return leading(file.lines[nodelist.start]) + INDENT, INDENT
     last = file.nodes[-1]

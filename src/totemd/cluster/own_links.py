@@ -1,4 +1,4 @@
-"""Which of a machine's addresses are those on a cluster's networks, when it joins."""
+"""Selection of a joining host's addresses on the cluster's additional links."""
 
 from collections.abc import Sequence
 from ipaddress import ip_address, ip_interface
@@ -12,10 +12,12 @@ _SHOWN_MAX: Final = 4
 
 
 def choose_links(order: ProbeOrder, given: Sequence[str], machine: Sequence[tuple[str, int]]) -> Links:
-    """The addresses on the further networks: those that are `given`, in the order of the networks, then the only one
-    that the machine has in the members' subnet. `machine` has all of its addresses and the lengths of their prefixes.
+    """Return this host's address on each additional link.
 
-    OperatorError lists the networks and the machine's addresses.
+    The `given` addresses are assigned in link order. Each remaining link gets the host's only address in the members'
+    subnet. `machine` lists the host's addresses with their prefix lengths.
+
+    Raises OperatorError, with a list of the links and the host's addresses, if there is no unique choice.
     """
     networks = (order, *order.further)
     if len(given) > len(order.further):

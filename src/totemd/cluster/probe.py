@@ -1,12 +1,14 @@
-"""Probes: whether a node that wants to join reaches every member on the ring's own addresses, and they reach it.
+"""Probes that test connectivity between a joining node and every member, in both directions, on the ring's addresses.
 
     "TPRB" | kind | asked | link | probe id (16) | node id (4) | joiner's address (16) | MAC (16) | proof (16) | zeros
 
-The joiner asks from the ring's sockets, members answer from theirs; a probe is as large as the ring's largest datagram.
-ASK_ALONE goes to one member and ASK_GROUP to the multicast address, and each is answered to the joiner alone; ASK_ECHO
-goes to one member, which answers to the multicast address. The MAC's key follows from the cluster's key and the probe
-id, so members need to know nothing of a join to answer, and answer nobody else. An answer has a proof, which only
-members can make: the joiner has to show it to the member that lets it in (protocol/, chapter "Joining").
+The joiner and the members use the ring's own sockets, and a probe is as large as the ring's largest datagram. ASK_ALONE
+is sent to one member and ASK_GROUP to the multicast address; both are answered by unicast. ASK_ECHO is sent to one
+member, which answers to the multicast address.
+
+The MAC key is derived from the cluster key and the probe id. Members can therefore answer without knowing about the
+join, and they answer no one else. Each reply contains a proof that only members can compute, which the joiner must
+present to its sponsor (protocol/, chapter "Joining").
 """
 
 import hmac
@@ -32,24 +34,24 @@ PROBE_SIZE_MIN: Final = _HEAD.size + MAC_SIZE
 PROBE_SIZE_MAX: Final = 65507
 
 ANSWERS_PER_S: Final = 500
-"""Probes that a member looks at in a second, forged ones included; what one costs it is two HMACs."""
+"""Maximum probes that a member checks per second, including forged ones. Each costs two HMACs."""
 
 PERIOD_S: Final = 0.1
 PATIENCE_S: Final = 3.0
-"""How often the joiner asks, and for how long."""
+"""The joiner's send interval and total timeout."""
 
 MEMBERS_MAX: Final = 384
 
 Way: TypeAlias = tuple[NodeId, int]
-"""A member, and the kind of question that it answered."""
+"""A path under test: a member and a probe kind."""
 
 Proofs: TypeAlias = tuple[tuple[NodeId, int, bytes], ...]
-"""What came with the answers, by way."""
+"""The proofs from the replies, as (member, probe kind, proof)."""
 
 
 @record
 class Probe:
-    """One datagram. `nodeid` is the member's that is asked or answers (0: all); `address` is the joiner's."""
+    """One probe datagram. `nodeid` is the member that is asked or replies (0 for all); `address` is the joiner's."""
 
     kind: int
     asked: int
@@ -57,10 +59,10 @@ class Probe:
     nodeid: NodeId
     address: str
     link: int = 0
-    """The number of the network that it is about, over which it is answered."""
+    """The number of the link under test, which also carries the reply."""
 
     def to_bytes(self, key: bytes, size: int, proof: bytes = b"") -> bytes:
-        """The datagram, filled up to `size` bytes; what does not fit of `proof` is left out."""
+        """Return the datagram, padded to `size` bytes. `proof` is truncated if it does not fit."""
         packed = _packed(self.address)
         head = _HEAD.pack(MAGIC, self.kind, self.asked, self.link, self.probe_id, self.nodeid, packed)
         return (head + _mac(key, head) + proof[: max(0, size - PROBE_SIZE_MIN)]).ljust(size, b"\0")
@@ -77,7 +79,7 @@ class Target:
 
 @record
 class ProbeOrder:
-    """What a joiner is told to probe, and how; `mcast_address` None: there is no multicast (udpu)."""
+    """The sponsor's probing instructions for a joiner. `mcast_address` is None without multicast (udpu)."""
 
     probe_id: bytes
     key: bytes
@@ -88,29 +90,34 @@ class ProbeOrder:
     members: tuple[Target, ...]
     link: int = 0
     further: "tuple[ProbeOrder, ...]" = ()
-    """The same for each further network of the cluster."""
+    """One order for each additional link."""
 
     @property
     def kinds(self) -> tuple[int, ...]:
-        """What each member is to be asked."""
+        """The probe kinds to send to each member."""
         return (ASK_ALONE,) if self.mcast_address is None else (ASK_ALONE, ASK_GROUP, ASK_ECHO)
 
 
 def probe_key(secret: bytes, cluster_id: bytes, probe_id: bytes) -> bytes:
-    """The MAC's key; `secret` is the cluster's."""
+    """Derive the MAC key from the cluster's `secret`."""
     return hmac.digest(secret, b"totemd probe 1" + cluster_id + probe_id, "sha256")
 
 
 def answer_proof(secret: bytes, cluster_id: bytes, probe_id: bytes, way: Way, address: str) -> bytes:
-    """What a member puts into its answer to the joiner at `address`. Nobody knows it who lacks the cluster's `secret`
-    and has not heard the answer."""
+    """Return the proof for a member's reply to the joiner at `address`.
+
+    It can be known only by having the cluster's `secret` or by receiving the reply.
+    """
     nodeid, asked = way
     about = cluster_id + probe_id + nodeid.to_bytes(4, "big") + bytes((asked,)) + _packed(address)
     return hmac.digest(secret, b"totemd probe answer 1" + about, "sha256")[:ANSWER_PROOF_SIZE]
 
 
 def parse_probe(data: bytes, key_of: Callable[[bytes], Iterable[bytes]]) -> tuple[Probe, bytes] | None:
-    """The probe in a datagram and its key, one of those that `key_of` gives for its probe id; None if it is none."""
+    """Return the probe in a datagram and the key that authenticates it, or None if it is not a valid probe.
+
+    `key_of` returns the candidate keys for a probe id.
+    """
     if not PROBE_SIZE_MIN <= len(data) <= PROBE_SIZE_MAX or data[:4] != MAGIC:
         return None
     _, kind, asked, link, probe_id, nodeid, packed = _HEAD.unpack_from(data)
@@ -124,10 +131,10 @@ def parse_probe(data: bytes, key_of: Callable[[bytes], Iterable[bytes]]) -> tupl
 
 
 class Responder:
-    """The member's side."""
+    """The member's side of probing."""
 
     def __init__(self, nodeid: NodeId, cluster_id: bytes, secrets: Callable[[], Iterable[bytes]]) -> None:
-        """`secrets` gives the cluster's keys that count now."""
+        """`secrets` returns the currently valid cluster keys."""
         self._nodeid = nodeid
         self._cluster_id = cluster_id
         self._secrets = secrets
@@ -135,8 +142,10 @@ class Responder:
         self._looked_at = 0.0
 
     def answer(self, data: bytes, now: float) -> tuple[str | None, bytes, int] | None:
-        """To whom to send what for a probe, and over which network: to an address, or None: to the group. None if
-        nothing."""
+        """Return the reply to a probe as (address, datagram, link), or None if there is none to send.
+
+        An address of None means the multicast group.
+        """
         self._allowed = min(float(ANSWERS_PER_S), self._allowed + (now - self._looked_at) * ANSWERS_PER_S)
         self._looked_at = now
         if self._allowed < 1:
@@ -163,7 +172,7 @@ class Responder:
 
 
 class Prober:
-    """The joiner's side: `due` until it is `complete` or the time is over, then `problems`."""
+    """The joiner's side of probing. Send `due` until `complete` or the timeout, then read `problems`."""
 
     def __init__(self, order: ProbeOrder, own_address: str) -> None:
         self._order = order
@@ -173,11 +182,11 @@ class Prober:
 
     @property
     def complete(self) -> bool:
-        """Whether every way has been proven."""
+        """Whether every path has been confirmed."""
         return not self._missing
 
     def due(self) -> list[tuple[str | None, bytes]]:
-        """What to send now: to an address, or None: to the group."""
+        """Return the (address, datagram) pairs to send now. An address of None means the multicast group."""
         sends: list[tuple[str | None, bytes]] = []
         for target in self._order.members:
             for kind in (ASK_ALONE, ASK_ECHO):
@@ -188,23 +197,23 @@ class Prober:
         return sends
 
     def receive(self, data: bytes) -> None:
-        """A datagram came on one of the ring's sockets."""
+        """Handle a datagram received on one of the ring's sockets."""
         found = parse_probe(data, lambda probe_id: [self._order.key] if probe_id == self._order.probe_id else [])
         if found is None or found[0].kind != ANSWER or found[0].address != self._own:
             return
         way = (found[0].nodeid, found[0].asked)
         if way in self._missing:
             self._missing.discard(way)
-            # Members of early versions have zeros there.
+            # Members running early versions send zeros instead of a proof.
             proof = data[PROBE_SIZE_MIN : PROBE_SIZE_MIN + ANSWER_PROOF_SIZE]
             self._proofs[way] = proof.ljust(ANSWER_PROOF_SIZE, b"\0")
 
     def proofs(self) -> Proofs:
-        """What the members' answers had in them, to be shown to the one that lets this node in."""
+        """Return the proofs from the members' replies, to be presented to the sponsor."""
         return tuple((nodeid, asked, proof) for (nodeid, asked), proof in sorted(self._proofs.items()))
 
     def problems(self) -> list[str]:
-        """What has not been proven, one sentence for each member, with what to look at."""
+        """Return the failures, one sentence per member, each with a hint."""
         return [text for target in self._order.members if (text := self._problem(target))]
 
     def _problem(self, target: Target) -> str:
@@ -235,7 +244,7 @@ IGMP_ADVICE: Final = "the switch needs an IGMP querier, or IGMP snooping off; or
 
 
 def targets(nodes: Sequence[tuple[NodeId, str | None, str]]) -> tuple[Target, ...]:
-    """Targets of (node id, name, address)."""
+    """Convert (node id, name, address) tuples to targets."""
     return tuple(Target(nodeid, name or str(nodeid), address) for nodeid, name, address in nodes)
 
 

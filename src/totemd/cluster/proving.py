@@ -1,10 +1,10 @@
-"""How a joining node proves that it is who it says, and gets the cluster's keys in a box (protocol/, chapter "Joining",
-section "The proof").
+"""The challenge that proves a joiner's identity, and the boxed delivery of the cluster's keys (protocol/, chapter
+"Joining", section "The proof").
 
-All that a node shows of itself stands in a file that everybody may read, and a ticket may be seen by others. So the
-member puts a random value into a box for the public key that was shown, and goes on with whoever knows it. The boxes
-are made with a key of this one conversation, and open only if it is held with the member whose certificate is in the
-ticket: nobody can have the true node answer a question that was put to him.
+Everything that a node claims about itself is in a world-readable file, and others may see a ticket. So the member
+encrypts a random value to the claimed public key and continues only if the joiner returns it. The boxes use an
+ephemeral key for this connection and are bound to the member certificate named in the ticket, so an attacker cannot
+relay a challenge to the real node.
 """
 
 from collections.abc import Callable
@@ -21,12 +21,12 @@ _KEYS: Final = b"totemd join keys"
 
 
 class Examiner:
-    """The member's side of one conversation."""
+    """The member's side of one challenge."""
 
     def __init__(
         self, fingerprint: bytes, uuid: bytes, public_key: bytes, random_bytes: Callable[[int], bytes]
     ) -> None:
-        """`fingerprint` is that of the member's certificate; `uuid` and `public_key` are what the joiner shows."""
+        """`fingerprint` identifies the member's certificate. `uuid` and `public_key` are the joiner's claims."""
         self._about = fingerprint + uuid
         self._public_key = public_key
         self._random_bytes = random_bytes
@@ -34,15 +34,15 @@ class Examiner:
         self._value = random_bytes(PROOF_SIZE)
 
     def question(self) -> Prove:
-        """What only the owner of the private key can answer. BadPacket if the public key is none."""
+        """Return a challenge that needs the private key to answer. Raise BadPacket if the public key is invalid."""
         return Prove(self._own.public_key, self._boxed(self._value, _QUESTION))
 
     def is_proven(self, proof: Proof) -> bool:
-        """Whether it is the answer."""
+        """Return whether `proof` answers the challenge."""
         return compare_digest(proof.value, self._value)
 
     def box_keys(self, keys: bytes) -> bytes:
-        """The cluster's keys, for the joiner alone; nothing in an open cluster."""
+        """Return the cluster's keys in a box for the joiner; empty in an unencrypted cluster."""
         return self._boxed(keys, _KEYS) if keys else b""
 
     def _boxed(self, data: bytes, purpose: bytes) -> bytes:
@@ -50,16 +50,16 @@ class Examiner:
 
 
 class Prover:
-    """The joiner's side."""
+    """The joiner's side of one challenge."""
 
     def __init__(self, identity: Identity, fingerprint: bytes) -> None:
-        """`fingerprint` is that of the certificate that the member has shown."""
+        """`fingerprint` identifies the certificate that the member presented."""
         self._identity = identity
         self._about = fingerprint + identity.uuid
         self._member: bytes | None = None
 
     def answer(self, question: Prove) -> Proof:
-        """The proof. BadPacket if the question was not for this node."""
+        """Answer a challenge. Raise BadPacket if it was not meant for this node."""
         value = open_box(self._identity, question.public_key, question.box, _QUESTION + self._about)
         if len(value) != PROOF_SIZE:
             raise BadPacket("bad join message", f"a question of {len(value)} bytes")
@@ -67,7 +67,7 @@ class Prover:
         return Proof(value)
 
     def open_keys(self, keys: bytes) -> bytes:
-        """The cluster's keys. A member that has asked for no proof, as early versions do, has sent them as they are."""
+        """Return the cluster's keys. They arrive unboxed from an early-version member that sent no challenge."""
         if self._member is None or not keys:
             return keys
         return open_box(self._identity, self._member, keys, _KEYS + self._about)

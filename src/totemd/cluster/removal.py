@@ -1,4 +1,4 @@
-"""Whether a node may be taken out of the cluster, and the configuration's text without it."""
+"""Validation of a node's removal from the cluster, and the resulting edit to the configuration text."""
 
 from collections.abc import Collection, Sequence
 from typing import Final
@@ -13,24 +13,24 @@ _SHOWN_MAX: Final = 20
 
 
 class NodeRuns(OperatorError):
-    """The node that is to be removed is a member, and nobody said that it is to be ended first."""
+    """The node to be removed is a running member, and the removal was not forced."""
 
 
 @record
 class Removal:
-    """A node to be taken out."""
+    """A planned removal of one node."""
 
     nodeid: NodeId
     name: str
     is_member: bool
 
     def edit(self, text: str, version: int) -> str:
-        """The text of the configuration, which is to be that version, without the node. OperatorError."""
+        """Return the text for configuration `version`, without the node. Raises OperatorError."""
         return remove_node(text, self.nodeid, version)
 
 
 def find_listed(configuration: Configuration, wanted: str) -> NodeEntry:
-    """The listed node whose name or id is `wanted`. OperatorError that lists all, or tells what became of it."""
+    """Return the listed node with the name or id `wanted`. Raise OperatorError if it is unknown or ambiguous."""
     found = [node for node in configuration.nodes if wanted in (node.name, str(node.nodeid))]
     if len(found) == 1:
         return found[0]
@@ -45,7 +45,10 @@ def find_listed(configuration: Configuration, wanted: str) -> NodeEntry:
 def plan_removal(
     configuration: Configuration, members: Collection[NodeId], me: NodeId, wanted: str, *, force: bool
 ) -> Removal:
-    """What is to be done to remove `wanted`. OperatorError if it is this node or no node; NodeRuns."""
+    """Plan the removal of the node `wanted`.
+
+    Raises OperatorError if it is unknown or this node, and NodeRuns if it is a member and `force` is not set.
+    """
     node = find_listed(configuration, wanted)
     name = node.name or node.address
     if node.nodeid == me:
@@ -61,7 +64,7 @@ def plan_removal(
 
 
 def plan_leaving(configuration: Configuration) -> Removal:
-    """What is to be done for this node to leave. OperatorError if no other counts, or none any more."""
+    """Plan this node's departure. Raise OperatorError if no other node has a vote."""
     local = configuration.local
     if not any(node.quorum_votes for node in configuration.nodes if node.nodeid != local.nodeid):
         raise OperatorError(
@@ -72,7 +75,7 @@ def plan_leaving(configuration: Configuration) -> Removal:
 
 
 def advice_without(configuration: Configuration, nodeid: NodeId) -> str:
-    """What to think of when `nodeid` is out: two nodes are more fragile than three. "" for nothing."""
+    """Return advice if removing `nodeid` leaves two nodes, which are more fragile than three; otherwise ""."""
     left = [node for node in configuration.nodes if node.nodeid != nodeid]
     quorum = configuration.quorum
     if len(left) != 2 or quorum.provider is None or quorum.two_node or quorum.device_model is not None:

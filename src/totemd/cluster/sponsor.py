@@ -1,4 +1,4 @@
-"""The member's side of a join, without IO: the one that gave the ticket (protocol/, chapter "Joining")."""
+"""The sponsor: the side of a join run by the ticket's issuer, without IO (protocol/, chapter "Joining")."""
 
 from collections.abc import Callable
 from enum import Enum
@@ -31,31 +31,31 @@ from totemd.ids import NodeId
 
 
 class ClusterView(Protocol):
-    """What a sponsor must know of its node."""
+    """The node state that a sponsor needs."""
 
     @property
     def configuration(self) -> Configuration:
-        """The committed one."""
+        """The committed configuration."""
 
     @property
     def text(self) -> str:
-        """Its text."""
+        """The text of the committed configuration."""
 
     @property
     def quorate(self) -> bool: ...
 
     def record(self) -> bytes:
-        """The committed change, encoded."""
+        """Return the committed change, encoded."""
 
     def key_ring(self) -> bytes:
-        """What goes into the joiner's key file."""
+        """Return the content of the joiner's key file."""
 
     def probe_order(self, address: str) -> tuple[ProbeOrder, Proofs]:
-        """A fresh order for the joiner at `address` to probe the members that are present, and what it has to bring
-        back at least from the first network."""
+        """Return a new order for the joiner at `address` to probe the online members, and the proofs that it must bring
+        back from the first link."""
 
     def proofs(self, order: ProbeOrder, address: str) -> Proofs:
-        """What the joiner has to bring back at least if it has `address` on the network of `order`."""
+        """Return the proofs required from a joiner with `address` on the link of `order`."""
 
 
 class _SponsorState(Enum):
@@ -68,7 +68,7 @@ class _SponsorState(Enum):
 
 
 class Sponsor:
-    """The member's side of one connection. After each input perform the actions in order."""
+    """The member's side of one connection. Each input returns actions, to be performed in order."""
 
     def __init__(
         self,
@@ -79,7 +79,7 @@ class Sponsor:
         fingerprint: bytes,
         random_bytes: Callable[[int], bytes],
     ) -> None:
-        """`fingerprint`: of the certificate that the joiner sees."""
+        """`fingerprint` identifies the certificate that the joiner sees."""
         self._cluster = cluster
         self._tickets = tickets
         self._unix_now = unix_now
@@ -87,43 +87,43 @@ class Sponsor:
         self._random_bytes = random_bytes
         self._state = _SponsorState.HELLO
         self._visitor: Hello | None = None
-        """Who says that it joins, whatever becomes of it."""
+        """The peer's hello, whether or not it is accepted."""
         self._asked: tuple[Hello, Examiner] | None = None
-        """Who says that it joins, and has still to prove that it is that node."""
+        """The peer's hello and its challenge, once the challenge has been sent."""
         self._hello: Hello | None = None
-        """The joiner, once it has."""
+        """The joiner's hello, once its identity is proven."""
         self._nodeid: NodeId = 0
         self._wanted: Proofs = ()
-        """Of the answers to the probes."""
+        """The proofs that the joiner must bring back from its probes."""
         self._further: tuple[ProbeOrder, ...] = ()
-        """What the joiner was to probe on the further networks."""
+        """The probe orders for the additional links."""
         self._links: Links = ()
-        """Its addresses there."""
+        """The joiner's addresses on the additional links."""
         self._claimed = False
-        """Whether the ticket is the joiner's for a change that is not decided yet."""
+        """Whether the joiner has claimed the ticket for a change that is still undecided."""
 
     @property
     def authenticated(self) -> bool:
-        """Whether the other end has shown a valid ticket, and is who it says."""
+        """Whether the peer has presented a valid ticket and proven its identity."""
         return self._hello is not None
 
     @property
     def nodeid(self) -> NodeId:
-        """As which node the joiner is listed, 0 before it is."""
+        """The joiner's node id, or 0 before one is assigned."""
         return self._nodeid
 
     @property
     def ticket(self) -> str:
-        """The ident of the ticket that was brought, for the history."""
+        """The id of the presented ticket, for the history."""
         return "" if self._hello is None else ticket_ident(secret_digest(self._hello.secret))
 
     @property
     def who(self) -> str:
-        """The joiner, for a log."""
+        """The joiner's name and address, for the log."""
         return "" if self._hello is None else f"{self._hello.name} ({self._hello.address})"
 
     def receive(self, message: Message) -> list[SponsorAction]:
-        """A message came."""
+        """Handle a message from the joiner."""
         if self._state is _SponsorState.HELLO and isinstance(message, Hello):
             return self._greet(message)
         if self._state is _SponsorState.PROOF and isinstance(message, Proof):
@@ -136,7 +136,7 @@ class Sponsor:
         return self._refuse("protocol", f"{type(message).__name__} is not what was to come")
 
     def compose(self) -> str:
-        """The text of the change, from the configuration as it is now. OperatorError if it cannot be made any more."""
+        """Return the change's text, based on the current configuration. Raise OperatorError if it no longer applies."""
         if self._state is _SponsorState.DONE:
             return drop_node(self._cluster.text, self._nodeid)
         assert self._hello is not None
@@ -154,13 +154,13 @@ class Sponsor:
 
     @property
     def what(self) -> str:
-        """The change in words, for the history."""
+        """The description of the change for the history."""
         assert self._hello is not None
         verb = "did not complete its join" if self._state is _SponsorState.DONE else "joins"
         return f"node {self._nodeid} ({self._hello.name}) {verb}, from {self._hello.address}"
 
     def committed(self) -> list[SponsorAction]:
-        """The change is in force."""
+        """Handle the commit of the proposed change."""
         assert self._hello is not None
         self._claimed = False
         if self._state is _SponsorState.DONE:
@@ -171,7 +171,7 @@ class Sponsor:
         return self._reserve()
 
     def rejected(self, reasons: tuple[str, ...]) -> list[SponsorAction]:
-        """The change was not made, and nothing has changed."""
+        """Handle the rejection of the proposed change. The configuration is unchanged."""
         if self._claimed and self._hello is not None:
             self._tickets.release(self._hello.uuid)
             self._claimed = False
@@ -181,7 +181,7 @@ class Sponsor:
         return self._refuse("rejected", *reasons)
 
     def disconnected(self) -> list[SponsorAction]:
-        """The connection is gone. A joiner that had its place and did not say that it has it on disk loses it."""
+        """Handle the loss of the connection. A reservation that the joiner has not confirmed as stored is aborted."""
         gave_up = self._state is _SponsorState.STORED and self._pending() is not None
         self._state = _SponsorState.DONE
         if gave_up:
@@ -190,12 +190,12 @@ class Sponsor:
         return []
 
     def forget(self) -> None:
-        """This is over, whatever has become of it: the node may come again."""
+        """Release the joiner's key and ticket for another attempt, whatever the outcome of this one."""
         if self._hello is not None:
             self._tickets.busy -= _claims(self._hello)
 
     def undecided(self, reason: str) -> list[SponsorAction]:
-        """The change may yet be made: the joiner keeps its ticket and its identity, and comes again."""
+        """Handle a change that may still commit: the joiner keeps its ticket and identity, and retries."""
         self._claimed = False
         if self._state is _SponsorState.DONE:
             self.forget()
@@ -203,7 +203,7 @@ class Sponsor:
         return self._refuse("busy", reason)
 
     def _claim(self) -> list[SponsorAction]:
-        """The ticket is this joiner's before the change is proposed: of several that bring it, one gets in."""
+        """Claim the ticket before proposing the change, so that only one of several holders is admitted."""
         assert self._hello is not None
         found = self._ticket_for(self._hello)
         if isinstance(found, Refused):
@@ -214,7 +214,7 @@ class Sponsor:
         return [Propose("join")]
 
     def _ticket_for(self, hello: Hello) -> IssuedTicket | Refused:
-        """The ticket that the joiner has brought, if it lets this one in at this moment."""
+        """Return the presented ticket if it admits this joiner now, or else the rejection."""
         ticket = self._tickets.find(secret_digest(hello.secret))
         if ticket is None:
             return Refused("ticket", ("this ticket is not known here; ask for a new one (totemctl cluster invite)",))
@@ -264,8 +264,7 @@ class Sponsor:
             question = examiner.question()
         except BadPacket as error:
             return self._refuse("protocol", str(error))
-        # What it shows of itself may stand in a file that everybody may read: until it is proven nothing is kept of it,
-        # and nothing told.
+        # The claimed identity may come from a world-readable file, so reserve and reveal nothing until it is proven.
         self._asked = hello, examiner
         self._state = _SponsorState.PROOF
         return [Send(question)]
@@ -282,7 +281,7 @@ class Sponsor:
         return self._admit(hello)
 
     def _admit(self, hello: Hello) -> list[SponsorAction]:
-        """The node is who it says: it is told its place, or how to get one."""
+        """Send an authenticated joiner its existing reservation, or the probe order for a new one."""
         ticket = self._ticket_for(hello)
         if isinstance(ticket, Refused):
             return self._refuse(ticket.code, *ticket.reasons)
@@ -293,7 +292,7 @@ class Sponsor:
         except OperatorError as error:
             return self._refuse("name", str(error))
         if self._pending() is not None:
-            # It was here before, and one of us lost the rest. Who is counted has all it needs.
+            # This is a retry after one side lost the end of the exchange. A node with its votes needs no retry.
             self._tickets.use(ticket.digest, hello.uuid)
             return self._reserve()
         found = objections(self._cluster.configuration, _candidate(hello))
@@ -305,7 +304,7 @@ class Sponsor:
         return [Send(order)]
 
     def _weigh(self, report: Report) -> list[SponsorAction]:
-        """The joiner says whether it and the members reach each other; that all is well, it has to show."""
+        """Check the joiner's probe report. A claim of success must come with the proofs."""
         if report.problems:
             return self._refuse("unreachable", *report.problems)
         if [number for number, _ in report.links] != [order.link for order in self._further]:
@@ -325,7 +324,7 @@ class Sponsor:
         return self._claim()
 
     def _listed(self) -> NodeEntry | None:
-        """The joiner's own entry, if it has one that is all its."""
+        """Return the nodelist entry that matches the joiner's uuid, public key and address, if any."""
         hello = self._hello
         assert hello is not None
         for node in self._cluster.configuration.nodes:
@@ -334,7 +333,7 @@ class Sponsor:
         return None
 
     def _pending(self) -> NodeEntry | None:
-        """The same, if it is not counted yet."""
+        """Return the joiner's nodelist entry if it is still waiting for its votes."""
         node = None if self._hello is None else self._listed()
         return node if node is not None and joining_votes(self._cluster.configuration, node) is not None else None
 
@@ -357,7 +356,7 @@ class Sponsor:
         return [Send(Refused(code, reasons)), Close()]
 
     def _note(self, what: str, nodeid: NodeId = 0) -> None:
-        """Have it stand with the ticket who came for what."""
+        """Record this attempt and its result with the ticket."""
         if self._visitor is not None:
             who = f"{self._visitor.name} ({self._visitor.address})"
             self._tickets.note(secret_digest(self._visitor.secret), TicketUse(self._unix_now(), who, what, nodeid))
@@ -368,5 +367,5 @@ def _candidate(hello: Hello, links: Links = ()) -> Candidate:
 
 
 def _claims(hello: Hello) -> set[bytes]:
-    """What one conversation at a time may have."""
+    """Return the identifiers that only one connection may use at a time."""
     return {hello.public_key, secret_digest(hello.secret)}

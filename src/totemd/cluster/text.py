@@ -1,7 +1,7 @@
-"""The text of corosync.conf as replicated data: its version, what two texts differ in, and what a text means.
+"""The text of corosync.conf as replicated data: its version number, diffs and semantic digest.
 
-Members hold the same text; a file on a disk may be written differently (comments, blanks, the order of keys) and mean
-the same. `digest` is equal for texts that mean the same (protocol/, chapter "Replicated configuration").
+All members hold the same text, but a file on disk may differ in comments, whitespace or key order and still be
+equivalent. Equivalent texts have the same `digest` (protocol/, chapter "Replicated configuration").
 """
 
 import hashlib
@@ -13,7 +13,7 @@ from totemd.config.parser import Section, parse, remark
 from totemd.errors import ConfigError
 
 VERSION_MAX = 2**63 - 1
-"""Of totem.config_version, which corosync reads as a signed 64-bit number."""
+"""The maximum of totem.config_version, which corosync reads as a signed 64-bit number."""
 
 DIGEST_SIZE_BYTES = 16
 
@@ -21,13 +21,13 @@ _VERSION_KEY = "config_version"
 _BLANKS = " \t\r\v\f"
 
 _REPEATED = ("nodelist.node", "removed.node", "totem.interface", "logging.logger_subsys", "uidgid")
-"""Sections of which each stands for itself; all others with one path are one section, the last value winning."""
+"""Sections that may occur several times. All others with the same path are merged, and the last value wins."""
 
 
 def with_version(text: str, version: int) -> str:
-    """`text` with totem.config_version set to `version` and everything else as it was.
+    """Return `text` with totem.config_version set to `version` and everything else unchanged.
 
-    ConfigError if the text is no configuration, ValueError if no file can hold that version.
+    Raises ConfigError if the text does not parse, and ValueError if the version is out of range.
     """
     if not 0 <= version <= VERSION_MAX:
         raise ValueError(f"{version} is no version: 0 to {VERSION_MAX} are")
@@ -44,15 +44,17 @@ def with_version(text: str, version: int) -> str:
 
 
 def difference(old: str, new: str, old_name: str = "before", new_name: str = "after") -> str:
-    """What leads from `old` to `new`, as a unified diff; "" if they have the same lines."""
+    """Return a unified diff from `old` to `new`, or "" if they have the same lines."""
     before, after = (text.removesuffix("\n").split("\n") for text in (old, new))
     found = unified_diff(before, after, old_name, new_name, lineterm="")
     return "".join(f"{line}\n" for line in found)
 
 
 def digest(text: str) -> bytes:
-    """16 bytes that are equal for texts of one meaning: comments, blanks, the order of keys and totem.config_version
-    do not count. Never raises: of a text that is no configuration every character counts."""
+    """Return a 16-byte digest that ignores comments, whitespace, key order and totem.config_version.
+
+    Never raises: a text that does not parse is hashed verbatim.
+    """
     try:
         tables = _tables(parse(text, "configuration"))
     except ConfigError:
@@ -68,16 +70,20 @@ def digest(text: str) -> bytes:
 
 
 def forgotten(old: str, new: str) -> list[str]:
-    """Nodes that section `removed` has in `old` and not in `new`, by name or id. ConfigError if one is no
-    configuration."""
+    """Return the names or ids of the nodes in the section `removed` of `old` but not of `new`.
+
+    Raises ConfigError if either text does not parse.
+    """
     kept = {_tombstone(section) for section in _removed(new)}
     lost = [section for section in _removed(old) if _tombstone(section) not in kept]
     return [_value(section, "name") or f"node {_value(section, 'nodeid')}" for section in lost]
 
 
 def dropped(old: str, new: str) -> list[str]:
-    """Nodes that the nodelist has in `old` and not in `new`, by name or id. ConfigError if one is no configuration, or
-    has an id that is no number: nobody is lost by a slip of the pen."""
+    """Return the names or ids of the nodes in the nodelist of `old` but not of `new`.
+
+    Raises ConfigError if either text does not parse or has a non-numeric id, so that a typo cannot drop a node.
+    """
     kept = {_nodeid(section) for section in _listed(new)}
     lost = [section for section in _listed(old) if _nodeid(section) not in kept]
     return [_value(section, "name") or f"node {_value(section, 'nodeid')}" for section in lost]
@@ -110,7 +116,7 @@ def _value(section: Section, key: str) -> str:
 
 
 def _sections(root: Section) -> Iterator[Section]:
-    """All of them in the order of the file, without recursion: a hostile file may be deep."""
+    """Yield all sections in file order, without recursion, because a hostile file may be deeply nested."""
     pending = [root]
     while pending:
         section = pending.pop()
@@ -119,7 +125,7 @@ def _sections(root: Section) -> Iterator[Section]:
 
 
 def _tables(root: Section) -> dict[str, dict[str, str]]:
-    """Values by the sections' paths, in which those that stand for themselves have a number."""
+    """Return the settings by section path. Repeatable sections get a number in their path."""
     tables: dict[str, dict[str, str]] = {}
     counts: dict[str, int] = {}
     for section in _sections(root):

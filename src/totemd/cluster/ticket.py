@@ -1,9 +1,9 @@
-"""Tickets: what a new node needs to knock at a cluster's door (protocol/, chapter "Joining").
+"""Tickets: the credentials with which a new node joins a cluster (protocol/, chapter "Joining").
 
     totemd1- and, in base64url without padding, msgpack of
     {c: [[address, port], ...], f: SHA-256 of the member's certificate, s: secret, n: cluster name, e: expiry, v: votes}
 
-Whoever has the text may join once, until it expires. The member keeps the secret's hash only.
+Anyone who has the text may join once, until it expires. The member stores only a hash of the secret.
 """
 
 import base64
@@ -22,10 +22,10 @@ from totemd.record import record
 
 PREFIX: Final = "totemd1-"
 TICKET_SIZE_MAX: Final = 2048
-"""Characters of a ticket's text."""
+"""Maximum length of a ticket's text in characters."""
 
 CLUSTER_SIZE_MAX: Final = 64
-"""Characters of a cluster's name."""
+"""Maximum length of a cluster's name in characters."""
 
 SECRET_SIZE: Final = 32
 FINGERPRINT_SIZE: Final = 32
@@ -34,13 +34,16 @@ EXPIRES_MAX: Final = 1 << 40
 
 
 class BadTicket(OperatorError):
-    """A text that is no ticket of ours, or no valid one any more; says what to do."""
+    """The text is not a valid ticket. The message includes a remedy."""
 
 
 @record
 class Ticket:
-    """One invitation. `contacts` are (numeric address, TCP port); `expires` is unix seconds of the member's clock;
-    `votes` is how many the new node may have, at most."""
+    """An invitation for one node.
+
+    `contacts` are (numeric address, TCP port) pairs. `expires` is Unix time by the member's clock. `votes` is the
+    maximum number of votes for the new node.
+    """
 
     contacts: tuple[tuple[str, int], ...]
     fingerprint: bytes
@@ -50,7 +53,7 @@ class Ticket:
     votes: int = 1
 
     def to_text(self) -> str:
-        """The text that people carry."""
+        """Return the ticket in a form that people can copy."""
         fields = {
             "c": [list(contact) for contact in self.contacts],
             "f": self.fingerprint,
@@ -63,27 +66,27 @@ class Ticket:
 
     @property
     def digest(self) -> bytes:
-        """How the member knows the secret again."""
+        """The hash by which the member recognizes the secret."""
         return secret_digest(self.secret)
 
     @property
     def ident(self) -> str:
-        """How people call it."""
+        """The short id shown to users."""
         return ticket_ident(self.digest)
 
 
 def secret_digest(secret: bytes) -> bytes:
-    """What is kept of a ticket's secret."""
+    """Return the hash that is stored in place of a ticket's secret."""
     return sha256(b"totemd ticket 1" + secret).digest()
 
 
 def ticket_ident(digest: bytes) -> str:
-    """How people call the ticket with that digest; it says nothing of the secret."""
+    """Return a ticket's short id for users. It reveals nothing about the secret."""
     return digest.hex()[:8]
 
 
 def parse_ticket(text: str) -> Ticket:
-    """The ticket in `text`, which may be wrapped into lines or have other text around it. BadTicket."""
+    """Parse the ticket in `text`, which may be line-wrapped or surrounded by other text. Raises BadTicket."""
     if len(text) > 2 * TICKET_SIZE_MAX:
         raise BadTicket(
             f"this is no ticket: it has {len(text)} characters, and no ticket has more than {TICKET_SIZE_MAX}"
@@ -112,7 +115,7 @@ def _read(fields: dict[Any, Any]) -> Ticket:
     contacts, cluster, expires, votes = (fields.get(key) for key in "cnev")
     if not isinstance(contacts, list) or not contacts:
         raise ValueError("no contacts")
-    # A cluster that was adopted has a name of corosync's, for which totemd's own rules do not hold.
+    # An adopted cluster keeps its corosync name, which need not follow totemd's naming rules.
     if type(cluster) is not str or not 0 < len(cluster) <= CLUSTER_SIZE_MAX or not cluster.isprintable():
         raise ValueError("no cluster")
     if type(expires) is not int or not 0 < expires < EXPIRES_MAX:

@@ -1,8 +1,8 @@
-"""The tickets that a member has given away, and who has used them for what; kept in STATE_DIR/tickets.
+"""The tickets that a member has issued and the attempts to use them, stored in STATE_DIR/tickets.
 
-A ticket is used when the join of the node that brought it is committed. That node alone may bring it again, to be told
-once more what it may have lost in a crash; after an aborted join it is as new. One that is revoked is kept as expired,
-so that an earlier version of totemd that reads the file refuses it as well.
+A ticket is used up when its holder's join is committed. Only that node may present it again, to recover what it may
+have lost in a crash. After an aborted join the ticket is unused again. A revoked ticket is also stored as expired, so
+that an older totemd that reads the file rejects it too.
 """
 
 import json
@@ -17,28 +17,31 @@ from totemd.record import record
 
 TICKETS_FILE: Final = "tickets"
 TICKETS_MAX: Final = 64
-"""Valid at once; an invitation for each node of a large cluster."""
+"""Maximum number of valid tickets: enough to invite every node of a large cluster."""
 
 KEPT_S: Final = 86400
-"""For how long an expired ticket is remembered, so that who brings it is told what is wrong with it."""
+"""How long an expired ticket is remembered, so that its holder gets a precise error."""
 
 ABORTED_MAX: Final = 5
-"""Joins that were listed and then broken off, after which a ticket is void: each is two entries of the history."""
+"""Aborted joins after which a ticket becomes void, because each adds two history entries."""
 
 
 USES_MAX: Final = 3
 WHO_MAX: Final = 112
 WHAT_MAX: Final = 80
-"""What is kept of each ticket's uses, and the bytes of their texts: the file stays below its limit."""
+"""Limits on the uses recorded per ticket and on their text sizes in bytes, to keep the file below its size limit."""
 
 ALL: Final = "all"
-"""In place of a ticket's ident."""
+"""The wildcard that may be given instead of a ticket id."""
 
 
 @record
 class TicketUse:
-    """Somebody came with a ticket. `when` is Unix seconds, `who` as it calls itself, `what` became of it; `nodeid` is
-    its own, 0 if it was refused."""
+    """One attempt to use a ticket.
+
+    `when` is Unix time, `who` is the peer's claimed name and address, and `what` is the result. `nodeid` is the
+    assigned id, or 0 if the attempt was rejected.
+    """
 
     when: int
     who: str
@@ -48,8 +51,14 @@ class TicketUse:
 
 @record
 class IssuedTicket:
-    """One of them. `digest` is of its secret; `node_name` None: whoever has it; `used_by` is a node's uuid; `votes` is
-    how many the node may have that comes with it; `aborted` how many joins with it had to be undone."""
+    """The member's record of one ticket.
+
+    - `digest`: the hash of its secret.
+    - `node_name`: the only node that may use it, or None for any holder.
+    - `used_by`: the uuid of the node that used it.
+    - `votes`: the maximum votes for the joining node.
+    - `aborted`: the number of joins with it that had to be undone.
+    """
 
     digest: bytes
     expires: int
@@ -62,11 +71,11 @@ class IssuedTicket:
 
     @property
     def ident(self) -> str:
-        """How people call it."""
+        """The short id shown to users."""
         return ticket_ident(self.digest)
 
     def state(self, now: int) -> str:
-        """What it is good for: "open" (somebody may come with it), used, void, revoked or expired."""
+        """Return the ticket's state: open (still usable), used, void, revoked or expired."""
         if self.revoked:
             return "revoked"
         if self.used_by is not None:
@@ -77,20 +86,19 @@ class IssuedTicket:
 
 
 class TooManyTickets(Exception):
-    """TICKETS_MAX are valid."""
+    """There are already TICKETS_MAX valid tickets."""
 
 
 class Tickets:
-    """All of one member's."""
+    """All tickets issued by one member."""
 
     def __init__(self) -> None:
         self._tickets: dict[bytes, IssuedTicket] = {}
         self.busy: set[bytes] = set()
-        """Public keys of nodes that talk to this member now, or whose last try is just being undone, and the digests of
-        their tickets."""
+        """The public keys and ticket digests of joins that are in progress or being undone."""
 
     def add(self, ticket: IssuedTicket, now: int) -> None:
-        """Remember a new ticket; TooManyTickets."""
+        """Add a new ticket. Raises TooManyTickets."""
         self.forget_old(now)
         if sum(1 for known in self._tickets.values() if self.is_open(known, now)) >= TICKETS_MAX:
             raise TooManyTickets
@@ -103,23 +111,24 @@ class Tickets:
         self._tickets[ticket.digest] = ticket
 
     def find(self, digest: bytes) -> IssuedTicket | None:
-        """The ticket of that secret."""
+        """Return the ticket with this secret digest, or None."""
         return self._tickets.get(digest)
 
     def use(self, digest: bytes, uuid: bytes) -> None:
-        """The node `uuid` has joined with it."""
+        """Mark a ticket as used by the node `uuid`."""
         known = self._tickets.get(digest)
         if known is not None:
             self._tickets[digest] = replace(known, used_by=uuid)
 
     def release(self, uuid: bytes, *, aborted: bool = False) -> None:
-        """Nothing came of the join of the node `uuid`, or it was `aborted`: its ticket may be used again."""
+        """Make the ticket of node `uuid` usable again, after its join failed or was `aborted`."""
         for ticket in list(self._tickets.values()):
             if ticket.used_by == uuid:
                 self._tickets[ticket.digest] = replace(ticket, used_by=None, aborted=ticket.aborted + aborted)
 
     def note(self, digest: bytes, use: TicketUse) -> None:
-        """Somebody came with it. The oldest refusals go first when there are too many; one that repeats is one."""
+        """Record an attempt to use a ticket. Repeats are merged, and beyond the limit the oldest rejection is
+        dropped."""
         known = self._tickets.get(digest)
         if known is None:
             return
@@ -130,7 +139,7 @@ class Tickets:
         self._tickets[digest] = replace(known, uses=(*uses, use))
 
     def revoke(self, ident: str, now: int) -> list[IssuedTicket]:
-        """Let nobody come any more with the ticket `ident`, or with ALL that are open; gives which these are."""
+        """Revoke the ticket `ident`, or with ALL every open ticket, and return the revoked tickets."""
         found = [
             ticket
             for ticket in self._tickets.values()
@@ -141,24 +150,24 @@ class Tickets:
         return revoked
 
     def all(self) -> list[IssuedTicket]:
-        """Those that are remembered, the oldest first."""
+        """Return all remembered tickets, oldest first."""
         return list(self._tickets.values())
 
     def open_until(self, now: int) -> int:
-        """When the last ticket expires with which somebody may still come; 0 for none."""
+        """Return the latest expiry time among the unexpired tickets, or 0 if there are none."""
         return max((ticket.expires for ticket in self._tickets.values() if ticket.expires > now), default=0)
 
     @staticmethod
     def is_open(ticket: IssuedTicket, now: int) -> bool:
-        """Whether anybody may come with it."""
+        """Return whether a ticket is unused and unexpired."""
         return ticket.used_by is None and ticket.expires > now
 
     def forget_old(self, now: int) -> None:
-        """Drop those that expired long ago."""
+        """Drop the tickets that expired more than KEPT_S ago."""
         self._tickets = {digest: kept for digest, kept in self._tickets.items() if kept.expires + KEPT_S > now}
 
     def to_bytes(self) -> bytes:
-        """The file's content."""
+        """Return the content of the tickets file."""
         rows = [
             {
                 "digest": ticket.digest.hex(),
@@ -176,7 +185,7 @@ class Tickets:
 
     @staticmethod
     def parse(data: bytes) -> "Tickets":
-        """The tickets in a file; ValueError if it is none."""
+        """Parse the content of a tickets file. Raise ValueError if it is invalid."""
         tickets = Tickets()
         try:
             rows = json.loads(data)
@@ -198,7 +207,7 @@ def _read(row: dict[str, Any]) -> IssuedTicket:
     uuid = None if used_by is None else bytes.fromhex(used_by)
     if uuid is not None and len(uuid) != UUID_SIZE:
         raise ValueError("a ticket used by nobody")
-    # Earlier versions write neither.
+    # Older versions write neither field.
     revoked, uses = row.get("revoked", False) is True, tuple(_read_use(use) for use in row.get("uses", [])[:USES_MAX])
     digest = bytes.fromhex(row["digest"])
     return IssuedTicket(digest, row["expires"], name, uuid, row["votes"], aborted, revoked, uses)
