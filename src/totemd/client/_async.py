@@ -384,7 +384,7 @@ class Client(BaseClient):
         connection.tell_refusal()
 
     async def ping(self) -> float:
-        """Ping the daemon and return the node's clock in seconds."""
+        """Ping the daemon and return the time on its internal clock, in seconds."""
         return float((await self.call(requests.ping())).get("time", 0.0))
 
     # These methods take their signatures and docstrings from `requests`.

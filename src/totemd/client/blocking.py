@@ -131,7 +131,7 @@ class BlockingClient(BlockingConnection):
     """A connection to the daemon. A rejected request raises Refused and leaves the connection usable."""
 
     def ping(self) -> float:
-        """Ping the daemon and return the node's clock in seconds."""
+        """Ping the daemon and return the time on its internal clock, in seconds."""
         return float(self.call(requests.ping()).get("time", 0.0))
 
     # These methods take their signatures and docstrings from `requests`.
