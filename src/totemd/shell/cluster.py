@@ -65,7 +65,6 @@ class ClusterFront:
         pump: Callable[[], None],
         random_bytes: Callable[[int], bytes],
     ) -> None:
-        """Raises MachineError if the tickets cannot be read."""
         self._node = node
         self._changes = changes
         self._random_bytes = random_bytes
