@@ -1,8 +1,8 @@
-"""How a copy that was away gets what it lacks while everybody else goes on.
+"""State transfer: how a replica that was offline catches up while the others continue to write.
 
-The source keeps apart how everything was when the round was decided, and sends those buckets of it that others want,
-one message at a time: the next when the last one has come back. Who is behind keeps all operations since then, and does
-them when it has the rest. What has come is of use in the next round, too, if this one ends before.
+The source takes a snapshot when the round is decided and sends the requested buckets from it, one message at a time:
+the next goes out when the previous one has been delivered. The receiver buffers all operations since the snapshot and
+applies them after the transfer. If the round ends first, the buckets already received are reused in the next round.
 """
 
 from collections.abc import Callable, Mapping
@@ -18,17 +18,17 @@ from totemd.files.tree import BUCKETS, digest_of
 from totemd.record import record
 
 PIECE_BYTES: Final = 128 * 1024
-"""Of contents in a message, if there is more than one bucket in it."""
+"""Bytes of content after which no further bucket is added to a message."""
 
 KEPT_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Of operations that wait until a copy has caught up."""
+"""Limit on the operations that a replica buffers while it catches up."""
 
 Buckets: TypeAlias = Mapping[int, tuple[int, tuple[Entry, ...]]]
-"""By number: a bucket's digest, and what is in it."""
+"""Each bucket's digest and entries, by bucket number."""
 
 
 class Source:
-    """Sends others what they lack."""
+    """The sending side of a state transfer."""
 
     def __init__(self, state: State, round_: bytes, send: Callable[[Message], None]) -> None:
         self._tree = state.tree
@@ -37,19 +37,19 @@ class Source:
         self._whole = Whole(round_, state.version, state.digest(), state.items())
         self._wanted: set[int] = set()
         self._waits = False
-        """For its own last piece to come back."""
+        """Whether the last piece sent has yet to be delivered."""
         state.tree.freeze()
         send(Digests(round_, b"".join(digest.to_bytes(8, "big") for digest in state.tree.digests)))
 
     def needed(self, buckets: bytes) -> None:
-        """Somebody wants these."""
+        """Queue the buckets that a receiver has requested, given as a bitmap."""
         bits = int.from_bytes(buckets, "big")
         self._wanted.update(bucket for bucket in range(BUCKETS) if bits >> bucket & 1)
         if not self._waits:
             self._send_next()
 
     def came_back(self) -> None:
-        """The last piece has been delivered to everybody."""
+        """Send the next piece, now that the previous one has been delivered."""
         self._waits = False
         if self._wanted:
             self._send_next()
@@ -73,7 +73,7 @@ class Source:
 
 @record
 class Kept:
-    """An operation that was delivered, and may have to wait."""
+    """A delivered operation, which is buffered if the replica is catching up."""
 
     cause: Cause
     operation: Operation
@@ -81,7 +81,8 @@ class Kept:
 
 @record
 class Finished:
-    """What a copy has got: what is different now, what only this copy had, and the operations that waited."""
+    """The result of a state transfer: the changes, the files that only this replica had, and the buffered
+    operations."""
 
     changes: Stored
     alone: tuple[tuple[str, Entry], ...]
@@ -89,27 +90,27 @@ class Finished:
 
 
 class Receiver:
-    """Gets what its copy lacks. `buckets` are those that came in an earlier round."""
+    """The receiving side of a state transfer. `buckets` are those received in an earlier round."""
 
     def __init__(self, state: State, round_: bytes, send: Callable[[Message], None], buckets: Buckets) -> None:
         self._state = state
         self._round = round_
         self._send = send
         self._digests: list[int] = []
-        """Of the source's buckets; none: it has not said them yet."""
+        """The digests of the source's buckets; empty until the source has sent them."""
         self._missing: set[int] = set()
         self.buckets: Final = dict(buckets)
         self._kept: list[Kept] = []
         self._kept_bytes = 0
 
     def keep(self, kept: Kept) -> bool:
-        """Do it later; False: there is too much of that."""
+        """Buffer an operation until the transfer ends. Return False if the buffer is over its limit."""
         self._kept.append(kept)
         self._kept_bytes += len(kept.cause.operation) + 100
         return self._kept_bytes <= KEPT_BYTES_MAX
 
     def compare(self, digests: bytes) -> None:
-        """What the source has: ask for what is different here."""
+        """Compare the source's digests with the local ones, and request the buckets that differ."""
         own = self._state.tree.digests
         self._digests = [int.from_bytes(digests[place : place + 8], "big") for place in range(0, 8 * BUCKETS, 8)]
         differ = {bucket for bucket, digest in enumerate(self._digests) if own[bucket] != digest}
@@ -121,7 +122,7 @@ class Receiver:
         self._send(Need(self._round, bits.to_bytes(BUCKETS // 8, "big")))
 
     def take(self, piece: Piece) -> None:
-        """Some buckets have come, for this copy or another one. BadPacket: one is not what the source said."""
+        """Take the buckets that this replica needs from a piece. Raise BadPacket if one does not match its digest."""
         for bucket, entries in piece.buckets:
             if bucket in self._missing:
                 digest = digest_of(entries)
@@ -131,8 +132,10 @@ class Receiver:
                 self.buckets[bucket] = digest, entries
 
     def finish(self, whole: Whole) -> Finished | None:
-        """Have all that has come, in one step. None: some of it is still to come. BadPacket: it is not what it has to
-        be, and nothing has changed."""
+        """Install the received state atomically. Return None if parts are still missing.
+
+        Raise BadPacket, and change nothing, if the state is inconsistent or does not match its digest.
+        """
         if not self._digests or self._missing:
             return None
         tree_digest = 0

@@ -1,4 +1,4 @@
-"""What a replica wants done, in this order."""
+"""The effects that a replica emits. The caller must carry them out in order."""
 
 from typing import TypeAlias
 
@@ -10,8 +10,11 @@ from totemd.record import record
 
 @record
 class Send:
-    """Multicast this to the group. `round`: it counts in that round alone, and need not be sent when it is over
-    (`Replica.counts`); empty: it always has to be."""
+    """Multicast `data` to the group.
+
+    If `round` is set, the message is valid only in that round and may be dropped after it (`Replica.counts`). If
+    `round` is empty, the message must always be sent.
+    """
 
     data: bytes
     round: bytes = b""
@@ -19,8 +22,10 @@ class Send:
 
 @record
 class Whisper:
-    """Tell this to one member, as soon as possible and at no place of the order (`Replica.whispered`). It may get lost:
-    what matters is sent to all later. Where it cannot be done it is a `Send`."""
+    """Send `data` to one member as an unordered unicast, as soon as possible (see `Replica.whispered`).
+
+    Loss is harmless: anything that matters is multicast later. If unicast is not available, treat this as a `Send`.
+    """
 
     member: Member
     data: bytes
@@ -29,14 +34,14 @@ class Whisper:
 
 @record
 class ShareCountdowns:
-    """Multicast this to the group `totemd.locks`, for `Leases.shared`. It may get lost."""
+    """Multicast `data` to the group `totemd.locks`, for `Leases.shared`. Loss is harmless."""
 
     data: bytes
 
 
 @record
 class Cause:
-    """An operation as it was done: done again (`State.apply`) with the state before it, it has the same effect."""
+    """An operation as it was applied. Replaying it on the preceding state (`State.apply`) has the same effect."""
 
     life: bytes
     number: int
@@ -46,23 +51,23 @@ class Cause:
 
 @record
 class Announce:
-    """These operations are done next, and a `Store` follows for each. The disk can have them before that."""
+    """The operations that are applied next, so that they can be journaled early. A `Store` follows for each."""
 
     causes: tuple[Cause, ...]
 
 
 @record
 class Store:
-    """Put this on the disk as a whole, and call `stored` with its version when it is there."""
+    """Write `changes` to disk atomically, then call `Replica.stored` with their version."""
 
     changes: Stored
     cause: Cause | None = None
-    """Shorter than the changes, and as good. None: they are no operation's."""
+    """The operation that made the changes: equivalent to them, but shorter. None if no operation made them."""
 
 
 @record
 class Promise:
-    """Put this on the disk, and call `promised` when it is there."""
+    """Write the promised epoch to disk, then call `Replica.promised`."""
 
     epoch: int
     store: bytes
@@ -70,7 +75,7 @@ class Promise:
 
 @record
 class Answer:
-    """What became of the operation that was submitted under this number; `outcome.code` `open`: it is not known yet."""
+    """The outcome of the operation submitted under `number`. The code `open` means that it is not known yet."""
 
     number: int
     outcome: Outcome
@@ -78,14 +83,14 @@ class Answer:
 
 @record
 class PutAside:
-    """These were changed here and on too few other copies, which went on without that: keep them for people."""
+    """Save these files as conflict copies: they were changed on a minority, and the majority continued without that."""
 
     files: tuple[tuple[str, Entry], ...]
 
 
 @record
 class Tell:
-    """For the log."""
+    """A message for the log."""
 
     severity: str
     text: str

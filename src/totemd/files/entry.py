@@ -1,4 +1,4 @@
-"""What the files are made of: entries that never change; a change puts another one in their place."""
+"""Entries of the file tree. An entry is immutable: a change replaces it with a new one."""
 
 from collections.abc import Iterable
 from hashlib import blake2b
@@ -19,20 +19,20 @@ LINK: Final = 3
 """Kinds of entries."""
 
 ROOT: Final = 1
-"""The ident of the topmost directory."""
+"""The ident of the root directory."""
 
 NAME_BYTES_MAX: Final = 255
 PATH_BYTES_MAX: Final = 4095
-"""As in Linux."""
+"""The same limits as in Linux."""
 
 DEPTH_MAX: Final = 100
-"""Names in a path: whoever looks at an entry walks all the way to it."""
+"""Maximum number of components in a path. Limited because every lookup walks the whole path."""
 
 MODE_MAX: Final = 0o777
-"""Nothing here is executed with other rights than its caller's."""
+"""Excludes the setuid and setgid bits: no file runs with other privileges than its caller's."""
 
 PRIVATE: Final = "private"
-"""The directory at the top whose entries are root's alone."""
+"""The top-level directory whose entries only root can access."""
 
 _I63_MAX: Final = 2**63 - 1
 
@@ -46,27 +46,28 @@ class Entry:
     """A file, a directory or a symbolic link."""
 
     ident: int
-    """The version that made it: no two entries ever have the same."""
+    """The version that created the entry. It is never reused."""
     parent: int
     name: str
     kind: int
     version: int
-    """That of its last change."""
+    """The version of the entry's last change."""
     mtime_ns: int
     mode: int
     owner: str
     group: str
     data: bytes = b""
-    """A file's content, or where a link leads."""
+    """A file's content, or a link's target."""
 
     def digest(self) -> int:
-        """What tells it from every other one, in 64 bits."""
-        # No two contents have the same version: this has to find damage alone, and a hash takes seven times as long.
+        """Return a 64-bit digest of the entry."""
+        # The version already identifies the content, so a CRC need only detect corruption. A hash takes seven times as
+        # long.
         content = _CONTENT.pack(len(self.data), crc32(self.data))
         return int.from_bytes(blake2b(_pack(self, content), digest_size=8).digest(), "big")
 
     def encode(self) -> bytes:
-        """As bytes, for other copies and the disk."""
+        """Serialize the entry for other replicas and the disk."""
         return _pack(self, self.data)
 
 
@@ -89,12 +90,12 @@ def _pack(entry: Entry, data: bytes) -> bytes:
 
 
 _TYPES: Final = [int, int, str, int, int, int, int, str, str, bytes]
-"""Of an entry's fields."""
+"""The types of an entry's fields, in order."""
 
 
 def entry_from(fields: object) -> Entry:
-    """An entry from what was unpacked. BadPacket: it is none."""
-    # Not by matching patterns: there may be a million of them, and that takes three times as long.
+    """Build an entry from unpacked fields. Raise BadPacket if they are invalid."""
+    # Pattern matching would take three times as long, and there may be a million entries.
     if type(fields) is not list or list(map(type, fields)) != _TYPES:
         raise BadPacket("files entry", "not its fields")
     ident, parent, name, kind, version, mtime_ns, mode, owner, group, data = fields
@@ -106,13 +107,13 @@ def entry_from(fields: object) -> Entry:
             check_name(name)
         except FileError as error:
             raise BadPacket("files entry", str(error)) from None
-    # Of what most entries have in common there is one in memory: that saves a sixth.
+    # Sharing the objects that most entries have in common saves a sixth of the memory.
     version = ident if version == ident else version
     return Entry(ident, parent, name, kind, version, mtime_ns, _MODES[mode], intern(owner), intern(group), data)
 
 
 def check_name(name: str) -> None:
-    """FileError if nothing can have this name."""
+    """Raise FileError if `name` is not a valid file name."""
     if not name or name in (".", "..") or "/" in name or "\0" in name:
         raise FileError("invalid", f"nothing can be called {name!r}")
     try:
@@ -124,7 +125,7 @@ def check_name(name: str) -> None:
 
 
 def split(path: str) -> tuple[str, ...]:
-    """The names in a path from the top; `/a//b/` is `a/b`. FileError if there is no such path."""
+    """Split a path into its components; `/a//b/` equals `a/b`. Raise FileError if the path is invalid."""
     names = tuple(name for name in path.split("/") if name)
     for name in names:
         check_name(name)
@@ -133,21 +134,23 @@ def split(path: str) -> tuple[str, ...]:
 
 
 def size_of(names: Iterable[str]) -> int:
-    """Bytes of the path that they make."""
+    """Return the length in bytes of the path made of `names`."""
     return sum(len(name.encode()) + 1 for name in names)
 
 
 def check_length(depth: int, size: int) -> None:
-    """FileError if no path has so many names, or bytes."""
+    """Raise FileError if a path has too many components or bytes."""
     if depth > DEPTH_MAX or size > PATH_BYTES_MAX:
         text = f"a path of {depth} names and {size} bytes: at most {DEPTH_MAX} and {PATH_BYTES_MAX} are possible"
         raise FileError("name_too_long", text)
 
 
 def is_safe_link(names: tuple[str, ...], target: str) -> bool:
-    """Whether a link with that path leads to something in these files, whatever else is on the machine; and from
-    outside of `private` not into it. Upwards it may go at its beginning only: behind a name, which may be another link,
-    `..` may be anywhere."""
+    """Return whether a symbolic link at the path `names` stays inside the shared files on any host.
+
+    A link outside `private` must not point into it. `..` is allowed only at the start of the target: after a name,
+    which may itself be a link, it could lead anywhere.
+    """
     if not target or target.startswith("/") or "\0" in target or len(target) > PATH_BYTES_MAX:
         return False
     place, down = list(names[:-1]), False

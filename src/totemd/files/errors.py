@@ -1,4 +1,4 @@
-"""Why a change of the files is refused: a word for programs, which stays, and a text for people."""
+"""Errors of file operations. Each has a stable code for clients and a message for people."""
 
 import errno
 from typing import Final
@@ -25,12 +25,15 @@ ERRNOS: Final = {
     "not_supported": errno.EOPNOTSUPP,
     "fault": errno.EIO,
 }
-"""Each word, with the error number that programs get who use the mount. `open`: it is not known whether the change was
-made; `no_quorum`: it was not; `fault`: totemd itself is wrong."""
+"""The errno that users of the mount get for each error code.
+
+`open` means that it is unknown whether the change was made, `no_quorum` that it was not made, and `fault` that totemd
+has a bug.
+"""
 
 
 class FileError(CallerError):
-    """A change that cannot be made."""
+    """A change was rejected."""
 
     def __init__(self, code: str, text: str) -> None:
         super().__init__(text)
@@ -38,7 +41,7 @@ class FileError(CallerError):
 
 
 class NotKnown(FileError):
-    """It is not known yet whether `change` was made, which is the operation's name."""
+    """The outcome of a change is not known yet. `change` is the operation's id."""
 
     def __init__(self, text: str, change: str) -> None:
         super().__init__("open", f"{text} (totemctl files outcome {change})")

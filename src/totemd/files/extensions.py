@@ -13,15 +13,15 @@ TIMEOUT_S: Final = 2.0, 60.0
 """The daemon disconnects a frozen store after half the shortest lease on its node, but within these bounds."""
 
 POLLS: Final = 4
-"""A store asks its daemon this many times per timeout."""
+"""How many times per timeout a store polls its daemon."""
 
 AGAIN_S: Final = 0.05
-"""While a renewal waits for the other stores, the daemon is asked again this often."""
+"""The polling interval while a renewal waits for the other stores."""
 
 
 @record
 class Hold:
-    """A lock that was committed to a client of this store, in the daemon's `term`, and is safe `until` then."""
+    """A lock that was committed to a client of this store in the daemon's `term`. It is safe up to the time `until`."""
 
     token: int
     term: int
@@ -37,14 +37,14 @@ class Extensions:
         self._leases = leases
         self._holds: dict[str, Hold] = {}
         self.term = 0
-        """The last term that the daemon has named."""
+        """The last term that the daemon has reported."""
         self._is_confirmed = False
         self._shortest_s = self._requested_s = inf
         """The shortest lease of local holders and waiters, and the shortest one requested since the last `review`."""
 
     @property
     def timeout_s(self) -> float:
-        """How long the daemon is to wait for the next request."""
+        """How long the daemon should wait for this store's next request."""
         return min(max(TIMEOUT_S[0], min(self._shortest_s, self._requested_s) / 2), TIMEOUT_S[1])
 
     def expect(self, lease_s: float) -> None:
@@ -52,7 +52,7 @@ class Extensions:
         self._requested_s = min(self._requested_s, lease_s)
 
     def review(self, now: float) -> None:
-        """Forget the holds that have run out, and adjust the timeout. To be called POLLS times per timeout."""
+        """Drop the holds that have expired, and adjust the timeout. Call this POLLS times per timeout."""
         self._holds = {name: hold for name, hold in self._holds.items() if now < hold.until}
         self._shortest_s, self._requested_s = self._requested_s, inf
         for lock in self._state.locks.all().values():
@@ -61,7 +61,7 @@ class Extensions:
                     self._shortest_s = min(self._shortest_s, lease_ms / 1000)
 
     def confirmed(self, term: int, nodes: Collection[int]) -> None:
-        """Note the daemon's answer: the store's term or 0, and the nodes whose grants the daemon holds."""
+        """Record the daemon's reply: the store's term or 0, and the nodes whose grants the daemon holds."""
         self.term, self._is_confirmed = term or self.term, term != 0
         copies = self._state.copies.values()
         if term and 2 * sum(copy.nodeid in nodes for copy in copies) < len(copies):
@@ -80,13 +80,16 @@ class Extensions:
             del self._holds[name]
 
     def may_extend(self, name: str, now: float) -> bool:
-        """Whether this store has been present, and the lock has been safe, without a break since it was committed."""
+        """Return whether this store has been present, and the lock safe, without a break since the lock was
+        committed."""
         hold = self._holds.get(name)
         return hold is not None and hold.term == self.term and now < hold.until
 
     def extend(self, name: str, token: int, asked_at: float, now: float) -> bool:
-        """Make a lock safe for one lease from `asked_at`, if that is possible without the other stores. The last
-        `confirmed` must answer a request that was sent at `asked_at` or later."""
+        """Make a lock safe for one lease from `asked_at`, if that is possible without the other stores.
+
+        The last call of `confirmed` must carry the reply to a request that was sent at `asked_at` or later.
+        """
         if not self._is_confirmed or not self.may_extend(name, now):
             return False
         hold, lock = self._holds[name], self._state.locks.get(name)

@@ -1,4 +1,4 @@
-"""Messages that are larger than what the group carries at once go in parts, which are put together again."""
+"""Fragmentation and reassembly of messages that are too large for one multicast."""
 
 from collections.abc import Collection, Iterator
 from struct import Struct
@@ -8,23 +8,26 @@ from totemd.errors import BadPacket
 from totemd.files.messages import Member
 
 PART_BYTES: Final = 256 * 1024
-"""The most in a part: small enough for others to get their turn between two."""
+"""Maximum fragment size: small enough for other senders to get a turn between two fragments."""
 
 SHORT_BYTES: Final = 120 * 1024 - 256
-"""In a part of what needs several anyway, but for the largest: the first ones arrive while the others are on their
-way. A daemon reads so much at once, and sends it in two bursts of packets of the usual size."""
+"""Fragment size for messages that need several fragments anyway, except for the very largest.
+
+With smaller fragments, the first ones arrive while the rest are still being sent. A daemon reads this much at once, and
+sends it in two bursts of packets of the usual size.
+"""
 
 MESSAGE_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Of all parts of one message."""
+"""Maximum size of a reassembled message."""
 
 PARTS_MAX: Final = MESSAGE_BYTES_MAX // PART_BYTES
 
 _HEAD: Final = Struct(">II")
-"""The part's number, and how many there are."""
+"""The fragment header: fragment number and fragment count."""
 
 
 def split(begin: bytes, rest: bytes = b"") -> Iterator[bytes]:
-    """What has to be multicast for the message that these two are, in this order."""
+    """Yield the fragments of the message `begin + rest`, in sending order."""
     length = len(begin) + len(rest)
     size = SHORT_BYTES if PART_BYTES < length <= PARTS_MAX * SHORT_BYTES else PART_BYTES
     count = max(1, -(-length // size))
@@ -36,33 +39,37 @@ def split(begin: bytes, rest: bytes = b"") -> Iterator[bytes]:
 
 
 def is_followed(part: bytes) -> bool:
-    """Whether `split` gave another one behind this."""
+    """Return whether more fragments of the same message follow `part`."""
     number, count = _HEAD.unpack_from(part)
     return bool(number + 1 < count)
 
 
 def only_part(data: bytes) -> bytes:
-    """The message that was split into this one. BadPacket: there are others."""
+    """Return the payload of a single-fragment message. Raise BadPacket if the message has more fragments."""
     if data[: _HEAD.size] != _HEAD.pack(0, 1):
         raise BadPacket("files part", "not a whole message")
     return data[_HEAD.size :]
 
 
 class Joiner:
-    """Puts each member's parts together."""
+    """Reassembles the messages of each member."""
 
     def __init__(self) -> None:
         self._parts: dict[Member, list[memoryview]] = {}
 
     def keep(self, before: Collection[Member], after: Collection[Member]) -> None:
-        """The members have changed. Who has come has not got what was sent before, so nobody may use it."""
+        """Handle a membership change. If a member has joined, drop all partial messages: it has missed their start."""
         if set(after).issubset(before):
             self._parts = {member: parts for member, parts in self._parts.items() if member in after}
         else:
             self._parts.clear()
 
     def take(self, sender: Member, data: bytes) -> bytes | None:
-        """The message that is whole now; None: more is to come, or its beginning was before `clear`. BadPacket."""
+        """Add a fragment, and return the message if it is now complete.
+
+        Return None if more fragments follow or the earlier ones were dropped. Raise BadPacket if the fragment is
+        malformed.
+        """
         if not _HEAD.size <= len(data) <= _HEAD.size + PART_BYTES:
             raise BadPacket("files part", f"{len(data)} bytes")
         number, count = _HEAD.unpack_from(data)

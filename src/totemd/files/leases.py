@@ -51,11 +51,11 @@ class Leases:
         """Stores that may extend their clients' locks. Their daemons disconnect them if they freeze."""
         self._members: frozenset[Member] = frozenset()
         self._lives: dict[Member, bytes] = {}
-        """The incarnation of each member that has said hello."""
+        """The incarnation of each member that has sent a `Hello`."""
         self._seen_as: dict[bytes, Member] = {}
-        """The reverse, also for holders' stores that have left."""
+        """The reverse of `_lives`. Also covers stores that have left while their clients hold locks."""
         self._round = b""
-        """Empty while operations do not count."""
+        """The current round; empty between rounds."""
         self._later_s = 0.0
         self._due: dict[str, float] = {}
         """When this store submits each expiry in the current round."""
@@ -63,7 +63,7 @@ class Leases:
         self._early: list[tuple[bytes, Countdown]] = []
         """Countdowns of other stores that arrived while this one was catching up, with their round."""
 
-    # Who is present
+    # Membership
 
     def watched_are(self, members: Collection[Member]) -> None:
         """Note the members of the group `totemd.locks`."""
@@ -75,11 +75,11 @@ class Leases:
         self._lives = {member: life for member, life in self._lives.items() if member in self._members}
 
     def met(self, member: Member, life: bytes) -> None:
-        """Note a member's hello."""
+        """Record the incarnation from a member's `Hello`."""
         self._lives[member], self._seen_as[life] = life, member
 
     def _may_extend(self, life: bytes) -> bool:
-        """Whether that store may be present and watched. A member that has not said hello could be any store."""
+        """Return whether the store `life` may be present and watched. A member without a `Hello` could be any store."""
         seen_as = self._seen_as.get(life)
         for member in self._watched if seen_as is None else self._watched & {seen_as}:
             if member in self._members and self._lives.get(member, life) == life:
@@ -89,10 +89,11 @@ class Leases:
     # Rounds
 
     def round_ended(self) -> None:
-        """Submit nothing until the next round. The countdowns go on."""
+        """Stop submitting expiries until the next round. The countdowns keep running."""
         self._round, self._due, self._heap = b"", {}, []
         if not self._watched:
-            # Its daemon cannot tell who is present, so it counts every lease, and has to start again like an old store.
+            # The daemon cannot tell which stores are present, so this store counts every lease and must restart the
+            # countdowns, as older stores do.
             self._countdowns = {}
 
     def fell_behind(self) -> None:
@@ -101,8 +102,10 @@ class Leases:
         self._seen_as = {life: member for member, life in self._lives.items()}
 
     def begin(self, round_: bytes, locks: Mapping[str, Lock], later_s: float, now: float) -> None:
-        """Start a round in which this replica is up to date. It submits the expiry of other stores' locks `later_s`
-        after the first member does."""
+        """Start a round in which this replica is up to date.
+
+        This store submits the expiry of other stores' locks `later_s` seconds after the first member does.
+        """
         self._round, self._later_s = round_, later_s
         self._countdowns = {name: one for name, one in self._countdowns.items() if name in locks}
         relevant = {lock.holder.life for lock in locks.values()}.union(self._lives.values())
@@ -120,7 +123,7 @@ class Leases:
     # Locks
 
     def follow(self, name: str, lock: Lock | None, now: float) -> None:
-        """Note the state of a lock; None: it is free. A new holder or a renewal ends its countdown."""
+        """Record the state of a lock (None if it is free). A new holder or a renewal ends its countdown."""
         known = self._countdowns.get(name)
         if lock is not None and known is not None and known.expire == _expiry(name, lock):
             return
@@ -130,7 +133,7 @@ class Leases:
             self.restart(name, lock, now)
 
     def restart(self, name: str, lock: Lock, now: float) -> None:
-        """Count a whole lease from now."""
+        """Restart a lock's countdown with a full lease."""
         self._set(Countdown(now + _wait_s(lock.lease_ms), _expiry(name, lock), lock.holder.life == self._life))
 
     def _set(self, countdown: Countdown) -> None:
@@ -153,7 +156,7 @@ class Leases:
         return inf
 
     def take_expired(self, now: float) -> list[Expire]:
-        """Return the operations that are due; each once in a round."""
+        """Return the expiries that are due. Each is returned once per round."""
         found = []
         while self.next_deadline() <= now:
             _, name = heappop(self._heap)

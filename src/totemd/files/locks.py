@@ -1,5 +1,7 @@
-"""Locks that one session in the cluster has at a time, and who waits for them. What is done here is done in the common
-order on all copies; `leases.py` decides when a lock expires."""
+"""Cluster-wide exclusive locks and their wait queues.
+
+All replicas apply lock operations in the same total order. `leases.py` decides when a lock expires.
+"""
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final
@@ -15,13 +17,13 @@ from totemd.record import record
 NAME_BYTES_MAX: Final = 255
 LOCKS_MAX: Final = 10_000
 WAITERS_MAX: Final = 1000
-"""For one lock."""
+"""Maximum number of waiters for one lock."""
 
 WAITING_MAX: Final = 20_000
-"""For all locks together."""
+"""Maximum number of waiters for all locks together."""
 
 STORED: Final = "lock/"
-"""What the names begin with under which locks are stored."""
+"""The prefix of the keys under which locks are stored."""
 
 LEASE_MS: Final = 500, 3_600_000
 """The shortest and the longest lease."""
@@ -29,8 +31,11 @@ LEASE_MS: Final = 500, 3_600_000
 
 @record
 class Session:
-    """A program that has locks, or waits for them: `number` counts in the life of its node's store. 0: it was one of an
-    earlier life."""
+    """A client that holds or waits for locks.
+
+    `number` is unique within the store's incarnation, `life`. The number 0 stands for a client of an earlier
+    incarnation.
+    """
 
     life: bytes
     number: int
@@ -38,18 +43,20 @@ class Session:
 
 @record
 class Lock:
-    """Who has it. `token` is the version that gave it to them: larger than anybody's before, so that what it guards can
-    refuse who comes late."""
+    """A held lock.
+
+    `token` is the fencing token: the version at which the lock was granted. It is larger than that of any earlier
+    holder, so the guarded resource can reject a stale holder.
+    """
 
     holder: Session
     token: int
     lease_ms: int
     renewals: int = 0
     waiters: tuple[tuple[Session, int], ...] = ()
-    """Who comes next, and for which lease."""
+    """The wait queue: each session with its requested lease in milliseconds."""
 
     def encode(self) -> bytes:
-        """As bytes."""
         waiters = [[session.life, session.number, lease_ms] for session, lease_ms in self.waiters]
         fields = [self.holder.life, self.holder.number, self.token, self.lease_ms, self.renewals, waiters]
         packed: bytes = msgpack.packb(fields)
@@ -57,7 +64,7 @@ class Lock:
 
 
 def lock_from(data: bytes) -> Lock:
-    """The lock in `data`. BadPacket: there is none."""
+    """Decode a lock. Raise BadPacket if `data` is malformed."""
     match unpack(data):
         case [bytes(life), int(number), int(token), int(lease_ms), int(renewals), list(waiting)]:
             waiters = []
@@ -73,38 +80,39 @@ def lock_from(data: bytes) -> Lock:
 
 
 class Locks:
-    """All locks that somebody has."""
+    """The table of held locks."""
 
     def __init__(self) -> None:
         self._locks: dict[str, Lock] = {}
         self._waiting = 0
         self.changed: set[str] = set()
-        """Names, since somebody emptied it."""
+        """The names of the locks that have changed since the caller last cleared this set."""
 
     def __len__(self) -> int:
         return len(self._locks)
 
     def get(self, name: str) -> Lock | None:
-        """The lock, if somebody has it."""
+        """Return the lock, or None if it is free."""
         return self._locks.get(name)
 
     def all(self) -> Mapping[str, Lock]:
-        """By name."""
+        """Return all held locks, by name."""
         return self._locks
 
     @staticmethod
     def named(items: Iterable[str]) -> list[str]:
-        """The names of locks among those under which everything is stored."""
+        """Return the names of the locks among the given storage keys."""
         return [name.removeprefix(STORED) for name in items if name.startswith(STORED)]
 
     def load(self, locks: Mapping[str, Lock]) -> None:
-        """Have these, and no others."""
+        """Replace all locks with `locks`."""
         self.changed.update(self._locks, locks)
         self._locks = dict(locks)
         self._waiting = sum(len(lock.waiters) for lock in locks.values())
 
     def acquire(self, life: bytes, wanted: Acquire, version: int) -> Lock:
-        """Give it to the session, or have it wait; the lock as it is then. FileError: it cannot have it."""
+        """Grant a lock or queue the session, and return the lock's new state. Raise FileError if neither is
+        possible."""
         if not wanted.name or len(wanted.name.encode()) > NAME_BYTES_MAX:
             raise FileError("invalid", f"a lock's name has 1 to {NAME_BYTES_MAX} bytes")
         if not LEASE_MS[0] <= wanted.lease_ms <= LEASE_MS[1]:
@@ -127,19 +135,24 @@ class Locks:
         return self._set(wanted.name, _with(lock, waiters=(*lock.waiters, (session, wanted.lease_ms))))
 
     def renew(self, life: bytes, wanted: Renew) -> Lock:
-        """Its lease begins anew. Who has the token has the lock, also when its store was started anew since. FileError:
-        it is another's."""
+        """Restart a lock's lease. Raise FileError if the token is not the current one.
+
+        The token alone proves ownership, even if the holder's store has restarted since.
+        """
         lock = self._held(wanted.name, wanted.token)
         holder = lock.holder if lock.holder.life == life else Session(life, 0)
         return self._set(wanted.name, Lock(holder, lock.token, lock.lease_ms, lock.renewals + 1, lock.waiters))
 
     def release(self, wanted: Release, version: int) -> None:
-        """The next one has it. FileError as with `renew`."""
+        """Pass a lock to the next waiter, or free it. Raise FileError if the token is not the current one."""
         self._pass_on(wanted.name, self._held(wanted.name, wanted.token), version)
 
     def withdraw(self, life: bytes, wanted: Withdraw) -> Lock | None:
-        """The session waits no more, for the lock of that name or for any. What it has it keeps: a program that is gone
-        may have left others that still work, and for them there is the lease. The named lock, if the session has it."""
+        """Remove a session from the named wait queue, or from all. Return the named lock if the session holds it.
+
+        The session keeps the locks that it holds: a client that has exited may have left processes that are still
+        working, and the lease protects those.
+        """
         session = Session(life, wanted.session)
         for name in [wanted.name] if wanted.name else sorted(self._locks):
             self._forget(name, lambda waiter: waiter == session)
@@ -147,7 +160,7 @@ class Locks:
         return lock if lock is not None and lock.holder == session else None
 
     def forget(self, lives: Collection[bytes]) -> None:
-        """Only these lives of stores are left: nobody else waits."""
+        """Remove all waiters whose store incarnation is not in `lives`."""
         for name in sorted(self._locks):
             self._forget(name, lambda waiter: waiter.life not in lives)
 
@@ -157,7 +170,7 @@ class Locks:
             self._set(name, _with(lock, waiters=tuple(one for one in lock.waiters if not is_gone(one[0]))))
 
     def expire(self, wanted: Expire, version: int) -> None:
-        """The next one has it, unless it was renewed since, or is another's already."""
+        """Pass a lock to the next waiter or free it, unless it has been renewed or has changed hands since."""
         lock = self._locks.get(wanted.name)
         if lock is not None and (lock.token, lock.renewals) == (wanted.token, wanted.renewals):
             self._pass_on(wanted.name, lock, version)

@@ -1,4 +1,4 @@
-"""What copies say to each other in their process group, as records and as bytes."""
+"""The messages that replicas exchange in their process group, and their encoding."""
 
 from collections.abc import Iterable
 from typing import Any, Final
@@ -15,7 +15,7 @@ from totemd.packed import packed_up_to_bytes
 from totemd.record import record
 
 PROTOCOL: Final = 2
-"""A node that hears another one stops, and says that the older has to be upgraded."""
+"""The protocol version. A store that sees a different one stops writing and reports that the older needs an upgrade."""
 
 FEATURE_MARKS: Final = 1
 """The store knows high-water marks, and does not count damaged replicas."""
@@ -34,53 +34,53 @@ Member = tuple[int, int]
 
 @record
 class Begin:
-    """Somebody has come or gone: let all compare what they have. `round` is new each time."""
+    """Starts a round, in which all members compare their state. `round` is a fresh id each time."""
 
     round: bytes
     without: tuple[Member, ...] = ()
-    """Members that were silent, and are not waited for."""
+    """Unresponsive members that the round does not wait for."""
 
 
 @record
 class Hello:
-    """What a member has."""
+    """A member's state at the start of a round."""
 
     round: bytes
     protocol: int
     life: bytes
     copy: bytes
     name: str
-    """The node's."""
+    """The node's name."""
     quorate: bool
     store: bytes
-    """Which files: empty, if it has none yet."""
+    """The id of the file system; empty if the member has none yet."""
     copies: tuple[bytes, ...]
-    """Those that count, as far as it knows."""
+    """The ids of the voting replicas, as far as the member knows."""
     version: int
     digest: bytes
     promised: int
-    """The highest epoch that it has agreed to."""
+    """The highest epoch that the member has promised."""
     listed: int
-    """How many nodes its configuration lists."""
+    """The number of nodes in the member's configuration."""
     founds: bool
-    """Its operator wants new files to begin here, if nobody has any."""
+    """Whether the operator has asked to create the file system here if no member has one."""
     goes_on: bool
-    """Its operator says that the copies which are away are lost, and wants to go on without them."""
+    """Whether the operator has declared the absent replicas lost and wants to continue without them."""
     features: int = 0
     marks: tuple[tuple[bytes, int], ...] = ()
-    """The newest version that it knows each replica to have had on its disk."""
+    """High-water marks: the newest version that each replica is known to have had on disk."""
 
 
 @record
 class Promised:
-    """The sender will never again agree to this epoch or an earlier one; its disk knows it."""
+    """The sender will never again accept this round's epoch or an earlier one, and has recorded that on disk."""
 
     round: bytes
 
 
 @record
 class Submitted:
-    """Operations, each behind the number that is its name in the sender's life."""
+    """A batch of operations, each with a number that identifies it within the sender's incarnation."""
 
     round: bytes
     time_ns: int
@@ -89,7 +89,7 @@ class Submitted:
 
 @record
 class Progress:
-    """Up to which versions the sender has done everything, and has it on its disk."""
+    """The highest versions that the sender has applied and has written to disk."""
 
     round: bytes
     applied: int
@@ -98,7 +98,7 @@ class Progress:
 
 @record
 class Slow:
-    """Nobody waits for that member until it says how far it is."""
+    """Marks `member` as slow: replies do not wait for it until it reports its progress."""
 
     round: bytes
     member: Member
@@ -106,7 +106,7 @@ class Slow:
 
 @record
 class Digests:
-    """Of all buckets of entries, for who is behind."""
+    """The digests of all buckets, for replicas that need to catch up."""
 
     round: bytes
     digests: bytes
@@ -114,7 +114,7 @@ class Digests:
 
 @record
 class Need:
-    """The sender is behind, and wants these buckets (a bit for each)."""
+    """A request for buckets from a replica that is catching up. `buckets` is a bitmap."""
 
     round: bytes
     buckets: bytes
@@ -122,7 +122,7 @@ class Need:
 
 @record
 class Piece:
-    """Some buckets, as they were when the round was decided."""
+    """Some buckets from the snapshot that was taken when the round was decided."""
 
     round: bytes
     buckets: tuple[tuple[int, tuple[Entry, ...]], ...]
@@ -130,7 +130,7 @@ class Piece:
 
 @record
 class Whole:
-    """The rest, and what all of it has to be."""
+    """The end of a state transfer: everything except the tree, and the digest of the complete state."""
 
     round: bytes
     version: int
@@ -140,35 +140,38 @@ class Whole:
 
 @record
 class CaughtUp:
-    """The sender is behind no more."""
+    """The sender has caught up."""
 
     round: bytes
 
 
 @record
 class Ask:
-    """Something is different now: let there be a new round."""
+    """A request for a new round."""
 
 
 SEVERITIES: Final = "error", "warning", "notice", "info"
 
 LOG_MAX: Final = 1000
-"""Entries of the cluster's log."""
+"""Maximum number of entries in the cluster log."""
 
 LOG_TEXT_MAX: Final = 1000
-"""Characters of an entry's text."""
+"""Maximum number of characters in a log entry."""
 
 VALUES_MAX: Final = 256
-"""Status values of a node."""
+"""Maximum number of status values per node."""
 
 VALUES_BYTES_MAX: Final = 64 * 1024
-"""Of all of them, with their names."""
+"""Maximum total size of a node's status values, including their names."""
 
 
 @record
 class LogEntry:
-    """What somebody has said to all. Entries are ordered by `turn`, larger than that of all that their node knew: so a
-    clock that is wrong neither hides what is new nor keeps what is old."""
+    """An entry of the cluster log.
+
+    Entries are ordered by `turn`, a logical clock that exceeds that of every entry known to the sending node. A wrong
+    wall clock therefore neither hides new entries nor keeps old ones.
+    """
 
     turn: int
     nodeid: int
@@ -179,22 +182,21 @@ class LogEntry:
 
 @record
 class Said:
-    """Entries of the cluster's log; valid in any round, as all that follow."""
+    """Entries for the cluster log. This message, `LogIs` and `Values` do not belong to a round."""
 
     entries: tuple[LogEntry, ...]
 
 
 @record
 class LogIs:
-    """The digest of the sender's log, as the members changed."""
+    """The digest of the sender's cluster log at the last membership change."""
 
     digest: bytes
 
 
 @record
 class Values:
-    """Status values of the sender's node that are other ones now, or None for those that are gone. `whole`: there are
-    no others."""
+    """The changed status values of the sender's node; None deletes a value. With `whole`, they replace all values."""
 
     values: dict[str, bytes | None]
     whole: bool
@@ -225,7 +227,7 @@ Message = (
 
 
 def encode_message(message: Message) -> bytes:
-    """As bytes: the number of its kind, then its fields."""
+    """Encode a message as its type number followed by its fields."""
     fields: list[object]
     if isinstance(message, Piece):
         fields = [message.round, [[bucket, [one.encode() for one in entries]] for bucket, entries in message.buckets]]
@@ -233,7 +235,7 @@ def encode_message(message: Message) -> bytes:
         fields = [encode_log(message.entries)]
     elif isinstance(message, Hello):
         named = {name: getattr(message, name) for name in Hello.__match_args__}
-        # Stores that know no further fields skip whatever is not a replica id in this list.
+        # Older stores skip anything in this list that is not a replica id, so new fields can go here.
         named["copies"] = [*message.copies, {"features": named.pop("features"), "marks": dict(named.pop("marks"))}]
         fields = list(named.values())
     else:
@@ -244,19 +246,20 @@ def encode_message(message: Message) -> bytes:
 
 
 def encode_submitted(message: Submitted) -> tuple[bytes, bytes]:
-    """The same bytes in two pieces: a large operation is the last, and stays where it is."""
+    """Encode like `encode_message`, but in two pieces, so that the last operation, which may be large, is not
+    copied."""
     *others, (number, last) = message.operations
     fields = [_KINDS.index(Submitted), message.round, message.time_ns, [*others, (number, b"")]]
     return packed_up_to_bytes(fields, len(last)), last
 
 
 def encode_log(entries: Iterable[LogEntry]) -> list[list[object]]:
-    """As msgpack takes it."""
+    """Convert log entries to lists for msgpack."""
     return [[one.turn, one.nodeid, one.time_ns, one.severity, one.text] for one in entries]
 
 
 def decode_message(data: bytes) -> Message:
-    """The message in `data`. BadPacket: there is none."""
+    """Decode a message. Raise BadPacket if `data` is malformed."""
     match unpack(data):
         case [0, bytes(round_), list(without)]:
             return Begin(_round(round_), tuple(map(_member, without[:MEMBERS_MAX])))

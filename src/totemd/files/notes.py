@@ -1,6 +1,6 @@
-"""What needs no quorum, so that its loss can be told: status values of each node, and a log that all have in common.
+"""Per-node status values and the cluster log. Both work without quorum, so they can report its loss.
 
-Nothing of it is on a disk. A value lives as long as the store of its node, and the log as long as one store that has
+Neither is written to disk. A value lasts as long as its node's store runs, and the log as long as any store that has
 it.
 """
 
@@ -32,7 +32,7 @@ NAME_BYTES_MAX: Final = 255
 
 
 class Notes:
-    """One member's, and what it knows of the others'."""
+    """One member's view of the status values and the cluster log."""
 
     def __init__(self, nodeid: int, send: Callable[[Note], None], wall_ns: Callable[[], int]) -> None:
         self._nodeid = nodeid
@@ -42,28 +42,28 @@ class Notes:
         self._others: dict[Member, dict[str, bytes]] = {}
         self._log: tuple[LogEntry, ...] = ()
         self._me: Member | None = None
-        """None: there is no group, and nobody hears what is sent."""
+        """This member; None while it is not in the group, in which case nothing is sent."""
         self._members: frozenset[Member] = frozenset()
         self._digests: dict[Member, bytes] = {}
-        """What the members have said of their logs since they last changed."""
+        """The log digests that members have sent since the last membership change."""
 
-    # What is known
+    # Queries
 
     @property
     def log(self) -> tuple[LogEntry, ...]:
-        """The last entries, the oldest first."""
+        """The most recent log entries, oldest first."""
         return self._log
 
     def values(self) -> dict[int, Mapping[str, bytes]]:
-        """By node, of all that are in the group."""
+        """Return the status values of all nodes in the group, by node id."""
         found: dict[int, Mapping[str, bytes]] = {nodeid: values for (nodeid, _), values in self._others.items()}
         found[self._nodeid] = self._own
         return {nodeid: values for nodeid, values in sorted(found.items()) if values}
 
-    # What programs on this node say
+    # Requests from local clients
 
     def set(self, name: str, value: bytes | None) -> None:
-        """Have all nodes know this value; None: have it no more. FileError: it is too much."""
+        """Publish a status value to all nodes; None deletes it. Raise FileError if it is invalid or over the limits."""
         if not 0 < len(name.encode(errors="replace")) <= NAME_BYTES_MAX or not name.isprintable():
             raise FileError("invalid", f"a value's name has 1 to {NAME_BYTES_MAX} bytes, all printable")
         changed = _with(self._own, {name: value})
@@ -75,7 +75,7 @@ class Notes:
             self._tell(Values({name: value}, whole=False))
 
     def say(self, severity: str, text: str) -> None:
-        """Put something into the log of all nodes. FileError: there is no such severity."""
+        """Append an entry to the cluster log. Raise FileError if the severity is unknown."""
         if severity not in SEVERITIES:
             raise FileError("invalid", f"{printable(severity)[:40]!r} is none of {', '.join(SEVERITIES)}")
         turn = min(self._log[-1].turn + 1 if self._log else 1, NUMBER_MAX)
@@ -87,10 +87,10 @@ class Notes:
         if self._me is not None:
             self._send(note)
 
-    # What the group says
+    # Events from the group
 
     def view(self, me: Member, members: Collection[Member]) -> None:
-        """The group has these members from here on. Who is new gets to know everything."""
+        """Handle a membership change, and bring new members up to date."""
         came = frozenset(members) - self._members
         self._members = frozenset(members)
         self._me = me if me in self._members else None
@@ -102,7 +102,7 @@ class Notes:
                 self._send(Values(dict(self._own), whole=True))
 
     def received(self, sender: Member, note: Note) -> None:
-        """A member's message, at its place in the order."""
+        """Handle a member's message, delivered in total order."""
         if isinstance(note, Said):
             self._merge(note.entries)
         elif isinstance(note, LogIs):
@@ -123,7 +123,8 @@ class Notes:
         return blake2b(packed, digest_size=16).digest()
 
     def _compare(self, sender: Member, digest: bytes) -> None:
-        """Of those who have the same log the first one gives it to the others, once all have said which they have."""
+        """Record a log digest. If all are in and they differ, the lowest member with each distinct log multicasts
+        it."""
         self._digests[sender] = digest
         if len(self._digests) < len(self._members) or len(set(self._digests.values())) == 1 or self._me is None:
             return
@@ -133,7 +134,7 @@ class Notes:
 
 
 def _with(values: Mapping[str, bytes], changes: Mapping[str, bytes | None]) -> dict[str, bytes] | None:
-    """The values after these changes; None: they would be too many."""
+    """Return `values` with `changes` applied, or None if the result exceeds the limits."""
     changed = {name: value for name, value in {**values, **changes}.items() if value is not None}
     size = sum(len(name.encode(errors="replace")) + len(value) for name, value in changed.items())
     return changed if len(changed) <= VALUES_MAX and size <= VALUES_BYTES_MAX else None

@@ -1,4 +1,4 @@
-"""Operations as bytes. What others have sent is checked field by field."""
+"""Encoding and decoding of operations. Received operations are validated field by field."""
 
 from typing import Any, Final, get_args, get_type_hints
 
@@ -44,8 +44,10 @@ _OPERATIONS: Final[tuple[type[Any], ...]] = (
 
 
 def checked_operation(operation: Operation, *, is_good: bool = False) -> tuple[bytes, Operation]:
-    """As bytes, which are the number of its kind and then its fields, and what all make of these. FileError: nobody
-    would take it. `is_good`: all its fields were looked at already."""
+    """Encode an operation as its type number and fields. Return the bytes and the operation as replicas decode it.
+
+    Raise FileError if the replicas would reject it. `is_good` skips validation, for fields that were already checked.
+    """
     fields: list[object]
     if isinstance(operation, Change):
         if len(operation.steps) > STEPS_MAX:
@@ -74,7 +76,7 @@ def _fields(value: object) -> list[object]:
 
 
 def decode_operation(data: bytes) -> Operation:
-    """The operation in `data`. BadPacket: there is none."""
+    """Decode an operation. Raise BadPacket if `data` is malformed."""
     match unpack(data):
         case [0, str(user), list(groups), *steps] if (
             0 < len(steps) <= STEPS_MAX
@@ -89,7 +91,7 @@ def decode_operation(data: bytes) -> Operation:
 
 
 def unpack(data: bytes) -> object:
-    """What msgpack finds. BadPacket: nothing."""
+    """Unpack msgpack data. Raise BadPacket if it is malformed."""
     try:
         return msgpack.unpackb(data, max_ext_len=0, use_list=True, strict_map_key=True)
     except (ValueError, TypeError, OverflowError, RecursionError) as error:
@@ -107,7 +109,7 @@ def _step(fields: object) -> Step:
 
 
 def _types(made: type[Any]) -> tuple[tuple[str, frozenset[type], int], ...]:
-    """Each field, what it may be as msgpack has it, and how long if it is a text."""
+    """Return each field's name, its allowed msgpack types, and its maximum length if it is a string."""
     found = []
     for name, hint in get_type_hints(made).items():
         kinds = frozenset(list if one is Rights else one for one in get_args(hint) or (hint,))
@@ -119,7 +121,7 @@ _FIELDS: Final = {made: _types(made) for made in (*_STEPS, *_OPERATIONS[1:])}
 
 
 def _checked(made: Any, values: list[Any]) -> Any:
-    """A record of that class from its fields, each of the type that it is annotated with and within its bounds."""
+    """Build a record of class `made` from `values`, checking each against its annotated type and its bounds."""
     fields = _FIELDS[made]
     if len(values) != len(fields):
         raise BadPacket("files operation", f"{made.__name__} has {len(fields)} fields, not {len(values)}")

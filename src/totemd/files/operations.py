@@ -1,4 +1,4 @@
-"""What can be done with the files, as records. What several steps do is done together or not at all."""
+"""The replicated operations, as records. The steps of one change are applied atomically."""
 
 from typing import Final, TypeAlias
 
@@ -8,28 +8,28 @@ from totemd.limits import FILES_STEPS_MAX
 from totemd.record import record
 
 STEPS_MAX: Final = FILES_STEPS_MAX
-"""Of one change."""
+"""Maximum number of steps in one change."""
 
 OPERATION_BYTES_MAX: Final = 32 * 1024 * 1024
 
 GROUPS_MAX: Final = 1000
-"""That a user may be in."""
+"""Maximum number of groups that a caller may belong to."""
 
 TEXT_MAX: Final = 4096
-"""Characters of a path, or a link's aim."""
+"""Maximum number of characters in a path or a link target."""
 
 NAME_MAX: Final = 64
-"""Characters of a user's or group's name."""
+"""Maximum number of characters in a user or group name."""
 
 NUMBER_MAX: Final = 2**63 - 1
 
 COPY_BYTES: Final = 16
-"""Of a copy's identity."""
+"""Length of a replica id."""
 
 
 @record
 class Change:
-    """Steps that are made together, by a user and their groups."""
+    """Steps that are applied atomically, with the permissions of `caller`."""
 
     steps: tuple[Step, ...]
     caller: Caller = ROOT_CALLER
@@ -37,7 +37,7 @@ class Change:
 
 @record
 class Acquire:
-    """Want a lock: `session` is who, in its store's life; `waits`: until it is free."""
+    """Acquire a lock for `session`, a client of the sending store. With `waits`, queue if the lock is held."""
 
     name: str
     session: int
@@ -47,7 +47,7 @@ class Acquire:
 
 @record
 class Renew:
-    """Keep a lock for its lease again."""
+    """Restart a lock's lease."""
 
     name: str
     token: int
@@ -55,7 +55,7 @@ class Renew:
 
 @record
 class Release:
-    """Give a lock back."""
+    """Release a lock."""
 
     name: str
     token: int
@@ -63,16 +63,16 @@ class Release:
 
 @record
 class Withdraw:
-    """A session waits for the lock no more."""
+    """Remove a session from a lock's wait queue."""
 
     session: int
     name: str = ""
-    """Empty: for any."""
+    """The lock's name; empty for all locks."""
 
 
 @record
 class Expire:
-    """A lock's lease has passed since it was renewed so often."""
+    """Expire a lock whose lease has run out, provided that its token and renewal count are unchanged."""
 
     name: str
     token: int
@@ -81,8 +81,11 @@ class Expire:
 
 @record
 class Admit:
-    """A copy counts from now on. `since` is the state's `copies_since`, as the sender knows it: of two that change the
-    copies at once only one does."""
+    """Add a voting replica.
+
+    `since` is the sender's value of `State.copies_since`, so only one of two concurrent changes to the replica set
+    succeeds.
+    """
 
     copy: bytes
     nodeid: int
@@ -92,7 +95,7 @@ class Admit:
 
 @record
 class Dismiss:
-    """A copy does not count any more. `since` as with Admit; a replica fills it in."""
+    """Remove a voting replica. `since` works as in `Admit`; the submitting replica fills it in."""
 
     copy: bytes
     since: int = 0
@@ -100,7 +103,7 @@ class Dismiss:
 
 @record
 class SetLimits:
-    """What all files together may be."""
+    """Set the size and entry limits of the file system."""
 
     file_bytes: int
     total_bytes: int

@@ -1,4 +1,4 @@
-"""What this node's programs want done, from when they say so until they have their answers."""
+"""The operations of local clients, from submission until they are answered."""
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
@@ -14,16 +14,16 @@ PENDING_MAX: Final = 10_000
 PENDING_BYTES_MAX: Final = 64 * 1024 * 1024
 
 SLOW_S: Final = 1.0
-"""Who has not done an operation after so long is not waited for."""
+"""A member that has not applied an operation after this long is no longer waited for."""
 
 
 TOGETHER_MAX: Final = 64
 TOGETHER_BYTES: Final = 256 * 1024
-"""So many operations are sent in one message at most, and behind so many bytes there is no further one."""
+"""Batch limits: the most operations in one message, and the size after which no further operation is added."""
 
 
 class Pending:
-    """One operation. `count` is the state's, as it was sent: what was done since comes behind that."""
+    """One unanswered operation. `count` is the value of `State.count` when the operation was sent."""
 
     __slots__ = ("count", "deadline", "encoded", "is_own", "operation", "outcome", "sent_at", "was_sent")
 
@@ -33,14 +33,14 @@ class Pending:
         self.deadline = deadline
         self.is_own = is_own
         self.outcome: Outcome | None = None
-        """What it did; it may not be there to stay yet."""
+        """The result of applying the operation, which may not be committed yet."""
         self.sent_at = inf
         self.was_sent = False
         self.count = 0
 
 
 class PendingOperations:
-    """By number, in whose order they are sent and done. `answer` is called with what became of each."""
+    """The unanswered operations, sent and applied in the order of their numbers. `answer` receives each outcome."""
 
     def __init__(self, answer: Callable[[int, Outcome], None]) -> None:
         self._answer = answer
@@ -50,18 +50,18 @@ class PendingOperations:
         self._last = 0
         self._own = 0
         self.deadline = inf
-        """When `look` has something to do, or sooner."""
+        """The time at or before which `look` next has work to do."""
 
     def __iter__(self) -> Iterator[tuple[int, Pending]]:
         return iter(list(self._pending.items()))
 
     @property
     def has_own(self) -> bool:
-        """Whether there is one that no program wants, but the replica itself."""
+        """Whether an operation is pending that the replica itself submitted, rather than a client."""
         return self._own > 0
 
     def add(self, encoded: bytes, operation: Operation, deadline: float, *, is_own: bool = False) -> int:
-        """Its number. FileError: too many wait."""
+        """Queue an operation and return its number. Raise FileError if the queue is full."""
         if not is_own and (len(self._pending) >= PENDING_MAX or self._bytes + len(encoded) > PENDING_BYTES_MAX):
             raise FileError("busy", "too many changes wait for their turn")
         self._last += 1
@@ -73,7 +73,7 @@ class PendingOperations:
         return self._last
 
     def send(self, now: float, count: int) -> tuple[tuple[int, bytes], ...]:
-        """Those that are sent now, by number; `count` is the state's."""
+        """Return the next batch of numbered operations and mark them as sent. `count` is the current `State.count`."""
         found: list[tuple[int, bytes]] = []
         size = 0
         while self._unsent and len(found) < TOGETHER_MAX and size < TOGETHER_BYTES:
@@ -87,31 +87,31 @@ class PendingOperations:
         return tuple(found)
 
     def decode(self, number: int, encoded: bytes) -> Operation:
-        """An operation that has come back. BadPacket: it is none."""
+        """Decode one of this replica's own operations on delivery. Raise BadPacket if it is malformed."""
         pending = self._pending.get(number)
-        # Whoever has encoded it need not do the opposite, which takes longer.
+        # The sender still has the original, so it can skip decoding, which is slower than encoding.
         return pending.operation if pending is not None and pending.encoded == encoded else decode_operation(encoded)
 
     def send_again(self, numbers: Iterable[int]) -> None:
-        """These are to be sent in this round: what was sent in an earlier one did not count."""
+        """Queue these operations for the current round, because sending them in an earlier round had no effect."""
         self._unsent = deque(numbers)
 
     def done(self, number: int, outcome: Outcome) -> None:
-        """It was done, or found to be impossible; it is answered when that is there to stay."""
+        """Record that an operation was applied or rejected. It is answered once that outcome is committed."""
         if number in self._pending:
             self._pending[number].outcome = outcome
 
     def answer_up_to(self, version: int) -> None:
-        """All up to there is there to stay, and everybody has it."""
+        """Answer the operations up to `version`, which is committed and has been applied by all awaited members."""
         while self._pending:
-            # The first was done before all others.
+            # Operations are applied in order, so the first one has the lowest version.
             number, pending = next(iter(self._pending.items()))
             if pending.outcome is None or pending.outcome.version > version:
                 break
             self.end(number, pending.outcome)
 
     def end(self, number: int, outcome: Outcome) -> None:
-        """Answer it."""
+        """Remove an operation and answer its client."""
         pending = self._pending.pop(number)
         self._bytes -= len(pending.encoded)
         self._own -= pending.is_own
@@ -119,7 +119,7 @@ class PendingOperations:
             self._answer(number, outcome)
 
     def fail(self, code: str, text: str) -> None:
-        """Nothing will come of what waits."""
+        """Fail all pending operations. Those that were already sent get the outcome `open`."""
         for number, pending in self:
             if pending.was_sent:
                 self.end(number, Outcome(0, "open", f"{text}: whether it was done will be known later"))
@@ -127,14 +127,14 @@ class PendingOperations:
                 self.end(number, Outcome(0, code, text))
 
     def round_ended(self) -> None:
-        """Nobody can say now who is slow. What the replica itself wanted it finds out anew."""
+        """Stop the slow-member timers and drop the replica's own operations, which it submits again if needed."""
         for number, pending in self:
             pending.sent_at = inf
             if pending.is_own:
                 self.end(number, Outcome(0))
 
     def look(self, now: float) -> int:
-        """Give up what takes too long. The latest version that some member should have by now; 0: there is none."""
+        """Time out overdue operations. Return the latest version that every member should have applied by now, or 0."""
         late = 0
         for number, pending in self:
             if pending.deadline <= now:

@@ -1,11 +1,12 @@
-"""One copy of the files among others: who has the newest state, who is behind, and when a change is there to stay.
+"""The replication protocol: which replica has the newest state, which must catch up, and when a change is committed.
 
-Members of a process group hear the same in the same order, also when somebody comes or goes. Each such time, and when
-quorum comes or goes, there is a *round*: all say what they have (`Hello`), promise never to go back behind it
-(`Promised`), and go on from the newest state that there is. Operations count from then on until the next round begins.
+The members of a process group receive messages and membership changes in the same total order. Each change of
+membership or quorum starts a *round*: all members report their state (`Hello`), promise never to return to an earlier
+epoch (`Promised`), and continue from the newest state among them. Operations take effect from then until the next round
+begins.
 
-A majority of the copies takes part in each round, and has every change on its disk before that is answered. So some
-member of any later round has it: nothing that was answered is lost, and nothing is decided in two places.
+A majority of the replicas takes part in each round, and a majority has each change on disk before it is acknowledged.
+Some member of every later round therefore has the change: no acknowledged write is lost, and there is no split brain.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -56,31 +57,33 @@ from totemd.files.steps import MakeDirectory, SetRights
 from totemd.record import record
 
 SOON_S: Final = 0.02
-"""After so long a member says what it has done, though its disk has not answered yet. Usually it has: then one message
-says both."""
+"""How long a member waits for its disk before it reports operations as applied but not yet stored.
+
+The disk is usually faster, and then one message reports both.
+"""
 
 LATER_S: Final = 0.25
-"""After so long it says to all what nobody waits for, and what it has whispered."""
+"""Delay before a member multicasts progress that no member waits for, or that it has sent only by unicast."""
 
 WHISPERS_MAX: Final = 3
-"""If more members wait for it, it is said to all."""
+"""Progress is multicast instead of unicast if more members than this wait for it."""
 
 SILENT_S: Final = 1.0
-"""A round in which somebody is silent for so long begins anew without them; each further member waits as long again."""
+"""Timeout after which a round restarts without its unresponsive members. It is multiplied by the member's rank."""
 
 BEHIND_S: Final = 5.0
-"""Who is behind and gets nothing for so long asks for a new round."""
+"""A replica that is catching up asks for a new round if it receives nothing for this long."""
 
 STOOD_S: Final = 0.25
-"""A timer that is so late shows that this process stood still: before it judges others it hears what it has missed."""
+"""A timer this late means that the process was stalled. It then reads its backlog before it times out other members."""
 
 HEARS_S: Final = 0.1
-"""For so long."""
+"""The time allowed for reading that backlog."""
 
 
 @record
 class Identity:
-    """Who a replica is: `life` is new at each start, `copy` that of its disk."""
+    """A replica's identity. `life` is the incarnation, new at each start; `copy` is the replica id stored on disk."""
 
     life: bytes
     copy: bytes
@@ -89,8 +92,11 @@ class Identity:
 
 
 class Replica:
-    """What it wants done goes to `emit`. `now` is the caller's clock, which never goes back; `wall_ns` gives the time
-    of day, for people. `store` and `promised` are what the disk knows of the last promise."""
+    """The state machine of one replica. It passes its effects to `emit`.
+
+    `now` is the caller's monotonic time; `wall_ns` returns the wall-clock time, which is only for display. `store` and
+    `promised` come from the last promise on disk.
+    """
 
     def __init__(
         self,
@@ -108,25 +114,25 @@ class Replica:
         self.state = state
         self.notes = Notes(identity.nodeid, self._send, wall_ns)
         self.store = store
-        """Which files these are; empty: none yet."""
+        """The id of the file system; empty if there is none yet."""
         self.reason = "apart"
-        """Why nothing can be changed now, one of REASONS; empty: it can."""
+        """Why writes are blocked, as a key of REASONS; empty if they are possible."""
         self.founds = False
-        """Whether new files are to begin here, if nobody has any."""
+        """Whether to create the file system here if no member has one."""
         self._goes_on = False
-        """Whether the next round is to do without the copies that are away."""
+        """Whether the next round should continue without the absent replicas."""
         self.quorate = False
         self.present: frozenset[bytes] = frozenset()
-        """The copies that were there when the last round was decided."""
+        """The replicas that were present when the last round was decided."""
         self.damaged: frozenset[bytes] = frozenset()
-        """Those of them that had lost writes, and have not caught up since."""
+        """The present replicas that have lost writes and have not caught up since."""
         self.marks = Marks()
         self.features = 0
         """The feature bits that all members of the last round announced."""
         self.wants_private = False
         """Whether the directory for secrets is created when it is missing at the beginning of a round."""
         self.committed = 0
-        """Up to this version all is there to stay."""
+        """The highest committed version."""
         self.now = now
         self._emit = emit
         self._randbytes = randbytes
@@ -142,45 +148,45 @@ class Replica:
         self._round = b""
         self._awaited: frozenset[Member] = frozenset()
         self._peers: dict[Member, Peer] = {}
-        """Who takes part in the round, and what they have said."""
+        """The members that take part in the round, with the state that they have reported."""
         self._decision: Decision | None = None
         self._open = False
         self._source: Source | None = None
         self._receiver: Receiver | None = None
         self._had: Buckets = {}
-        """What had come when catching up was interrupted."""
+        """The buckets received before the last state transfer was interrupted."""
         self._pending = PendingOperations(lambda number, outcome: emit(Answer(number, outcome)))
         self.leases = Leases(identity.life, emit)
         self._round_deadline = inf
         self._soon_deadline = self._later_deadline = inf
-        """When all are told of the progress: as the disk takes long, or at any rate."""
+        """When progress is reported: soon if the disk is slow, and later in any case."""
         self._behind_deadline = inf
         self._hears_until = -inf
         self._told = (0, 0)
-        """What the others know of this member's progress."""
+        """The applied and stored versions that this member last multicast."""
         self._all_wait = False
-        """Whether all want to know more of it."""
+        """Whether all members wait for this member's next progress report."""
         self._waiting: set[Member] = set()
-        """Whose operations are done here, and who want to know when the disk has them."""
+        """The senders of applied operations that wait to hear that this member has them on disk."""
         self._patient: set[Member] = set()
-        """Who usually can do without that, and is told a little later."""
+        """The senders that usually reach a majority without this member's disk, and are told slightly later."""
         self._copies_fit = -1
-        """Those that count since that version are the right ones, until others are here or listed."""
+        """The `copies_since` for which the replica set needs no change. Reset when members or the node list change."""
         self._has_begun = False
-        """Whether this member has begun a round, and has not heard of it yet."""
+        """Whether this member has sent a `Begin` that has not been delivered yet."""
         self._has_sent = False
-        """Whether operations of this member are on their way, and have not come back yet."""
+        """Whether this member has sent operations that have not been delivered yet."""
 
-    # What is known
+    # Queries
 
     @property
     def members(self) -> tuple[Member, ...]:
-        """The group."""
+        """The members of the process group."""
         return self._members
 
     @property
     def behind(self) -> bool:
-        """Whether others have more, which is on its way."""
+        """Whether this replica is catching up."""
         return self._open and not self._peers[self._me].synced
 
     @property
@@ -194,27 +200,27 @@ class Replica:
 
     @property
     def _leads(self) -> bool:
-        """Whether this member does what one of them has to do."""
+        """Whether this member is the leader: the lowest one that is up to date and not slow."""
         able = (member for member, peer in self._peers.items() if peer.synced and not peer.slow)
         return self._takes_part and self._me == min(able, default=None)
 
     def awaits(self, member: Member) -> bool:
-        """Whether nothing is answered here before that member has done it."""
+        """Return whether replies to clients wait until `member` has applied the operation."""
         peer = self._peers.get(member)
         return peer is not None and peer.synced and not peer.slow
 
     def nodeid_of(self, life: bytes) -> int:
-        """The node on which that life of a store is; 0: it is gone."""
+        """Return the node on which the store incarnation `life` runs, or 0 if it is gone."""
         return next((member[0] for member, peer in self._peers.items() if peer.hello.life == life), 0)
 
     def counts(self, message: Send) -> bool:
-        """Whether anybody would still heed it."""
+        """Return whether a message is still worth sending, which it is not after its round has ended."""
         return message.round in (b"", self._round)
 
     # Inputs
 
     def view(self, me: Member, members: Collection[Member], now: float) -> None:
-        """The group has these members from here on."""
+        """Handle a membership change of the process group."""
         self.now = now
         self._joiner.keep(self._members, members)
         self._me, self._members = me, tuple(sorted(members))
@@ -231,21 +237,25 @@ class Replica:
         self.notes.view(me, members)
 
     def ring_ends(self, left: Collection[int], now: float) -> None:
-        """These nodes do not go on together with this one. What is still delivered before the group's new members are
-        known may lack something of theirs in between, so it does not count: what copies have done in a round, one after
-        the other, is always the beginning of the same."""
+        """Handle a transitional configuration that lacks the nodes in `left`: end the round if it includes any of them.
+
+        Messages that are delivered before the new group membership may have gaps where those nodes' messages are
+        missing, so they are ignored. The operations that a replica applies in a round are thus always a prefix of the
+        same sequence.
+        """
         self.now = now
         if any(nodeid in left for nodeid, _ in self._members):
             self._close("comparing")
 
     def apart(self, now: float) -> None:
-        """There is no group any more, as the daemon is gone."""
+        """Handle the loss of the connection to the daemon."""
         self.quorate = False
         self.view(self._me, (), now)
         self._pending.fail("no_quorum", "there is no connection to the cluster")
 
     def set_quorate(self, quorate: bool, now: float) -> None:
-        """The node's quorum has come or gone. Without it nothing that others send counts here, whatever they think."""
+        """Handle a change of quorum. Without quorum, this replica ignores all operations, whatever their senders
+        assume."""
         self.now = now
         if quorate == self.quorate:
             return
@@ -257,7 +267,7 @@ class Replica:
             self._pending.fail("no_quorum", "the cluster has no quorum")
 
     def set_listed(self, nodeids: Collection[int], now: float) -> None:
-        """These are the nodes of the configuration; whoever is not among them has no copy that counts."""
+        """Set the configured node list. The replicas of unlisted nodes are removed from the voting set."""
         self.now = now
         self._listed, self._copies_fit = frozenset(nodeids), -1
         if self.reason == "no_store":
@@ -265,7 +275,7 @@ class Replica:
         self._look_after_copies()
 
     def received(self, sender: Member, data: bytes, now: float) -> None:
-        """A multicast of a member, at its place in the order. BadPacket: it is none of ours."""
+        """Handle a member's multicast, delivered in total order. Raise BadPacket if it is malformed."""
         self.now = now
         whole = self._joiner.take(sender, data) if sender in self._members else None
         if whole is None:
@@ -282,7 +292,7 @@ class Replica:
             self._in_round(sender, message)
 
     def whispered(self, sender: Member, data: bytes, now: float) -> None:
-        """What a member has said to this one alone, some time ago. BadPacket: it is none of ours."""
+        """Handle a member's unordered unicast, which may be stale. Raise BadPacket if it is malformed."""
         self.now = now
         message = decode_message(only_part(data))
         peer = self._peers.get(sender)
@@ -290,8 +300,10 @@ class Replica:
             self._progress(sender, peer, message)
 
     def submit(self, operation: Operation, now: float, timeout_s: float, *, is_good: bool = False) -> int:
-        """Have it done: its number, under which the answer comes. FileError: it is known that it cannot be done now.
-        `is_good`: see `checked_operation`."""
+        """Submit an operation, and return the number that its `Answer` will carry.
+
+        Raise FileError if the operation is known to be impossible now. For `is_good`, see `checked_operation`.
+        """
         self.now = now
         if self.reason not in ("", "comparing"):
             raise FileError("no_quorum" if self.reason != "no_store" else "not_found", REASONS[self.reason])
@@ -306,8 +318,11 @@ class Replica:
         return number
 
     def go_on(self, now: float) -> None:
-        """The copies that are away are lost, as an operator says: let those count that are here, though they are half
-        of all or fewer. What only the lost ones had is gone. FileError: that is not what is missing."""
+        """Continue with the replicas that are present, even without a majority, on the operator's request.
+
+        Writes that only the absent replicas had are lost. Raise FileError if writes are not blocked by missing or
+        damaged replicas.
+        """
         self.now = now
         if self.reason not in ("no_majority", "damaged"):
             why = REASONS.get(self.reason, "more than half of the copies are here")
@@ -317,7 +332,7 @@ class Replica:
         self._ask()
 
     def stored(self, version: int, now: float) -> None:
-        """All up to there is on the disk."""
+        """Record that all changes up to `version` are on disk."""
         self.now = now
         self._stored = max(self._stored, version)
         if self._takes_part:
@@ -326,7 +341,7 @@ class Replica:
             self._commit()
 
     def promised(self, epoch: int, now: float) -> None:
-        """The disk knows the promise."""
+        """Record that the promise for `epoch` is on disk."""
         self.now = now
         if self._decision is not None and epoch == self._decision.epoch:
             self._send(Promised(self._round))
@@ -334,7 +349,7 @@ class Replica:
     # Time
 
     def next_deadline(self) -> float:
-        """When `handle_timer` is to be called."""
+        """Return when `handle_timer` must next be called."""
         return max(self._hears_until, self._first_deadline())
 
     def _first_deadline(self) -> float:
@@ -348,7 +363,7 @@ class Replica:
         )
 
     def handle_timer(self, now: float) -> None:
-        """Some time has passed."""
+        """Handle the deadlines that have passed."""
         self.now = now
         deadline = self._first_deadline()
         if deadline + STOOD_S < now and self._hears_until < deadline:
@@ -377,7 +392,7 @@ class Replica:
     # Rounds
 
     def _close(self, reason: str) -> None:
-        """What is delivered counts no more until the next round is decided."""
+        """End the current round. Delivered operations are ignored until the next round is decided."""
         self._open = False
         self.reason = "no_quorum" if reason == "comparing" and not self.quorate else reason
         self._round = b""
@@ -394,11 +409,11 @@ class Replica:
         self._pending.round_ended()
 
     def _first(self) -> Member:
-        """Who begins rounds."""
+        """Return the member that is responsible for starting rounds."""
         return next((member for member in self._members if member not in self._left_out), self._me)
 
     def _ask(self) -> None:
-        """Have a new round, whoever begins it."""
+        """Request a new round."""
         self._send(Ask())
         self._watch_round()
 
@@ -409,7 +424,7 @@ class Replica:
         self._watch_round()
 
     def _watch_round(self) -> None:
-        """Begin one if nobody else does, or somebody is silent."""
+        """Set the timer that starts a round if no other member does, or if a member does not respond."""
         turn = sum(member <= self._me and member not in self._left_out for member in self._members)
         self._round_deadline = self.now + SILENT_S * max(1, turn)
 
@@ -425,7 +440,7 @@ class Replica:
         self._has_begun = False
         self._left_out = frozenset(message.without).intersection(self._members)
         if self._me in self._left_out:
-            # The others believe that this member does not answer, or has no quorum.
+            # The others consider this member unresponsive or without quorum.
             if self.quorate:
                 self._ask()
             return
@@ -453,7 +468,7 @@ class Replica:
                 self.marks.items(),
             )
         )
-        # It was said of those who are away now.
+        # The operator's request applied only to the replicas that are absent now.
         self._goes_on = False
 
     def _in_round(self, sender: Member, message: Message) -> None:
@@ -492,18 +507,19 @@ class Replica:
 
     def _progress(self, sender: Member, peer: Peer, message: Progress) -> None:
         if sender != self._me:
-            # Of itself a member knows more than what it said a while ago.
+            # A member's own report is older than what it already knows about itself.
             peer.applied, peer.stored = max(peer.applied, message.applied), max(peer.stored, message.stored)
             self.marks.raise_to(peer.hello.copy, message.stored)
         self._commit()
 
     def _decide(self) -> None:
-        """All have said what they have, and all find the same."""
+        """Decide the round once every `Hello` has arrived. All members reach the same decision."""
         self.present = frozenset(peer.hello.copy for peer in self._peers.values())
         self._compare_marks()
         decision = decide(self._peers, self._round)
         if decision == "no_quorum" and self.quorate:
-            # Somebody has not heard of it yet, and asks for a new round then; or that one has to do without them.
+            # A member has not learned of the quorum yet. Either it asks for a new round when it does, or the next round
+            # excludes it.
             self._watch_round()
             return
         self._round_deadline = inf
@@ -537,13 +553,13 @@ class Replica:
             self.report_damage("another replica knows that it had later writes: was its disk rolled back?")
 
     def report_damage(self, evidence: str) -> None:
-        """Say in this node's log and in the cluster's that this replica is damaged."""
+        """Report in the local log and the cluster log that this replica is damaged."""
         text = f"this replica is damaged, and does not count towards a majority until it has caught up; {evidence}"
         self._emit(Tell("error", text))
         self.notes.say("error", text)
 
     def _go_on(self, decision: Decision) -> None:
-        """A majority will not go back: from here on operations count."""
+        """Open the round for operations, now that a majority has promised."""
         self._open, self.reason, self.founds = True, "", False
         self._copies_fit = -1
         self._told, self._all_wait = (0, 0), True
@@ -581,8 +597,7 @@ class Replica:
     # Operations
 
     def _send_operations(self) -> None:
-        """One message at a time: what is wanted meanwhile goes together with the next one, so that much of it takes few
-        places in the order."""
+        """Send the next batch, unless one is in flight. Batching keeps the number of multicasts low under load."""
         if self._takes_part and not self._has_sent:
             operations = self._pending.send(self.now, self.state.count)
             if operations:
@@ -592,13 +607,13 @@ class Replica:
                     self._emit(Send(part, message.round))
 
     def _lacks_feature(self, operation: Operation) -> bool:
-        """Whether a member of the round could not apply an operation."""
+        """Return whether some member of the round is too old to apply `operation`."""
         if self.features & FEATURE_PRIVATE_RIGHTS or not isinstance(operation, Change):
             return False
         return any(isinstance(step, SetRights) and step.in_private for step in operation.steps)
 
     def _send_pending(self) -> None:
-        """What was under way when the last round ended: it was done, or never will be by what was sent then."""
+        """Resolve the operations left from the last round: each has either been applied or is safe to send again."""
         unsent = []
         for number, pending in self._pending:
             pending.outcome = self.state.outcome(self.identity.life, number)
@@ -642,7 +657,7 @@ class Replica:
             self._waiting.add(sender)
             self._soon_deadline = min(self._soon_deadline, self.now + SOON_S)
         else:
-            # While the disks are at work it can learn from this member that the operations are done.
+            # While the disks are busy, the sender can already learn that this member has applied the operations.
             self._patient.add(sender)
             self._whisper((sender,))
             if not self._waiting:
@@ -650,8 +665,10 @@ class Replica:
         self._acknowledge()
 
     def _is_counted_on(self, sender: Member) -> bool:
-        """Whether that member waits for this one's disk: with those of the next ones behind it, its own makes a
-        majority. Who lags behind is passed over."""
+        """Return whether `sender` waits for this member's disk.
+
+        A sender forms its majority from itself and the members that follow it in cyclic order, skipping those that lag.
+        """
         copies, those = self.state.copies, (sender, self._me)
         able = [
             member
@@ -673,7 +690,7 @@ class Replica:
         return outcome
 
     def _transfer(self, sender: Member, message: Message) -> None:
-        """What a copy gets that is behind."""
+        """Handle a message of a state transfer."""
         source = self._decision.source if self._decision is not None else None
         if isinstance(message, Need):
             if self._source is not None:
@@ -739,8 +756,8 @@ class Replica:
             self._whisper_progress()
 
     def _whisper_progress(self) -> None:
-        """Tell those who wait for it that the disk has it: with one place in the order for each member and change there
-        would be more of these than of changes."""
+        """Unicast progress to the members that wait for it. Multicast reports would outnumber the changes
+        themselves."""
         self._whisper(sorted(self._waiting))
         if self._stored == self.state.version:
             self._waiting.clear()
@@ -757,9 +774,11 @@ class Replica:
             self._later_deadline = min(self._later_deadline, self.now + LATER_S)
 
     def _commit(self) -> None:
-        """What a majority of the copies has on its disk is there to stay, but for what is older than the round: that is
-        as soon as the majority has the round's beginning. Else somebody with a later version, who was away, could
-        prevail."""
+        """Advance `committed` to the highest version that a majority of the replicas has on disk.
+
+        Versions from earlier rounds are committed only once the majority has stored the start of this round. Otherwise
+        an absent replica with a later version could still override them.
+        """
         if not self._takes_part or self._decision is None:
             return
         copies = self.state.copies
@@ -781,8 +800,10 @@ class Replica:
             self._pending.answer_up_to(min(applied, self.committed))
 
     def _look_after_copies(self) -> None:
-        """New copies count once they have everything, and those of nodes that are gone, or have another one now, count
-        no more: one after the other."""
+        """Update the voting set, one replica at a time.
+
+        Admit new replicas once they have caught up. Dismiss those whose node is no longer listed or has a new replica.
+        """
         copies, since = self.state.copies, self.state.copies_since
         if since == self._copies_fit or self._pending.has_own or self.committed < self.state.version:
             return

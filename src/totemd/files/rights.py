@@ -1,5 +1,7 @@
-"""What a user may do: the rights of the entries hold as in any file system. They are looked at in the common order, in
-the moment in which a step is made, so that no change of another one comes in between."""
+"""Permission checks, with the usual Unix semantics.
+
+Each step is checked when it is applied, in total order, so no other change can come between the check and the step.
+"""
 
 from typing import Final
 
@@ -14,19 +16,19 @@ WRITE: Final = 2
 SEARCH: Final = 1
 
 LOOKS_MAX: Final = 50_000
-"""Entries that a change of who is not root moves or removes with what they lie in: all copies stand still meanwhile."""
+"""Maximum number of entries that a non-root change may move or remove recursively. All replicas block meanwhile."""
 
 
 @record
 class Caller:
-    """A user, by the names that are the same on all nodes; `groups` begins with the one that new entries get."""
+    """A user and their groups, by name, because names are the same on all nodes. New entries get the first group."""
 
     user: str
     groups: tuple[str, ...]
 
     @property
     def is_root(self) -> bool:
-        """Whether everything is allowed."""
+        """Whether the caller bypasses permission checks."""
         return self.user == "root"
 
 
@@ -34,7 +36,7 @@ ROOT_CALLER: Final = Caller("root", ("root",))
 
 
 def may(caller: Caller, entry: Entry | Rights, wanted: int) -> bool:
-    """Whether the caller has these rights to an entry."""
+    """Return whether the caller has the `wanted` permissions on an entry."""
     if caller.is_root:
         return True
     shift = 6 if caller.user == entry.owner else 3 if entry.group in caller.groups else 0
@@ -42,8 +44,11 @@ def may(caller: Caller, entry: Entry | Rights, wanted: int) -> bool:
 
 
 def reach(caller: Caller, tree: Tree, target: str | int) -> Entry:
-    """What is meant by a path or an ident. FileError: there is nothing, or the caller may not get there; then they do
-    not learn what there is."""
+    """Return the entry for a path or an ident.
+
+    Raise FileError if it does not exist or the caller may not reach it. In the latter case, the error does not reveal
+    whether it exists.
+    """
     check_way_to(caller, tree, target)
     found = tree.at(target)
     check_way(caller, tree, found)
@@ -51,8 +56,10 @@ def reach(caller: Caller, tree: Tree, target: str | int) -> Entry:
 
 
 def check_way_to(caller: Caller, tree: Tree, target: str | int) -> None:
-    """FileError if a path leads through a directory that the caller may not enter, whether there is something or not;
-    or an ident to something whose name they could not have found: idents can be guessed."""
+    """Raise FileError if the caller may not traverse the path to `target`, whether or not the target exists.
+
+    Idents can be guessed, so for an ident the caller must also be allowed to list every directory above the entry.
+    """
     if caller.is_root:
         return
     if isinstance(target, int):
@@ -65,8 +72,7 @@ def check_way_to(caller: Caller, tree: Tree, target: str | int) -> None:
 
 
 def check_way(caller: Caller, tree: Tree, entry: Entry, wanted: int = SEARCH) -> None:
-    """FileError unless the caller has these rights to all directories above the entry. It names the first one to which
-    they have not."""
+    """Raise FileError for the topmost directory above `entry` on which the caller lacks the `wanted` permissions."""
     way = []
     above = tree.get(entry.parent)
     while above is not None:
@@ -77,7 +83,7 @@ def check_way(caller: Caller, tree: Tree, entry: Entry, wanted: int = SEARCH) ->
 
 
 def check(caller: Caller, tree: Tree, entry: Entry, wanted: int) -> None:
-    """FileError unless the caller has these rights to the entry."""
+    """Raise FileError unless the caller has the `wanted` permissions on the entry."""
     if not may(caller, entry, wanted):
         words = {READ: "read", WRITE: "change", SEARCH: "enter"}
         text = " and ".join(word for bit, word in words.items() if wanted & bit)
@@ -85,7 +91,8 @@ def check(caller: Caller, tree: Tree, entry: Entry, wanted: int) -> None:
 
 
 def allowed(caller: Caller, tree: Tree, step: Step) -> Step:
-    """The step as the caller may make it: what is new is theirs. FileError: they may not."""
+    """Check a step's permissions, and return it with the caller as the owner of new entries. Raise FileError if
+    denied."""
     if caller.is_root:
         return step
     for path in places_of(step):
@@ -134,7 +141,7 @@ def allowed(caller: Caller, tree: Tree, step: Step) -> Step:
 
 
 def places_of(step: Step) -> tuple[str | int, ...]:
-    """What a step is about: paths, or idents."""
+    """Return the paths or idents that a step affects."""
     match step:
         case Put(target) | Remove(target) | SetRights(target):
             return (target,)
@@ -149,14 +156,14 @@ def _own(caller: Caller, rights: Rights) -> Rights:
 
 
 def _check_place(caller: Caller, tree: Tree, target: str | int) -> None:
-    """Something is to be new there."""
+    """Raise FileError unless the caller may create an entry at `target`."""
     names = split(target) if isinstance(target, str) else ()
     above = tree.find("/".join(names[:-1]))
     if above is not None and above.kind == DIRECTORY:
         check_way(caller, tree, above)
         check(caller, tree, above, WRITE | SEARCH)
     elif names[:1] == (PRIVATE,):
-        # Nobody learns what is there and what is not.
+        # The error must not reveal which private directories exist.
         raise FileError("access", f"{caller.user} may not enter /{PRIVATE}")
 
 

@@ -1,4 +1,4 @@
-"""What follows from what all members of a round have said. Everybody finds the same, as all have heard the same."""
+"""Decides a round from the members' `Hello` messages. All members receive the same ones and so decide alike."""
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
@@ -25,15 +25,15 @@ REASONS: Final = {
     "with its database moved away it gets these",
     "upgrade": "the stores of some nodes are too old for the others: upgrade totemd there, and restart totemd-files",
 }
-"""Why nothing can be changed, for people."""
+"""The message for each reason why writes can be blocked."""
 
 
 LOST_EPOCHS: Final = 100_000
-"""Copies that are taken for lost may have gone on in as many epochs of which nobody here knows."""
+"""Epochs to skip when replicas are declared lost, because those may have begun epochs that are unknown here."""
 
 
 class Peer:
-    """A member of a round, and how far it has come since."""
+    """A member of a round, and its progress since the round began."""
 
     __slots__ = ("applied", "hello", "lags", "promised", "slow", "stored", "synced")
 
@@ -41,34 +41,34 @@ class Peer:
         self.hello = hello
         self.promised = False
         self.synced = False
-        """Whether it has everything up to what is done now."""
+        """Whether the member is up to date, rather than catching up."""
         self.slow = False
-        """Whether nobody waits for it."""
+        """Whether replies have stopped waiting for the member."""
         self.lags = False
-        """Whether its disk has taken nothing from one time that it said so to the next."""
+        """Whether the member's disk made no progress between its last two reports."""
         self.applied = 0
         self.stored = 0
 
 
 @record
 class Decision:
-    """How the round goes on, once a majority has promised."""
+    """The result of a round. It takes effect once a majority has promised."""
 
     store: bytes
     members: frozenset[Member]
-    """Who takes part: all but those who have other files."""
+    """The participants: all members except those with a different file system."""
     epoch: int
     source: Member
-    """Who sends what others lack."""
+    """The member that sends its state to replicas that need to catch up."""
     synced: frozenset[Member]
     copies: frozenset[bytes]
     founded: Mapping[bytes, Copy] | None = None
-    """With these copies new files begin."""
+    """The initial replicas, if this round creates the file system."""
     left: Mapping[bytes, Copy] | None = None
-    """These alone are copies from here on, as an operator has said that the others are lost."""
+    """The remaining replicas, if the operator has declared the others lost."""
 
     def is_promised(self, peers: Mapping[Member, Peer]) -> bool:
-        """Whether more than half of the copies have."""
+        """Return whether more than half of the replicas have promised."""
         return _are_most({peer.hello.copy for peer in peers.values() if peer.promised}, self.copies)
 
 
@@ -77,14 +77,14 @@ def _are_most(here: set[bytes], copies: frozenset[bytes]) -> bool:
 
 
 def decide(peers: Mapping[Member, Peer], round_: bytes) -> Decision | str:
-    """What to do, or which of REASONS keeps all from it."""
+    """Return the round's decision, or the key of REASONS that blocks it."""
     hellos = {member: peer.hello for member, peer in sorted(peers.items())}
     if any(hello.protocol != PROTOCOL for hello in hellos.values()):
         return "upgrade"
     if not all(hello.quorate for hello in hellos.values()):
         return "no_quorum"
     epoch = max(hello.promised for hello in hellos.values()) + 1
-    # Files in which nothing was ever done are none yet: their beginning came to nothing.
+    # A file system at version 0 does not count: its creation never completed.
     versions: dict[bytes, list[int]] = {}
     for hello in hellos.values():
         if hello.version:
@@ -94,7 +94,7 @@ def decide(peers: Mapping[Member, Peer], round_: bytes) -> Decision | str:
     store = max(versions, key=lambda one: (len(versions[one]), max(versions[one]), one))
     known = {member: hello for member, hello in hellos.items() if hello.store == store}
     newest = max(hello.version for hello in known.values())
-    # Equal versions have equal states. Should a disk or memory have failed somewhere, the others are right.
+    # Equal versions imply equal states. If a disk or memory fault has broken that, the most common digest wins.
     digests = Counter(hello.digest for hello in known.values() if hello.version == newest)
     digest = min(digests, key=lambda one: (-digests[one], one))
     synced = frozenset(m for m, hello in known.items() if (hello.version, hello.digest) == (newest, digest))
@@ -117,18 +117,22 @@ def _obstacle(hellos: Mapping[Member, Hello], here: set[bytes], copies: frozense
     """Return why the replicas that are `here` may lack an acknowledged write; empty if they cannot."""
     if not _are_most(here, copies):
         return "no_majority"
-    # A write is on a majority of the disks, so it is safe unless the absent and the damaged replicas are one.
+    # A write is on a majority of the disks, so it is safe unless the absent and damaged replicas together form a
+    # majority.
     return "damaged" if _are_most(set(copies - here | damaged_among(hellos)), copies) else ""
 
 
 def _copies_of(hellos: Mapping[Member, Hello], members: Iterable[Member]) -> dict[bytes, Copy]:
-    """Those that members have, as far as there may be so many."""
+    """Return the replicas of `members`, at most COPIES_MAX."""
     return {hellos[one].copy: Copy(one[0], hellos[one].name) for one in islice(members, COPIES_MAX)}
 
 
 def _found(hellos: Mapping[Member, Hello], round_: bytes, epoch: int) -> Decision | str:
-    """Nobody has any files. They begin where an operator says so, or by themselves when all nodes are here: then nobody
-    can have some who is away."""
+    """Decide a round in which no member has a file system yet.
+
+    One is created on the operator's request, or automatically if all nodes are present, since no absent node can then
+    have one.
+    """
     founders = [member for member, hello in hellos.items() if hello.founds][:1]
     listed = max(hello.listed for hello in hellos.values())
     if not founders and 0 < listed <= len({nodeid for nodeid, _ in hellos}):

@@ -1,6 +1,6 @@
-"""All that the copies have in common: the tree, the locks, which copies count, and what became of the last operations.
+"""The replicated state: the tree, the locks, the voting replicas, and the outcomes of recent operations.
 
-The same operations in the same order make the same state everywhere, byte for byte.
+The same operations in the same order produce the same state on every replica, byte for byte.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -34,33 +34,36 @@ from totemd.files.tree import Limits, Tree
 from totemd.record import record
 
 EPOCH_BITS: Final = 36
-"""A version is an epoch and, in so many bits below it, the number of a step in it. Whoever goes on after others were
-cut off begins a new epoch: so no two versions are the same, and the larger one is the later one."""
+"""The number of low bits of a version that count the steps within an epoch. The high bits are the epoch.
+
+Replicas that continue after others were cut off begin a new epoch, so versions are unique and a larger one is always
+later.
+"""
 
 EPOCH_MAX: Final = (1 << 63 - EPOCH_BITS) - 1
 
 OUTCOMES_MAX: Final = 4096
-"""Operations of which it is remembered what became of them, for who asks again."""
+"""The number of recent operations whose outcome is kept for retries and queries."""
 
 _SLOTS: Final = {f"outcome/{slot}": slot for slot in range(OUTCOMES_MAX)}
-"""By the names under which they are stored."""
+"""The slot number for each storage key of an outcome."""
 
 COPIES_MAX: Final = 64
 
 EPOCHS_MAX: Final = 1000
-"""Past epochs in which something was done, and of which the last version is known."""
+"""The number of past non-empty epochs whose last version is kept."""
 
 LIMITS_MAX: Final = Limits(1024 * 1024, 4 * 1024 * 1024 * 1024, 4_000_000)
 
 
 def first_version(epoch: int) -> int:
-    """The version that a new epoch begins with."""
+    """Return the first version of an epoch."""
     return epoch << EPOCH_BITS
 
 
 @record
 class Copy:
-    """A node's copy of the files, as the others know it."""
+    """A voting replica, described by its node."""
 
     nodeid: int
     name: str
@@ -68,50 +71,50 @@ class Copy:
 
 @record
 class Outcome:
-    """What became of an operation: `version` is its last step's, `code` why it was refused, or empty."""
+    """The result of an operation: the `version` of its last step, and an error `code` if it was rejected."""
 
     version: int
     code: str = ""
     text: str = ""
     token: int = 0
-    """Of the lock that the caller has by it; 0: none."""
+    """The fencing token of the lock that the caller holds as a result; 0 if none."""
 
 
 @record
 class Event:
-    """What a step did, for who watches: `what` is put, directory, link, removed, renamed or rights."""
+    """The effect of one step, for watchers. `what` is put, directory, link, removed, renamed or rights."""
 
     version: int
     what: str
     path: str
     to: str = ""
-    """Where it lies now, if it was renamed."""
+    """The new path, after a rename."""
 
 
 @record
 class Stored:
-    """What one operation changed, for the disk and for who watches."""
+    """The changes made by one operation, for the disk and for watchers."""
 
     version: int
     entries: Mapping[int, Entry | None]
     items: Mapping[str, bytes | None]
     events: tuple[Event, ...] = ()
     replaced: tuple[tuple[str, Entry], ...] = ()
-    """Files as they were before, by path."""
+    """The previous state of overwritten, moved and removed entries, by path."""
     previous: tuple[tuple[int, Entry | None], ...] = ()
-    """Every changed entry as it was before, by ident. None: it is new."""
+    """The previous state of every changed entry, by ident; None for a new entry."""
     is_transfer: bool = False
     """Whether this is the net effect of operations that the replica has missed."""
 
 
 def whole_digest(version: int, items_digest: int, tree_digest: int) -> bytes:
-    """Of everything; equal states have the same."""
+    """Combine the version and the partial digests into the digest of a whole state."""
     parts = b"".join(part.to_bytes(8, "big") for part in (version, items_digest, tree_digest))
     return blake2b(parts, digest_size=16).digest()
 
 
 def digest_of_items(items: Mapping[str, bytes]) -> int:
-    """Of all but the entries."""
+    """Return the digest of the items: all state except the tree."""
     digest = 0
     for name, value in items.items():
         digest ^= _item_digest(name, value)
@@ -119,7 +122,7 @@ def digest_of_items(items: Mapping[str, bytes]) -> int:
 
 
 class State:
-    """One copy's state; `version` is that of the last step."""
+    """One replica's state. `version` is the version of the last step."""
 
     def __init__(self) -> None:
         self.version = 0
@@ -127,31 +130,33 @@ class State:
         self.locks = Locks()
         self.copies: dict[bytes, Copy] = {}
         self.copies_since = 0
-        """The version that made them these, or began the epoch. Before a majority has that on its disks they must not
-        change again: two majorities could come about that have no copy in common."""
+        """The version that last changed the replica set or began the epoch.
+
+        The set must not change again until a majority has this version on disk. Otherwise two disjoint majorities could
+        form.
+        """
         self._epochs: dict[int, int] = {}
         self._outcomes: dict[tuple[bytes, int], Outcome] = {}
         self._slots: dict[int, tuple[bytes, int]] = {}
         self.count = 0
-        """Of operations, ever."""
+        """The total number of operations ever applied."""
         self._items: dict[str, bytes] = {}
-        """All but the entries, as it is stored."""
+        """All state except the tree, in its stored form."""
         self._items_digest = 0
         self._events: list[Event] = []
 
     def outcome(self, life: bytes, number: int) -> Outcome | None:
-        """What became of an operation; None: it never came, or is long past."""
+        """Return an operation's outcome, or None if the operation never arrived or is too old."""
         return self._outcomes.get((life, number))
 
     def digest(self) -> bytes:
-        """Of everything; equal states have the same."""
+        """Return the digest of the whole state."""
         return whole_digest(self.version, self._items_digest, self.tree.digest)
 
     # Operations
 
     def apply(self, life: bytes, number: int, time_ns: int, operation: Operation) -> tuple[Outcome, Stored]:
-        """Do it, or find out that it cannot be done. `life` and `number` are the operation's own name: what comes again
-        is not done again."""
+        """Apply or reject an operation. `life` and `number` identify it, so that a duplicate is not applied again."""
         known = self._outcomes.get((life, number))
         if known is not None:
             return known, Stored(self.version, {}, {})
@@ -168,12 +173,12 @@ class State:
                 token = self._do(operation, life)
             outcome = Outcome(self.version, token=token)
         except MemoryError:
-            # The others may have done it: this copy begins anew, and gets it from them.
+            # The other replicas may have succeeded, so this one restarts and catches up from them.
             raise
         except Exception as error:
             self.tree.undo()
             self._events.clear()
-            # A fault of ours is the same on all copies. It must not end them all.
+            # A bug here is deterministic and hits all replicas. It must not crash them all.
             code = error.code if isinstance(error, FileError) else "fault"
             outcome = Outcome(self.version, code, str(error) if code != "fault" else f"a fault in totemd: {error!r}")
         return outcome, self._settle(life, number, outcome, common=isinstance(operation, Admit | Dismiss | SetLimits))
@@ -212,7 +217,8 @@ class State:
             self._events.append(Event(version, what, path, to))
 
     def _do(self, operation: Operation, life: bytes) -> int:
-        """All that is no change of the tree. The token of the lock that the caller has by it, or 0."""
+        """Apply an operation that does not change the tree. Return the token of the lock that the caller holds, or
+        0."""
         locks, version = self.locks, self.version
         match operation:
             case Acquire():
@@ -256,8 +262,11 @@ class State:
         self.copies_since = self.version
 
     def begin_epoch(self, epoch: int, lives: Collection[bytes], copies: Mapping[bytes, Copy] | None = None) -> Stored:
-        """Others may have been cut off, and may have gone on a little: from here on versions are larger than theirs. Of
-        the stores' lives these are left; and these `copies`, if the others are lost."""
+        """Begin a new epoch, whose versions exceed any that disconnected replicas may have reached.
+
+        `lives` are the store incarnations that remain. `copies` replaces the replica set if the other replicas were
+        declared lost.
+        """
         if copies is not None:
             self.copies = dict(copies)
         ended = self.version >> EPOCH_BITS
@@ -270,18 +279,20 @@ class State:
         return self._settle(b"", 0, None, common=True)
 
     def common_with(self, version: int) -> int:
-        """The last version that is a part of this history and of that of a copy which has `version`: what that has done
-        since it did alone. 0: none is known."""
+        """Return the last version that this history shares with a replica at `version`, or 0 if none is known.
+
+        That replica's later changes are not part of this history.
+        """
         epoch = version >> EPOCH_BITS
         ends = (end for past, end in self._epochs.items() if past <= epoch)
         return min(version, self.version if epoch == self.version >> EPOCH_BITS else max(ends, default=0))
 
     def found(self, copies: Mapping[bytes, Copy]) -> Stored:
-        """The beginning of all files, which these copies have."""
+        """Create the file system, with `copies` as its initial replicas."""
         self.copies, self.copies_since = dict(copies), 0
         return self._settle(b"", 0, None, common=True)
 
-    # What is stored, and compared
+    # Stored form and digests
 
     def _common(self) -> dict[str, bytes]:
         limits = self.tree.limits
@@ -331,12 +342,14 @@ class State:
             self._items_digest ^= _item_digest(name, value)
 
     def items(self) -> dict[str, bytes]:
-        """All but the tree, as it is stored."""
+        """Return all state except the tree, in its stored form."""
         return dict(self._items)
 
     def load(self, version: int, items: Mapping[str, bytes], buckets: Mapping[int, Iterable[Entry]]) -> Stored:
-        """Have what was stored, or what another copy has: all items, and these buckets of entries instead of one's own.
-        What is different now. BadPacket: it does not fit together, and nothing has changed."""
+        """Load state from disk or from another replica: replace all items and the given buckets. Return the changes.
+
+        Raise BadPacket, and change nothing, if the data is inconsistent.
+        """
         copies_since, copies, epochs, limits, locks, outcomes = 0, dict[bytes, Copy](), {}, Limits(), {}, {}
         for name, value in items.items():
             if name in _SLOTS:
@@ -381,7 +394,7 @@ def _item_digest(name: str, value: bytes) -> int:
 
 
 def _encode_outcome(life: bytes, number: int, count: int, outcome: Outcome) -> bytes:
-    # Not the text, which may be another one with another version of Python.
+    # The text is omitted because it may differ between Python versions.
     return _packed([life, number, count, outcome.version, outcome.code, outcome.token])
 
 

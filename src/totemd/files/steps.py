@@ -1,4 +1,4 @@
-"""What can be done with an entry, as records."""
+"""The steps of a change, as records. Each acts on one entry."""
 
 from typing import TypeAlias
 
@@ -8,7 +8,7 @@ from totemd.record import record
 
 @record
 class Put:
-    """Have a file with this content; see `Tree.put`."""
+    """Create or replace a file; see `Tree.put`."""
 
     target: str | int
     data: bytes
@@ -18,7 +18,7 @@ class Put:
 
 @record
 class MakeDirectory:
-    """Have a directory; with `may_exist` it may be there already."""
+    """Create a directory. With `may_exist`, an existing one is not an error."""
 
     path: str
     may_exist: bool = False
@@ -27,7 +27,7 @@ class MakeDirectory:
 
 @record
 class MakeLink:
-    """Have a symbolic link that leads `to` there."""
+    """Create a symbolic link with the target `to`."""
 
     path: str
     to: str
@@ -36,7 +36,7 @@ class MakeLink:
 
 @record
 class Remove:
-    """Have it no more; `whole`: with all that is in it."""
+    """Remove an entry. With `whole`, remove a directory recursively."""
 
     target: str | int
     whole: bool = False
@@ -45,7 +45,7 @@ class Remove:
 
 @record
 class Rename:
-    """Have it elsewhere; `replaces`: instead of what is there."""
+    """Move an entry. With `replaces`, overwrite an existing destination."""
 
     target: str | int
     to: str
@@ -54,7 +54,7 @@ class Rename:
 
 @record
 class SetRights:
-    """Change what is not None."""
+    """Set an entry's mode, owner, group or modification time. Fields that are None stay unchanged."""
 
     target: str | int
     mode: int | None = None
@@ -62,7 +62,7 @@ class SetRights:
     group: str | None = None
     mtime_ns: int | None = None
     in_private: bool = False
-    """Whether an entry below /private may get other rights. Older stores refuse that, and cannot decode this field."""
+    """Whether permissions below /private may be changed. Older stores reject that, and cannot decode this field."""
 
 
 Step: TypeAlias = Put | MakeDirectory | MakeLink | Remove | Rename | SetRights

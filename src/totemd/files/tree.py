@@ -1,4 +1,4 @@
-"""The entries by directory and name, and what can be done with them. A change is made as a whole or not at all."""
+"""The file tree and its operations. A change is applied atomically."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from heapq import nsmallest
@@ -24,23 +24,26 @@ from totemd.files.errors import FileError
 from totemd.record import record
 
 BUCKETS: Final = 4096
-"""By their idents entries lie in so many parts. Copies that differ tell each other by these what has to be sent."""
+"""The number of buckets that entries are hashed into by ident. State transfer sends only the buckets that differ."""
 
 LARGE_BYTES: Final = 4096
-"""Of entries with so much in them the digest is kept: it takes long to make."""
+"""The size from which an entry's digest is cached, because it is slow to compute."""
 
 _SPREAD: Final = 0x9E3779B97F4A7C15
-"""Odd, and 64 bits long."""
+"""An odd 64-bit multiplier for hashing idents."""
 
 
 def bucket_of(ident: int) -> int:
-    """Where an entry lies. Idents are versions, and who always makes as many steps at once makes files at regular
-    distances: those do not meet in one bucket, which would be too much for one message."""
+    """Return the bucket of an entry.
+
+    Idents are versions, so changes with a fixed number of steps create evenly spaced idents. Hashing keeps those from
+    piling up in one bucket, which could become too large for a message.
+    """
     return (ident * _SPREAD >> 52) % BUCKETS
 
 
 def digest_of(entries: Iterable[Entry]) -> int:
-    """Of the entries in a bucket, whatever their order."""
+    """Return the digest of a bucket's entries, independent of their order."""
     digest = 0
     for entry in entries:
         digest ^= entry.digest()
@@ -49,7 +52,7 @@ def digest_of(entries: Iterable[Entry]) -> int:
 
 @record
 class Limits:
-    """What the files may hold; the same on all nodes, since it is kept with them."""
+    """The size and entry limits. They are replicated with the files, and so are the same on all nodes."""
 
     file_bytes: int = 1024 * 1024
     total_bytes: int = 128 * 1024 * 1024
@@ -58,7 +61,7 @@ class Limits:
 
 @record
 class Rights:
-    """Whose a new entry is, and what others may do with it."""
+    """The mode, owner and group of a new entry."""
 
     mode: int
     owner: str = "root"
@@ -69,41 +72,41 @@ PRIVATE_RIGHTS: Final = {DIRECTORY: Rights(0o700), FILE: Rights(0o600), LINK: Ri
 
 
 class Tree:
-    """All entries. What a change has touched is kept until `settle`: to be undone, and to be stored."""
+    """All entries. The previous state of changed entries is kept until `settle`, for undo and for storage."""
 
     def __init__(self, limits: Limits | None = None) -> None:
         self.limits = limits or Limits()
         self.buckets: list[dict[int, Entry]] = [{} for _ in range(BUCKETS)]
         self.digests: list[int] = [0] * BUCKETS
         self.digest = 0
-        """Of all buckets."""
+        """The combined digest of all buckets."""
         self.count = 0
         self.bytes = 0
-        """Of all contents."""
+        """The total size of all contents."""
         self.may_look_at = inf
-        """How many entries the present change may still move or remove with what they lie in."""
+        """How many more entries the current change may move or remove recursively."""
         self._links = 0
         self._large: dict[int, int] = {}
-        """Digests of large entries."""
+        """Cached digests of large entries, by ident."""
         self._children: dict[int, dict[str, int]] = {}
         self._touched: dict[int, Entry | None] = {}
         self._frozen: dict[int, dict[int, Entry | None]] | None = None
-        """By bucket what was changed since `freeze`, as it was."""
+        """The state at `freeze` of each entry that has changed since, by bucket and ident."""
         self._put(Entry(ROOT, 0, "", DIRECTORY, ROOT, 0, 0o755, "root", "root"))
         self._touched.clear()
 
-    # What is there
+    # Queries
 
     def get(self, ident: int) -> Entry | None:
-        """The entry with that ident."""
+        """Return the entry with this ident, or None."""
         return self.buckets[bucket_of(ident)].get(ident)
 
     def find(self, path: str) -> Entry | None:
-        """What lies there; links are not followed. FileError: no path."""
+        """Return the entry at `path` or None, without following links. Raise FileError if the path is invalid."""
         return self._walk(split(path))
 
     def at(self, target: str | int) -> Entry:
-        """What is meant by a path or an ident. FileError: nothing."""
+        """Return the entry for a path or an ident. Raise FileError if there is none."""
         found = self.get(target) if isinstance(target, int) else self.find(target)
         if found is None:
             raise FileError("not_found", f"there is no {self._words(target)}")
@@ -122,7 +125,7 @@ class Tree:
         return self.get(ident)
 
     def way(self, names: Iterable[str]) -> Iterator[Entry]:
-        """The directories that lead to that path, from the top, as far as they are there."""
+        """Yield the existing directories along a path, starting at the root."""
         above = self.get(ROOT)
         for name in names:
             if above is None or above.kind != DIRECTORY:
@@ -131,22 +134,22 @@ class Tree:
             above = self.get(self._children.get(above.ident, {}).get(name, 0))
 
     def children(self, directory: Entry) -> list[Entry]:
-        """What lies in a directory, by name."""
+        """Return a directory's entries, sorted by name."""
         found = (self.get(ident) for _, ident in sorted(self._children.get(directory.ident, {}).items()))
         return [entry for entry in found if entry is not None]
 
     def has_children(self, entry: Entry) -> bool:
-        """Whether something lies in it."""
+        """Return whether `entry` is a non-empty directory."""
         return entry.ident in self._children
 
     def some_children(self, directory: Entry, after: str, count: int) -> list[Entry]:
-        """As `children`, but only so many, and from behind that name on."""
+        """Return up to `count` of a directory's entries, sorted by name and starting after the name `after`."""
         there = self._children.get(directory.ident, {})
         found = (self.get(there[name]) for name in nsmallest(count, (name for name in there if name > after)))
         return [entry for entry in found if entry is not None]
 
     def names_of(self, entry: Entry) -> tuple[str, ...]:
-        """Its path from the top."""
+        """Return the components of an entry's path."""
         names: list[str] = []
         while entry.ident != ROOT:
             names.append(entry.name)
@@ -157,16 +160,16 @@ class Tree:
         return tuple(reversed(names))
 
     def path_of(self, entry: Entry) -> str:
-        """Its path as text, `/` for the top."""
+        """Return an entry's absolute path; `/` for the root."""
         return "/" + "/".join(self.names_of(entry))
 
     def entries(self) -> Iterator[Entry]:
-        """All of them, in no order."""
+        """Yield all entries in arbitrary order."""
         for bucket in self.buckets:
             yield from bucket.values()
 
     def below(self, entry: Entry, most: float = inf) -> Iterator[Entry]:
-        """The entry and everything in it, what is above first. FileError: it is more than `most`."""
+        """Yield an entry and its descendants, parents first. Raise FileError if there are more than `most`."""
         waiting = [entry]
         while waiting:
             if len(waiting) + len(self._children.get(waiting[-1].ident, ())) > most:
@@ -178,10 +181,10 @@ class Tree:
             if found.kind == DIRECTORY:
                 waiting += reversed(self.children(found))
 
-    # The ground of all changes
+    # Primitives for all changes
 
     def _put(self, entry: Entry) -> None:
-        """Have this entry, instead of one with the same ident."""
+        """Insert an entry, replacing any with the same ident."""
         self._take(entry.ident)
         bucket = bucket_of(entry.ident)
         self.buckets[bucket][entry.ident] = entry
@@ -197,7 +200,7 @@ class Tree:
             self._children.setdefault(entry.parent, {})[entry.name] = entry.ident
 
     def _take(self, ident: int) -> None:
-        """Have none with that ident."""
+        """Remove the entry with this ident, if there is one."""
         bucket = bucket_of(ident)
         before = self.buckets[bucket].pop(ident, None)
         self._touched.setdefault(ident, before)
@@ -218,13 +221,13 @@ class Tree:
                 del self._children[before.parent]
 
     def settle(self) -> dict[int, Entry | None]:
-        """The change was made: which entries are new or other ones now, and which are none any more (None)."""
+        """Finish the current change. Return the new and changed entries by ident, with None for removed ones."""
         changed = {ident: self.get(ident) for ident, before in self._touched.items() if self.get(ident) is not before}
         self._touched.clear()
         return changed
 
     def previous(self) -> tuple[tuple[int, Entry | None], ...]:
-        """The entries that have changed since the last `settle`, as they were then, by ident. None: it is new."""
+        """Return the state at the last `settle` of each entry changed since, by ident; None for a new entry."""
         found = []
         for ident, before in self._touched.items():
             now = self.get(ident)
@@ -233,8 +236,8 @@ class Tree:
         return tuple(found)
 
     def replaced(self) -> tuple[tuple[str, Entry], ...]:
-        """What was removed since the last `settle`, contents that files had before, and files that lie elsewhere now:
-        as it was, and where."""
+        """Return the former path and state of entries removed, and files overwritten or moved, since the last
+        `settle`."""
         found = []
         for ident, before in self._touched.items():
             if before is None:
@@ -256,7 +259,7 @@ class Tree:
         return "/" + "/".join(reversed(names))
 
     def undo(self) -> None:
-        """Put everything back as it was at the last `settle`."""
+        """Roll back to the state at the last `settle`."""
         before, self._touched = self._touched, {}
         for ident in before:
             self._take(ident)
@@ -265,29 +268,31 @@ class Tree:
                 self._put(entry)
         self._touched.clear()
 
-    # For copies that are behind
+    # State transfer
 
     def freeze(self) -> None:
-        """Remember how everything is now, whatever is changed from here on."""
+        """Take a copy-on-write snapshot of the tree."""
         self._frozen = {}
 
     def thaw(self) -> None:
-        """Forget that again."""
+        """Drop the snapshot."""
         self._frozen = None
 
     def frozen(self, bucket: int) -> list[Entry]:
-        """A bucket's entries as they were when all was frozen, by ident."""
+        """Return a bucket's entries in the snapshot, sorted by ident."""
         found: dict[int, Entry | None] = {**self.buckets[bucket], **(self._frozen or {}).get(bucket, {})}
         return [entry for _, entry in sorted(found.items()) if entry is not None]
 
     def replace(self, buckets: Mapping[int, Iterable[Entry]]) -> None:
-        """Have these entries instead of all that the buckets had. BadPacket if the whole is no tree then; `undo` has to
-        follow."""
+        """Replace the contents of the given buckets.
+
+        Raise BadPacket if the result is not a valid tree; the caller must then call `undo`.
+        """
         gone = {ident for bucket in buckets for ident in self.buckets[bucket]}
         for ident in gone:
             self._take(ident)
         for bucket in buckets:
-            # What was in it may not have been what its digest said: then a part of that is left.
+            # If the bucket was corrupt, removing its entries has not brought its digest back to zero.
             self.digest ^= self.digests[bucket]
             self.digests[bucket] = 0
         new = [entry for entries in buckets.values() for entry in entries]
@@ -298,7 +303,7 @@ class Tree:
         self._check(new, gone)
 
     def _check(self, new: Iterable[Entry], gone: Iterable[int]) -> None:
-        """BadPacket unless every entry is found by its path, as all were before these have come and gone."""
+        """Raise BadPacket unless all entries are still reachable after adding `new` and removing `gone`."""
         for ident in (*gone, ROOT):
             found = self.get(ident)
             if (found is None or found.kind != DIRECTORY) and (ident in self._children or ident == ROOT):
@@ -306,7 +311,7 @@ class Tree:
         lies_well = {ROOT}
         for entry in new:
             if entry.kind != DIRECTORY and entry.parent in lies_well:
-                # That is what most are, and they need not be remembered.
+                # This is the common case, and such entries need not be remembered.
                 continue
             way: set[int] = set()
             while entry.ident not in lies_well:
@@ -318,8 +323,10 @@ class Tree:
             lies_well |= way
 
     def mend(self, bucket: int, stored: Mapping[int, Entry]) -> int:
-        """Some of a bucket is not what its digest says, as of a bad memory: take it from what is stored, if all of it
-        is right then. How many entries that were; 0: it did not help."""
+        """Repair a bucket that does not match its digest, for example after a memory error, with entries from disk.
+
+        Return the number of entries repaired. Return 0 and change nothing if the digest would still not match.
+        """
         there = self.buckets[bucket]
         others = {
             ident: stored[ident]
@@ -332,12 +339,12 @@ class Tree:
         there.update(others)
         return len(others)
 
-    # Changes. Each raises FileError if it cannot be made; then `undo` has to follow.
+    # Changes. Each raises FileError if it is rejected; the caller must then call `undo`.
 
     def put(
         self, target: str | int, data: bytes, version: int, time_ns: int, rights: Rights, *, if_version: int | None
     ) -> Entry:
-        """Have a file there with this content. `if_version`: only if its last change was that; 0: if there is none."""
+        """Create or replace a file. With `if_version`, the file must have that version; 0 means it must not exist."""
         if len(data) > self.limits.file_bytes:
             text = f"{len(data)} bytes are too many: a file has at most {self.limits.file_bytes}"
             raise FileError("too_big", text)
@@ -357,14 +364,14 @@ class Tree:
     def make_directory(
         self, path: str, version: int, time_ns: int, rights: Rights, *, may_exist: bool = False
     ) -> Entry:
-        """A new directory, unless it `may_exist` and does."""
+        """Create a directory. With `may_exist`, return an existing one instead of failing."""
         found = self.find(path) if may_exist else None
         if found is not None and found.kind == DIRECTORY:
             return found
         return self._add(path, DIRECTORY, version, time_ns, rights, b"")
 
     def make_link(self, path: str, to: str, version: int, time_ns: int, rights: Rights) -> Entry:
-        """A new symbolic link."""
+        """Create a symbolic link."""
         if not is_safe_link(split(path), to):
             text = f"a link to {to!r} would lead out of these files: only relative ones that stay inside are possible"
             raise FileError("access", text)
@@ -373,7 +380,7 @@ class Tree:
     def remove(
         self, target: str | int, version: int, time_ns: int, *, whole: bool = False, if_version: int | None = None
     ) -> Entry:
-        """Have it no more; a directory that is not empty only as a `whole`."""
+        """Remove an entry. A non-empty directory requires `whole`."""
         found = self.at(target)
         if found.ident == ROOT:
             raise FileError("access", "the topmost directory stays")
@@ -386,7 +393,7 @@ class Tree:
         return found
 
     def rename(self, target: str | int, to: str, version: int, time_ns: int, *, replaces: bool) -> Entry:
-        """Have it there from now on, instead of a file, a link or an empty directory if it `replaces` one."""
+        """Move an entry. With `replaces`, overwrite a file, link or empty directory at the destination."""
         found, names = self.at(target), split(to)
         if found.ident == ROOT or not names:
             raise FileError("access", "the topmost directory stays")
@@ -421,13 +428,13 @@ class Tree:
         return found
 
     def _look_below(self, entry: Entry) -> Iterator[Entry]:
-        """As `below`, as far as the present change may look."""
+        """Yield entries like `below`, charging them to the current change's `may_look_at` budget."""
         for found in self.below(entry, self.may_look_at):
             self.may_look_at -= 1
             yield found
 
     def _check_moved(self, moved: Entry, names: tuple[str, ...]) -> None:
-        """Elsewhere a path may be too long, and a link may lead out."""
+        """Raise FileError if a move has made a path too long, or a link point outside the shared files."""
         lengths = {moved.parent: (len(names) - 1, size_of(names[:-1]))}
         for entry in self._look_below(moved):
             depth, size = lengths[entry.parent]
@@ -449,7 +456,7 @@ class Tree:
         mtime_ns: int | None = None,
         in_private: bool = False,
     ) -> Entry:
-        """Change what is given. The rights of /private itself are fixed, and without `in_private` those below it."""
+        """Set the given attributes. Permissions of /private are fixed, as are those below it without `in_private`."""
         found = self.at(target)
         if self._is_private(self.names_of(found)) and not (in_private and found.parent != ROOT):
             wanted = Rights(
