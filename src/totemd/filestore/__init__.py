@@ -1,1 +1,1 @@
-"""The process that keeps a node's copy of the cluster's files: a disk, the daemon's groups, and programs around it."""
+"""The store: the process that keeps a node's replica of the shared files on disk and serves it to local clients."""

@@ -1,4 +1,4 @@
-"""What programs may write in their requests, and what is made of it. Whatever passes here all copies understand."""
+"""Validation and conversion of request arguments. Every replica can decode a step that passes these checks."""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -21,14 +21,14 @@ from totemd.ipc.arguments import (
 )
 
 TIMEOUT_S: Final = 10.0
-"""How long a change may take if its caller does not say."""
+"""The default timeout of a change."""
 
 TIMEOUT_MAX_S: Final = 3600.0
 WAIT_MAX_S: Final = 1e9
-"""For a lock: as good as for ever."""
+"""The longest wait for a lock: effectively unlimited."""
 
 NAME_MAX: Final = 64
-"""Characters of a user's or a group's name."""
+"""Maximum number of characters in a user or group name."""
 
 
 def _text(value: object) -> str:
@@ -79,7 +79,7 @@ CALLER: Final = Argument("caller", Kind("a list of a user's name and those of th
 STEPS: Final = Argument("steps", Kind(f"a list of 1 to {STEPS_MAX} steps", _list))
 
 _RIGHTS: Final = (
-    # Bits beyond 0777 are accepted, as programs give them that copy files, and not kept.
+    # Clients that copy files pass bits beyond 0777, so those are accepted and then dropped.
     Argument("mode", integer(0, 0o7777), required=False),
     Argument("owner", NAME, required=False),
     Argument("group", NAME, required=False),
@@ -102,11 +102,11 @@ STEP_ARGUMENTS: Final[Mapping[str, tuple[Argument, ...]]] = {
     "rename": (_AT, _TO, _optional("replaces", True)),
     "rights": (_AT, *_RIGHTS, Argument("mtime_ns", NUMBER, required=False)),
 }
-"""By the word that a step has as `do`."""
+"""The arguments of each kind of step, by the value of its `do` key."""
 
 
 def step_from(given: object, number: int) -> Step:
-    """The step that a program means by a map; `number` is its place among others, for people. BadRequest."""
+    """Convert a client's map to a step, or raise BadRequest. `number` is the step's position, for error messages."""
     if not isinstance(given, dict):
         raise BadRequest(f"step {number} is {shown(given)}; it must be a map")
     named = dict(given)

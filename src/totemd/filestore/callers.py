@@ -1,4 +1,4 @@
-"""Who is at the other end of a local connection, by the names that are the same on all nodes."""
+"""Identifies the peer of a local connection by user and group names, which are the same on all nodes."""
 
 import grp
 import os
@@ -17,20 +17,24 @@ _PEER: Final = struct.Struct("3i")
 
 
 def numbers_of(connection: socket.socket | trio.socket.SocketType) -> tuple[int, int]:
-    """The user and the group whom the kernel says to be at the other end of a local connection."""
+    """Return the uid and gid of a local connection's peer, as reported by the kernel."""
     _, uid, gid = _PEER.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size))
     return uid, gid
 
 
 def has_all(uid: int) -> bool:
-    """Whether nothing is refused to that user: root, and who keeps the store, and so has its files anyway. The mount is
-    theirs, and changes them for others."""
+    """Return whether a user is privileged: root, or the store's own user, who can read its files anyway.
+
+    The mount runs as the store's user, and makes changes on behalf of other users.
+    """
     return uid in (0, os.geteuid())
 
 
 def caller_with(uid: int, gid: int) -> Caller:
-    """The user with these numbers, and the groups that they are in. Whoever has no name here owns nothing. It may take
-    long where names come from the network."""
+    """Resolve a uid and gid to a user name and group names. A user without a name on this host owns nothing.
+
+    This may block for a long time if names are looked up over the network.
+    """
     if has_all(uid):
         return ROOT_CALLER
     nobody = Caller(f"uid {uid}", (f"gid {gid}",))
@@ -40,7 +44,7 @@ def caller_with(uid: int, gid: int) -> Caller:
     except KeyError:
         return nobody
     if user == ROOT_CALLER.user or len(user) > NAME_MAX:
-        # Another one of that name; or one that no operation could have.
+        # The user is called root without being root, or the name is too long for an operation.
         return nobody
     others = set()
     for number in os.getgrouplist(user, gid):

@@ -1,11 +1,11 @@
-"""When each entry was last changed: its ctime. Users can set an mtime, but not this."""
+"""The ctime of each entry: the time of its last change. Unlike the mtime, users cannot set it."""
 
 from totemd.files.entry import Entry
 from totemd.files.state import Stored
 
 
 class ChangeTimes:
-    """At most one time for each entry that exists. It is local to a replica, and not part of the replicated state."""
+    """At most one ctime for each existing entry. The times are local to a replica, not part of the replicated state."""
 
     __slots__ = ("_by_ident", "_unrecorded_ns")
 
@@ -15,7 +15,7 @@ class ChangeTimes:
         self._unrecorded_ns = unrecorded_ns
 
     def of(self, entry: Entry) -> int:
-        """The ctime of a current entry, in nanoseconds since the epoch."""
+        """Return the ctime of a current entry, in nanoseconds since the epoch."""
         return self._by_ident.get(entry.ident, self._unrecorded_ns)
 
     def advance(self, changes: Stored, time_ns: int, unwritten: dict[int, int]) -> None:

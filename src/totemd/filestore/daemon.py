@@ -1,5 +1,7 @@
-"""The store's connection to the daemon: what that says of the group and of the ring is heard at once and in its order,
-and what the store wants to say to the group goes out without a wait."""
+"""The store's connection to the daemon.
+
+Group and ring events are dispatched immediately and in order. Sending to the group never blocks.
+"""
 
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -35,17 +37,17 @@ from totemd.record import record
 T = TypeVar("T")
 
 HELLO_S: Final = 10.0
-"""How long the daemon may take to answer our hello."""
+"""Timeout for the daemon's reply to the store's hello."""
 
 READY_S: Final = 1.0
-"""What was refused for a moment is asked again after so long, though the daemon has not said that it can be."""
+"""Delay before a temporarily rejected request is retried, if the daemon has not signalled readiness by then."""
 
 _RECEIVE_BYTES: Final = 2 * FILES_BUFFER_BYTES
 
 
 @record
 class GroupMessage:
-    """What a member has sent: at its place in the order, or whispered."""
+    """A message from a group member: an ordered multicast or an unordered unicast."""
 
     member: tuple[int, int]
     data: bytes
@@ -60,7 +62,7 @@ class Countdowns:
 
 
 def _decode_event(name: str, value: object) -> object:
-    """Messages without the client's records, which are not compiled: each change brings three."""
+    """Decode an event. Messages bypass the client library's uncompiled records, because each change causes three."""
     if name in ("deliver", "whisper") and isinstance(value, dict):
         nodeid, pid, data = value.get("nodeid"), value.get("pid"), value.get("data")
         if isinstance(nodeid, int) and isinstance(pid, int) and isinstance(data, bytes):
@@ -74,32 +76,34 @@ _DAEMON: Final = OtherEnd(TOTEMD.program, TOTEMD.called, TOTEMD.socket, TOTEMD.v
 
 
 class Daemon:
-    """`async with Daemon(...) as daemon`: a connection to the one on this machine, at `path` or where it usually is.
-    Events go to `hear`, and `room` is called when messages are taken again."""
+    """A connection to the local daemon, at `path` or the default socket. Use it with `async with`.
+
+    Events go to the callback `hear`. The callback `room` is called when `post` accepts messages again.
+    """
 
     def __init__(
         self, path: str | None, readiness: Readiness, hear: Callable[[Any], object], room: Callable[[], object]
     ) -> None:
-        """CannotConnect."""
+        """Connect to the daemon, or raise CannotConnect."""
         self.failure: TotemdClientError | None = None
-        """Why it has ended."""
+        """Why the connection has ended; None while it is open."""
         self._readiness = readiness
         self._hear = hear
         self._room = room
         self._protocol = ClientProtocol("files", _DAEMON)
         self._asked: dict[int, Callable[[Reply | None], None]] = {}
-        """Requests by their ids; None: no answer will come."""
+        """The callback of each pending request, by id. It is called with None if no reply will come."""
         self._ready = trio.Event()
-        """The next "ready"."""
+        """Set at the daemon's next "ready" message."""
         self._changed = trio.Event()
-        """The daemon has greeted, or this has ended."""
+        """Set when the daemon's hello arrives or the connection ends."""
         self._unsent: deque[memoryview] = deque()
-        """What the socket has not taken yet."""
+        """Data that the socket has not accepted yet."""
         self._held: list[bytes] = []
-        """Posts that go with the next: a daemon that is woken for each takes this processor, and both work in turns."""
+        """Posts held back to go with the next one. A daemon woken for each would preempt the store on its CPU."""
         self._held_bytes = 0
         self._heads = {0: _head()}
-        """What is in front of messages to all, and to those on one node."""
+        """Cached request prefixes: key 0 for multicasts, a node id for unicasts."""
         where = socket_path(path)
         self._socket = new_socket(FILES_BUFFER_BYTES)
         self._socket.setblocking(False)
@@ -111,7 +115,7 @@ class Daemon:
         readiness.register(self._socket.fileno(), self._on_ready)
 
     async def __aenter__(self) -> Self:
-        """TotemdClientError: it does not let us in."""
+        """Exchange hellos. Raise TotemdClientError if the daemon does not accept the connection."""
         try:
             await self._greet()
         except BaseException:
@@ -124,13 +128,13 @@ class Daemon:
 
     @property
     def welcome(self) -> Welcome:
-        """What the daemon says of itself."""
+        """The daemon's hello."""
         assert self._protocol.welcome is not None
         return self._protocol.welcome
 
     @property
     def confirms_presence(self) -> bool:
-        """Whether the daemon knows `presence_watch` and `presence_confirm`. Older versions do not."""
+        """Whether the daemon supports `presence_watch` and `presence_confirm`. Older versions do not."""
         return "presence" in self.welcome.features
 
     async def _greet(self) -> None:
@@ -148,16 +152,19 @@ class Daemon:
             raise self.failure
 
     async def ended(self) -> TotemdClientError:
-        """Wait for the connection's end; why."""
+        """Wait until the connection ends, and return the reason."""
         while self.failure is None:
             self._changed = trio.Event()
             await self._changed.wait()
         return self.failure
 
-    # What is asked
+    # Requests
 
     async def ask(self, request: Request[T], heed: Callable[[T], object] | None = None) -> T:
-        """Its answer, which `heed` gets at its place among the events. Asked again while the daemon is busy."""
+        """Send a request and return its result, retrying while the daemon is busy.
+
+        The callback `heed` also receives the result, in order with the events.
+        """
         while True:
             ready = self._ready
             try:
@@ -192,11 +199,14 @@ class Daemon:
             raise found[0]
         return found[0]
 
-    # What is said
+    # Sending
 
     def post(self, data: bytes, only: int = 0, *, more: bool = False) -> bool:
-        """Multicast to the group; `only`: for the members on that node alone, soon and at no place of the order, or it
-        gets lost. `more`: another one follows at once. False: it was not taken, and `room` will be called."""
+        """Multicast to the group. Return False if the message was not accepted; `room` is then called later.
+
+        With `only`, send an unreliable, unordered unicast to the members on that node instead. `more` says that another
+        message follows immediately.
+        """
         if self._unsent or self.failure is not None:
             return False
         only = only if self._protocol.may_whisper else 0
@@ -230,7 +240,7 @@ class Daemon:
         try:
             return self._socket.sendmsg(pieces)
         except OSError:
-            # Whoever reads learns why, if it was more than that there is no room.
+            # Any error other than a full buffer is reported by the next read.
             return 0
 
     def _send_rest(self) -> None:
@@ -244,10 +254,10 @@ class Daemon:
         self._readiness.expect(self._socket.fileno(), room=False)
         self._room()
 
-    # What is heard
+    # Receiving
 
     def _on_ready(self) -> None:
-        """The socket has something, or room for it."""
+        """Handle a readable or writable socket."""
         if self._unsent:
             self._send_rest()
         try:
@@ -274,7 +284,7 @@ class Daemon:
             if take is not None:
                 take(incoming)
             elif incoming.id == POST and incoming.error is not None:
-                # What was posted did not come into the order, and what follows must not do without it.
+                # A multicast was rejected, and later ones must not be delivered without it.
                 raise incoming.error
         elif isinstance(incoming, Ready):
             self._ready.set()
@@ -292,13 +302,13 @@ class Daemon:
             self._changed.set()
 
     def close(self) -> None:
-        """Nothing is heard any more."""
+        """Close the connection. No further events are dispatched."""
         self.end(ConnectionLost("this store ends"))
         self._socket.close()
 
 
 def _head(only: int = 0) -> bytes:
-    """A request to multicast, encoded up to the data."""
+    """Return the encoded prefix of a multicast or unicast request, up to its data."""
     request = requests.cpg_whisper(FILES, b"", only) if only else requests.cpg_post(FILES, b"", safe=False)
     arguments = {name: value for name, value in request.arguments.items() if name != "data"}
     packed: bytes = msgpack.packb({"id": POST, "do": request.do, "with": {**arguments, "data": b""}})

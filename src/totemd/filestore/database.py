@@ -1,8 +1,7 @@
-"""A copy of the files on the disk: one SQLite database, in which what is written at once is there as a whole or not at
-all.
+"""A replica's on-disk state: one SQLite database, updated in atomic transactions.
 
-Contents lie apart from what has them, by their digest: so a change writes a content once, and the one before stays
-where it is, for who wants an older version back.
+File contents are stored separately from the entries, keyed by digest. A change therefore writes its content once, and
+the previous content stays in place so that older versions can be restored.
 """
 
 import shutil
@@ -28,19 +27,22 @@ from totemd.record import record
 
 FORMAT: Final = 3
 FORMAT_BEFORE: Final = 2
-"""The same but for the digest of the state, which is made in another way now."""
+"""The previous format. It differs only in how the state's digest is computed."""
 
 _DAMAGE: Final = sqlite3.Error, ValueError, TypeError, OverflowError
-"""What comes of bytes that are others than were written."""
+"""The exceptions that a corrupt database can cause."""
 
 OLD_S: Final = 14 * 86400
-"""For so long older versions are kept at most."""
+"""Maximum age of older versions."""
 
 OLD_BYTES_MAX: Final = 512 * 1024 * 1024
-"""Of their contents, and OLD_COST_BYTES for each."""
+"""Size limit for older versions: their contents plus OLD_COST_BYTES each."""
 
 OLD_DISK_SHARE: Final = 0.25
-"""Of a small disk. All copies grow alike: older versions would fill their disks together, and end all changes."""
+"""The largest share of the disk that older versions may use.
+
+All replicas grow at the same rate, so small disks would otherwise fill up together and block all writes.
+"""
 
 HISTORY_RECORD_BYTES: Final = 512
 """The undo log has one record for this many bytes of the older versions' space. A record takes about 100."""
@@ -48,10 +50,10 @@ HISTORY_RECORD_BYTES: Final = 512
 _OLD_BYTES: Final = f"SELECT coalesce(sum(bytes + {OLD_COST_BYTES}), 0) FROM old"
 
 _PAGE_BYTES: Final = 16 * 1024
-"""With the usual 4 KiB a large content takes twice as long."""
+"""With the default page size of 4 KiB, writing a large content takes twice as long."""
 
 _CACHE_KIB: Final = 12 * 1024
-"""Room for the index of all entries' contents, which is written in no order."""
+"""Large enough for the index of entries by content, which is written in random order."""
 
 _TABLES: Final = f"""
 BEGIN;
@@ -80,12 +82,12 @@ _ENTRIES: Final = (
 )
 
 _OLD: Final = "path, kind, version, mtime_ns, mode, owner, grp, until_ns, bytes"
-"""The columns that make an OldVersion."""
+"""The columns of an OldVersion."""
 
 
 @record
 class OldVersion:
-    """What was there until `until_ns`, the time of day."""
+    """A former version of an entry, which was current until the wall-clock time `until_ns`."""
 
     path: str
     kind: int
@@ -100,7 +102,7 @@ class OldVersion:
 
 @record
 class Loaded:
-    """What the last life of this copy has left."""
+    """The state that the store's previous incarnation left on disk."""
 
     state: State
     copy: bytes
@@ -110,26 +112,26 @@ class Loaded:
 
 
 class Database:
-    """To be used by one thread at a time."""
+    """The SQLite database of a replica. Only one thread may use it at a time."""
 
     def __init__(self, path: Path) -> None:
-        """MachineError: it cannot be opened, or is damaged."""
+        """Open or create the database. Raise MachineError if it cannot be opened or is corrupt."""
         self.path = path
         try:
             path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            # With more than its head a file had tables; without them it is damaged.
+            # A file larger than one page once had tables, so it is corrupt if it has none now.
             may_be_new = not path.exists() or path.stat().st_size <= _PAGE_BYTES
             self._connection = sqlite3.connect(path, check_same_thread=False, isolation_level=None, timeout=1.0)
             path.chmod(0o600)
             self._disk_bytes = shutil.disk_usage(path).total
             run = self._connection.execute
-            # No second store may use it, nor a program that looks into it: copies of it are made by the store.
+            # Lock out other stores and external readers. Backups go through the store.
             run("PRAGMA locking_mode = EXCLUSIVE")
             run(f"PRAGMA page_size = {_PAGE_BYTES}")
-            # Else the pages that each single row changes are written to a file, in case it is refused.
+            # Otherwise SQLite writes the pages that each row changes to a file, in case the statement fails.
             run("PRAGMA temp_store = MEMORY")
             run(f"PRAGMA cache_size = -{_CACHE_KIB}")
-            # So contents are written once: where there was nothing before, nothing has to be kept to be put back.
+            # A rollback journal writes contents only once, because new pages need no backup.
             run("PRAGMA journal_mode = TRUNCATE")
             run("PRAGMA synchronous = FULL")
             if may_be_new and not self._number("SELECT count(*) FROM sqlite_master"):
@@ -139,13 +141,13 @@ class Database:
         except (OSError, *_DAMAGE) as error:
             raise self.failure(error) from error
         self.has_digests = found == str(FORMAT).encode()
-        """Whether those that it has, and the journal beside it, can be checked."""
+        """Whether the digests in the database and its journal can be verified."""
         if not self.has_digests and found != str(FORMAT_BEFORE).encode():
             format_ = "no format" if found is None else f"format {found.decode(errors='replace')}"
             raise MachineError(f"{path} has {format_}; this totemd knows {FORMAT}")
 
     def failure(self, error: Exception) -> MachineError:
-        """What to say of a copy that cannot be used."""
+        """Convert an error that makes the replica unusable into a MachineError for the operator."""
         if "locked" in str(error):
             return MachineError(f"{self.path}: another store is using it")
         if isinstance(error, OSError) or "full" in str(error):
@@ -156,7 +158,7 @@ class Database:
 
     @property
     def _old_bytes_max(self) -> int:
-        # Some file systems tell no size.
+        # Some file systems report a size of 0.
         return min(OLD_BYTES_MAX, int(OLD_DISK_SHARE * self._disk_bytes) or OLD_BYTES_MAX)
 
     def _number(self, query: str, values: tuple[object, ...] = ()) -> int:
@@ -170,12 +172,12 @@ class Database:
         self._connection.execute("INSERT OR REPLACE INTO facts VALUES (?, ?)", (name, value))
 
     def close(self) -> None:
-        """Nothing is lost without it."""
+        """Close the database. Closing is optional: commits are already durable."""
         with suppress(sqlite3.Error):
             self._connection.close()
 
     def load(self, new_copy: bytes) -> Loaded:
-        """What is there; a database that is new gets the identity `new_copy`. MachineError: it is damaged."""
+        """Load the stored state. A new database gets the id `new_copy`. Raise MachineError if it is corrupt."""
         try:
             copy = self._fact("copy")
             if copy is None or len(copy) != COPY_BYTES:
@@ -206,7 +208,7 @@ class Database:
 
     @contextmanager
     def _transaction(self) -> Iterator[None]:
-        """All that is done in it, or nothing. OSError: the disk refuses."""
+        """Run the block in one transaction. Raise OSError if the disk fails."""
         run = self._connection.execute
         try:
             run("BEGIN IMMEDIATE")
@@ -225,7 +227,7 @@ class Database:
             raise OSError(f"{self.path}: {error}") from error
 
     def write(self, new: Unwritten, now_ns: int) -> None:
-        """All of it, in one step. OSError: the disk refuses, and nothing has changed."""
+        """Write `new` atomically. Raise OSError, and change nothing, if the disk fails."""
         with self._transaction():
             if new.promise is not None:
                 self._set_fact("promised", str(new.promise.epoch).encode())
@@ -241,8 +243,11 @@ class Database:
             self._history.limit(self._old_bytes_max // HISTORY_RECORD_BYTES)
 
     def _digest_of(self, content: bytes) -> bytes:
-        """By which it is found. Nobody can make two with the same who does not know the copy's identity, which never
-        leaves the disk; GMAC is thirty times as fast as a hash that needs no secret."""
+        """Return the key under which a content is stored.
+
+        Large contents use GMAC, which is thirty times as fast as an unkeyed hash. Forging a collision requires the key:
+        the database's id, which never leaves the disk.
+        """
         if len(content) < LARGE_BYTES:
             return blake2b(content, digest_size=16).digest()
         return self._secret.encrypt(bytes(12), b"", content)
@@ -260,18 +265,18 @@ class Database:
             return entry.kind, entry.version, entry.mtime_ns, entry.mode, entry.owner, entry.group
 
         def content(data: bytes) -> bytes:
-            """Have it there, once; its digest."""
+            """Queue a content for writing, once, and return its digest."""
             digest = digest_of(data)
             contents[digest] = data
             return digest
 
-        # Of changes that came together the contents in between were never written.
+        # Contents that were replaced within this batch have not been written yet.
         old = [
             (path, *facts(entry), change.time_ns, len(entry.data), content(entry.data))
             for change in new.changes
             for path, entry in change.replaced
         ]
-        # In the order of their keys: else the same pages are written again and again.
+        # Insert in key order, to avoid rewriting the same pages repeatedly.
         entries = [one for ident in sorted(new.entries) if (one := new.entries[ident])]
         there = [(one.ident, one.parent, one.name, *facts(one), content(one.data)) for one in entries]
         run_all("INSERT OR IGNORE INTO contents VALUES (?, ?)", ((key, contents[key]) for key in sorted(contents)))
@@ -286,7 +291,7 @@ class Database:
             self._history.write(new, new.version, digest_of)
 
     def tidy(self, now_ns: int) -> None:
-        """Forget older versions whose time is over. OSError."""
+        """Delete expired older versions. Raise OSError if the disk fails."""
         with self._transaction():
             self._prune(now_ns)
             self._history.expire(now_ns - OLD_S * 10**9)
@@ -297,7 +302,7 @@ class Database:
         self._old_bytes = self._number(_OLD_BYTES)
         last = 0
         if self._old_bytes > self._old_bytes_max * 3 // 4:
-            # In one pass, however many there are: changes wait for it.
+            # Use a single pass, however many rows there are, because writes wait for this.
             for number, size in run("SELECT number, bytes FROM old ORDER BY number"):
                 last = number
                 self._old_bytes -= size + OLD_COST_BYTES
@@ -310,8 +315,10 @@ class Database:
         )
 
     def entries(self, idents: Sequence[int]) -> tuple[int, dict[int, Entry]]:
-        """The version that is on the disk, and those of these entries that are there and can be read. OSError: the disk
-        is damaged."""
+        """Return the version on disk, and those of the given entries that exist and are readable.
+
+        Raise OSError if the database is corrupt.
+        """
         marks = ", ".join("?" * len(idents))
         found: dict[int, Entry] = {}
         try:
@@ -323,7 +330,7 @@ class Database:
             raise OSError(f"{self.path}: {error}") from error
 
     def mend(self, entries: Sequence[Entry]) -> None:
-        """Write these anew, though they should be there. OSError."""
+        """Rewrite entries whose stored form is corrupt. Raise OSError if the disk fails."""
         lost = [(self._digest_of(one.data),) for one in entries]
         again = Unwritten()
         again.entries.update({one.ident: one for one in entries})
@@ -332,17 +339,17 @@ class Database:
             self._write_changes(again)
 
     def history(self, time_ns: int, after: int, limit: int, now_ns: int) -> Page:
-        """See `History.since`. OSError."""
+        """Call `History.since` in a transaction. Raise OSError if the disk fails."""
         with self._transaction():
             return self._history.since(time_ns, after, limit, now_ns)
 
     def history_contents(self, records: Sequence[tuple[int, int]], bytes_max: int) -> list[bytes | None]:
-        """See `History.contents`. OSError."""
+        """Call `History.contents` in a transaction. Raise OSError if the disk fails."""
         with self._transaction():
             return self._history.contents(records, bytes_max)
 
     def old_versions(self, path: str, limit: int) -> list[OldVersion]:
-        """What was at that path before and, of a directory, in it: the latest first."""
+        """Return the older versions at `path` and below it, newest first."""
         rows = self._connection.execute(
             f"SELECT {_OLD} FROM old WHERE path = ? OR (path > ? AND path < ?)"
             " ORDER BY until_ns DESC, number DESC LIMIT ?",
@@ -351,13 +358,16 @@ class Database:
         return [OldVersion(*row) for row in rows]
 
     def old_at(self, path: str, time_ns: int, after: str, paths: int) -> tuple[list[OldVersion], str]:
-        """What was at that path and in it at that time of day, and is not there any more as it was: of so many paths
-        from behind `after` on, and the last of them. That is empty after the last of all."""
+        """Return the older versions at and below `path` that were current at the wall-clock time `time_ns`.
+
+        Examine at most `paths` paths, starting after `after`. Also return the last path examined, or an empty string at
+        the end.
+        """
         first, end = _below(path)
         found = [] if after else self._old_one(path, time_ns)
         after = max(after, first)
         for _ in range(paths):
-            # One path after the other: there may be thousands of versions of each.
+            # Step from path to path, because each may have thousands of versions.
             row = self._connection.execute(
                 "SELECT min(path) FROM old WHERE path > ? AND path < ?", (after, end)
             ).fetchone()
@@ -374,7 +384,7 @@ class Database:
         return [OldVersion(*row) for row in rows]
 
     def old_content(self, path: str, version: int) -> bytes | None:
-        """The file's content as of that version; None: it is not kept."""
+        """Return a file's content at an older version, or None if it is not kept."""
         row = self._connection.execute(
             "SELECT data FROM old JOIN contents ON content = digest WHERE path = ? AND version = ?", (path, version)
         ).fetchone()
@@ -382,6 +392,6 @@ class Database:
 
 
 def _below(path: str) -> tuple[str, str]:
-    """Between these two are the paths of all that lies in a directory."""
+    """Return the two bounds between which all paths below a directory sort."""
     above = path.rstrip("/")
     return f"{above}/", f"{above}0"

@@ -1,5 +1,4 @@
-"""How a copy gets on the disk: operations into the journal, at once, and what they have changed into the database, when
-there is time for that."""
+"""Persistence of a replica: operations go to the journal immediately, and their effects to the database later."""
 
 import os
 import time
@@ -24,26 +23,27 @@ from totemd.filestore.unwritten import Unwritten
 T = TypeVar("T")
 
 AGAIN_S: Final = 0.5
-"""After so long a disk that refuses is tried again."""
+"""The retry interval after a failed disk write."""
 
 TIDY_S: Final = 3600.0
-"""How often older versions are looked through."""
+"""How often expired older versions are deleted."""
 
 BEGINS_NICER: Final = 10
-"""By so much a start leaves the processor to others."""
+"""The nice increment of the thread that loads the database at startup."""
 
 REPLACED_BYTES: Final = 16 * 1024 * 1024
-"""Of contents that were replaced before the database gets them: they are in memory for nothing else."""
+"""The amount of replaced content that triggers a database write. It is held in memory only for that write."""
 
 
 class Disk:
-    """Runs beside the store. The kernel or a thread writes the journal, and another thread the database."""
+    """Writes to disk in the background: the kernel or a thread writes the journal, and another thread the database."""
 
     def __init__(self, path: Path, new_copy: bytes) -> None:
-        """MachineError: it cannot be opened, or is damaged. A database that is new gets the identity `new_copy`."""
+        """Open the replica; a new one gets the id `new_copy`. Raise MachineError if it cannot be opened or is
+        corrupt."""
         self.path: Final = path
         self.error = ""
-        """Why it takes nothing now."""
+        """Why writes are failing; empty if they succeed."""
         self._database = Database(path)
         self.loaded: Final = _without_haste(self._database.load, new_copy)
         self._helper = Helper()
@@ -52,23 +52,23 @@ class Disk:
         except OSError as error:
             raise self._database.failure(error) from error
         self._version = self._settled = self.loaded.state.version
-        """The last one that is on the disk, and the last that the database has."""
+        """The latest version on disk, and the latest version in the database."""
         self._behind = Unwritten()
-        """What the database lacks."""
+        """The changes that the database lacks."""
         self._digest = b""
-        """The state's at the first of these."""
+        """The digest of the state at `_version`."""
         self._present: Unwritten | None = None
-        """What is being written."""
+        """The batch that is being written."""
         self._announced = 0
-        """Of its operations so many are still to be put."""
+        """The number of announced operations in that batch for which `put` has yet to be called."""
         self._next = Unwritten()
-        """What was put since."""
+        """The batch to write next."""
         self._written: Callable[[Unwritten], None] = lambda _: None
         self._refused = trio.Event()
-        """What is being written is not for the journal, or that has no room."""
+        """Set when the current batch must go to the database, because the journal cannot take it."""
         self._settle_bell = trio.Event()
         self._turn = trio.Lock()
-        """Of who uses the database."""
+        """Serializes access to the database."""
         self.lost_up_to = 0
         """If the journal has a gap, a version that this disk once had; else 0."""
         self._do_again(self.loaded)
@@ -101,18 +101,18 @@ class Disk:
             try:
                 self._database.write(missed, time.time_ns())
             except OSError:
-                # It may be full. The journal goes on having what the database lacks.
+                # The disk may be full. The journal still holds what the database lacks.
                 self._behind = missed
                 self._settle_bell.set()
                 return
         self._settled = state.version
 
     def take_room(self) -> None:
-        """Have the journal take now what it will need. Before `run`."""
+        """Preallocate the journal. Call this before `run`."""
         self._journal.lengthen()
 
     def close(self) -> None:
-        """Nothing is lost without it, but the next start takes longer."""
+        """Flush to the database and close it. Closing is optional, but it speeds up the next start."""
         self._helper.close()
         if self._behind:
             with suppress(OSError):
@@ -121,13 +121,15 @@ class Disk:
         self._database.close()
 
     def announce(self, causes: Sequence[Cause]) -> None:
-        """These operations are done next, and `put` follows for each. The journal has them at once, if nothing else is
-        under way: then the disk is at work while they are done."""
+        """Start to journal operations that are about to be applied, unless a write is in progress or queued.
+
+        The disk then works while they are applied. A `put` must follow for each operation.
+        """
         if causes and self._present is None and not self._next and self._append(causes):
             self._present, self._announced = Unwritten(), len(causes)
 
     def put(self, effect: Store | Promise) -> None:
-        """Have it there, once `begin` is called."""
+        """Queue an effect for writing. The write starts with `begin`."""
         if not self._announced:
             self._next.add(effect, time.time_ns(), self.loaded.ctimes)
             return
@@ -138,7 +140,7 @@ class Disk:
             self._present.digest = self.loaded.state.digest()
 
     def begin(self) -> None:
-        """Write what was put, or have it follow what is being written: what came together goes to the disk together."""
+        """Start writing the queued effects as one batch. If a write is in progress, they follow it."""
         if self._present is None and self._next:
             batch, self._next = self._next, Unwritten()
             batch.digest = self.loaded.state.digest()
@@ -147,7 +149,7 @@ class Disk:
                 self._refused.set()
 
     async def ask(self, question: Callable[..., T], *arguments: object) -> T:
-        """What a method of the database gives, which has everything then. OSError."""
+        """Bring the database up to date, then run one of its methods in a thread. Raise OSError if the disk fails."""
         async with self._turn:
             await self._settle()
             return await trio.to_thread.run_sync(question, self._database, *arguments)
@@ -155,7 +157,7 @@ class Disk:
     async def run(
         self, readiness: Readiness, written: Callable[[Unwritten], None], log: Callable[[str, str], None]
     ) -> None:
-        """Until cancelled. `written` is called with what is on the disk, in the order in which it came."""
+        """Run until cancelled. The callback `written` receives each batch, in order, once it is on disk."""
         self._written = written
         readiness.register(self._helper.bell, self._appended)
         try:
@@ -165,14 +167,14 @@ class Disk:
                 while True:
                     await self._refused.wait()
                     self._refused = trio.Event()
-                    # The database may have some room.
+                    # The database may still have room.
                     await self._write(log)
                     self._finish()
         finally:
             readiness.unregister(self._helper.bell)
 
     def _append(self, causes: Sequence[Cause]) -> bool:
-        """Have the journal get these operations, which go on from what is on the disk. False: it has no room."""
+        """Start to append operations that follow the version on disk to the journal. Return False if it is full."""
         data = Batch(self._version, time.time_ns(), self._digest, tuple(causes)).encode()
         if not self._journal.has_room(len(data[0]) + len(data[1]), self._settled):
             return False
@@ -180,7 +182,7 @@ class Disk:
         return True
 
     def _appended(self) -> None:
-        """The journal has them, or the disk refuses."""
+        """Handle the completion or failure of a journal write."""
         try:
             self._journal.end()
         except OSError:
@@ -195,7 +197,7 @@ class Disk:
         self._finish()
 
     def _finish(self) -> None:
-        """What was being written is on the disk."""
+        """Report the current batch as written, and start the next."""
         batch, self._present = self._present, None
         assert batch is not None
         self._digest = batch.digest
@@ -203,7 +205,7 @@ class Disk:
         self.begin()
 
     async def _write(self, log: Callable[[str, str], None]) -> None:
-        """Have the database get what is being written, however long that takes."""
+        """Write the current batch to the database, retrying until it succeeds."""
         assert self._present is not None
         self._behind.follow(self._present)
         while True:
@@ -226,7 +228,7 @@ class Disk:
             log("notice", "the disk takes changes again")
 
     async def _settle(self) -> None:
-        """Have the database get what it lacks; in one's turn. OSError: it refuses, and has what it had."""
+        """Bring the database up to date, or raise OSError and leave it unchanged. The caller holds `_turn`."""
         behind, self._behind = self._behind, Unwritten()
         if not behind:
             return
@@ -240,7 +242,7 @@ class Disk:
             self._settled = behind.version
 
     async def _settle_later(self) -> None:
-        """Before the journal is full."""
+        """Update the database in the background, before the journal fills up."""
         while True:
             await self._settle_bell.wait()
             self._settle_bell = trio.Event()
@@ -248,7 +250,7 @@ class Disk:
                 async with self._turn:
                     await self._settle()
             except OSError:
-                # Somebody is told when changes have to wait for it.
+                # The error is logged only when it blocks changes.
                 await trio.sleep(AGAIN_S)
                 self._settle_bell.set()
 
@@ -260,13 +262,16 @@ class Disk:
 
 
 def _without_haste(work: Callable[..., T], *arguments: object) -> T:
-    """Do it in a thread that is nicer than all others: to read a million files takes a processor for long, and a daemon
-    without real-time priority would be late with the token."""
+    """Run `work` in a low-priority thread.
+
+    Loading a million files keeps a CPU busy for a long time, and a daemon without real-time priority would forward the
+    token late.
+    """
     done = Future[T]()
 
     def run() -> None:
         with suppress(OSError):
-            # For this thread alone; it could not be taken back.
+            # This affects only the current thread, which matters because it cannot be undone.
             os.nice(BEGINS_NICER)
         try:
             done.set_result(work(*arguments))

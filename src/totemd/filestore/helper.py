@@ -1,4 +1,4 @@
-"""Who waits for the disk, so that nobody else has to: the kernel, or a thread."""
+"""The disk worker: runs blocking writes through the kernel's asynchronous IO or in a thread."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -13,15 +13,15 @@ from totemd.shell.portability import RUSAGE_THREAD, Wakeup
 Job: TypeAlias = Callable[[], int]
 
 SLEEPS_MAX: Final = 8
-"""Some file systems write first and return then. After so many times the thread waits for them."""
+"""Switch to the thread after this many consecutive submissions have blocked, as they do on some file systems."""
 
 AGAIN_AFTER: Final = 16
 AGAIN_AFTER_MAX: Final = 1 << 16
-"""After so many writes the kernel is tried again, then after twice as many: under load a quick disk looks alike."""
+"""Writes before asynchronous IO is retried; the interval doubles. Under load, a fast disk can seem to block too."""
 
 
 class Helper:
-    """Does one thing at a time. `bell` can be read when that has come to its end, and then `end` has to be called."""
+    """Runs one job at a time. The descriptor `bell` becomes readable on completion; the caller must then call `end`."""
 
     def __init__(self) -> None:
         self._wakeup = Wakeup()
@@ -31,12 +31,12 @@ class Helper:
             with suppress(OSError):
                 self._writes = KernelWrites(self.bell)
         self._is_kernels = False
-        """Whether it is at work, and not the thread."""
+        """Whether the current job is run by the kernel rather than the thread."""
         self._sleeps = 0
-        """So many times, one after the other, the kernel has kept us waiting."""
+        """The number of consecutive submissions that have blocked."""
         self._passed_over = 0
         self._again_after = AGAIN_AFTER
-        """How many writes it was not given since, and is not to be."""
+        """The number of writes that have bypassed asynchronous IO, and the number after which it is retried."""
         self._jobs: SimpleQueue[Job | None] = SimpleQueue()
         self._done: int | BaseException = 0
         self._thread = Thread(target=self._work, name="disk", daemon=True)
@@ -51,12 +51,15 @@ class Helper:
             self._wakeup.set()
 
     def begin(self, job: Job) -> None:
-        """Have the thread do it."""
+        """Run a job in the thread."""
         self._jobs.put(job)
 
     def write(self, file: int, address: int, size: int, place: int) -> bool:
-        """Have the kernel write what is at that address in memory, which has to stay as it is until the end. It begins
-        at once, while a thread would wait for Python's lock. False: it takes none."""
+        """Start an asynchronous write of the memory at `address`. Return False if it was not started.
+
+        The memory must not change until the write ends. The kernel starts at once, whereas a thread would wait for the
+        GIL.
+        """
         if self._writes is None:
             return False
         if self._sleeps < SLEEPS_MAX:
@@ -75,7 +78,7 @@ class Helper:
         return self._is_kernels
 
     def end(self) -> int:
-        """What the job gave, or how many bytes were written; raises what it has raised."""
+        """Return the job's result or the number of bytes written. If the job has failed, raise its exception."""
         self._wakeup.clear()
         if self._is_kernels and self._writes is not None:
             self._is_kernels = False
@@ -85,7 +88,7 @@ class Helper:
         return self._done
 
     def close(self) -> None:
-        """End it all, after what is being done."""
+        """Wait for the current job, and shut down."""
         if self._writes is not None:
             self._writes.close()
         self._jobs.put(None)

@@ -30,7 +30,7 @@ CLOCK: Final = "clock"
 """The clock was set back, so the time that was asked for is ambiguous."""
 
 GAPS_MAX: Final = 100
-"""In one page. One is enough to make a restore inexact."""
+"""Maximum number of gaps in one page. A single gap is enough to make a restore inexact."""
 
 _TABLES: Final = (
     """CREATE TABLE IF NOT EXISTS history (
@@ -79,7 +79,10 @@ class PastEntry:
 
 @record
 class Page:
-    """Part of the log since a time. `version` had been applied by that time. `after` continues it; 0 at the end."""
+    """One page of the log since a given time.
+
+    `version` had been applied by that time. `after` is the cursor for the next page, or 0 at the end.
+    """
 
     entries: list[PastEntry]
     version: int
@@ -88,15 +91,15 @@ class Page:
 
 
 class History:
-    """Part of a `Database`, which owns the connection and the transactions."""
+    """The undo log of a `Database`, which owns the connection and the transactions."""
 
     def __init__(self, connection: sqlite3.Connection, now_ns: int) -> None:
-        """Only reads, because a store has to start on a full disk."""
+        """Open the log without writing, because a store must be able to start on a full disk."""
         self._connection = connection
         self._started_ns = now_ns
         recorded, self._version = self._fact("history_version"), self._fact("version") or 0
         self._exists = recorded is not None
-        # Every change leaves an entry with its version; a removal leaves the directory.
+        # Every change leaves an entry with its version. For a removal, that is the parent directory.
         self._missed_changes = recorded != self._version and (
             self._number("SELECT max(version) FROM entries") > (recorded or 0)
         )
@@ -190,7 +193,7 @@ class History:
             run("INSERT INTO history_gaps VALUES (?, 0, ?, ?)", (PRUNED, *last))
 
     def since(self, time_ns: int, after: int, limit: int, now_ns: int) -> Page:
-        """Up to `limit` records of changes after `time_ns`, oldest first, and the gaps that affect that time."""
+        """Return up to `limit` records of changes after `time_ns`, oldest first, and the gaps that affect that time."""
         run = self._connection.execute
         # An absence that began later does not matter: the state before it is recorded.
         query = "SELECT * FROM history_gaps WHERE until_ns > ?1 AND (reason != ?2 OR since_ns <= ?1) ORDER BY version"
@@ -217,16 +220,19 @@ class History:
         )
 
     def _is_ambiguous(self, time_ns: int, number: int, now_ns: int) -> bool:
-        """Whether the record `number`, the last one with a time up to `time_ns`, may not be the last before it.
+        """Return whether a clock change leaves it unclear that record `number` is the last one before `time_ns`.
 
-        A record from the future was written while the clock was ahead, and says nothing about its true time.
+        A record from the future was written while the clock was ahead, so its true time is unknown.
         """
         next_ns = self._number("SELECT until_ns FROM history WHERE number = ?", number + 1)
         later = "SELECT 1 FROM history WHERE number < ? AND until_ns > ? AND until_ns <= ? LIMIT 1"
         return next_ns > now_ns or self._number(later, number, time_ns, now_ns) > 0
 
     def contents(self, records: Sequence[tuple[int, int]], bytes_max: int) -> list[bytes | None]:
-        """The contents of the first of these records, each given by number and version. None: it is no longer kept."""
+        """Return the contents of as many records as fit in `bytes_max`; None for a content that is no longer kept.
+
+        Each record is given by number and version. The first is returned even if it is larger.
+        """
         query = "SELECT data FROM history JOIN contents ON content = digest WHERE number = ? AND version = ?"
         found: list[bytes | None] = []
         for key in records:

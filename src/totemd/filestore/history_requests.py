@@ -21,32 +21,34 @@ from totemd.ipc.arguments import Argument, Arguments, Kind
 T = TypeVar("T")
 
 OLD_MAX: Final = 1000
-"""Older versions in one answer."""
+"""Maximum number of older versions in one reply."""
 
 OLD_PATHS: Final = 100
-"""Paths in one answer of which it is told how they were."""
+"""Maximum number of paths that one `files_old_at` reply covers."""
 
 RECORDS_MAX: Final = 1000
-"""Records of the undo log in one answer. With the longest names they still fit in a frame."""
+"""Maximum number of undo log records in one reply. Even with the longest names they fit in a frame."""
 
 
 class HistoryRequests(Handler):
     """Answers one client's requests for older versions."""
 
     async def old(self, given: Arguments, ident: int) -> Answer:
-        """Older versions of a file, or of what lay in a directory: the latest first."""
+        """Return the older versions at a path and below it, newest first."""
         path = "/" + "/".join(split(given["path"]))
         return {"versions": _old_maps(await self._store.disk.ask(Database.old_versions, path, OLD_MAX))}
 
     async def old_at(self, given: Arguments, ident: int) -> Answer:
-        """What was at a path and in it at a time of day, and is not there any more as it was. If there is `more`, the
-        next part is behind `after`."""
+        """Return the older versions at and below a path that were current at a given time.
+
+        If `more` is set, the next page starts after `after`.
+        """
         path = "/" + "/".join(split(given["path"]))
         found, after = await self._store.disk.ask(Database.old_at, path, given["time_ns"], given["after"], OLD_PATHS)
         return {"versions": _old_maps(found), "after": after, "more": after != ""}
 
     async def old_get(self, given: Arguments, ident: int) -> Answer:
-        """The content of an older version."""
+        """Return the content of an older version."""
         path, version = given["path"], given["version"]
         data = await self._store.disk.ask(Database.old_content, path, version)
         if data is None:
@@ -54,8 +56,10 @@ class HistoryRequests(Handler):
         return {"data": data}
 
     async def history(self, given: Arguments, ident: int) -> Answer:
-        """The entries that have changed since a time, each as it was before. The next part follows `after`, unless that
-        is 0."""
+        """Return the previous state of each entry that has changed since a given time.
+
+        `after` is the cursor for the next page, or 0 at the end.
+        """
         if not given["after"]:
             await self._wait_for_database(given["timeout_s"])
         page = await self._ask(Database.history, given["time_ns"], given["after"], RECORDS_MAX, time.time_ns())
@@ -67,7 +71,7 @@ class HistoryRequests(Handler):
         }
 
     async def history_get(self, given: Arguments, ident: int) -> Answer:
-        """The contents of entries from `history`, for as many of the first as fit in the answer."""
+        """Return the contents of records from `history`, in order, as many as fit in the reply."""
         return {"contents": await self._ask(Database.history_contents, given["records"], PART_BYTES)}
 
     async def _wait_for_database(self, timeout_s: float) -> None:
@@ -96,7 +100,7 @@ def _old_maps(found: list[OldVersion]) -> list[Answer]:
     for one in found:
         size += 4 * len(one.path) + 200
         if size > PART_BYTES:
-            # Of names that are so long nobody needs as many.
+            # With paths this long, a truncated list is sufficient.
             break
         maps.append(_as_map(one) | {"kind": KINDS[one.kind]})
     return maps

@@ -1,6 +1,6 @@
-"""What local programs ask of the files, by the frames of the daemon's own socket (protocol/, chapter "Files").
+"""The requests that local clients send to the store, framed as on the daemon's socket (protocol/, chapter "Files").
 
-Each request gets one answer; several of one program may be under way at once. Rights are those of the caller.
+Each request gets one reply, and a client may have several in flight. They run with the caller's permissions.
 """
 
 from collections import deque
@@ -43,17 +43,17 @@ from totemd.record import replace
 from totemd.services.history.event import EventKind
 
 SUBSCRIPTIONS_MAX: Final = 20
-"""Of one program."""
+"""Maximum number of subscriptions per client."""
 
 USER_SUBSCRIPTIONS_MAX: Final = 200
-"""Of all programs of a user who is not root."""
+"""Maximum number of subscriptions for all clients of one non-root user."""
 
 CHANGE: Final = "files_change"
-"""The request that there is most to do for."""
+"""The most expensive request, which has a fast path."""
 
 
 class Interface(LockRequests, HistoryRequests):
-    """Answers requests of one program."""
+    """Answers one client's requests."""
 
     def __init__(
         self,
@@ -65,24 +65,27 @@ class Interface(LockRequests, HistoryRequests):
         later: Later,
         share: AbstractAsyncContextManager[object],
     ) -> None:
-        """`session` is the program's number in the life of this store. `later` runs what outlives the program. `share`
-        is had while something is changed."""
+        """Set up a client's session.
+
+        `session` is the client's number within this store incarnation. `later` starts tasks that outlive the client.
+        `share` is held during each replicated operation.
+        """
         super().__init__(store, caller, session, later, share)
         self._outbox = outbox
         self._recent = recent
         self._watched: dict[int, Subscription] = {}
         self._copied: list[Entry] = []
-        """All entries, as they were when the program began to copy them."""
+        """A snapshot of all entries, taken when the client began a `files_copy`."""
         self._place = 0
 
     def ended(self) -> None:
-        """The program is gone. What it has locked passes on when its lease ends."""
+        """Clean up after the client has disconnected. Its locks are released when their leases expire."""
         for subscription in self._watched.values():
             del self._recent.watchers[subscription]
         self._watched.clear()
 
     def answer(self, request: "Request", given: Mapping[Any, object], ident: int) -> Answer | Awaitable[Answer]:
-        """Now, or if the request `waits` later. FileError or BadRequest: why not."""
+        """Return the reply, or an awaitable if the request `waits`. Raise FileError or BadRequest to reject it."""
         arguments = check_arguments(request.name, request.arguments, given)
         if request.for_root and not self._caller.is_root:
             raise FileError("access", f"{request.name}: only root may do this")
@@ -91,12 +94,12 @@ class Interface(LockRequests, HistoryRequests):
     # Reading
 
     def status(self, given: Arguments, ident: int) -> Answer:
-        """How the files are, and who has copies."""
+        """Return the status of the file system and its replicas."""
         store, replica = self._store, self._store.replica
         state, tree = store.state, store.state.tree
         reason = "apart" if replica is None else replica.reason
         here = set() if replica is None else {nodeid for nodeid, _ in replica.members}
-        # A node whose disk is a new one is here, and its copy is not.
+        # A node whose disk was replaced is present, but its old replica is not.
         present = () if replica is None else replica.present
         copies = [
             {
@@ -144,8 +147,10 @@ class Interface(LockRequests, HistoryRequests):
         return found
 
     def stat(self, given: Arguments, ident: int) -> Answer:
-        """An entry without its content; while changes are accepted, also the size limit of a file and the free
-        bytes, which saves a writer a request."""
+        """Return an entry without its content.
+
+        While writes are possible, add the file size limit and the free space, which saves a writer one request.
+        """
         entry, replica = self._found(given), self._store.replica
         found = self._entry_map(entry, self._path(entry))
         if replica is not None and not replica.reason:
@@ -154,7 +159,7 @@ class Interface(LockRequests, HistoryRequests):
         return found
 
     def get(self, given: Arguments, ident: int) -> Answer:
-        """A file with its content."""
+        """Return a file with its content."""
         entry = self._found(given)
         path = self._path(entry)
         if entry.kind == DIRECTORY:
@@ -165,8 +170,10 @@ class Interface(LockRequests, HistoryRequests):
         return {**self._entry_map(entry, path), "data": entry.data}
 
     def list(self, given: Arguments, ident: int) -> Answer:
-        """What lies in a directory, by path; `whole`: and in those below it, as far as the caller may look. If there is
-        `more`, the next part is behind the last path."""
+        """List a directory in path order; with `whole`, recursively as far as the caller's permissions allow.
+
+        If `more` is set, the next page starts after the last path.
+        """
         tree, entry = self._store.state.tree, self._found(given)
         path = self._path(entry)
         if entry.kind != DIRECTORY:
@@ -189,7 +196,7 @@ class Interface(LockRequests, HistoryRequests):
         return {"entries": entries, "version": self._store.state.version, "more": more}
 
     def _below(self, above: Entry, path: str, after: tuple[str, ...], *, whole: bool) -> Iterator[tuple[Entry, str]]:
-        """What lies in a directory, behind a place in it."""
+        """Yield a directory's entries with their paths, starting after the relative path `after`."""
         names = [*after, ""]
         levels = [(path, self._children(above, names[0]))]
         for name, following in pairwise(names):
@@ -210,7 +217,7 @@ class Interface(LockRequests, HistoryRequests):
                 levels.append((place, self._children(entry, "")))
 
     def _children(self, directory: Entry, after: str) -> Iterator[Entry]:
-        """By name, from behind that one on."""
+        """Yield a directory's entries sorted by name, starting after the name `after`."""
         while True:
             some = self._store.state.tree.some_children(directory, after, PART_ENTRIES + 1)
             yield from some
@@ -219,8 +226,11 @@ class Interface(LockRequests, HistoryRequests):
             after = some[-1].name
 
     def copy(self, given: Arguments, ident: int) -> Answer:
-        """All entries as they are at one moment, each with the ident of what it lies in; then, if the program wants
-        them, the `contents` of the files among them as they were then. `begin`: the first part, else the next one."""
+        """Return one page of a consistent snapshot of the tree.
+
+        The first pass returns all entries, each with its parent's ident. An optional second pass, with `contents`,
+        returns the file contents from the same snapshot. `begin` requests the first page of a pass.
+        """
         contents = given["contents"]
         if given["begin"]:
             self._place = 0
@@ -247,13 +257,15 @@ class Interface(LockRequests, HistoryRequests):
     # Changing
 
     async def change(self, given: Arguments, ident: int) -> Answer:
-        """Steps that are made together."""
+        """Apply steps atomically."""
         number, outcome = await self._do(self._wanted(given), given["timeout_s"])
         return self._changed(number, outcome)
 
     def change_at_once(self, given: Mapping[Any, object], answer: Callable[[Answer | FileError], None]) -> bool:
-        """The same without a task that waits, which is what most changes are: it takes half the time. False: something
-        is unusual, nothing has been done, go the way that explains."""
+        """Start a change on the fast path, which needs no task and takes half the time. Most changes qualify.
+
+        Return False, having done nothing, if anything is unusual. The caller then uses `change`, which reports errors.
+        """
         if not self._caller.is_root:
             return False
 
@@ -282,12 +294,12 @@ class Interface(LockRequests, HistoryRequests):
         steps = tuple(step_from(step, number) for number, step in enumerate(given["steps"], 1))
         steps = tuple(self._private_step(step) if self._is_private(step) else step for step in steps)
         if self._store.replica is not None and not self._store.replica.behind:
-            # Who may not change anything does not keep the others busy.
+            # Check locally first, so that a caller without permission cannot put load on the other replicas.
             allowed(caller, self._store.state.tree, steps[0])
         return Change(steps, caller)
 
     def _private_step(self, step: Step) -> Step:
-        """Return a step that touches /private as the replicas are to apply it. FileError: the ring is not encrypted."""
+        """Adapt a step that touches /private for replication. Raise FileError if the ring is unencrypted."""
         if not self._store.sealed:
             text = f"/{PRIVATE} exists only in encrypted rings: set totem.secauth, or crypto_cipher on knet"
             raise FileError("not_supported", text)
@@ -309,12 +321,12 @@ class Interface(LockRequests, HistoryRequests):
         return False
 
     async def barrier(self, given: Arguments, ident: int) -> Answer:
-        """Wait until this node has all that was answered anywhere before."""
+        """Wait until this node has applied every change that was acknowledged on any node before the call."""
         _, outcome = await self._do(Withdraw(0, "barrier"), given["timeout_s"])
         return {"version": outcome.version}
 
     async def outcome(self, given: Arguments, ident: int) -> Answer:
-        """What became of a change whose answer did not come in time: done, refused, not_done, or unknown."""
+        """Return the outcome of a change that timed out: done, refused, not_done or unknown."""
         life, _, number = given["name"].partition("-")
         try:
             key = bytes.fromhex(life), int(number)
@@ -326,8 +338,8 @@ class Interface(LockRequests, HistoryRequests):
         found = self._store.state.outcome(*key)
         if found is not None:
             return {"state": "refused" if found.code else "done", "code": found.code, "version": found.version}
-        # Operations of a store's life are done in the order of their numbers: if others before and after it are known,
-        # this one was passed over. Otherwise it may be long ago, or still come.
+        # An incarnation's operations are applied in numerical order. If earlier and later ones are known, this one was
+        # skipped. Otherwise it may be too old, or still to come.
         is_known = self._store.state.outcome
         before = any(is_known(key[0], key[1] - step) for step in range(1, OUTCOMES_MAX))
         after = any(is_known(key[0], key[1] + step) for step in range(1, OUTCOMES_MAX))
@@ -336,7 +348,7 @@ class Interface(LockRequests, HistoryRequests):
     # Watching
 
     def watch(self, given: Arguments, ident: int) -> Answer:
-        """Say all changes at a path and below it, from now on or from a version on."""
+        """Subscribe to all changes at a path and below it, starting now or after a given version."""
         if ident in self._watched or len(self._watched) >= SUBSCRIPTIONS_MAX:
             raise FileError(
                 "busy", f"a program has at most {SUBSCRIPTIONS_MAX} subscriptions, each with an ident of its own"
@@ -361,7 +373,7 @@ class Interface(LockRequests, HistoryRequests):
         return {"version": state.version}
 
     def untrack(self, given: Arguments, ident: int) -> Answer:
-        """End what `files_watch` began."""
+        """Cancel a subscription made with `files_watch`."""
         subscription = self._watched.pop(given["id"], None)
         if subscription is not None:
             del self._recent.watchers[subscription]
@@ -371,7 +383,7 @@ class Interface(LockRequests, HistoryRequests):
     # Administration
 
     async def limits(self, given: Arguments, ident: int) -> Answer:
-        """Set what all files together may be."""
+        """Set the size and entry limits."""
         tree = self._store.state.tree
         present = tree.limits
         if (given["total_bytes"] or tree.bytes) < tree.bytes or (given["entries"] or tree.count) < tree.count:
@@ -383,7 +395,7 @@ class Interface(LockRequests, HistoryRequests):
         return {}
 
     async def forget(self, given: Arguments, ident: int) -> Answer:
-        """Have a node's copy count no more."""
+        """Stop counting a node's replica towards the write majority."""
         copies = [copy for copy, one in self._store.state.copies.items() if one.nodeid == given["nodeid"]]
         if not copies:
             raise FileError("not_found", f"node {given['nodeid']} has no copy")
@@ -392,13 +404,13 @@ class Interface(LockRequests, HistoryRequests):
         return {}
 
     async def go_on(self, given: Arguments, ident: int) -> Answer:
-        """Have the copies that are here count alone, as the others are lost."""
+        """Continue with only the replicas that are present, because the others are lost."""
         if self._store.replica is not None:
             self._store.replica.go_on(trio.current_time())
         return await self.barrier(given, ident)
 
     async def verify(self, given: Arguments, ident: int) -> Answer:
-        """Have all copies that are here look at what they have, at the same place of the common order."""
+        """Make all present replicas check their data at the same point in the total order, and return the results."""
         store = self._store
         _, outcome = await self._do(Acquire(verification.LOCK, self._session, verification.LEASE_MS), TIMEOUT_S)
         try:
@@ -424,7 +436,7 @@ class Interface(LockRequests, HistoryRequests):
             await self._do(Release(name, token), TIMEOUT_S)
 
     def log(self, given: Arguments, ident: int) -> Answer:
-        """What was said to all nodes, the latest last."""
+        """Return the cluster log, oldest entry first."""
         entries: deque[Answer] = deque()
         size = 0
         for entry in reversed(self._store.notes.log):
@@ -436,7 +448,7 @@ class Interface(LockRequests, HistoryRequests):
         return {"entries": list(entries)}
 
     def say(self, given: Arguments, ident: int) -> Answer:
-        """Say something to all nodes."""
+        """Append an entry to the cluster log."""
         self._store.notes.say(given["severity"], given["text"])
         return {}
 
@@ -451,12 +463,12 @@ class Interface(LockRequests, HistoryRequests):
         return {}
 
     def values(self, given: Arguments, ident: int) -> Answer:
-        """What the nodes say of themselves."""
+        """Return the status values of all nodes."""
         values = self._store.notes.values()
         return {"nodes": [{"nodeid": nodeid, "values": dict(known)} for nodeid, known in values.items()]}
 
     def set_value(self, given: Arguments, ident: int) -> Answer:
-        """Have all nodes know something of this one, until its store ends."""
+        """Publish a status value of this node. It lasts until the store stops."""
         self._store.notes.set(given["name"], given["value"])
         return {}
 
@@ -513,7 +525,7 @@ REQUESTS: Final = {
 
 
 def find_request(name: object) -> Request:
-    """The request of that name. BadRequest: there is none."""
+    """Return the request with this name, or raise BadRequest."""
     request = REQUESTS.get(name) if type(name) is str else None
     if request is None:
         raise BadRequest(f"unknown request {shown(name)}{suggestion(name, REQUESTS)}")
@@ -521,7 +533,7 @@ def find_request(name: object) -> Request:
 
 
 def entry_map(entry: Entry, path: str) -> dict[str, object]:
-    """An entry as programs get it, without its content."""
+    """Return an entry as clients receive it, without its content."""
     return {
         "path": path,
         "ident": entry.ident,
@@ -537,7 +549,7 @@ def entry_map(entry: Entry, path: str) -> dict[str, object]:
 
 
 def _map_bytes(entry: Entry, path: str) -> int:
-    """An upper bound for the size of an `entry_map` in a frame."""
+    """Return an upper bound for the size of an `entry_map` in a frame."""
     return 4 * (len(path) + len(entry.owner) + len(entry.group)) + 200 + (len(entry.data) if entry.kind == LINK else 0)
 
 

@@ -1,7 +1,7 @@
-"""The last operations on the disk, before the database has them: one write, and they are there to stay.
+"""The write-ahead journal: one write makes a batch of operations durable before the database has them.
 
-The journal is two files that are overwritten in turns. So the disk is never asked for more room in between, which would
-take it several times as long, and while one is in use the database takes over what the other one has.
+The journal consists of two files that are overwritten alternately. This avoids allocating disk space, which makes a
+write several times slower. While one file is in use, the database catches up with the other.
 """
 
 import os
@@ -25,32 +25,36 @@ from totemd.record import record
 from totemd.shell.portability import MADV_HUGEPAGE, O_DIRECT, write_durably
 
 BLOCK_BYTES: Final = 4096
-"""Each batch begins with a block: so nothing is written again that is needed, and the kernel has no part in it."""
+"""Batches are block-aligned, so a write never rewrites live data and can bypass the page cache."""
 
 PART_BYTES: Final = 16 * 1024 * 1024
-"""Of each file."""
+"""The size of each journal file."""
 
 GROWS_BYTES: Final = 1024 * 1024
-"""By steps of so much a file gets as long as that, since each takes several times as long as another write."""
+"""The step by which a file grows to its full size. A write that extends a file is several times slower."""
 
 SHORT_BYTES: Final = 64 * 1024
-"""For longer batches it gets only as long as they need: most of what is written is to be of use."""
+"""Longer batches extend a file only as far as they need, so that little padding is written."""
 
 ROOMY_BYTES: Final = 1 << 30
-"""Where so much is free the files have their whole length from the beginning."""
+"""The free disk space from which the files are preallocated to their full size."""
 
 _USUAL_BYTES: Final = 2 * 1024 * 1024
-"""Memory for so much is kept: to get some for each batch would take longer than all else that is done for it. That is
-one huge page of most machines."""
+"""The size of the reusable write buffer: one huge page on most hosts.
+
+Allocating a buffer for each batch would take longer than all other work on the batch.
+"""
 
 _HEAD: Final = Struct(">16sII")
-"""In front of each batch: whose it is, how long, and its checksum. Users do not know the first, so nothing that they
-write into a file can pass for a batch."""
+"""The batch header: database id, length and checksum.
+
+Users do not know the id, so they cannot write file content that passes for a batch.
+"""
 
 
 @record
 class Batch:
-    """Operations, which are done with the state of the version `before`. That has this digest, unless it is empty."""
+    """Operations to apply to the state at version `before`. `digest` is that state's digest, or empty if unknown."""
 
     before: int
     time_ns: int
@@ -58,17 +62,17 @@ class Batch:
     causes: tuple[Cause, ...]
 
     def encode(self) -> tuple[bytes, bytes]:
-        """As bytes, in two pieces: a large operation is the last, and stays where it is."""
+        """Encode the batch in two pieces, so that the last operation, which may be large, is not copied."""
         causes = [[one.life, one.number, one.time_ns, one.operation] for one in self.causes]
         last, causes[-1][-1] = self.causes[-1].operation, b""
         return packed_up_to_bytes([self.before, self.time_ns, self.digest, causes], len(last)), last
 
 
 def batch_from(data: bytes) -> Batch:
-    """What `encode` has made."""
+    """Decode a batch."""
     before, *rest = msgpack.unpackb(data)
     if len(rest) == 4:
-        # Earlier ones were written when all was done, and have the version and the digest that it led to.
+        # Earlier releases wrote a batch after applying it, with the resulting version and digest.
         _, time_ns, _, causes = rest
         digest = b""
     else:
@@ -77,28 +81,29 @@ def batch_from(data: bytes) -> Batch:
 
 
 class Journal:
-    """One batch at a time is written. Whatever fails raises OSError, and what was to be written may be there."""
+    """Writes one batch at a time. Failures raise OSError, and the failed batch may still have reached the disk."""
 
     def __init__(self, beside: Path, copy: bytes, helper: Helper) -> None:
-        """It lies `beside` the database, and is that copy's alone. The `helper` waits for the disk, and is this one's
-        alone as well."""
+        """Open the journal of the database at `beside`, whose id is `copy`. The journal needs `helper` to itself."""
         self._copy = copy
         self._helper = helper
         self._paths = [Path(f"{beside}-operations{number}") for number in (1, 2)]
         self._files = [_opened(path) for path in self._paths]
         self._sizes = [os.fstat(file).st_size for file in self._files]
         self._begins = [-1, -1]
-        """The version before the last batch in each file."""
+        """The version that precedes the last batch in each file."""
         self._present = 0
         self._place = 0
         self._memory = _in_one_piece(_USUAL_BYTES)
         self._address = addressof(c_char.from_buffer(self._memory))
         self._begun = 0, 0, 0
-        """What is being written: the version before it, its size in the file, and where the next one begins."""
+        """The write in progress: the preceding version, the size written, and the offset of the next batch."""
 
     def batches(self) -> list[Batch]:
-        """Return all intact batches in their order, also those after a damaged one. The database may already have the
-        first of them. Further batches are written after the last."""
+        """Return all intact batches in order, including those after a corrupt one.
+
+        The database may already contain the first of them. New batches are written after the last.
+        """
         found = []
         for number, path in enumerate(self._paths):
             for end, batch in self._read(path):
@@ -118,12 +123,15 @@ class Journal:
                 place += _whole(_HEAD.size + size, BLOCK_BYTES)
                 yield place, batch_from(data)
             else:
-                # Unused, overwritten in part, torn by a crash or damaged: only the versions of the others can tell.
+                # The block is unused, partly overwritten, torn or corrupt. Only the other batches' versions tell which.
                 place += BLOCK_BYTES
 
     def lengthen(self) -> None:
-        """Give the files their whole length now, if the disk has room to spare: else each large batch has to, and takes
-        half as long again. Before anything is written. What the disk refuses is left for later."""
+        """Preallocate the files if the disk has room to spare. Call this before the first write.
+
+        Otherwise each large batch must extend a file, which takes 50 % longer. After an error, the files grow on
+        demand.
+        """
         with suppress(OSError):
             if disk_usage(self._paths[0]).free < ROOMY_BYTES:
                 return
@@ -134,19 +142,21 @@ class Journal:
                 self._sizes[number] = os.fstat(file).st_size
 
     def needs(self, settled: int) -> bool:
-        """Whether the file that is not in use has something that a database of the version `settled` lacks: before that
-        is there it cannot be used again."""
+        """Return whether the inactive file holds operations that a database at version `settled` lacks.
+
+        The file cannot be reused until the database has them.
+        """
         return self._begins[1 - self._present] >= settled
 
     def has_room(self, size: int, settled: int) -> bool:
-        """Whether so many bytes can be appended. What a database of the version `settled` has may be overwritten."""
+        """Return whether `size` bytes can be appended. Batches that a database at `settled` has may be overwritten."""
         size = _whole(_HEAD.size + size, BLOCK_BYTES)
         if self._place + size > PART_BYTES and not self.needs(settled):
             self._present, self._place = 1 - self._present, 0
         return self._place + size <= PART_BYTES
 
     def begin(self, data: tuple[bytes, bytes], before: int) -> None:
-        """Have an encoded batch written, which begins with that version. When the helper is ready `end` follows."""
+        """Start writing an encoded batch that follows the version `before`. Call `end` when the helper has finished."""
         place, known = self._place, self._sizes[self._present]
         length = len(data[0]) + len(data[1])
         end = place + _whole(_HEAD.size + length, BLOCK_BYTES)
@@ -155,9 +165,9 @@ class Journal:
         if size > _USUAL_BYTES:
             self._helper.begin(partial(self._write_much, data, size))
             return
-        # Behind the batch is what was written before, up to the next one's block: nobody reads it.
+        # The rest of the last block holds stale data, which is never read.
         self._fill(self._memory, data)
-        # To make a file longer takes a while before it begins.
+        # A write that extends the file is slow to start, so it goes to the thread.
         if end > known or not self._helper.write(self._files[self._present], self._address, size, place):
             self._helper.begin(partial(self._write, self._memory, size))
 
@@ -176,7 +186,7 @@ class Journal:
         return write_durably(self._files[self._present], memory[:size], self._place)
 
     def end(self) -> None:
-        """What `begin` has begun is on the disk."""
+        """Complete the write that `begin` started. Raise OSError if it has failed."""
         before, size, end = self._begun
         if self._helper.end() != size:
             raise OSError("the disk has taken a part")
@@ -185,14 +195,16 @@ class Journal:
         self._place = end
 
     def close(self) -> None:
-        """Nothing is lost without it, once the helper has ended."""
+        """Close the files. Closing is optional once the helper has stopped: finished writes are already durable."""
         for file in self._files:
             os.close(file)
 
 
 def _in_one_piece(size: int) -> memoryview:
-    """Memory that begins with a page, as a disk wants it that is written to without the kernel's. In huge pages, if the
-    kernel gives them: each page is a piece of work for the disk, and half a megabyte takes half as long."""
+    """Allocate page-aligned memory, as direct IO requires.
+
+    Use huge pages if available. Each page is separate work for the disk, so half a megabyte then takes half as long.
+    """
     memory = mmap(-1, size + _USUAL_BYTES, MAP_PRIVATE)
     with suppress(OSError):
         memory.madvise(MADV_HUGEPAGE)
@@ -205,7 +217,7 @@ def _opened(path: Path) -> int:
     try:
         return os.open(path, flags | O_DIRECT, 0o600)
     except OSError:
-        # Some file systems have no such thing.
+        # Some file systems do not support O_DIRECT.
         return os.open(path, flags, 0o600)
 
 

@@ -1,4 +1,4 @@
-"""Writes for which no thread has to wait, by the system calls behind io_submit(2)."""
+"""Asynchronous writes through io_submit(2), which need no thread."""
 
 import ctypes
 import os
@@ -9,13 +9,13 @@ from typing import Final
 from totemd.shell.portability import RWF_DSYNC
 
 _CALLS: Final = {"x86_64": (206, 207, 208, 209), "aarch64": (0, 1, 4, 2)}
-"""The numbers of io_setup, io_destroy, io_getevents and io_submit."""
+"""The system call numbers of io_setup, io_destroy, io_getevents and io_submit."""
 
 _ONE: Final = ctypes.c_long(1)
 
 _PWRITE: Final = 1
 _RINGS: Final = 1
-"""A descriptor becomes readable at the write's end."""
+"""IOCB_FLAG_RESFD: signal an eventfd when the write completes."""
 
 _CONTROL: Final = Struct("<QIIHhIQQqQII")
 """struct iocb."""
@@ -25,16 +25,16 @@ _EVENT: Final = Struct("<QQqq")
 
 
 class KernelWrites:
-    """One at a time. Each is on the disk when it has come to its end."""
+    """Runs one asynchronous write at a time. A write is durable when it completes."""
 
     def __init__(self, bell: int) -> None:
-        """`bell` is rung at each end, an eventfd(2). OSError: this machine has nothing of the kind for us."""
+        """Set up a context that signals the eventfd `bell` on completion. Raise OSError if the host lacks support."""
         calls = _CALLS.get(platform.machine())
         if calls is None:
             raise OSError("the numbers of the system calls are not known")
         self._setup, self._destroy, self._events, self._submit = map(ctypes.c_long, calls)
         self._bell = bell
-        # None of them keeps us waiting: Python's lock stays ours.
+        # None of these calls blocks, so there is no need to release the GIL.
         self._system_call = ctypes.PyDLL(None, use_errno=True).syscall
         self._system_call.restype = ctypes.c_long
         self._context = ctypes.c_ulong(0)
@@ -51,14 +51,14 @@ class KernelWrites:
         return found
 
     def begin(self, file: int, address: int, size: int, place: int) -> bool:
-        """Write what is in memory there. OSError, or False: it has not begun."""
+        """Start writing the memory at `address`. Return False or raise OSError if the write was not started."""
         _CONTROL.pack_into(
             self._control, 0, 0, 0, RWF_DSYNC, _PWRITE, 0, file, address, size, place, 0, _RINGS, self._bell
         )
         return self._call(self._submit, self._context, _ONE, self._pointer) == 1
 
     def end(self) -> int:
-        """How many bytes were written by what has ended. OSError."""
+        """Return the number of bytes that the completed write has written. Raise OSError if it has failed."""
         self._call(self._events, self._context, _ONE, _ONE, self._event, None)
         _, _, written, _ = _EVENT.unpack(self._event)
         if written < 0:
@@ -66,7 +66,7 @@ class KernelWrites:
         return int(written)
 
     def close(self) -> None:
-        """Wait until nothing is being written."""
+        """Wait for any write in progress, and destroy the context."""
         if self._context.value:
             self._call(self._destroy, self._context)
             self._context.value = 0

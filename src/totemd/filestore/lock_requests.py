@@ -23,10 +23,10 @@ from totemd.filestore.store import FileStore
 from totemd.ipc.arguments import Argument, Arguments
 
 USER_LOCKS_MAX: Final = 100
-"""That a user who is not root may have on all nodes: there is a bound for all users together."""
+"""Maximum number of locks that one non-root user may hold across the cluster, since the total is limited too."""
 
 GIVE_UP_AGAIN_S: Final = 1.0
-"""After so long it is tried again to take a program out of the queue for a lock that it does not wait for any more."""
+"""The retry interval for removing a client that has given up from a lock's wait queue."""
 
 
 class LockRequests(Handler):
@@ -37,10 +37,10 @@ class LockRequests(Handler):
     ) -> None:
         super().__init__(store, caller, session, later, share)
         self._given_up: dict[trio.Event, str] = {}
-        """Locks that the client no longer waits for, until all replicas know that."""
+        """Locks that the client has stopped waiting for, until that withdrawal is committed."""
 
     def _lock_name(self, given: Arguments) -> str:
-        """FileError: it is another user's, or root's."""
+        """Return the requested lock's name. Raise FileError if it belongs to another user or to root."""
         name: str = given["name"]
         if not self._caller.is_root and not name.startswith(f"{self._caller.user}/"):
             text = f"{self._caller.user} has locks whose names begin with {self._caller.user}/; the others are root's"
@@ -55,14 +55,14 @@ class LockRequests(Handler):
             raise FileError("full", f"{self._caller.user} has {USER_LOCKS_MAX} locks already")
 
     async def acquire(self, given: Arguments, ident: int) -> Answer:
-        """Have a lock, at once or when it is free."""
+        """Acquire a lock, waiting up to `wait_s` for it to become free."""
         name, wait_s = self._lock_name(given), given["wait_s"]
         deadline = trio.current_time() + wait_s
         await self._settled(name)
-        # What this session has had before it keeps, whatever comes of asking again.
+        # If the session already holds the lock, it keeps it whatever becomes of this request.
         has_it = self._is_own(name)
         may_be_left = False
-        """Whether it may have the lock, or wait for it, without knowing."""
+        """Whether the session may hold the lock, or be queued for it, without the client knowing."""
         try:
             while True:
                 wanted = Acquire(name, self._session, given["lease_ms"], waits=trio.current_time() < deadline)
@@ -76,7 +76,7 @@ class LockRequests(Handler):
                     with trio.move_on_at(deadline):
                         token = await self._granted(name)
                         if not token:
-                            # This node was cut off for a while, and lost its place in the queue.
+                            # This node was partitioned for a while, and the session lost its place in the queue.
                             continue
                     if token and not await self._is_kept(name, token):
                         continue
@@ -93,8 +93,10 @@ class LockRequests(Handler):
         return await self._hold(Renew(name, token), LEASE_MS[1] if lock is None else lock.lease_ms, timeout_s)
 
     async def _hold(self, operation: Acquire | Renew, lease_ms: int, timeout_s: float) -> int:
-        """Acquire or renew a lock for one lease from now, and return its token; 0 if the client has to wait. A renewal
-        is not replicated if this store can extend the lock by itself."""
+        """Acquire or renew a lock for one lease from now, and return its token; 0 if the client has to wait.
+
+        A renewal is not replicated if this store can extend the lock by itself.
+        """
         presence = self._store.presence
         if presence is None:
             return (await self._do(operation, timeout_s))[1].token
@@ -134,7 +136,7 @@ class LockRequests(Handler):
         return token
 
     async def _is_kept(self, name: str, token: int) -> bool:
-        """Whether the others agree that the lock is this session's: what was done here last may not count."""
+        """Confirm by a renewal that this session holds the lock. The local grant may not have been committed."""
         try:
             await self._renew(name, token, TIMEOUT_S)
         except FileError as error:
@@ -144,7 +146,8 @@ class LockRequests(Handler):
         return True
 
     async def _give_up(self, name: str, patience_s: float) -> None:
-        """Wait for a lock no more. That is seen to when this program is gone as well, or there is no quorum now."""
+        """Withdraw from a lock's wait queue. Retries continue after the client disconnects, and until quorum
+        returns."""
         is_done = trio.Event()
         self._given_up[is_done] = name
 
@@ -153,7 +156,7 @@ class LockRequests(Handler):
                 try:
                     _, outcome = await self._do(Withdraw(self._session, name), TIMEOUT_S)
                     if outcome.token:
-                        # It came in that very moment.
+                        # The lock was granted just before the withdrawal.
                         await self._do(Release(name, outcome.token), TIMEOUT_S)
                     break
                 except FileError:
@@ -166,7 +169,7 @@ class LockRequests(Handler):
             await is_done.wait()
 
     async def _settled(self, name: str) -> None:
-        """Wait until nothing is left of an earlier attempt to have the lock: it would be given back with that."""
+        """Wait until earlier attempts on this lock are withdrawn. A pending withdrawal would release the new grant."""
         with trio.move_on_after(TIMEOUT_S) as patience:
             while before := [is_done for is_done, other in self._given_up.items() if other == name]:
                 await before[0].wait()
@@ -175,7 +178,7 @@ class LockRequests(Handler):
 
     @property
     def _own(self) -> Session:
-        """As the locks know it."""
+        """This client's session, as it appears in the lock table."""
         assert self._store.replica is not None
         return Session(self._store.replica.identity.life, self._session)
 
@@ -184,7 +187,7 @@ class LockRequests(Handler):
         return lock is not None and self._store.replica is not None and lock.holder == self._own
 
     async def _granted(self, name: str) -> int:
-        """The token, once the lock is this session's; 0 if it does not wait for it any more."""
+        """Wait until this session holds the lock, and return the token. Return 0 if the session is no longer queued."""
         changed = trio.Event()
 
         def follow(changes: Stored) -> None:
@@ -205,11 +208,11 @@ class LockRequests(Handler):
             self._store.followers.remove(follow)
 
     async def renew(self, given: Arguments, ident: int) -> Answer:
-        """Keep a lock for its lease again."""
+        """Restart a lock's lease."""
         return {"token": await self._renew(self._lock_name(given), given["token"], given["timeout_s"])}
 
     async def release(self, given: Arguments, ident: int) -> Answer:
-        """Give a lock back."""
+        """Release a lock."""
         name = self._lock_name(given)
         if self._store.presence is not None:
             self._store.presence.extensions.drop(name, given["token"])
@@ -217,7 +220,7 @@ class LockRequests(Handler):
         return {}
 
     def locks(self, given: Arguments, ident: int) -> Answer:
-        """Which locks are held, as far as they are the caller's affair."""
+        """List the held locks that the caller may see."""
         state, own = self._store.state, f"{self._caller.user}/"
         after: str = given["after"]
         found = sorted(

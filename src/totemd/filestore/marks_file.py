@@ -1,6 +1,7 @@
 """Keeps a replica's high-water marks in a small file beside its database.
 
-The file is only evidence. If it is lost, outdated or damaged, a rolled-back disk may go unnoticed, and nothing else.
+The file is only evidence. If it is lost, outdated or corrupt, the only effect is that a rolled-back disk may go
+unnoticed.
 """
 
 from collections.abc import Callable
@@ -25,7 +26,7 @@ def _with_checksum(body: bytes) -> bytes:
 
 
 class MarksFile:
-    """Pairs of a replica id and a version, then their CRC-32."""
+    """The marks file: pairs of a replica id and a version, followed by their CRC-32."""
 
     def __init__(self, database: Path) -> None:
         self._path = Path(f"{database}-marks")
@@ -37,7 +38,7 @@ class MarksFile:
                 self.saved = tuple(_MARK.iter_unpack(body))
 
     def save(self, marks: MarkItems) -> None:
-        """Replace the file. A disk that refuses is tried again at the next call."""
+        """Replace the file. A failed write is retried at the next call."""
         if marks == self.saved:
             return
         new = self._path.with_name(f"{self._path.name}.new")

@@ -1,9 +1,10 @@
-"""The mount as processes: one that only mounts, waits and unmounts, as root, and one that answers the kernel, as the
-user who keeps the store.
+"""The two processes of the FUSE mount: a supervisor and a server.
 
-The second gets /dev/fuse as an open descriptor and needs no right at all. When it ends, however it does, the kernel
-answers everybody who waits for the mount with an error, and the first one takes the mount away. If that was killed,
-too, the next one does it.
+The supervisor runs as root and only mounts, waits and unmounts. The server answers the kernel as the store's user; it
+inherits /dev/fuse as an open descriptor and needs no privileges.
+
+When the server exits for any reason, the kernel fails all waiting requests and the supervisor unmounts. If the
+supervisor was killed too, the next one cleans up.
 """
 
 import ctypes
@@ -23,19 +24,21 @@ from totemd.filestore.mountpoint import COVER, FILES, Log, locked, mounted_sourc
 from totemd.shell.core_files import keep_memory_secret
 
 STOP_S: Final = 5
-"""How long requests that are under way may take at the end."""
+"""How long requests in progress may take at shutdown."""
 
 _SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGCHLD)
 
-# Of mount(2) and prctl(2).
+# From mount(2) and prctl(2).
 _MS_NOSUID, _MS_NODEV, _MS_NOATIME = 2, 4, 1024
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_NO_NEW_PRIVS: Final = 38
 
 
 def run(directory: Path, socket: str, log: Log, ready: Callable[[], None]) -> None:
-    """Have the files there until SIGTERM comes or somebody unmounts them; `ready` is called when they are. MachineError
-    and OperatorError: it cannot be, or the second process has ended without being told to."""
+    """Mount the shared files, call `ready`, and run until SIGTERM or an unmount.
+
+    Raise MachineError or OperatorError if mounting fails or the server process exits unexpectedly.
+    """
     uid, gid = _keeper(socket)
     with locked(directory):
         _prepare(directory, log)
@@ -65,7 +68,7 @@ def run(directory: Path, socket: str, log: Log, ready: Callable[[], None]) -> No
                 log("notice", f"somebody has unmounted {directory}")
                 break
     finally:
-        # After an unmount by hand the topmost mount may be the guard.
+        # After a manual unmount, the topmost mount may be the guard.
         if mounted_source(directory) == FILES:
             unmount(directory)
         if server:
@@ -73,7 +76,7 @@ def run(directory: Path, socket: str, log: Log, ready: Callable[[], None]) -> No
 
 
 def _keeper(socket: str) -> tuple[int, int]:
-    """Who keeps the store."""
+    """Return the uid and gid that the store runs as."""
     if os.geteuid() != 0:
         raise OperatorError("only root can mount the files; totemctl files works without that")
     try:
@@ -86,7 +89,7 @@ def _keeper(socket: str) -> tuple[int, int]:
 
 
 def _prepare(directory: Path, log: Log) -> None:
-    """Have a directory there, and no mount of an earlier life."""
+    """Create the mount point if needed, and remove any stale mount from it."""
     taken = OperatorError(f"something is mounted at {directory} already: umount {directory}, or name another place")
     try:
         while True:
@@ -97,7 +100,7 @@ def _prepare(directory: Path, log: Log) -> None:
                 directory.mkdir(parents=True)
             except OSError as error:
                 if error.errno == errno.ECONNREFUSED:
-                    # One of these mounts, whose store is away.
+                    # The shared files are already mounted here, but their store is down.
                     raise taken from None
                 if error.errno != errno.ENOTCONN:
                     raise
@@ -131,10 +134,10 @@ def _mount(directory: Path, device: int) -> None:
 
 
 def _be_server(device: int, socket: str, uid: int, gid: int, telling: int, log: Log) -> None:
-    """The second process; this does not return."""
+    """Run the server process. This function does not return."""
     status = 1
     try:
-        # The terminal's Ctrl-C is for the first one.
+        # Only the supervisor should receive the terminal's Ctrl-C.
         os.setpgid(0, 0)
         if uid:
             os.setgroups([])
@@ -159,7 +162,7 @@ def _be_server(device: int, socket: str, uid: int, gid: int, telling: int, log: 
 
 
 def _end(server: int) -> None:
-    """Have the second process end."""
+    """Stop the server process."""
     os.kill(server, signal.SIGTERM)
     if signal.sigtimedwait({signal.SIGCHLD}, STOP_S) is None:
         os.kill(server, signal.SIGKILL)

@@ -1,6 +1,6 @@
-"""What programs may do that use the mount, judged as the kernel does it, by this machine's numbers.
+"""Permission checks for processes that use the mount, by this host's uids and gids, as the kernel does them.
 
-The kernel has checked already, but against cached attributes, and the store refuses the mount nothing.
+The kernel has already checked, but against cached attributes, and the store grants the mount every request.
 """
 
 import errno
@@ -18,19 +18,19 @@ from totemd.filestore.mount_owners import ROOT, attributes
 from totemd.record import record
 
 _STRONG: Final = 0b1111
-"""Of capabilities(7): CAP_CHOWN, CAP_DAC_OVERRIDE, CAP_DAC_READ_SEARCH and CAP_FOWNER."""
+"""The mask of CAP_CHOWN, CAP_DAC_OVERRIDE, CAP_DAC_READ_SEARCH and CAP_FOWNER; see capabilities(7)."""
 
 
 @record
 class Process:
-    """Whose request it is, by the kernel's numbers."""
+    """The process that made a request, as the kernel identifies it."""
 
     uid: int
     gid: int
     pid: int
 
     def check(self, entry: Stat, wanted: int) -> None:
-        """OSError unless it has these rights to an entry; see `totemd.files.rights`."""
+        """Raise OSError unless the process has the `wanted` permissions on an entry; see `totemd.files.rights`."""
         if self.uid == ROOT:
             return
         seen = attributes(entry)
@@ -40,14 +40,14 @@ class Process:
             raise OSError(errno.EACCES, f"{entry.path} is not for user {self.uid}")
 
     def names(self) -> tuple[str, ...]:
-        """By which the store knows it: its user, and the groups. Nothing: it may do everything."""
+        """Return the process's user name and group names for the store, or an empty tuple if it is privileged."""
         if self.uid == ROOT or self._is_strong():
             return ()
         groups = [self.gid, *sorted(self._groups() - {self.gid})]
         return _user(self.uid), *map(_group, groups)
 
     def check_owner(self, entry: Stat) -> None:
-        """OSError unless the entry is its user's."""
+        """Raise OSError unless the process owns the entry or is privileged."""
         if self.uid not in (ROOT, attributes(entry).uid) and not self._is_strong():
             raise OSError(errno.EPERM, f"{entry.path} is not user {self.uid}'s")
 
@@ -61,8 +61,10 @@ class Process:
             return {self.gid}
 
     def _is_strong(self) -> bool:
-        """Whether the kernel may have let it by for a capability, as backups have it. Those that it has in a user
-        namespace of its own count for nothing."""
+        """Return whether the process has a capability that overrides permissions, as backup tools do.
+
+        Capabilities in another user namespace do not count.
+        """
         try:
             is_same = Path(f"/proc/{self.pid}/uid_map").read_text() == Path("/proc/self/uid_map").read_text()
         except OSError:
@@ -71,7 +73,7 @@ class Process:
 
 
 def process_of(thread: int) -> int:
-    """Return the process that a thread belongs to; the thread's own id if /proc does not tell."""
+    """Return the process that a thread belongs to, or the thread's own id if /proc does not show it."""
     try:
         os.close(os.pidfd_open(thread))
     except (OSError, AttributeError):
@@ -81,7 +83,7 @@ def process_of(thread: int) -> int:
 
 
 def _status(thread: int, name: str) -> str | None:
-    """Return a field of a thread's status. None: the thread is hidden from the mount, or gone."""
+    """Return a field of a thread's status in /proc, or None if the thread is hidden from the mount or gone."""
     try:
         status = Path(f"/proc/{thread}/status").read_text(errors="replace")
     except OSError:

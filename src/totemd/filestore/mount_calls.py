@@ -1,4 +1,4 @@
-"""How the mount asks the store: many threads do at once, and no wait is without an end."""
+"""The mount's requests to the store. Many threads send them concurrently, and every wait has a timeout."""
 
 import errno
 import time
@@ -15,46 +15,48 @@ from totemd.files.errors import ERRNOS
 T = TypeVar("T")
 
 READ_S: Final = 5.0
-"""A store that lives answers within a millisecond."""
+"""Timeout for reads. A healthy store replies within a millisecond."""
 
 CHANGE_S: Final = 10.0
-"""How long a change may take. If nobody knows by then what becomes of it, that is what its program is told."""
+"""Timeout for a change. If its outcome is still unknown by then, the calling process is told so."""
 
 ANSWER_S: Final = 2.0
-"""What the store may take longer than that to say so."""
+"""The extra time allowed for the store to report that timeout."""
 
 AWAY_S: Final = 5.0
-"""For so long a store that is gone is waited for: it may have been restarted."""
+"""How long to wait for an unreachable store, which may be restarting."""
 
 AGAIN_S: Final = 0.02
-"""After so long it is asked again."""
+"""The retry interval while the store is unreachable."""
 
 CHANGES_MAX: Final = 400
-"""That wait at a time; further ones are refused at once. The other threads are left for who reads."""
+"""Maximum number of pending changes. Further ones are rejected at once, which leaves threads free for readers."""
 
 CONFIRMED_MIN_S: Final = 0.005
 CONFIRMED_MAX_S: Final = 0.05
-"""A commit proves that the cluster is writable for twice as long as it took, within these bounds. A series of writes
-then pays one round trip each, and the time in which a failure goes unnoticed stays of the order of one commit."""
+"""Bounds on how long a commit proves that the cluster is writable, which is twice as long as the commit took.
+
+A series of writes then costs one round trip each, and a failure goes unnoticed for about as long as one commit takes.
+"""
 
 IDLE_MAX: Final = 32
-"""Connections that are kept for later."""
+"""Maximum number of idle connections kept for reuse."""
 
 
 class StoreCalls:
-    """To be used by any thread. Whatever fails raises OSError, with the number that programs get."""
+    """A thread-safe pool of connections to the store. Failures raise OSError with the errno for the calling process."""
 
     def __init__(self, socket: str) -> None:
         self.socket = socket
-        # Each is one thread's at a time.
+        # A connection is used by one thread at a time.
         self._idle: list[Files] = []
         self._away_since: float | None = None
         self._changes = 0
-        """How many wait."""
+        """The number of pending changes."""
         self._counting = Lock()
         self._confirmed_at = -inf
         self._confirmed_s = 0.0
-        """When the last commit from here was acknowledged, and for how long that counts."""
+        """When this mount's last commit was acknowledged, and how long that proves the cluster writable."""
 
     def ask(self, request: Request[T]) -> T:
         """Send a request that can safely be repeated, and wait for a store that is restarting."""
@@ -75,9 +77,10 @@ class StoreCalls:
                 return answer
 
     def confirm_writable(self, within_s: float = 0.0) -> None:
-        """Raise EROFS unless a majority has just acknowledged a commit, or within that time, or does so now.
+        """Raise EROFS unless a majority has acknowledged a commit just now or within `within_s`, or confirms a probe.
 
-        The store's status is no proof: after a cable is pulled it says "writable" until the failure timeout ends."""
+        The store's status is no proof: after a cable is pulled, it says "writable" until the failure timeout expires.
+        """
         if time.monotonic() >= self._confirmed_at + max(within_s, self._confirmed_s):
             self.probe()
 
@@ -124,7 +127,7 @@ class StoreCalls:
         self._confirmed_s = min(max(2 * (now - began), CONFIRMED_MIN_S), CONFIRMED_MAX_S)
 
     def _count_change(self) -> float:
-        """Count a change that waits; return the time."""
+        """Count a pending change, and return the current time."""
         with self._counting:
             if self._changes >= CHANGES_MAX:
                 raise OSError(errno.EAGAIN, f"{CHANGES_MAX} changes wait already")

@@ -1,4 +1,4 @@
-"""Entries as the store has them now, by identity. Answers are cached while the change stamps prove them current."""
+"""The store's current entries, looked up by ident. Replies are cached while the change stamps prove them current."""
 
 import errno
 import time
@@ -17,7 +17,7 @@ from totemd.record import record
 CACHED_MAX: Final = 100_000
 
 ALIVE_S: Final = 0.1
-"""The cache is used only this long after an answer of the store: the stamps of a dead store never change."""
+"""The cache is used only this long after a reply from the store, because the stamps of a dead store never change."""
 
 
 @record
@@ -53,7 +53,7 @@ class Stat:
 
 @record
 class Quota:
-    """The size limit of one file, and the bytes that all files together may still grow."""
+    """The size limit of one file, and the free space of the file system."""
 
     file_bytes: int
     free_bytes: int
@@ -77,12 +77,12 @@ def _stat(fields: Mapping[str, Any]) -> Stat:
 
 
 class _Cache:
-    """Answers of one run of the store, each with the change count from before its request."""
+    """Replies from one incarnation of the store, each with the change count from before its request."""
 
     def __init__(self, stamps: StampReader | None) -> None:
         self.stamps = stamps
         self.entries: dict[int | tuple[int, str], tuple[int, Stat]] = {}
-        """By ident, and by the directory's ident and the name."""
+        """The cached entries, keyed both by ident and by the pair of directory ident and name."""
         self.quota: tuple[int, Quota] | None = None
 
     def count(self) -> int:
@@ -103,7 +103,7 @@ class _Cache:
 
 
 class Entries:
-    """Thread-safe. Failures raise OSError: FileNotFoundError for an entry that does not exist (any more)."""
+    """A thread-safe, caching reader of entries. Failures raise OSError: FileNotFoundError for a missing entry."""
 
     def __init__(self, calls: StoreCalls) -> None:
         self._calls = calls
@@ -146,7 +146,7 @@ class Entries:
                 return found
 
     def quota(self) -> Quota:
-        """Return the present limits. OSError: the files are read-only."""
+        """Return the current limits. Raise OSError if the shared files are read-only."""
         cache = self._cache
         known = cache.quota
         if known and cache.stamps and known[0] == cache.count() and time.monotonic() < self._alive_until:

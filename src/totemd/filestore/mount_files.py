@@ -1,9 +1,11 @@
-"""Open files.
+"""Open files of the mount.
 
 Writes go to the file's *draft*, which all processes of this node see at once, as on a local disk. The draft is
 committed as one change when a process that opened and wrote the file closes it, on fsync, and when the last descriptor
-is gone. Without a draft, a descriptor reads the *snapshot* that it opened, so a change on another node never tears a
-read. It moves on to the present version when it rewinds, and at the end of the file it follows appends.
+is closed.
+
+Without a draft, a descriptor reads the *snapshot* that it opened, so a change on another node never tears a read. It
+moves to the current version when it rewinds, and at the end of the file it follows appends.
 """
 
 import errno
@@ -20,13 +22,13 @@ from totemd.filestore.mount_rescue import Rescue
 from totemd.filestore.mount_snapshots import Budget, Mark, Snapshot, mark_of
 
 WRITE_CONFIRMED_S: Final = 0.1
-"""A write confirms again that the cluster is writable if the last confirmation is older."""
+"""A write checks again that the cluster is writable if the last confirmation is older than this."""
 
 IN_FLIGHT_S: Final = 60.0
 """How long pages may wait in a socket's queue after sendfile(2)."""
 
 FMODE_EXEC: Final = 0x20
-"""Among the flags of a file that the kernel opens to execute it."""
+"""The open flag that the kernel sets when it opens a file for execution."""
 
 
 class Backend:
@@ -40,11 +42,11 @@ class Backend:
         self.lock = Lock()
         """Guards inodes, pins, snapshots and `reserved_bytes`. Never held while waiting for the store."""
         self.reserved_bytes = 0
-        """The quota that all drafts of this node will use."""
+        """The quota reserved by all drafts on this node."""
 
 
 class Draft:
-    """Uncommitted content. `base` is the content of `version` that it was made from; None: it replaces any content."""
+    """Uncommitted content. `base` is the content at `version` that it started from; None if it replaces any content."""
 
     def __init__(self, base: bytes | None, version: int) -> None:
         self.data = bytearray(base or b"")
@@ -53,11 +55,11 @@ class Draft:
         self.only_appends = True
         self.written_ns = time.time_ns()
         self.mtime_ns: int | None = None
-        """Set after the last write, as by `cp -p`; committed with the content."""
+        """An mtime that was set after the last write, as by `cp -p`. It is committed with the content."""
         self.refusal: OSError | None = None
-        """Why the last write failed. A new content that lacks its end is not committed."""
+        """Why the last write failed. New content that is incomplete is not committed."""
         self.doubtful: list[Mark] = []
-        """Contents whose commit had an unknown outcome."""
+        """Fingerprints of the contents whose commit had an unknown outcome."""
         self.held_bytes = 0
         self.reserved_bytes = 0
 
@@ -72,21 +74,24 @@ class Handle:
         self.appends = bool(flags & os.O_APPEND)
         self.executes = bool(flags & FMODE_EXEC)
         self.is_mapped = self.executes
-        """Whether it backs memory pages, which must stay of one version."""
+        """Whether the handle backs memory pages, which must all come from one version."""
         self.snapshot: Snapshot | None = None
         self.is_pinning = False
         self.has_read = False
         self.replaces = False
-        """Whether it has created the file with O_TRUNC, and nothing was committed on this node since."""
+        """Whether the handle created the file with O_TRUNC, and nothing has been committed on this node since."""
         self.has_written = False
         self.has_emptied = False
-        """Both since the last commit. A shell closes a descriptor before it writes the first byte, so a truncation by
-        open(2) alone is committed only when the last descriptor is gone."""
+        """Whether the handle has written to, or truncated, the file since the last commit.
+
+        A shell closes a descriptor before it writes the first byte, so a truncation by open(2) alone is committed only
+        when the last descriptor is closed.
+        """
         self.lost: OSError | None = None
-        """Why a draft with its writes was given up."""
+        """The error for which a draft with this handle's writes was dropped."""
 
     def check(self) -> None:
-        """Raise if earlier writes were given up. Only an appender can go on afterwards without leaving a gap."""
+        """Raise if earlier writes were dropped. Only an appending handle can continue without leaving a gap."""
         lost = self.lost
         if lost is not None:
             if self.appends:
@@ -101,7 +106,7 @@ class Handle:
             self.snapshot = snapshot
 
     def pin(self) -> None:
-        """Make fstat(2) agree with the snapshot, unless the inode shows another. The caller holds the lock."""
+        """Make fstat(2) agree with the snapshot, unless the inode is pinned to another. The caller holds the lock."""
         inode = self.inode
         if not self.is_pinning and (inode.pinned is None or inode.pinned is self.snapshot):
             inode.pinned, self.is_pinning = self.snapshot, True
@@ -131,7 +136,7 @@ class SharedFile:
         self._entry = entry
         self.handles: set[Handle] = set()
         self.latest: Snapshot | None = None
-        """The last version that was seen, which is the content after a removal."""
+        """The last version seen. It remains the content after the file is removed."""
         self.draft: Draft | None = None
         self.commits = 0
         self._writing = Lock()
@@ -140,7 +145,7 @@ class SharedFile:
     # Reading
 
     def present(self) -> Snapshot:
-        """Return the store's version. FileNotFoundError: the file was removed."""
+        """Return the store's current version. Raise FileNotFoundError if the file was removed."""
         entries, latest = self._backend.entries, self.latest
         if latest is not None:
             entry = entries.stat(self._entry.ident)
@@ -150,7 +155,7 @@ class SharedFile:
         return self.adopt(*entries.content(self._entry.ident))
 
     def adopt(self, entry: Stat, data: bytes) -> Snapshot:
-        """Make this the latest version."""
+        """Record an entry and its content as the latest version, and return the snapshot."""
         with self._backend.lock:
             latest = self.latest
             if latest is not None and latest.equals(data):
@@ -180,7 +185,7 @@ class SharedFile:
         return data[: snapshot.entry.size]
 
     def refresh(self, handle: Handle, *, only_appended: bool = False) -> Snapshot:
-        """Move a handle to the present version; with `only_appended`, only if that continues the handle's."""
+        """Move a handle to the current version; with `only_appended`, only if that extends the handle's content."""
         commits, before = self.commits, handle.snapshot
         if before is not None and handle.is_mapped:
             return before
@@ -194,7 +199,7 @@ class SharedFile:
             return handle.snapshot or present
 
     def read(self, handle: Handle, size: int, offset: int, *, is_paged: bool = False) -> bytes:
-        """Return at most `size` bytes. `is_paged`: for the page cache."""
+        """Return at most `size` bytes. `is_paged` means that the read fills the page cache."""
         draft = self.draft
         if draft is not None:
             return bytes(draft.data[offset : offset + size])
@@ -222,7 +227,7 @@ class SharedFile:
             handle.has_emptied = True
 
     def write(self, handle: Handle, data: bytes, offset: int | None) -> None:
-        """Write at an offset, or append."""
+        """Write at `offset`, or append if it is None."""
         with self._writing:
             handle.check()
             draft = self.draft
@@ -240,7 +245,7 @@ class SharedFile:
             self._changed(handle, draft)
 
     def truncate(self, handle: Handle, size: int) -> None:
-        """Cut the file, or extend it with zeros."""
+        """Shorten the file, or extend it with zeros."""
         with self._writing:
             self._backend.calls.confirm_writable(WRITE_CONFIRMED_S)
             if size:
@@ -254,7 +259,7 @@ class SharedFile:
             self._changed(handle, draft)
 
     def set_mtime(self, mtime_ns: int) -> bool:
-        """Set the time that is committed with the draft. False: there is no draft."""
+        """Set the mtime that is committed with the draft. Return False if there is no draft."""
         with self._writing:
             if self.draft is None:
                 return False
@@ -311,7 +316,7 @@ class SharedFile:
             self._commit()
 
     def flush(self, handle: Handle) -> None:
-        """Commit for close(2) by the process that opened the handle. On failure the draft is rescued and given up."""
+        """Commit for close(2) by the process that opened the handle. On failure, rescue the draft and drop it."""
         if not (handle.has_written or handle.has_emptied or handle.lost):
             return
         with self._writing:
@@ -321,7 +326,7 @@ class SharedFile:
             handle.check()
 
     def finish(self, handle: Handle) -> None:
-        """Commit what is left when a handle's last descriptor is gone. No program hears of an error."""
+        """Commit what is left when a handle's last descriptor is closed. Errors cannot be reported to the process."""
         if not (handle.has_written or handle.has_emptied):
             return
         with self._writing:
@@ -331,14 +336,14 @@ class SharedFile:
                 self._commit_or_rescue(draft)
 
     def discard(self, handle: Handle) -> None:
-        """Drop a handle's change after its program was told of the failure, unless others share the draft."""
+        """Drop a handle's change after its process was told of the failure, unless other handles share the draft."""
         with self._writing:
             handle.has_written = handle.has_emptied = False
             if not self._writers():
                 self._set_draft(None)
 
     def abandon(self) -> None:
-        """Rescue the draft, because the mount ends."""
+        """Rescue the draft, because the mount is stopping."""
         draft = self.draft
         if draft is not None and draft.data:
             self._backend.rescue.save(self._entry.path, bytes(draft.data), "the mount was stopped while it was open")
@@ -351,7 +356,8 @@ class SharedFile:
         try:
             self._commit()
         except OSError as error:
-            # A writer that has run into a limit was told, and its fragments must not push out other rescued files.
+            # A writer that hit a limit has already seen the error. Its partial content must not evict other rescued
+            # files.
             refusal = draft.refusal
             if refusal is None or (draft.data and refusal.errno not in (errno.EFBIG, errno.ENOSPC)):
                 self._backend.rescue.save(self._entry.path, bytes(draft.data), str(error.strerror))
@@ -371,7 +377,7 @@ class SharedFile:
                 raise OSError(errno.EAGAIN, "other nodes change the file all the time")
 
     def _try_commit(self, draft: Draft) -> bool:
-        """False: another node has changed the file, and the draft was rebased on that."""
+        """Try to commit the draft. Return False if another node has changed the file and the draft was rebased."""
         data, ident = bytes(draft.data), self._entry.ident
         put: dict[str, object] = {"do": "put", "path": ident, "data": data}
         if draft.base is not None:
@@ -382,7 +388,7 @@ class SharedFile:
         try:
             version = self._backend.calls.change(*steps)
         except FileNotFoundError:
-            # As on a local disk, a removed file lives on for those who have it open.
+            # As on a local disk, a removed file lives on for the processes that have it open.
             version = max(draft.version, self._entry.version)
         except OSError as error:
             if error.errno == ERRNOS["open"]:
@@ -403,7 +409,7 @@ class SharedFile:
         return True
 
     def _rebase(self, draft: Draft) -> None:
-        """Put appended bytes after the store's content. OSError: the changes conflict."""
+        """Reapply the appended bytes to the store's current content. Raise OSError if the changes conflict."""
         base = draft.base
         assert base is not None
         try:

@@ -1,9 +1,9 @@
-"""The kernel's inodes. Each stands for one entry, by its ident, whatever becomes of the entry's name.
+"""The kernel's inodes. Each stands for one entry, by its ident, regardless of renames.
 
-The kernel has one size and one page cache per inode, which sendfile(2) and mappings use, and it zeroes pages that are
-still in a socket's queue when the size shrinks. So when another node changes a file's size, or rewrites a file that is
-being read here, the inode is *retired*: it stays with those who have it open, and later lookups get a new one for the
-same entry. All of them show the same `st_ino`.
+The kernel has one size and one page cache per inode, which sendfile(2) and mappings use. When the size shrinks, it
+zeroes pages that are still in a socket's queue. So when another node changes a file's size, or rewrites a file that is
+being read here, the inode is *retired*: processes that have it open keep it, and later lookups get a new inode for the
+same entry. All inodes of an entry show the same `st_ino`.
 """
 
 import errno
@@ -15,7 +15,7 @@ from totemd.filestore.mount_entries import Stat
 from totemd.filestore.mount_snapshots import Snapshot
 
 TOP: Final = 1
-"""The number of the mount's own directory."""
+"""The inode number of the mount's root directory."""
 
 
 class Inode:
@@ -31,7 +31,7 @@ class Inode:
         self.is_resized = False
         """Whether a change on another node has reached `size`. The kernel may then have either size."""
         self.frozen_until = 0.0
-        """Until then `size` does not follow other nodes."""
+        """The time until which `size` ignores changes on other nodes."""
         self.newest = entry.version
         """The highest version that was seen."""
         self.has_changed = False
@@ -44,7 +44,7 @@ class Inode:
         self.pins = 0
 
     def update(self, entry: Stat) -> None:
-        """Note the store's answer."""
+        """Record the entry's current metadata from the store."""
         if entry.version != self.entry.version:
             self.has_changed = True
             self.newest = max(self.newest, entry.version)
@@ -64,7 +64,7 @@ class Inodes:
         return len(self._by_number)
 
     def get(self, number: int) -> Inode:
-        """OSError: the kernel has forgotten the number."""
+        """Return the inode with this number. Raise OSError if the kernel has forgotten it."""
         found = self._by_number.get(number)
         if found is None:
             raise OSError(errno.ESTALE, "no such inode")
@@ -75,9 +75,9 @@ class Inodes:
         return self._by_ident.get(ident)
 
     def found(self, entry: Stat) -> Inode:
-        """Count a lookup that the kernel is about to be told of."""
+        """Return the entry's inode, and count the lookup that is about to be reported to the kernel."""
         inode = self._by_ident.get(entry.ident)
-        # Idents come again only in a store that was founded anew.
+        # An ident is reused only if the file system was created again.
         if inode is None or inode.entry.kind != entry.kind:
             self._last += 1
             inode = self._by_number[self._last] = self._by_ident[entry.ident] = Inode(self._last, entry)
@@ -87,7 +87,7 @@ class Inodes:
         return inode
 
     def retire(self, inode: Inode) -> None:
-        """Leave the inode to those who have it open."""
+        """Hide the inode from new lookups. Processes that have it open keep it."""
         if self._by_ident.get(inode.ident) is inode:
             del self._by_ident[inode.ident]
 
@@ -98,7 +98,7 @@ class Inodes:
             self.retire(inode)
 
     def forget(self, number: int, lookups: int) -> None:
-        """Drop so many of the kernel's references."""
+        """Drop `lookups` of the kernel's references to an inode."""
         inode = self._by_number.get(number)
         if inode is None or number == TOP:
             return

@@ -35,12 +35,12 @@ RETRYING_MAX: Final = 1000
 TRIES: Final = 5
 
 RENAME_NOREPLACE: Final = 1
-"""Of renameat2(2)."""
+"""A flag of renameat2(2)."""
 
 
 @record
 class Space:
-    """The limits of all files together, and what is left of them."""
+    """The file system's size and entry limits, and how much of each is free."""
 
     bytes_: int
     free_bytes: int
@@ -49,7 +49,10 @@ class Space:
 
 
 class Operations:
-    """Thread-safe. `who` returns the user, group and thread whose request is served. A `file` is a handle's number."""
+    """The mount's operations, safe to call from any thread.
+
+    `who` returns the uid, gid and thread id of the current request. A `file` argument is a handle's number.
+    """
 
     def __init__(
         self, calls: StoreCalls, who: Callable[[], tuple[int, int, int]], log: Callable[[str, str], None]
@@ -61,17 +64,19 @@ class Operations:
         self._entries = self.backend.entries
         self._lock = self.backend.lock
         self._files: dict[int, SharedFile] = {}
-        """By ident."""
+        """The open files, by ident."""
         self._handles: dict[int, Handle] = {}
         self._numbers = count(1)
         self._retrying: dict[int, float] = {}
-        """Threads whose file was replaced or resized between lookup and open, and when. The kernel repeats both only
-        once, so their next lookup fetches the content too."""
+        """Threads whose file was replaced or resized between lookup and open, with the time.
+
+        The kernel retries lookup and open only once, so the next lookup of such a thread also fetches the content.
+        """
         self._prefetched: dict[int, tuple[Stat, bytes]] = {}
-        """By inode number."""
+        """The contents fetched by those lookups, by inode number."""
 
     def end(self) -> None:
-        """Rescue what is written and not committed, because the mount ends."""
+        """Rescue all uncommitted writes, because the mount is stopping."""
         for file in list(self._files.values()):
             file.abandon()
         self.backend.rescue.report()
@@ -79,7 +84,7 @@ class Operations:
     # Lookups and attributes
 
     def look_up(self, directory: Inode, name: str) -> Inode:
-        """Return the inode of a name, with one more reference of the kernel."""
+        """Return the inode for a name, and count one more kernel reference to it."""
         entry = self._entries.stat(directory.ident, _text(name))
         if not (self._retrying and entry.kind == "file" and self._is_retrying()):
             return self._found(entry)
@@ -120,12 +125,12 @@ class Operations:
         return file is not None and file.draft is not None
 
     def forget(self, number: int, lookups: int) -> None:
-        """Drop references of the kernel."""
+        """Drop `lookups` of the kernel's references to an inode."""
         with self._lock:
             self.inodes.forget(number, lookups)
 
     def getattr(self, inode: Inode) -> Attributes:
-        """Return the present attributes, also of an entry that was removed."""
+        """Return the current attributes, even if the entry was removed."""
         exists = self._update(inode)
         with self._lock:
             if inode.pinned is None and time.monotonic() >= inode.frozen_until and not self._has_draft(inode):
@@ -135,7 +140,7 @@ class Operations:
         return self.attributes(inode, exists=exists)
 
     def _update(self, inode: Inode) -> bool:
-        """Refresh the inode's entry. False: it was removed."""
+        """Refresh the inode's entry. Return False if the entry was removed."""
         try:
             entry = self._entries.stat(inode.ident)
         except FileNotFoundError:
@@ -171,7 +176,7 @@ class Operations:
             yield entry.path.rpartition("/")[2], TYPES[entry.kind], entry.ident
 
     def statfs(self) -> Space:
-        """For df(1)."""
+        """Return the total and free space, for df(1)."""
         status = self._calls.ask(files.status())
         total_bytes, entries = status["limits"]["total_bytes"], status["limits"]["entries"]
         return Space(total_bytes, max(0, total_bytes - status["bytes"]), entries, max(0, entries - status["entries"]))
@@ -215,13 +220,13 @@ class Operations:
     def _take_snapshot(self, handle: Handle, access: int) -> None:
         """Give a new handle the version that its lookup has found, or a later one."""
         inode = handle.inode
-        # Not so for a bind mount of the file, or /proc/self/fd.
+        # There is no lookup if the file is opened through a bind mount or /proc/self/fd.
         reads_by_name = access == os.O_RDONLY and time.monotonic() < inode.looked_at + LOOKUP_S
         snapshot: Snapshot | None = None
         for left in range(TRIES, -1, -1):
             with self._lock:
                 if handle.snapshot is not None:
-                    # A commit on this node has moved it meanwhile.
+                    # A commit on this node has given the handle a snapshot in the meantime.
                     return
                 if reads_by_name and inode.pinned is not None:
                     self._bind(handle, inode.pinned, access)
@@ -275,7 +280,7 @@ class Operations:
             except FileExistsError:
                 if flags & os.O_EXCL:
                     raise
-                # Another node was faster.
+                # Another node created the file first.
                 with suppress(FileNotFoundError):
                     return self._open_existing(directory, name, flags)
             else:
@@ -299,24 +304,24 @@ class Operations:
             raise
 
     def read(self, file: int, size: int, offset: int, *, is_paged: bool = False) -> bytes:
-        """Return at most `size` bytes. `is_paged`: for the page cache."""
+        """Return at most `size` bytes. `is_paged` means that the read fills the page cache."""
         handle = self._handles[file]
         return handle.file.read(handle, size, offset, is_paged=is_paged)
 
     def refresh(self, file: int) -> None:
-        """Let a handle read the present version."""
+        """Move a handle to the file's current version."""
         handle = self._handles[file]
         handle.file.refresh(handle)
 
     def write(self, file: int, data: bytes, offset: int, flags: int) -> None:
-        """Write all of `data`. `flags` are the descriptor's, as they are now."""
+        """Write all of `data`. `flags` are the descriptor's current flags."""
         handle = self._handles[file]
         handle.file.write(handle, data, None if flags & os.O_APPEND else offset)
         if flags & os.O_DSYNC:
             handle.file.sync(handle)
 
     def truncate(self, inode: Inode, length: int, file: int = 0) -> None:
-        """For ftruncate(2), and without a file for truncate(2)."""
+        """Implement ftruncate(2), or truncate(2) if no `file` is given."""
         if file:
             handle = self._handles[file]
             handle.file.truncate(handle, length)
@@ -331,13 +336,14 @@ class Operations:
             self.release(file)
 
     def flush(self, file: int) -> None:
-        """For close(2). Every process that has inherited the descriptor closes it, but only the opener commits."""
+        """Implement close(2). Every process that has inherited the descriptor closes it, but only the opener
+        commits."""
         handle, thread = self._handles[file], self._who()[2]
         if handle.process >= 0 and (thread == handle.process or process_of(thread) == handle.process):
             handle.file.flush(handle)
 
     def fsync(self, file: int) -> None:
-        """For fsync(2)."""
+        """Implement fsync(2)."""
         handle = self._handles[file]
         handle.file.sync(handle)
 
@@ -358,7 +364,7 @@ class Operations:
         return Process(*self._who())
 
     def _change(self, *steps: Mapping[str, object]) -> int:
-        """Change names. The store checks the caller's permissions as it applies the change."""
+        """Commit a change of names. The store checks the caller's permissions as it applies the change."""
         return self._calls.change(*steps, caller=self._process().names())
 
     def _path(self, directory: Inode, name: str) -> str:
@@ -432,7 +438,7 @@ class Operations:
                     raise
             except OSError as error:
                 if error.errno == ERRNOS["not_supported"]:
-                    # Into or out of /private: on EXDEV, mv and its like copy instead.
+                    # The move is into or out of /private. On EXDEV, tools such as mv copy instead.
                     raise OSError(errno.EXDEV, error.strerror) from None
                 raise
 
@@ -451,7 +457,7 @@ class Operations:
     # Metadata
 
     def set_rights(self, inode: Inode, mode: int | None, uid: int | None, gid: int | None) -> None:
-        """Change what is given, as one change."""
+        """Set the given mode, owner and group in one change."""
         mode = None if mode is None else _mode(mode)
         owner, group = None if uid is None else user_name(uid), None if gid is None else group_name(gid)
         self._update(inode)
@@ -473,7 +479,7 @@ class Operations:
         try:
             process.check_owner(inode.entry)
         except PermissionError:
-            # Whoever may write a file may touch it.
+            # Write permission is enough to touch a file.
             process.check(inode.entry, WRITE)
         if file is not None and file.set_mtime(mtime_ns):
             return
@@ -487,7 +493,7 @@ class Operations:
 
 
 def _mode(mode: int) -> int:
-    """Return the permission bits of a mode. OSError: it has bits that the replicated format cannot keep."""
+    """Return the permission bits of a mode. Raise OSError if it has bits that the replicated format cannot store."""
     if mode & 0o7000:
         raise OSError(errno.EPERM, "the setuid, setgid and sticky bits are not supported")
     return mode & MODE_MAX
@@ -504,7 +510,7 @@ def _wanted(flags: int) -> int:
 
 
 def _text(name: str) -> str:
-    """Refuse a name that is not UTF-8."""
+    """Return `name`, or raise OSError if it is not valid UTF-8."""
     try:
         name.encode()
     except UnicodeEncodeError:

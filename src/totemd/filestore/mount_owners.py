@@ -1,4 +1,4 @@
-"""Whose a file is: by name, which is the same on all nodes, and for the kernel by this machine's numbers."""
+"""Maps between owner names, which are the same on all nodes, and this host's uids and gids."""
 
 import errno
 import grp
@@ -14,14 +14,14 @@ from totemd.record import record
 ROOT: Final = 0
 
 KNOWN_S: Final = 10.0
-"""For so long a name is not looked up again."""
+"""How long a name lookup is cached."""
 
 TYPES: Final = {"file": stat.S_IFREG, "directory": stat.S_IFDIR, "link": stat.S_IFLNK}
 
 
 @record
 class Attributes:
-    """What stat(2) says."""
+    """The attributes that stat(2) returns."""
 
     ident: int
     mode: int
@@ -34,8 +34,11 @@ class Attributes:
 
 
 def attributes(entry: Stat, links: int = 1) -> Attributes:
-    """Translate an entry; `links` is 0 if it was removed. An owner or group that this host does not know becomes root,
-    and the permissions of that group and of others are dropped."""
+    """Convert an entry to stat attributes; `links` is 0 if it was removed.
+
+    An owner or group that is unknown on this host becomes root. The permissions of others are then dropped, as are
+    those of an unknown group.
+    """
     period = int(time.monotonic() / KNOWN_S)
     uid, gid = _uid(entry.owner, period), _gid(entry.group, period)
     mode = entry.mode
@@ -64,7 +67,7 @@ def _gid(name: str, period: int) -> int | None:
 
 
 def user_name(uid: int) -> str:
-    """OSError: nobody has this number, so there is nothing that other nodes would understand."""
+    """Return the name of a uid. Raise OSError if it has none, because other nodes could not interpret the number."""
     try:
         return "root" if uid == ROOT else pwd.getpwuid(uid).pw_name
     except KeyError:
@@ -72,7 +75,7 @@ def user_name(uid: int) -> str:
 
 
 def group_name(gid: int) -> str:
-    """The same for a group."""
+    """Return the name of a gid. Raise OSError if it has none."""
     try:
         return "root" if gid == ROOT else grp.getgrgid(gid).gr_name
     except KeyError:

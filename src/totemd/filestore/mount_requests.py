@@ -20,7 +20,7 @@ NAME_BYTES: Final = 255
 PAGE_BYTES: Final = 4096
 
 LISTED_MAX: Final = 1_000_000
-"""Entries of all open directories together; beyond that the oldest are listed anew when they are read on."""
+"""Maximum number of cached entries of all open directories. Evicted listings are fetched again on the next read."""
 
 WANTED: Final = (
     wire.POSIX_LOCKS
@@ -31,17 +31,21 @@ WANTED: Final = (
     | wire.PARALLEL_DIROPS
     | wire.HANDLE_KILLPRIV
 )
-"""Locks have to come here to be refused, or the kernel would grant them. No file has a set-user-ID bit to lose."""
+"""The FUSE features that the mount requests.
+
+Lock requests must reach the mount to be rejected; otherwise the kernel would grant them. HANDLE_KILLPRIV is safe
+because no file has a set-user-ID bit.
+"""
 
 _BODY: Final = wire.REQUEST.size
 
 
 class Requests:
-    """For several threads at once. `began` is called when the kernel has greeted."""
+    """Dispatches FUSE requests from any thread. `began` is called when the kernel's INIT request arrives."""
 
     def __init__(self, operations: Operations, began: Callable[[], None]) -> None:
         self.notify: Callable[[bytes], None] = lambda message: None
-        """Sends the kernel a message that it has not asked for."""
+        """Sends an unsolicited notification to the kernel."""
         self._operations = operations
         self._began = began
         self._numbers = count(1)
@@ -77,7 +81,7 @@ class Requests:
         }
 
     def answer(self, kind: int, inode: int, request: bytes) -> bytes | None:
-        """What the kernel is told; None: it wants nothing. OSError: what its program is."""
+        """Return the reply to a request, or None if it needs none. An OSError is passed on to the calling process."""
         answer = self._answers.get(kind)
         if answer is not None:
             return answer(self._operations.inodes.get(inode), request)
@@ -89,12 +93,12 @@ class Requests:
             for number, lookups in wire.FORGET_ONE.iter_unpack(request[_BODY + wire.BATCH_FORGET_IN.size :]):
                 self._operations.forget(number, lookups)
         elif kind != wire.INTERRUPT:
-            # The kernel does without it then. An interrupt changes nothing: every wait here has an end.
+            # On ENOSYS the kernel does without the operation. Interrupts are ignored because every wait has a timeout.
             raise OSError(errno.ENOSYS, f"request {kind}")
         return None
 
     def end(self) -> None:
-        """Call when the mount ends."""
+        """Rescue uncommitted writes. Call this when the mount stops."""
         self._operations.end()
 
     def _greet(self, request: bytes) -> bytes:
@@ -218,7 +222,7 @@ class Requests:
 
     def _lock(self, inode: Inode, request: bytes) -> bytes:
         if _lock_kind(request) == fcntl.F_RDLCK:
-            # As on NFS, whoever takes a lock reads the present content.
+            # As on NFS, taking a lock makes the current content visible.
             self._operations.refresh(_file(request))
             self.notify(wire.encode_invalidation(inode.number))
         return b""
@@ -270,8 +274,11 @@ def _test_lock(inode: Inode, request: bytes) -> bytes:
 
 
 def _lock_kind(request: bytes) -> int:
-    """Refuse exclusive locks: one that holds on this node alone is worse than none, and a lease can end while its
-    holder goes on. Since no node grants those, a shared lock holds cluster-wide without any bookkeeping."""
+    """Return a request's lock type. Raise OSError for an exclusive lock.
+
+    An exclusive lock that holds on one node only is worse than none, and a lease can expire while its holder keeps
+    running. Since no node grants exclusive locks, a shared lock holds cluster-wide without any bookkeeping.
+    """
     kind: int = wire.LOCK_IN.unpack_from(request, _BODY)[0]
     if kind == fcntl.F_WRLCK:
         raise OSError(errno.ENOLCK, "an exclusive lock would not hold on other nodes")

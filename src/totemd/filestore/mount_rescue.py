@@ -19,18 +19,18 @@ FILES_MAX: Final = 1000
 """Beyond either limit the oldest rescued files are deleted."""
 
 REPORT_S: Final = 10.0
-"""At most one report in this time goes to the history; it is also the retry interval."""
+"""The minimum interval between reports to the event history, and their retry interval."""
 
 REPORT_TRIES: Final = 8640
 
 _SHOWN_MAX: Final = 250
-"""Characters of a path or a reason in a report."""
+"""Maximum number of characters of a path or a reason in a report."""
 
 _numbers: Final = count(1)
 
 
 class Rescue:
-    """Thread-safe. The mount writes the files itself, because the store may be what is missing."""
+    """Saves and reports uncommitted content, from any thread. It bypasses the store, which may be down."""
 
     def __init__(self, calls: StoreCalls, log: Callable[[str, str], None]) -> None:
         self._calls = calls
@@ -38,19 +38,19 @@ class Rescue:
         self._directory: Path | None = None
         self._lock = Lock()
         self._sending = Lock()
-        """Held during a report, so that a mount that stops waits for one that is under way."""
+        """Held during a report, so that a stopping mount waits for a report in progress."""
         self._first = ""
         self._unreported = 0
-        """The first of the reports that wait, and their number."""
+        """The text of the first pending report, and the number of pending reports."""
         self._is_reporting = False
 
     def prepare(self) -> None:
-        """Ask the store for the directory, before anything is written."""
+        """Ask the store for the rescue directory. Call this before anything is written."""
         if self._directory is None:
             self._directory = Path(self._calls.ask(Request("files_rescue_directory", {}, as_map))["directory"])
 
     def save(self, path: str, data: bytes, reason: str) -> None:
-        """Save the content that was meant for `path`, and say where: in the log, the history and an alert."""
+        """Save the content that was meant for `path`, and report its location in the log, the history and an alert."""
         # More users can read the history than /private.
         is_private = path.startswith(f"/{PRIVATE}/")
         with self._lock:
@@ -99,7 +99,7 @@ class Rescue:
         self._is_reporting = False
 
     def report(self) -> None:
-        """Send what waits to the history. It goes on waiting if the store or the daemon is away."""
+        """Send the pending reports to the history. They stay pending if the store or the daemon is unreachable."""
         with self._sending:
             self._send()
 

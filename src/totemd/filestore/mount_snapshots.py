@@ -8,18 +8,18 @@ from totemd.filestore.mount_entries import Stat
 from totemd.record import record
 
 HELD_BYTES_MAX: Final = 256 * 1024 * 1024
-"""For all open files together."""
+"""The memory limit for the contents of all open files."""
 
 
 @record
 class Mark:
-    """The fingerprint of a content that is not kept itself."""
+    """The fingerprint of a content that is not kept in memory."""
 
     size: int
     digest: bytes
 
     def begins(self, data: bytes) -> bool:
-        """Tell whether `data` begins with that content."""
+        """Return whether `data` begins with the fingerprinted content."""
         return len(data) >= self.size and mark_of(data[: self.size]) == self
 
 
@@ -29,7 +29,7 @@ def mark_of(data: bytes) -> Mark:
 
 
 class Budget:
-    """Memory for contents. Half of it is reserved for writers, so that readers cannot starve them."""
+    """The memory budget for file contents. Half of it is reserved for writers, so that readers cannot starve them."""
 
     def __init__(self, most_bytes: int = HELD_BYTES_MAX) -> None:
         self.free_bytes = most_bytes
@@ -37,7 +37,7 @@ class Budget:
         self._lock = Lock()
 
     def take(self, more_bytes: int, *, writes: bool) -> bool:
-        """Take bytes, or return them if negative. False: there are not so many."""
+        """Reserve bytes, or release them if negative. Return False if too few are free."""
         with self._lock:
             if more_bytes > max(0, self.free_bytes - (0 if writes else self._for_writers)):
                 return False
@@ -55,11 +55,11 @@ class Snapshot:
         self._users = 0
         self._is_counted = False
         self.data: bytes | None = data
-        """None: over budget. Each read then fetches the content again and checks it against the mark."""
+        """The content, or None if it is over budget. Each read then fetches it again and checks its fingerprint."""
         self._mark: Mark | None = None
 
     def retain(self) -> None:
-        """Count a user."""
+        """Add a reference."""
         self._users += 1
         data = self.data
         if data is not None and not self._is_counted:
@@ -68,19 +68,19 @@ class Snapshot:
                 self._mark, self.data = mark_of(data), None
 
     def release(self) -> None:
-        """Count a user less."""
+        """Drop a reference."""
         self._users -= 1
         if not self._users and self._is_counted:
             self._is_counted = False
             self._budget.take(-len(self.data or b""), writes=False)
 
     def begins(self, data: bytes) -> bool:
-        """Tell whether `data` begins with this content."""
+        """Return whether `data` begins with this content."""
         own = self.data
         if own is not None:
             return data.startswith(own)
         return self._mark is not None and self._mark.begins(data)
 
     def equals(self, data: bytes) -> bool:
-        """Tell whether `data` is this content."""
+        """Return whether `data` equals this content."""
         return len(data) == self.entry.size and self.begins(data)

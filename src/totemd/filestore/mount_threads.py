@@ -1,4 +1,4 @@
-"""The threads that take the kernel's requests: always one more than there are requests, up to THREADS_MAX."""
+"""The thread pool for the kernel's requests: always one more thread than active requests, up to THREADS_MAX."""
 
 import errno
 import os
@@ -15,7 +15,7 @@ from totemd.filestore.mount_requests import Requests
 from totemd.filestore.mount_wire import ANSWER, REQUEST, REQUEST_BYTES
 
 THREADS_MAX: Final = CHANGES_MAX + 100
-"""Each serves one request at a time, and waits with it. There is always one for who only reads."""
+"""The pool's size limit. Each thread blocks on one request, so it exceeds CHANGES_MAX to leave threads for readers."""
 
 IDLE_THREADS_MAX: Final = 16
 
@@ -25,13 +25,13 @@ _served: Final = threading.local()
 
 
 def who() -> tuple[int, int, int]:
-    """User, group and process whose request this thread serves."""
+    """Return the uid, gid and pid of the request that the current thread serves."""
     found: tuple[int, int, int] = _served.who
     return found
 
 
 class Threads:
-    """On a descriptor of /dev/fuse that is mounted already."""
+    """Serves requests from a descriptor of /dev/fuse that is already mounted."""
 
     def __init__(self, device: int, requests: Requests, log: Callable[[str, str], None]) -> None:
         self._device = device
@@ -43,15 +43,15 @@ class Threads:
         requests.notify = self._notify
 
     def run(self) -> None:
-        """Until somebody unmounts it, or SIGTERM or SIGINT comes."""
+        """Serve until the file system is unmounted, or SIGTERM, SIGINT or SIGHUP arrives."""
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
             signal.signal(number, lambda *_: self._ended.set())
         with self._lock:
             self._begin_thread()
         self._ended.wait()
-        # Before the wait, which a commit that hangs can prolong until this process is killed.
+        # Rescue drafts first: a hanging commit can prolong the wait below until this process is killed.
         self._requests.end()
-        # What is under way is answered yet; whoever has started this process is not patient for ever.
+        # Finish the requests in progress. The supervisor kills this process if that takes too long.
         while self._idle < self._threads:
             time.sleep(POLL_S)
 
@@ -66,7 +66,7 @@ class Threads:
         except RuntimeError:
             if not self._threads:
                 raise
-            # This process may have no more: requests wait for those that there are.
+            # The process has reached its thread limit, so requests wait for the existing threads.
             return
         self._threads += 1
         self._idle += 1
@@ -77,7 +77,7 @@ class Threads:
             try:
                 size = os.readv(self._device, [buffer])
             except OSError as error:
-                # ENOENT: the request was withdrawn. ENODEV: somebody has unmounted it.
+                # ENOENT means that the request was withdrawn, ENODEV that the file system was unmounted.
                 if error.errno != errno.ENOENT:
                     self._ended.set()
                 continue
@@ -101,7 +101,7 @@ class Threads:
         except OSError as error:
             answer, refusal = b"", error.errno or errno.EIO
         except Exception:
-            # Without an answer its program would wait for ever.
+            # Without a reply, the calling process would wait forever.
             self._log("error", f"a request of the kernel has met a fault in totemd: {traceback.format_exc()}")
             answer, refusal = b"", errno.EIO
         if answer is None:
@@ -109,6 +109,6 @@ class Threads:
         try:
             os.write(self._device, ANSWER.pack(ANSWER.size + len(answer), -refusal, number) + answer)
         except OSError as error:
-            # Else the mount is gone, as the next one who reads will find.
+            # ENOENT and ENODEV mean that the request or the mount is gone. The next read notices an unmount.
             if error.errno not in (errno.ENOENT, errno.ENODEV):
                 self._log("error", f"the kernel refuses the answer to a request of kind {kind}: {error.strerror}")

@@ -1,6 +1,6 @@
-"""What the kernel and a file system say to each other over /dev/fuse, as far as the mount needs it; see fuse(4).
+"""The parts of the FUSE wire protocol that the mount uses; see fuse(4).
 
-Numbers are in this machine's own order. Fields that are of no use here are skipped.
+Integers are in the host's byte order. Unused fields are skipped.
 """
 
 from struct import Struct
@@ -10,14 +10,14 @@ from totemd.filestore.mount_owners import Attributes
 
 VERSION: Final = 7, 31
 OLDEST: Final = 7, 23
-"""Of the protocol: that of Linux 3.15."""
+"""The oldest supported protocol version: that of Linux 3.15."""
 
 WRITE_BYTES: Final = 128 * 1024
-"""The most in one request."""
+"""Maximum size of one write request."""
 
 REQUEST_BYTES: Final = WRITE_BYTES + 4096
 
-# Kinds of requests
+# Request opcodes
 LOOKUP: Final = 1
 FORGET: Final = 2
 GETATTR: Final = 3
@@ -49,7 +49,7 @@ INTERRUPT: Final = 36
 BATCH_FORGET: Final = 42
 RENAME2: Final = 45
 
-# What the kernel is asked for at the beginning
+# Features requested in INIT
 POSIX_LOCKS: Final = 1 << 1
 ATOMIC_O_TRUNC: Final = 1 << 3
 BIG_WRITES: Final = 1 << 5
@@ -58,7 +58,7 @@ AUTO_INVAL_DATA: Final = 1 << 12
 PARALLEL_DIROPS: Final = 1 << 18
 HANDLE_KILLPRIV: Final = 1 << 19
 
-# What SETATTR sets
+# SETATTR field flags
 SETS_MODE: Final = 1 << 0
 SETS_UID: Final = 1 << 1
 SETS_GID: Final = 1 << 2
@@ -71,25 +71,25 @@ READS_FOR_OWNER: Final = 1 << 1
 """Set for read(2), but not when the kernel fills its page cache for a mapping or sendfile(2)."""
 
 INVALIDATE_INODE: Final = 2
-"""A notification to the kernel."""
+"""The code of the notification that invalidates an inode."""
 
 DIRECT_IO: Final = 1
-"""Of an open file: reads come here, and not from the kernel's memory."""
+"""An open flag: reads bypass the page cache and reach the mount."""
 
 REQUEST: Final = Struct("=4xIQQIII4x")
-"""In front of each: its kind, its number, the inode; user, group and process."""
+"""The request header: opcode, request id, inode, uid, gid, pid."""
 ANSWER: Final = Struct("=IiQ")
-"""The whole length, a negative errno or 0, the request's number."""
+"""The reply header: total length, negative errno or 0, request id."""
 
 INIT_IN: Final = Struct("=IIII")
-"""The version's two numbers, bytes read ahead, what the kernel can do."""
+"""Major and minor version, readahead in bytes, the kernel's features."""
 INIT_OUT: Final = Struct("=IIII4xII36x")
-"""The same; the most that is written at once; how fine times are, ns."""
+"""The fields of INIT_IN, then the maximum write size and the time granularity in ns."""
 FORGET_IN: Final = Struct("=Q")
 BATCH_FORGET_IN: Final = Struct("=I4x")
 FORGET_ONE: Final = Struct("=QQ")
 SETATTR_IN: Final = Struct("=I4xQQ16xq12xI4xI4xII4x")
-"""What is set; the open file; size; seconds and ns of the last change; mode; user; group."""
+"""Field flags, file handle, size, mtime in seconds and ns, mode, uid, gid."""
 MKNOD_IN: Final = Struct("=I12x")
 MKDIR_IN: Final = Struct("=I4x")
 RENAME_IN: Final = Struct("=Q")
@@ -100,18 +100,18 @@ CREATE_IN: Final = Struct("=II8x")
 """Flags, mode; a name follows."""
 OPEN_OUT: Final = Struct("=QI4x")
 FILE_IN: Final = Struct("=Q")
-"""All that concerns an open file begins with its number."""
+"""The file handle, with which every request on an open file begins."""
 TRANSFER_IN: Final = Struct("=QQII8xI4x")
-"""For reading and writing: the open file, offset, size, the request's flags, the descriptor's flags."""
+"""A read or write request: file handle, offset, size, the request's flags, the descriptor's flags."""
 WRITE_OUT: Final = Struct("=I4x")
 LOCK_IN: Final = Struct("=32xI")
-"""The kind of the lock."""
+"""The lock type."""
 LOCK_OUT: Final = Struct("=16xI4x")
 STATFS_OUT: Final = Struct("=QQQQQIII28x")
-"""Blocks: all, free, free for all users; entries: all, free; bytes of a block, of a name, of a block again."""
+"""Total, free and available blocks; total and free entries; block size, name length limit, fragment size."""
 
 _ENTRY_OUT: Final = Struct("=Q24x4xI")
-"""The inode, and for how many ns its attributes hold. The name is looked up each time."""
+"""The inode number, and how many ns its attributes stay valid. The name is never cached."""
 _ATTR_OUT: Final = Struct("=8xI4x")
 _ATTRIBUTES: Final = Struct("=QQQQQQIIIIIII12x")
 _INVALIDATION: Final = Struct("=Qqq")
@@ -119,12 +119,12 @@ _DIRENT: Final = Struct("=QQII")
 
 
 def encode_entry(inode: int, found: Attributes, valid_ns: int) -> bytes:
-    """What lies at a name."""
+    """Encode the reply to a lookup."""
     return _ENTRY_OUT.pack(inode, valid_ns) + _encode(found)
 
 
 def encode_attributes(found: Attributes, valid_ns: int) -> bytes:
-    """What an inode is like."""
+    """Encode the reply to an attribute request."""
     return _ATTR_OUT.pack(valid_ns) + _encode(found)
 
 
@@ -138,16 +138,16 @@ def _encode(found: Attributes) -> bytes:
 
 
 def encode_invalidation(inode: int) -> bytes:
-    """A whole message that makes the kernel drop an inode's cached attributes, but not its pages."""
+    """Encode a complete notification that makes the kernel drop an inode's cached attributes, but not its pages."""
     return ANSWER.pack(ANSWER.size + _INVALIDATION.size, INVALIDATE_INODE, 0) + _INVALIDATION.pack(inode, -1, 0)
 
 
 def encode_listed(name: str, kind: int, ident: int, following: int) -> bytes:
-    """One of what lies in a directory, with the place of the next one."""
+    """Encode one directory entry, with the offset of the next one."""
     data = name.encode()
     return _DIRENT.pack(ident, following, len(data), kind >> 12) + data + bytes(-len(data) % 8)
 
 
 def names_in(request: bytes, begin: int) -> list[str]:
-    """Those at its end. What is no UTF-8 is kept, to be refused."""
+    """Return the names at the end of a request. Invalid UTF-8 is preserved so that it can be rejected later."""
     return request[begin:-1].decode("utf-8", "surrogateescape").split("\0")

@@ -55,7 +55,7 @@ def system_call(name: str, *arguments: object) -> None:
 
 
 def mounted_source(directory: Path) -> str | None:
-    """The source of the topmost mount at the directory, or None. Does not block on an unresponsive mount there."""
+    """Return the source of the topmost mount at the directory, or None. An unresponsive mount does not block this."""
     wanted = os.fsencode(_resolved(directory))
     source = None
     for line in Path("/proc/self/mounts").read_bytes().split(b"\n")[:-1]:
@@ -100,9 +100,10 @@ def unmount(directory: Path) -> None:
 
 
 def guard(directory: Path, log: Log, *, move_aside: bool) -> None:
-    """Make the bare directory refuse writes; a directory on which the shared files are mounted is left as it is.
+    """Make the bare directory reject writes. Do nothing if the shared files are mounted on it.
 
-    Local files in it are an OperatorError, or with `move_aside` move to a new directory beside it."""
+    If it contains local files, raise OperatorError, or with `move_aside` move them to a new sibling directory.
+    """
     directory = _resolved(directory)
     try:
         with locked(directory):
@@ -127,7 +128,7 @@ def remove_guard(directory: Path) -> None:
 
 
 def about_local_files(directory: Path) -> str:
-    """A warning that names the directories to which local files were moved; empty once those are removed."""
+    """Return a warning that names the directories to which local files were moved; empty if none exist."""
     try:
         found = sorted(name for name in os.listdir(directory.parent) if name.startswith(directory.name + _ASIDE))
     except OSError:
@@ -140,7 +141,7 @@ def about_local_files(directory: Path) -> str:
 
 
 def _live_source(directory: Path) -> str | None:
-    """FILES, COVER or None, after detaching mounts whose process has died. OperatorError for any other mount."""
+    """Detach mounts whose process has died, then return FILES, COVER or None. Raise OperatorError for other mounts."""
     if os.geteuid() != 0:
         raise OperatorError(f"only root can change the guard of {directory}")
     while (source := mounted_source(directory)) == FILES and _is_dead(directory):

@@ -1,5 +1,8 @@
-"""What waits to be written to one program. It may read as slowly as it likes: its answers hold up nobody but itself,
-and of events that it does not take in time nothing is left but the word that it has to read everything anew."""
+"""The output queue of one client.
+
+A slow reader delays only itself. If it falls too far behind, its events are dropped and replaced by one event that
+tells it to read everything again.
+"""
 
 from collections import deque
 from collections.abc import Callable, Mapping
@@ -10,26 +13,26 @@ import trio
 from totemd.ipc.frames import encode_frame
 
 ANSWERS_BYTES_MAX: Final = 2 * 1024 * 1024
-"""Of answers, beyond which no further request is looked at."""
+"""The size of queued replies beyond which the client's further requests are not processed."""
 
 EVENTS_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Of events of all its subscriptions."""
+"""Size limit for the queued events of all of a client's subscriptions."""
 
 EVENT_COST_BYTES: Final = 200
-"""What an event takes besides the texts in it."""
+"""The memory overhead of an event, besides its strings."""
 
 
 EVENT: Final = "file"
-"""The name of all events."""
+"""The name of every change event on the wire."""
 
 
 class Subscription:
-    """Events that a program has asked for by the request `ident`."""
+    """The queued events of one subscription, which the client made with the request `ident`."""
 
     __slots__ = ("_bytes", "_events", "ident", "is_lost", "start_anew")
 
     def __init__(self, ident: int, start_anew: Callable[[], Mapping[str, object]]) -> None:
-        """`start_anew` gives the event that stands for all that were not taken."""
+        """`start_anew` returns the event that replaces dropped events."""
         self.ident = ident
         self.start_anew = start_anew
         self.is_lost = False
@@ -37,12 +40,12 @@ class Subscription:
         self._bytes = 0
 
     def add(self, data: Mapping[str, object], cost_bytes: int) -> None:
-        """One more waits."""
+        """Queue an event."""
         self._events.append((data, cost_bytes))
         self._bytes += cost_bytes
 
     def take(self) -> tuple[Mapping[str, object], int] | None:
-        """The next one, and what it cost."""
+        """Return the next event and its cost in bytes, or None."""
         if self.is_lost:
             self.is_lost = False
             return self.start_anew(), 0
@@ -53,35 +56,35 @@ class Subscription:
         return event
 
     def drop(self) -> int:
-        """Forget what waits; what it cost."""
+        """Drop all queued events, and return their cost in bytes."""
         dropped, self._bytes = self._bytes, 0
         self._events.clear()
         return dropped
 
 
 class Outbox:
-    """Answers and events in the order in which they came."""
+    """A client's replies and events, in the order in which they were queued."""
 
     def __init__(self) -> None:
         self._queue: deque[bytes | Subscription] = deque()
         self._answers_bytes = 0
         self._events_bytes = 0
         self._written = 0
-        """Bytes of the answer that is being written."""
+        """The size of the reply that is being written."""
         self._more = trio.Event()
         self._less = trio.Event()
         self.is_idle = False
-        """Whether all that was taken is written, and nothing waits: then an answer need not come here."""
+        """Whether everything is written and the queue is empty. A reply may then bypass the queue."""
 
     def answer(self, data: bytes) -> None:
-        """Have a frame written that answers a request."""
+        """Queue a reply frame."""
         self._answers_bytes += len(data)
         self.is_idle = False
         self._queue.append(data)
         self._more.set()
 
     def tell(self, subscription: Subscription, data: Mapping[str, object], text_bytes: int) -> None:
-        """Have an event written, unless the program does not keep up with them."""
+        """Queue an event, or drop the subscription's events if the client is too far behind."""
         if subscription.is_lost:
             return
         cost = text_bytes + EVENT_COST_BYTES
@@ -96,12 +99,12 @@ class Outbox:
         self._more.set()
 
     def end(self, subscription: Subscription) -> None:
-        """Nobody wants its events any more."""
+        """Drop the events of a cancelled subscription."""
         self._events_bytes -= subscription.drop()
         subscription.is_lost = False
 
     async def take(self) -> tuple[bytes, bool]:
-        """The frame that is to be written next, and whether it is an answer. What was taken before is written."""
+        """Return the next frame to write, and whether it is a reply. The previous frame must have been written."""
         self._answers_bytes -= self._written
         self._written = 0
         if self._answers_bytes <= ANSWERS_BYTES_MAX:
@@ -123,11 +126,11 @@ class Outbox:
 
     @property
     def has_room(self) -> bool:
-        """Whether the program has taken most of its answers."""
+        """Whether the queued replies are within their size limit."""
         return self._answers_bytes <= ANSWERS_BYTES_MAX
 
     async def room(self) -> None:
-        """Wait until it has."""
+        """Wait until `has_room` is true."""
         while not self.has_room:
             self._less = trio.Event()
             await self._less.wait()

@@ -13,7 +13,7 @@ from totemd.filestore.readiness import Readiness
 
 
 class Presence:
-    """Lasts as long as one connection to the daemon. One request is under way at a time, for all clients together."""
+    """Polls the daemon for the lifetime of one connection. All clients share one request in flight."""
 
     def __init__(self, extensions: Extensions) -> None:
         self.extensions = extensions
@@ -28,7 +28,7 @@ class Presence:
         await self._answered.wait()
 
     async def run(self, main: Daemon, path: str | None, readiness: Readiness) -> None:
-        """Ask regularly and on demand until cancelled. A failure ends the `main` connection too."""
+        """Poll periodically and on demand until cancelled. A failure ends the `main` connection too."""
         try:
             async with Daemon(path, readiness, lambda event: None, lambda: None) as line:
                 await self._ask(line)

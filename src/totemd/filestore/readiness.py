@@ -1,7 +1,8 @@
-"""What the store does as soon as a descriptor is ready, without a task being woken for it.
+"""Runs callbacks as soon as a descriptor is ready, without waking a trio task.
 
-`shell.loop` has this sleep in trio's place. A change passes through here five times on its node, from the program's
-request to the last copy's word, and to wake a task each time would take as long as all that is done for it.
+`shell.loop` lets this poller sleep in place of trio. A change passes through here five times on its node, from the
+client's request to the last replica's acknowledgement. Waking a task each time would cost as much as all other work on
+the change.
 """
 
 import select
@@ -14,42 +15,42 @@ import trio
 from totemd.shell.loop import Loop
 
 EVENTS_MAX: Final = 64
-"""Descriptors looked at together; with more the kernel lets each have its turn."""
+"""Maximum number of descriptors handled per poll. If more are ready, the kernel rotates among them."""
 
 Call: TypeAlias = Callable[[], object]
 
 
 class Readiness:
-    """Calls whoever waits for a descriptor, while `run` does."""
+    """Dispatches descriptor events to callbacks while `run` is active."""
 
     def __init__(self) -> None:
         self._epoll = select.epoll()
         self._calls: dict[int, Call] = {}
         self.trio_wanted = False
-        """Whether a task became runnable (for the loop)."""
+        """Whether a trio task has become runnable. Used by `Loop`."""
         self.trio_descriptor = -1
-        """trio's own epoll (for the loop)."""
+        """trio's own epoll descriptor. Used by `Loop`."""
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Until cancelled. What is called must not wait; what it raises is raised here."""
+        """Dispatch until cancelled. Callbacks must not block; their exceptions are raised here."""
         await Loop(self, self._epoll).run(task_status)
 
     def register(self, descriptor: int, call: Call) -> None:
-        """Have this called whenever something can be read from it."""
+        """Call `call` whenever the descriptor is readable."""
         self._calls[descriptor] = call
         self._epoll.register(descriptor, select.EPOLLIN)
 
     def expect(self, descriptor: int, *, room: bool) -> None:
-        """The same if something can be written to it, or no longer so."""
+        """Set whether the descriptor's callback is also called when it is writable."""
         self._epoll.modify(descriptor, select.EPOLLIN | (select.EPOLLOUT if room else 0))
 
     def unregister(self, descriptor: int) -> None:
-        """Call nobody any more."""
+        """Stop watching a descriptor."""
         del self._calls[descriptor]
         self._epoll.unregister(descriptor)
 
     def serve(self, timeout: float) -> None:
-        """Call until trio wants its turn, after `timeout` seconds at the latest."""
+        """Run callbacks until trio has work to do, or for at most `timeout` seconds."""
         self.trio_wanted = False
         trios_turn = monotonic() + timeout
         while True:

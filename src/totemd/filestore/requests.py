@@ -18,10 +18,10 @@ from totemd.record import record
 KINDS: Final = {FILE: "file", DIRECTORY: "directory", LINK: "link"}
 
 PART_BYTES: Final = 512 * 1024
-"""The size of one part of a long answer. The client requests the parts one by one."""
+"""The size of one page of a long reply. The client requests the pages one by one."""
 
 PART_ENTRIES: Final = 1000
-"""In such a part at most; so many are looked at without a pause."""
+"""Maximum number of entries in one page. They are processed without yielding."""
 
 Answer: TypeAlias = Mapping[str, object]
 Later: TypeAlias = Callable[[Callable[[], Awaitable[None]]], None]
@@ -29,18 +29,18 @@ Later: TypeAlias = Callable[[Callable[[], Awaitable[None]]], None]
 
 @record
 class Request:
-    """One request of the chapter."""
+    """The description of one request type (protocol/, chapter "Files")."""
 
     name: str
     arguments: tuple[Argument, ...]
     handle: Callable[[Any, Arguments, int], Answer | Awaitable[Answer]]
     waits: bool = False
-    """Whether it may take long, and so gives its answer later: the program's next requests are answered meanwhile."""
+    """Whether the reply may be deferred. The client's next requests are answered in the meantime."""
     for_root: bool = False
 
 
 def optional(name: str, kind: Any, default: object = None) -> Argument:
-    """Describe an argument that may be left out."""
+    """Describe an optional argument."""
     return Argument(name, kind, required=False, default=default)
 
 
@@ -60,7 +60,7 @@ class Handler:
         self._share = share
 
     async def _do(self, operation: Operation, timeout_s: float) -> tuple[int, Outcome]:
-        """Commit an operation. Ordinary users get only a few operations under way at a time."""
+        """Commit an operation. Unprivileged users may have only a few operations in flight at a time."""
         async with self._share:
             self._check_quota(operation)
             return await self._store.do(operation, timeout_s)

@@ -1,4 +1,4 @@
-"""The store's socket: programs come, say who they are, and ask."""
+"""The store's socket server: accepts clients, identifies them, and dispatches their requests."""
 
 import os
 import socket
@@ -35,29 +35,28 @@ PROTOCOL: Final = 1
 SOCKET_NAME: Final = "files.sock"
 
 CONNECTIONS_MAX: Final = 900
-"""Of all ordinary users; root is always let in."""
+"""Maximum number of connections of all unprivileged users. Root is always accepted."""
 
 USER_CONNECTIONS_MAX: Final = 100
-"""Of one of them."""
+"""Maximum number of connections per unprivileged user."""
 
 REQUESTS_MAX: Final = 64
-"""Of one program whose answers it has not got yet; then the next one waits."""
+"""Maximum number of unanswered requests per client. Further requests wait."""
 
 LARGE_BYTES: Final = 16 * 1024
-"""An ordinary user's program that asks for so much with one request gets its answer before the next one is taken: what
-waits has to be in memory."""
+"""An unprivileged client's request above this size is answered before its next is read, to bound memory use."""
 
 TOGETHER_MAX: Final = 16
-"""Requests of one program that are answered without a pause."""
+"""Maximum number of one client's requests that are answered without yielding."""
 
 HELLO_S: Final = 10.0
-"""How long a program may take to say who it is."""
+"""Timeout for a client's hello."""
 
 GOODBYE_S: Final = 0.2
-"""How long it may take to hear why its connection ends."""
+"""Timeout for telling a client why its connection is closed."""
 
 CHANGES_MAX: Final = 16
-"""Of all ordinary users together under way; further ones wait."""
+"""Maximum number of changes in flight for all unprivileged users together. Further ones wait."""
 
 BOUNDS: Final = FrameBounds(array_entries_max=STEPS_MAX, map_entries_max=16)
 
@@ -67,10 +66,10 @@ Job = Callable[[], Awaitable[None]]
 
 
 class Server:
-    """Serves programs until cancelled."""
+    """Serves clients until cancelled."""
 
     def __init__(self, store: FileStore, directory: Path, version: str) -> None:
-        """MachineError: the place is taken."""
+        """Bind the socket. Raise MachineError if it is already in use."""
         self._store = store
         self._listener = Listener(directory / SOCKET_NAME)
         self._version = version
@@ -81,13 +80,13 @@ class Server:
         self._verification = Verification(store)
         self._sessions = count(1)
         self._connections: Counter[int] = Counter()
-        """By user."""
+        """The number of connections, by uid."""
         self._turn = trio.Lock()
-        """Of ordinary users who read: one after the other, and between them the store does its own work."""
+        """Serializes the reads of unprivileged users, so that the store can do its own work between them."""
         self._changes = trio.Semaphore(CHANGES_MAX)
 
     async def run(self) -> None:
-        """Take connections."""
+        """Accept connections until cancelled."""
         listening = trio.socket.from_stdlib_socket(self._listener.socket)
         try:
             async with trio.open_nursery() as nursery:
@@ -101,7 +100,7 @@ class Server:
             self._listener.close()
 
     async def _serve(self, stream: trio.SocketStream, later: Callable[[Job], None]) -> None:
-        # trio's own does nothing without a wait.
+        # Use a plain socket, because every operation on a trio socket must be awaited.
         program = socket.socket(fileno=stream.socket.detach())
         program.setblocking(False)
         uid, gid = numbers_of(program)
@@ -113,7 +112,7 @@ class Server:
                     {"error": {"code": "no_resources", "message": f"uid {uid} has too many connections"}}
                 )
                 return
-            # Names may come from the network.
+            # Name lookups may go over the network, so they run in a thread.
             caller = await trio.to_thread.run_sync(caller_with, uid, gid, abandon_on_cancel=True)
             if await connection.greet(self._welcome()):
                 share: AbstractAsyncContextManager[object] = nullcontext() if caller.is_root else self._changes
@@ -122,7 +121,7 @@ class Server:
                 )
                 await self._converse(connection, interface, caller)
         except OSError:
-            # The program is gone.
+            # The client has disconnected.
             pass
         finally:
             self._connections[uid] -= 1
@@ -138,10 +137,10 @@ class Server:
         try:
             await connection.run(interface)
         except* OSError:
-            # It is gone.
+            # The client has disconnected.
             pass
         except* Exception as errors:
-            # Whatever a program has brought about, the others go on.
+            # A bug triggered by one client must not affect the others.
             text = "".join(traceback.format_exception(errors))
             self._store.log(
                 "error", f"the connection of a program of {caller.user} was ended by a fault in totemd: {text}"
@@ -167,20 +166,20 @@ class _Connection:
     def __init__(
         self, program: socket.socket, readiness: Readiness, turn: AbstractAsyncContextManager[object] | None
     ) -> None:
-        """`turn` is had while something is read. None: nothing is refused to that user."""
+        """`turn` is held during each read request. It is None for a privileged user."""
         self.outbox = Outbox()
         self._program = program
         self._readiness = readiness
         self._is_trusted = turn is None
         self._turn = turn or nullcontext()
         self._frame_bytes = 0
-        """Of the last frame."""
+        """The size of the last frame."""
         self._interface: Interface | None = None
-        """That of a user to whom nothing is refused: then most requests are answered as soon as they are heard."""
+        """Set only for a privileged user, whose requests are mostly answered directly from the read callback."""
         self._heard = trio.Event()
-        """There is something that takes a task."""
+        """Set when there is work that needs the connection's task."""
         self._postponed: Frame | None = None
-        """The request that does."""
+        """The request that the read callback has left to the task."""
         self._fault: Exception | None = None
         self._has_ended = False
         self._writing = trio.Lock()
@@ -201,14 +200,14 @@ class _Connection:
             self._between_frames = True
 
     def _send(self, data: bytes | memoryview) -> int:
-        """How many bytes the program's socket takes now. OSError."""
+        """Send without blocking, and return the number of bytes accepted. May raise OSError."""
         try:
             return self._program.send(data)
         except BlockingIOError:
             return 0
 
     async def greet(self, welcome: Frame) -> bool:
-        """Exchange hellos. False: it was none, or none came."""
+        """Exchange hellos. Return False if the client's hello is invalid or does not arrive."""
         with trio.move_on_after(HELLO_S):
             while (frame := await self._receive()) is not None:
                 hello = frame.get("hello")
@@ -221,7 +220,7 @@ class _Connection:
         return False
 
     async def _receive(self) -> Frame | None:
-        """The next frame that takes a task; None: there is none any more."""
+        """Return the next frame that needs the task, or None at the end of the connection."""
         while True:
             try:
                 frame, self._postponed = self._postponed or self._take(), None
@@ -242,14 +241,14 @@ class _Connection:
                 raise self._fault
 
     def _take(self) -> Frame | None:
-        """The next frame, if all of it is there. BadFrame."""
+        """Return the next complete frame, or None. Raise BadFrame if it is malformed."""
         buffered = self._decoder.buffered_bytes
         frame = self._decoder.take()
         self._frame_bytes = buffered - self._decoder.buffered_bytes
         return frame
 
     def _hear(self) -> None:
-        """The program has sent something, or is gone."""
+        """Handle incoming data or a disconnect."""
         try:
             data = self._program.recv(2 * FILES_BUFFER_BYTES if self._is_trusted else _RECEIVE_BYTES)
         except BlockingIOError:
@@ -266,7 +265,7 @@ class _Connection:
         self._heard.set()
 
     def _answer_at_once(self, data: bytes) -> bool:
-        """Answer what can be. False: the rest takes a task, which lets others have their turn."""
+        """Answer requests on the fast path. Return False if the rest needs the task, which yields to other clients."""
         self._decoder.append(data)
         if self._interface is None:
             return not self._decoder.has_frame
@@ -278,7 +277,7 @@ class _Connection:
             try:
                 frame = self._take()
             except BadFrame:
-                # It is raised again.
+                # The task gets the same error again and reports it.
                 return False
             assert frame is not None
             self._unanswered.acquire_nowait()
@@ -290,14 +289,14 @@ class _Connection:
         return not self._decoder.has_frame
 
     async def run(self, interface: Interface) -> None:
-        """Answer requests until the program is gone."""
+        """Answer requests until the client disconnects."""
         self._interface = interface if self._is_trusted else None
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._write_answers)
                 while (frame := await self._receive()) is not None:
                     if self._decoder.has_frame or not self._unanswered.value:
-                        # Others have their turn.
+                        # Yield to other tasks.
                         await self._unanswered.acquire()
                     else:
                         self._unanswered.acquire_nowait()
@@ -325,7 +324,7 @@ class _Connection:
                 self._unanswered.release()
 
     def _request_in(self, frame: Frame) -> tuple[int, Request, Mapping[object, object]] | None:
-        """Its ident, what it is and its arguments. None: it is none, and is answered."""
+        """Return a frame's request id, request type and arguments. If it is invalid, send an error and return None."""
         ident, given = frame.get("id"), frame.get("with")
         try:
             if type(ident) is not int:
@@ -338,7 +337,7 @@ class _Connection:
             return None
 
     def _answer_now(self, interface: Interface, ident: int, request: Request, given: Mapping[object, object]) -> bool:
-        """False: its answer takes a while, and nothing has been done."""
+        """Try to handle a request without a task. Return False, having done nothing, if it needs one."""
         if request.waits:
             return request.name == CHANGE and interface.change_at_once(given, partial(self._reply, ident))
         try:
@@ -395,7 +394,7 @@ class _Connection:
             try:
                 taken = self._send(data)
             except OSError:
-                # The program is gone, as its reader will find.
+                # The client has disconnected, which the reading side will notice.
                 taken = len(data)
             if taken == len(data):
                 self._unanswered.release()

@@ -1,8 +1,8 @@
-"""Change stamps: shared memory by which the mount validates its cache without a request to the store.
+"""Change stamps: shared memory that lets the mount validate its cache without a request to the store.
 
 The store counts the changes that it applies. Word 0 of the file is that count; each other word is the count at the last
-change of any entry whose ident maps to it. The store writes them before it acknowledges a change, so a cached entry
-whose word has not grown is exactly what the store would answer.
+change of any entry whose ident maps to it. The store writes the words before it acknowledges a change, so a cached
+entry whose word has not grown is exactly what the store would return.
 """
 
 import mmap
@@ -14,7 +14,7 @@ from typing import Final
 from totemd.errors import MachineError
 
 FILE_NAME: Final = "files.stamps"
-"""Next to the store's socket."""
+"""The name of the stamp file, in the directory of the store's socket."""
 
 SLOTS: Final = 65521
 """A prime, so that idents at regular distances do not share slots."""
@@ -23,14 +23,14 @@ _BYTES: Final = 8 * (1 + SLOTS)
 
 
 class StampWriter:
-    """The store's side. Each start of the store makes a new file."""
+    """The store's side of the stamp file. Each start of the store creates a new file."""
 
     def __init__(self, directory: Path) -> None:
         path = directory / FILE_NAME
         try:
             path.unlink(missing_ok=True)
             with open(os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600), "r+b") as file:
-                # Written out, since a hole in a mapping raises SIGBUS when the file system is full.
+                # Allocate the file in full, since a hole in a mapping raises SIGBUS when the file system is full.
                 file.write(bytes(_BYTES))
                 file.flush()
                 self._words = memoryview(mmap.mmap(file.fileno(), _BYTES)).cast("Q")
@@ -47,7 +47,7 @@ class StampWriter:
 
 
 class StampReader:
-    """The mount's side. OSError or ValueError: there is no such file."""
+    """The mount's side of the stamp file. Opening raises OSError or ValueError if there is no valid file."""
 
     def __init__(self, path: Path) -> None:
         with path.open("rb") as file:
@@ -59,5 +59,5 @@ class StampReader:
         return self._words[0]
 
     def is_unchanged(self, ident: int, since: int) -> bool:
-        """Tell whether an entry is certain to be as it was at that count."""
+        """Return whether an entry is certainly unchanged since the change count `since`."""
         return self._words[1 + ident % SLOTS] <= since

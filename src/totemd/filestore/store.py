@@ -1,5 +1,4 @@
-"""A node's copy at work: what the daemon's group says goes to the replica, and what that wants to the disk, the group
-and the programs that wait."""
+"""A running replica: feeds it the daemon's events, and routes its effects to the disk, the group and clients."""
 
 import os
 import time
@@ -48,27 +47,27 @@ from totemd.ipc.access import FILES, LOCKS
 T = TypeVar("T")
 
 AGAIN_S: Final = 0.5
-"""After so long the daemon is tried again."""
+"""The interval between attempts to connect to the daemon."""
 
 Follower = Callable[[Stored], None]
 
 
 class FileStore:
-    """All of it, in one trio task group: no other thread uses anything here."""
+    """A replica with its disk and daemon connection. It runs in one trio nursery and is not thread-safe."""
 
     def __init__(self, disk: Disk, socket: str | None, log: Callable[[str, str], None], *, founds: bool) -> None:
         self.readiness = Readiness()
-        """Calls whoever waits for a descriptor, while the store runs."""
+        """Dispatches descriptor events while the store runs."""
         self.disk = disk
         self.state: State = disk.loaded.state
         self.sealed = False
-        """Whether the ring is: only then there is something private."""
+        """Whether the ring is encrypted, which /private requires."""
         self.followers: list[Follower] = []
-        """Called with each change."""
+        """Callbacks that receive each change."""
         self.refused = 0
-        """Messages that were none of ours."""
+        """The number of malformed messages received."""
         self.nodes: dict[int, str] = {}
-        """Names of the nodes."""
+        """Node names, by node id."""
         self.listed_names: dict[int, str] = {}
         """The names that the nodelist gives now. A replica's stored name is the one its node had when it was added."""
         self.nodeid = 0
@@ -79,25 +78,25 @@ class FileStore:
         self._marks_file = MarksFile(disk.path)
         self._outbox: deque[Send] = deque()
         self._daemon: Daemon | None = None
-        """None: there is no connection, or this store is not in the group yet."""
+        """None while there is no connection, or this store has not joined the group yet."""
         self._quorum_bell = trio.Event()
         self._wakes_at = inf
-        """When the clock looks next whether something is to be done."""
+        """When the timer task wakes up next."""
         self._clock_bell = trio.Event()
-        """It has to look earlier."""
+        """Set to wake the timer task earlier."""
         self._is_busy = False
-        """Whether something has happened since it has looked."""
+        """Whether anything has happened since the timer task last woke up."""
         self._waiting: dict[int, Callable[[Outcome], None]] = {}
-        """Who is told what became of an operation."""
+        """The callback for each pending operation's outcome, by number."""
         self.replica: Replica | None = None
-        """None until the daemon has said who this node is."""
+        """None until the daemon has reported this node's id."""
         self.presence: Presence | None = None
-        """None: there is no connection, or the daemon is too old to confirm this store's presence."""
+        """None while there is no connection, or if the daemon is too old to confirm this store's presence."""
 
-    # Programs
+    # Clients
 
     async def do(self, operation: Operation, timeout_s: float) -> tuple[int, Outcome]:
-        """Have it done everywhere. Its name here, and what came of it. FileError: it was refused, or is `open`."""
+        """Commit an operation, and return its number and outcome. Raise FileError if it is rejected or still `open`."""
         is_answered, found = trio.Event(), list[Outcome]()
 
         def answer(outcome: Outcome) -> None:
@@ -113,36 +112,37 @@ class FileStore:
         return number, found[0]
 
     def begin(self, operation: Operation, timeout_s: float, answer: Callable[[Outcome], None]) -> int:
-        """Have it done everywhere: its name here. What comes of it `answer` is told. FileError: it was refused."""
+        """Submit an operation and return its number. `answer` receives the outcome. Raise FileError if it is
+        rejected."""
         if self.replica is None:
             raise FileError("no_quorum", "there is no connection to the cluster")
-        # What a program may write as a step `arguments` has checked.
+        # The steps of a change were already validated in `arguments`.
         number = self.replica.submit(operation, self._clock(), timeout_s, is_good=isinstance(operation, Change))
         self._waiting[number] = answer
         self._plan()
         return number
 
     def check(self, number: int, outcome: Outcome) -> None:
-        """FileError unless the operation was done."""
+        """Raise FileError unless the operation has succeeded."""
         if outcome.code == "open":
             raise NotKnown(outcome.text, self.name_of(number))
         if outcome.code:
             raise FileError(outcome.code, outcome.text or f"it was refused ({outcome.code})")
 
     def name_of(self, number: int) -> str:
-        """By which an operation can be asked for later, on any node."""
+        """Return the id with which an operation's outcome can be queried later on any node."""
         assert self.replica is not None
         return f"{self.replica.identity.life.hex()}-{number}"
 
     @property
     def notes(self) -> Notes:
-        """Status values and the cluster's log. FileError: this node was never in the cluster since the store began."""
+        """The status values and the cluster log. Raises FileError if the store has never reached the daemon."""
         if self.replica is None:
             raise FileError("no_quorum", "there is no connection to the cluster")
         return self.replica.notes
 
     async def note_in_history(self, kind: str, text: str) -> None:
-        """Add an event to this node's history. FileError: the daemon is away, or too old."""
+        """Add an event to this node's history. Raise FileError if the daemon is unreachable or too old."""
         if self._daemon is None:
             raise FileError("no_quorum", "there is no connection to the cluster")
         try:
@@ -184,7 +184,7 @@ class FileStore:
             try:
                 follower(changes)
             except Exception:
-                # All stores hear the same, and would end together.
+                # All stores apply the same changes, so an exception here would crash them all at once.
                 text = f"a fault in totemd: a change is not told to all who watch the files: {traceback.format_exc()}"
                 self.log("error", text)
 
@@ -204,11 +204,11 @@ class FileStore:
         self.notes.say("warning", text)
 
     def _plan(self) -> None:
-        """Something has happened: the disk may have to get something, and the replica may want to be called earlier."""
+        """After any input, start pending disk writes and wake the timer task if the replica's deadline is earlier."""
         self.disk.begin()
         self._is_busy = True
         if self._wakes_at < self._clock() + SOON_S:
-            # It looks soon enough whatever was changed.
+            # The timer task wakes up soon enough for any new deadline.
             return
         if self.replica is not None and self.replica.next_deadline() < self._wakes_at:
             self._clock_bell.set()
@@ -216,8 +216,8 @@ class FileStore:
     # Tasks
 
     async def run(self) -> None:
-        """Until cancelled."""
-        # It is asked ten times for each change, and trio looks for it each time.
+        """Run the store until cancelled, reconnecting to the daemon as needed."""
+        # The clock is read ten times per change, and `trio.current_time` would look it up each time.
         self._clock = trio.lowlevel.current_clock().current_time
         async with trio.open_nursery() as nursery:
             await nursery.start(self.readiness.run)
@@ -238,18 +238,18 @@ class FileStore:
                     self.replica.apart(self._clock())
                 text = f"no connection to the daemon: {failure}"
                 if text != told:
-                    # It may be away for days.
+                    # Log each failure only once, because the daemon may be down for days.
                     self.log("warning", text)
                     told = text
                 await trio.sleep(AGAIN_S)
 
     async def _serve(self, daemon: Daemon) -> TotemdClientError:
-        """Until the connection ends; why."""
+        """Join the group and serve until the connection ends. Return the reason."""
         self._outbox.clear()
         self.nodeid = daemon.welcome.nodeid
         await self._learn_nodes(daemon)
         assert self.replica is not None
-        # Else the others would have to wait for this one.
+        # Learn the quorum state before joining, or the other members would have to wait for this one.
         self.replica.set_quorate((await daemon.ask(requests.status())).quorate, self._clock())
         if daemon.confirms_presence:
             await daemon.ask(requests.presence_watch(TIMEOUT_S[1]))
@@ -271,8 +271,8 @@ class FileStore:
         return failure
 
     async def _follow_nodes(self, daemon: Daemon) -> None:
-        """Those that are listed may be others when quorum is told."""
-        # What ends the connection is told by that.
+        """Reload the node list after each quorum or configuration event."""
+        # Connection errors are reported by `Daemon.ended`.
         with suppress(TotemdClientError):
             while True:
                 await self._quorum_bell.wait()
@@ -283,14 +283,14 @@ class FileStore:
         status = await daemon.ask(requests.status())
         nodes = await daemon.ask(requests.nodes())
         suite = None if status.configuration is None else status.configuration.sealed
-        # A hash alone keeps nobody from reading.
+        # A hash without a cipher authenticates, but does not encrypt.
         self.sealed = suite is not None and not suite.endswith(" alone")
         self.nodes = {node.nodeid: node.name or f"node {node.nodeid}" for node in nodes}
         self.listed_names = {node.nodeid: node.name for node in nodes if node.name}
         if self.replica is None:
             self.replica = self._begin()
         self.replica.wants_private = self.sealed
-        # The daemon also names nodes that it has only seen at some time: they have no address.
+        # The daemon also reports unlisted nodes that it has seen before. Those have no address.
         listed = [node.nodeid for node in nodes if node.address]
         self.replica.set_listed(listed, self._clock())
         self._plan()
@@ -298,7 +298,7 @@ class FileStore:
     def _begin(self) -> Replica:
         loaded = self.disk.loaded
         name = self.nodes.get(self.nodeid, f"node {self.nodeid}")
-        # A disk that was moved, or copied, to another node is another copy.
+        # A disk that was moved or copied to another node counts as a different replica.
         copy = blake2b(loaded.copy + self.nodeid.to_bytes(4, "big"), digest_size=COPY_BYTES).digest()
         replica = Replica(
             Identity(os.urandom(LIFE_BYTES), copy, self.nodeid, name[:NODE_NAME_MAX]),
@@ -360,12 +360,12 @@ class FileStore:
         self._plan()
 
     def _send_more(self) -> None:
-        """What the daemon did not take at once."""
+        """Send the messages that the daemon did not accept earlier."""
         while self._outbox:
             effect = self._outbox[0]
             if self.replica is not None and self.replica.counts(effect) and not self._post(effect.data):
                 return
-            # Only now, since what comes meanwhile must not overtake it.
+            # Remove the message only now, so that messages emitted in the meantime cannot overtake it.
             self._outbox.popleft()
 
     async def _keep_time(self) -> None:
@@ -373,7 +373,7 @@ class FileStore:
             self._clock_bell = trio.Event()
             self._wakes_at = inf if self.replica is None else self.replica.next_deadline()
             if self._is_busy:
-                # With each change the deadlines move a little, and nobody needs to be woken for that.
+                # Each change moves the deadlines slightly. Polling while busy avoids a wakeup per change.
                 self._wakes_at = min(self._wakes_at, self._clock() + SOON_S)
                 self._is_busy = False
             with trio.move_on_at(self._wakes_at):

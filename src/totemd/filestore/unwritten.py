@@ -9,13 +9,13 @@ from totemd.filestore.change_times import ChangeTimes
 from totemd.record import record
 
 REPLACED_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Limit for history in memory, besides its largest change. If the disk takes nothing, the oldest is dropped."""
+"""Memory limit for the history, besides its largest change. If the disk is stuck, the oldest changes are dropped."""
 
 OLD_COST_BYTES: Final = 200
-"""What an older version takes besides its content."""
+"""The overhead of an older version, besides its content."""
 
 CAUSES_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Of operations: beyond that what they have changed is written, and not they."""
+"""Size limit for the operations of a batch. Beyond it, their effects go to the database instead of the journal."""
 
 
 @record
@@ -23,7 +23,7 @@ class Applied:
     """One change of the tree, for the history. `replaced` and `previous` are those of `Stored`."""
 
     time_ns: int
-    """By this node's clock."""
+    """The time of the change by this node's clock."""
     version: int
     replaced: tuple[tuple[str, Entry], ...]
     previous: tuple[tuple[int, Entry | None], ...]
@@ -33,7 +33,7 @@ class Applied:
 
 
 class Unwritten:
-    """Several effects as one."""
+    """Several `Store` and `Promise` effects merged into one batch."""
 
     __slots__ = (
         "_is_late",
@@ -54,9 +54,9 @@ class Unwritten:
     def __init__(self) -> None:
         self.promise: Promise | None = None
         self.version: int | None = None
-        """The state's, after all of them. None: there is nothing but the promise."""
+        """The state's version after all effects; None if the batch holds only a promise."""
         self.digest = b""
-        """And its digest, as far as somebody has set it."""
+        """The digest of that state, if the caller has set it."""
         self.entries: dict[int, Entry | None] = {}
         self.ctimes: dict[int, int] = {}
         self.items: dict[str, bytes | None] = {}
@@ -68,7 +68,7 @@ class Unwritten:
         self._largest_bytes = 0
         self._is_late = False
         self.causes: list[Cause] | None = []
-        """The operations, if there was nothing else."""
+        """The operations for the journal; None if the batch cannot be expressed as operations."""
         self.causes_bytes = 0
 
     def __bool__(self) -> bool:
@@ -101,7 +101,7 @@ class Unwritten:
                 self.causes_bytes += len(cause.operation)
 
     def follow(self, later: "Unwritten") -> None:
-        """All of that one comes after these."""
+        """Merge a later batch into this one."""
         self.promise = later.promise or self.promise
         if later.version is not None:
             self.version = later.version
@@ -120,7 +120,7 @@ class Unwritten:
     def _keep(self, change: Applied) -> None:
         self.changes.append(change)
         self.replaced_bytes += change.cost_bytes
-        # The removal of a whole tree stays: its contents were in memory before, too.
+        # The largest change, such as a recursive removal, is exempt: its contents were in memory anyway.
         self._largest_bytes = max(self._largest_bytes, change.cost_bytes)
         while self.replaced_bytes > REPLACED_BYTES_MAX + self._largest_bytes:
             oldest = self.changes.popleft()

@@ -1,8 +1,8 @@
-"""Whether all copies are equal, in memory and on their disks.
+"""Verifies that all replicas are identical, in memory and on disk.
 
-Who wants to know takes a lock, by which all copies look at what they have at the same place of the common order. Each
-says by a status value what it has found. What is wrong in one of the two is mended from the other: what is right the
-digests tell, which go back to when it was written.
+The requester acquires a lock, which makes all replicas check their data at the same point in the total order. Each
+publishes its result as a status value. Corruption in memory is repaired from disk and vice versa; the digests computed
+at write time tell which is correct.
 """
 
 from collections.abc import Iterator, Sequence
@@ -27,32 +27,35 @@ VALUE: Final = "totemd/verified"
 LEASE_MS: Final = 600_000
 
 AGAIN_S: Final = 0.05
-"""So often it is looked whether all have answered."""
+"""The interval for polling whether all replicas have answered."""
 
 PART: Final = 500
-"""Entries that are looked at without a pause, so that nobody has to wait for the disk or the processor."""
+"""The number of entries checked without yielding, so that other work does not wait long for the disk or the CPU."""
 
 
 @record
 class Finding:
-    """What a copy has found. `digest` is that of everything; `problem` is empty if memory and disk have what they
-    should, or have it again: so many entries were `mended`."""
+    """One replica's result.
+
+    `digest` covers the whole state. `problem` is empty if memory and disk are correct, possibly after `mended` entries
+    were repaired.
+    """
 
     token: int
-    """Of the lock by which it was asked."""
+    """The token of the lock that requested the check."""
     version: int
     digest: bytes
     problem: str
     mended: int = 0
 
     def encode(self) -> bytes:
-        """As a status value."""
+        """Encode the result as a status value."""
         packed: bytes = msgpack.packb([self.token, self.version, self.digest, self.problem, self.mended])
         return packed
 
 
 def finding_from(value: bytes) -> Finding | None:
-    """None: it is none."""
+    """Decode a result, or return None if `value` is malformed."""
     try:
         fields = msgpack.unpackb(value)
     except (ValueError, TypeError):
@@ -65,7 +68,7 @@ def finding_from(value: bytes) -> Finding | None:
 
 
 class Verification:
-    """This node's part in it."""
+    """This node's side of a verification."""
 
     def __init__(self, store: FileStore) -> None:
         self._store = store
@@ -77,7 +80,7 @@ class Verification:
         store.followers.append(self._follow)
 
     def _follow(self, changes: Stored) -> None:
-        """At this place of the order the copies have to be equal."""
+        """Take a snapshot when the verification lock is granted. All replicas must be identical at that point."""
         state = self._store.state
         lock = state.locks.get(LOCK) if STORED + LOCK in changes.items else None
         if lock is not None and lock.token != self._found.token:
@@ -87,7 +90,7 @@ class Verification:
             self._asked.set()
 
     async def run(self) -> None:
-        """Look whenever somebody asks."""
+        """Check the replica on each request, until cancelled."""
         while True:
             await self._asked.wait()
             self._asked = trio.Event()
@@ -107,7 +110,7 @@ class Verification:
             self._store.notes.set(VALUE, finding.encode())
 
     async def _look_at_memory(self, buckets: Sequence[tuple[Entry, ...]], digests: Sequence[int]) -> tuple[int, str]:
-        """How many entries were mended, and what is wrong yet."""
+        """Check and repair the entries in memory. Return the number repaired and any remaining problem."""
         mended = looked = 0
         for bucket, (entries, digest) in enumerate(zip(buckets, digests, strict=True)):
             if digest_of(entries) != digest:
@@ -126,7 +129,7 @@ class Verification:
         return mended, ""
 
     async def _look_at_disk(self, entries: Sequence[Entry]) -> tuple[int, str]:
-        """The same."""
+        """Check and repair the entries on disk. Return the number repaired and any remaining problem."""
         mended = 0
         for part in _parts(entries):
             try:
@@ -142,7 +145,7 @@ class Verification:
         return mended, ""
 
     async def _wrong_on_disk(self, entries: Sequence[Entry]) -> Sequence[Entry]:
-        """What was changed since, or is on its way to the disk, says nothing."""
+        """Return the entries that differ on disk, ignoring those that have changed since or are not written yet."""
         tree = self._store.state.tree
         version, stored = await self._store.disk.ask(Database.entries, [one.ident for one in entries])
         return [
@@ -157,7 +160,7 @@ def _parts(entries: Sequence[Entry]) -> Iterator[Sequence[Entry]]:
 
 
 async def findings(store: FileStore, token: int, timeout_s: float) -> dict[int, Finding | None]:
-    """By node what the copies have found that are here; None: it has not said so in time."""
+    """Collect the result of each present replica, by node id; None for one that does not answer in time."""
     found: dict[int, Finding | None] = {}
     with trio.move_on_after(timeout_s):
         while True:

@@ -1,4 +1,4 @@
-"""Who watches the files is told what has changed, as far as they may know of it."""
+"""Notifies watching clients of changes, as far as their permissions allow."""
 
 from collections.abc import Iterable, Mapping
 from typing import Final
@@ -11,26 +11,29 @@ from totemd.filestore.store import FileStore
 from totemd.record import record
 
 EVENTS_MAX: Final = 4096
-"""Past changes that are known at least to who asks for what they have missed."""
+"""The minimum number of past events kept for clients that resume from an earlier version."""
 
 TELLS_MAX: Final = 50_000
-"""Steps of one change, times who watch: beyond that all are told to read anew, as the store does nothing else then."""
+"""Limit on a change's steps times the number of watchers.
+
+Beyond it, all watchers are told to read everything again, because the store does no other work while it notifies them.
+"""
 
 Names = tuple[str, ...]
 
 
 @record
 class Place:
-    """A path in an event, and who may know of it: the rights of all directories above it, as they were then."""
+    """A path in an event, with the permissions that the directories above it had at the time."""
 
     names: Names
     above: tuple[Rights, ...] | None
-    """None: one of them was removed by the same change, which is told as well."""
+    """None if the same change has removed one of these directories, which is reported too."""
 
 
 @record
 class Known:
-    """An event with its places."""
+    """An event with its source and destination paths."""
 
     event: Event
     place: Place
@@ -38,7 +41,7 @@ class Known:
 
 
 class Watcher:
-    """What a program wants to know: changes at a path and below it."""
+    """A client's subscription to the changes at a path and below it."""
 
     def __init__(self, caller: Caller, path: Names, outbox: Outbox, subscription: Subscription) -> None:
         self.caller: Final = caller
@@ -47,35 +50,38 @@ class Watcher:
         self._subscription = subscription
 
     def tell(self, known: Known) -> None:
-        """A change."""
+        """Send an event to the client, as far as it is relevant and visible."""
         event, place, to = known.event, known.place, known.to
         if to is not None and self._sees(place) and self._sees(to):
             self._say(event.version, event.what, place.names, to.names)
         elif to is not None:
-            # Of who is cut off between the two, both are new.
+            # A client that disconnects between these two events gets both again when it resumes.
             self._say_of(place, event.version - 1, "removed")
             self._say_of(to, event.version, "all")
         elif event.what == "removed" or self._sees(place):
             self._say_of(place, event.version, event.what)
         elif event.what == "rights" and not self.caller.is_root:
-            # The way to what is watched may be open now, or closed.
+            # The change may have granted or revoked access to the watched path.
             self._say_of(place, event.version, "all")
 
     def _say_of(self, place: Place, version: int, what: str) -> None:
-        """It concerns what is there, and so all that is watched in it."""
+        """Report an event at `place` if that is inside the watched path or one of its ancestors."""
         if self._sees(place) or (self._is_above(place) and self._may_know(place)):
             self._say(version, what, max(place.names, self._path, key=len))
 
     def start_anew(self, version: int) -> None:
-        """Nobody can say what was done."""
+        """Tell the client to read everything again, because the individual changes are not available."""
         self._say(version, "all", self._path)
 
     def _sees(self, place: Place) -> bool:
-        """Whether it is in what is watched, and the caller may know of it."""
+        """Return whether `place` is inside the watched path and visible to the caller."""
         return place.names[: len(self._path)] == self._path and self._may_know(place)
 
     def _may_know(self, place: Place) -> bool:
-        """What one has named oneself one may ask for if one gets there. For names below it one has to look."""
+        """Return whether the caller may see a path.
+
+        Reaching the watched path needs search permission. Seeing the names below it also needs read permission.
+        """
         if self.caller.is_root:
             return True
         return place.above is not None and all(
@@ -84,7 +90,7 @@ class Watcher:
         )
 
     def _is_above(self, place: Place) -> bool:
-        """Whether what is watched is in it."""
+        """Return whether `place` is an ancestor of the watched path."""
         return len(place.names) < len(self._path) and self._path[: len(place.names)] == place.names
 
     def _say(self, version: int, what: str, path: Names, to: Names | None = None) -> None:
@@ -93,7 +99,7 @@ class Watcher:
 
 
 def event_map(version: int, what: str, path: Names, to: Names | None = None) -> Mapping[str, object]:
-    """An event as programs get it."""
+    """Return an event as clients receive it."""
     return {
         "version": version,
         "what": what,
@@ -103,12 +109,12 @@ def event_map(version: int, what: str, path: Names, to: Names | None = None) -> 
 
 
 class Recent:
-    """The last changes, for all programs that watch."""
+    """The recent events, shared by all watchers."""
 
     def __init__(self, store: FileStore) -> None:
         self._known: list[Known] = []
         self._first = store.state.version
-        """Whoever knows this version or a later one has missed nothing but what is here."""
+        """The oldest version from which a client can resume without missing events."""
         self._state = store.state
         self.watchers: dict[Subscription, Watcher] = {}
         store.followers.append(self._follow)
@@ -140,7 +146,7 @@ class Recent:
         return Place(names, above if len(above) == len(names) else None)
 
     def since(self, version: int) -> Iterable[Known] | None:
-        """What was changed after that version; None: it is too long ago."""
+        """Return the events after `version`, or None if they are not all available."""
         if not self._first <= version <= self._state.version:
             return None
         return [known for known in self._known if known.event.version > version]
