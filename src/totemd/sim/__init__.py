@@ -1,1 +1,1 @@
-"""A deterministic world for whole nodes, and checkers of what the protocol promises."""
+"""A deterministic simulator for whole nodes, and checkers for the protocol's guarantees."""

@@ -1,15 +1,15 @@
-"""Somebody on the wire of a sealed ring: hears everything, sends what he likes, and does not have the key.
+"""A simulated attacker on an encrypted ring, who can capture and inject packets but does not have the key.
 
-What he sends is made of what he heard. With `attack N KIND COUNT` he sends node N so many datagrams of a kind:
+The attacker builds datagrams from captured traffic. `attack N KIND COUNT` sends node N datagrams of one kind:
 
-    replay      what was sent to N before, in this life of its sender, by the source it came from
-    old         what a life of a node sent that is over
-    swap        what was sent to somebody, as if from another node
-    reflect     what N itself has sent
-    flip        what was sent to N, with a bit changed
-    truncate    the beginning of it
-    forge       a header like all others, and noise
-    other       what a cluster sends that has the same key and another id
+    replay      a packet sent to N earlier, from its original source address
+    old         a packet from an incarnation that has ended
+    swap        a packet meant for another node, with a random source address
+    reflect     a packet that N itself has sent
+    flip        a packet sent to N, with one bit flipped
+    truncate    the beginning of a packet sent to N
+    forge       a valid header followed by random bytes
+    other       a packet from a cluster with the same key and a different id
 """
 
 from collections import deque
@@ -23,12 +23,12 @@ ATTACKS: Final = ("replay", "old", "swap", "reflect", "flip", "truncate", "forge
 """Kinds of attacks."""
 
 HEARD_MAX: Final = 3000
-"""Datagrams that he remembers, besides as many of lives that are over."""
+"""The number of captured datagrams kept, plus as many again from incarnations that have ended."""
 
 
 @record
 class Heard:
-    """A datagram, who sent it and to whom."""
+    """A captured datagram with its sender and receiver."""
 
     source: NodeId
     target: NodeId
@@ -37,25 +37,25 @@ class Heard:
 
 
 class Attacker:
-    """Remembers and forges, by the seed of a run."""
+    """Captures and forges datagrams, deterministically by the run's seed."""
 
     def __init__(self, seed: int, other_cluster: bytes) -> None:
-        """`other_cluster`: what another cluster has sealed."""
+        """`other_cluster` is a datagram that another cluster has encrypted."""
         self._random: Final = Random(f"{seed} attacker")
         self._other_cluster: Final = other_cluster
         self._heard: deque[Heard] = deque(maxlen=HEARD_MAX)
         self._old: deque[Heard] = deque(maxlen=HEARD_MAX)
 
     def hear(self, source: NodeId, target: NodeId, life: int, data: bytes) -> None:
-        """A datagram is on the wire."""
+        """Capture a datagram."""
         self._heard.append(Heard(source, target, life, data))
 
     def life_is_over(self, life: int) -> None:
-        """What that life sent is a recording from here on."""
+        """Keep the datagrams of an ended incarnation for the attack `old`."""
         self._old.extend(heard for heard in self._heard if heard.life == life)
 
     def forge(self, kind: str, target: NodeId, nodes: int) -> tuple[bytes, NodeId] | None:
-        """A datagram of that kind for `target`, and the node whose address it comes from; None if nothing fits."""
+        """Return a forged datagram for `target` and its spoofed source, or None if no suitable packet was captured."""
         random = self._random
         known = self._old if kind == "old" else self._heard
         mine = {

@@ -1,7 +1,7 @@
-"""A quorum device: an arbiter that all machines reach, and a program beside each daemon that speaks for it.
+"""A simulated quorum device: an arbiter that all hosts reach, and a client beside each daemon that relays its vote.
 
-The arbiter votes for one ring at a time. It goes over to another one only when no daemon elsewhere counts its vote any
-more: how a real one comes to know that (by its own timeouts, or by fencing) is not what is tried here.
+The arbiter votes for one ring at a time. It switches to another ring only when no daemon elsewhere still counts its
+vote. How a real arbiter learns that, by its own timeouts or by fencing, is not tested here.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -17,13 +17,13 @@ if TYPE_CHECKING:
 
 NAME: Final = b"simulated"
 POLL_S: Final = 0.02
-"""A real program polls more seldom, but is told of each new ring."""
+"""The client's polling interval. A real client polls less often, but is notified of each new ring."""
 TIMES_MS: Final = (1000, 2000)
-"""Within these a daemon expects to hear from its program, ordinarily and for a new ring."""
+"""The daemon's timeouts for the device's client: the normal one, and the one for a new ring."""
 
 
 def device_lines(votes: int) -> str:
-    """What section quorum says of the device; nothing if it has no votes."""
+    """Return the device's lines for the `quorum` section; empty if it has no votes."""
     if not votes:
         return ""
     timeout_ms, sync_timeout_ms = TIMES_MS
@@ -32,12 +32,12 @@ def device_lines(votes: int) -> str:
 
 
 def configured_votes(schedule: Schedule) -> int:
-    """The votes that a schedule's device begins with."""
+    """Return the initial votes of a schedule's quorum device."""
     return int(dict(schedule.quorum).get("device", "0"))
 
 
 class Arbiter:
-    """Whom the device votes for."""
+    """Decides which ring gets the device's vote."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
@@ -45,7 +45,7 @@ class Arbiter:
         self._size = 0
 
     def start(self, life: "Life") -> None:
-        """A program begins beside a daemon that has just started."""
+        """Start the device's client beside a daemon that has just started."""
         self._world.at(self._world.now + POLL_S * life.host.random.random(), self._poll, life)
 
     def _poll(self, life: "Life") -> None:
@@ -66,11 +66,11 @@ class Arbiter:
             else:
                 life.call(lambda: device.register(NAME, lambda error: None))
         except ServiceError:
-            # It tries again, as a real one does.
+            # Retry at the next poll, as a real client does.
             return
 
     def _votes_for(self, life: "Life", ring: RingId) -> bool:
-        """Whether this node's daemon may count the vote in that ring."""
+        """Return whether this node's daemon may count the vote in `ring`."""
         assert life.node.votequorum is not None
         if ring == self._ring:
             return True
@@ -78,7 +78,7 @@ class Arbiter:
         elsewhere = [other for other in self._world.living if other.nodeid not in members]
         if any(_counts_vote(other) for other in elsewhere):
             if len(members) > self._size:
-                # The smaller ring is told no from now on.
+                # Withdraw the vote from the smaller ring.
                 self._ring = NO_RING
             return False
         self._ring, self._size = ring, len(members)

@@ -1,5 +1,7 @@
-"""What healthy nodes live through, as common and as long as published measurements say. The benchmark does the same to
-real daemons."""
+"""Transient disturbances of healthy nodes, with the frequencies and durations of published measurements.
+
+The benchmark applies the same disturbances to real daemons.
+"""
 
 import math
 from collections.abc import Iterable, Iterator
@@ -12,40 +14,45 @@ from totemd.record import record
 from totemd.sim.schedule import Action, NetworkPath, Schedule
 
 SILENCE_S: Final = 1.0
-"""`totem.silence` of these runs."""
+"""The failure timeout (`totem.silence`) of these runs."""
 
 FORMED_S: Final = 10.0
 LASTS_S: Final = 300.0
-"""When a simulated ring has formed, and how long it is disturbed."""
+"""When a simulated ring has formed, and for how long it is then disturbed."""
 
 HEALTHY: Final = 0.9
-"""The part of a limit up to which a node is disturbed: what stops and wakes it is late itself."""
+"""The longest disturbance, as a fraction of the timeout. The margin covers delays in stopping and waking the node."""
 
 CONSENSUS: Final = 1.2
-"""Of the token timeout, by default."""
+"""The default consensus timeout, as a multiple of the token timeout."""
 
 TOKEN_REST_S: Final = 0.1
-"""The age of a resting token, as a part of the number of nodes: so much less of the timeout is left."""
+"""The age of an idle token, per node in the ring. That much of the token timeout has already elapsed."""
 
 LOSS_PERCENT: Final = 1
-"""At every node, all the time."""
+"""The constant packet loss at every node."""
 
 LONG_S: Final = 0.6
 LONG_ONES_MAX: Final = 2
 FLAPPING_S: Final = 16.0
-"""A node with more long disturbances within this time is flapping, and may be quarantined."""
+"""A node with more than LONG_ONES_MAX long disturbances within this time is flapping, and may be quarantined."""
 
 REST_S: Final = (1.0, 4.0)
-"""From the end of one to the next."""
+"""The range of the pause between two disturbances."""
 
 
 @record
 class Disturbance:
-    """Something that healthy nodes live through."""
+    """A transient fault that a healthy node must survive without being excluded."""
 
     kind: str
-    """daemon: it stands still, and its kernel answers; machine: all of it does; link: nothing passes; much lost, all
-    lost: on the way to the node."""
+    """The kind of disturbance.
+
+    - `daemon`: the daemon stalls, but its kernel replies.
+    - `machine`: the whole host stalls.
+    - `link`: no packets pass.
+    - `much lost`, `all lost`: packets to the node are lost.
+    """
     lasts_s: float
 
 
@@ -54,9 +61,11 @@ def _log_normal(median: float, p99: float, chance: Random) -> float:
 
 
 def draw(chance: Random, *, silence_s: float, token_timeout_s: float, nodes: int) -> Disturbance:
-    """One of those that are common; but never as long as it takes to be given up: a machine for `totem.silence`, a
-    daemon on a machine that answers for the token and consensus timeouts."""
-    # Of two nodes neither has quorum without the other's grants.
+    """Draw a common disturbance that is too short to get the node excluded.
+
+    The limit is `totem.silence` for a host, and the token plus consensus timeout for a daemon whose host replies.
+    """
+    # In a two-node cluster, neither node keeps quorum without the other's lease grants.
     daemon_s = (1 + CONSENSUS) * token_timeout_s - TOKEN_REST_S * nodes if nodes > 2 else silence_s
     kind, lasts_s, most_s = chance.choice(
         (
@@ -72,7 +81,7 @@ def draw(chance: Random, *, silence_s: float, token_timeout_s: float, nodes: int
 
 
 def disturbed(seed: int, nodes: int) -> Schedule:
-    """Minutes in which one node after the other is disturbed, in a ring as it is by default."""
+    """Return a schedule that disturbs one node after another for minutes, in a ring with default timeouts."""
     chance = Random(f"disturbed {seed}")
     token_ms = DEFAULTS["token"] + DEFAULTS["token_coefficient"] * max(0, nodes - 2)
     everyone = range(1, nodes + 1)

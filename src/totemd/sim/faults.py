@@ -1,50 +1,50 @@
-"""What may go wrong in a simulated cluster, as one record of how much and how often, and presets with names.
+"""Fault sets for the simulator: a record of which faults occur and how often, and named presets.
 
-A record says what a seed may draw; what really happens in a run, and when, is in its schedule (`schedule.py`). Verbs
-that a schedule knows and this record has a weight for:
+A fault set limits what a seed may draw. The schedule (`schedule.py`) then says what happens in a run, and when. These
+are a schedule's fault verbs:
 
-    split, oneway, bridge, heal   total partitions, links that work one way only, A-B and B-C without A-C, and merges
-    stay                          nothing else happens for a while: links that are cut stay so
-    crash, leave                  the daemon ends, with or without a word; the disk keeps what it had (see `host.py`)
-    will                          the same as a crash, but the node's last will is said: at once, late, or an older one
-    kill                          a client has the ring tell another node to end at once, without a word
-    off                           the machine is switched off: its kernel answers nobody, either
-    pause                         the process is not scheduled; its clock goes on (SIGSTOP, a stalled machine)
-    stall                         the machine stands still and its monotonic clock with it (a virtual machine stopped)
-    announce                      the same, after all members were told for how long at most
-    jump                          its monotonic clock is suddenly later. It never steps back: CLOCK_MONOTONIC does not,
-                                  whatever is done to the time of day, which nothing in a node reads
-    drift                         its clock runs faster or slower from here on
-    slow                          everything it does takes longer for a while
-    slowdisk, baddisk             the disk answers late; the disk refuses once, and the node has to end
-    fulldisk                      for a while the disk stores nothing of the replicated configuration (managed clusters)
-    down                          the interface is down for a while: nothing is sent or received, and the node is told
-    choke                         full send buffers: what it sends in a while is lost, or a part of it
-    loss                          the share of packets that the network loses, from here on
-    attack                        what somebody does who hears the wire and can send: see `attacks.py`
-    dislike                       the host refuses every new configuration for a while
-    device                        a file gives the quorum device other votes, or has none any more
-    ghost                         a node that dies as soon as it is in a given phase of forming a ring
+    split, oneway, bridge, heal   full partitions, one-way links, A-B and B-C without A-C, and merges
+    stay                          nothing else happens for a while, and cut links stay cut
+    crash, leave                  the daemon ends without or with notice; the disk keeps its data (see `host.py`)
+    will                          like crash, but the node's last will is sent: at once, late, or an outdated one
+    kill                          a client makes another node exit at once, without notice
+    off                           the host is powered off, so its kernel does not reply either
+    pause                         the process is not scheduled, but its clock runs (SIGSTOP, a stalled host)
+    stall                         the host stops together with its monotonic clock (a suspended virtual machine)
+    announce                      like stall, after all members were told its maximum duration
+    jump                          the monotonic clock jumps forward. Like CLOCK_MONOTONIC it never steps back; the
+                                  wall clock does not matter, because nothing in a node reads it
+    drift                         the clock runs faster or slower from now on
+    slow                          all processing takes longer for a while
+    slowdisk, baddisk             the disk is slow; the disk fails once, and the node has to exit
+    fulldisk                      the replicated configuration cannot be stored for a while (managed clusters)
+    down                          the interface is down for a while: no traffic passes, and the node is notified
+    choke                         the send buffers are full: some or all outgoing packets are lost for a while
+    loss                          the network's packet loss rate from now on
+    attack                        an attacker injects packets: see `attacks.py`
+    dislike                       the host rejects every new configuration for a while
+    device                        a configuration file changes the quorum device's votes, or removes the device
+    ghost                         the node crashes as soon as it reaches a given phase of forming a ring
     freeze                        the node's file store is not scheduled for a while
-    respawn N SECONDS OLD         the store is killed, and starts again later: as an older version (1) or not (0)
-    accuse                        a node gives up a member for no reason, as if its detector of failures lied
+    respawn N SECONDS OLD         the store is killed and restarts later, as an older version (1) or not (0)
+    accuse                        a node declares a member failed for no reason, as a faulty failure detector would
 
-Network faults of one node (`impairments.py`) last until `cure N` or the calm, and add up:
+Network faults of one node (`impairments.py`) add up, and last until `cure N` or the calm (the end of all faults):
 
-    drop N IN OUT                 the shares of inbound and outbound packets that are lost
+    drop N IN OUT                 the loss rates of inbound and outbound packets
     delay N IN OUT JITTER         seconds of delay in each direction, plus up to JITTER seconds
     flap N DOWN UP                nothing passes for DOWN seconds, everything for UP seconds, and so on
     blackhole N IN OUT            larger IP packets vanish (0: no limit)
     steal N ANSWERS               another host has its address and gets its unicast, which on udpu and knet is all
-                                  traffic; that host refuses it with ICMP (1) or is silent (0)
-    reject N OUT                  a firewall refuses the ring's port with ICMP, and drops outbound packets (1) or not
+                                  traffic; that host rejects it with ICMP (1) or is silent (0)
+    reject N OUT                  a firewall rejects the ring's port with ICMP, and drops outbound packets (1) or not
 
-On knet, where each node has several links, these name one of them:
+On knet, where each node has several links, these verbs name one link:
 
-    cut, mend                     nothing passes on it from some nodes to others (`1>2,2>1`); it is whole again
-    lose, lag                     the share of packets that it loses, and how long they take, from here on
-    narrow                        larger packets vanish from here on
-    unplug                        a node's interface on it is away for a while
+    cut, mend                     block the link from some nodes to others (`1>2,2>1`); repair it
+    lose, lag                     the link's loss rate and its latency from now on
+    narrow                        larger packets vanish from now on
+    unplug                        a node's interface on the link is down for a while
 """
 
 from dataclasses import fields, replace
@@ -54,26 +54,26 @@ from totemd.errors import OperatorError
 from totemd.record import record
 
 PHASES: Final = ("gather", "commit", "recovery", "sync")
-"""Where a ghost may die."""
+"""The phases in which the verb `ghost` can crash a node."""
 
 
 @record
 class Faults:
-    """How much may go wrong. Shares are of packets, weights are relative to each other, times are seconds."""
+    """A fault set. Rates are fractions of all packets, weights are relative to each other, and times are in seconds."""
 
     loss_max: float = 0.0
-    """The network loses at most this share all the time."""
+    """The highest constant packet loss rate."""
     duplication_max: float = 0.0
     late_max: float = 0.0
-    """Share of packets that are late, with a long tail."""
+    """The highest fraction of packets that are delayed, with a long-tailed distribution."""
     late_s: float = 0.01
-    """Median of the lateness; a tenth of the late ones are ten times as late."""
+    """The median extra delay. A tenth of the delayed packets are ten times as late."""
     reordering: bool = True
     """Whether a packet may overtake another one on the same path."""
     counts: tuple[int, int] = (0, 0)
-    """How many faults a schedule has: least and most."""
+    """The minimum and maximum number of faults in a schedule."""
     partitions: int = 0
-    """Weights of the verbs, from here on. Partitions are total, one-way and bridge ones, and merges."""
+    """The weight of full, one-way and bridge partitions, and of merges. The following integers are weights too."""
     crashes: int = 0
     leaves: int = 0
     pauses: int = 0
@@ -88,43 +88,43 @@ class Faults:
     dislikes: int = 0
     wills: int = 0
     managed: bool = False
-    """The configuration is replicated, and changed all the time."""
+    """Whether the configuration is replicated and changed frequently."""
     cuts: bool = False
-    """One link, or all of one node in one direction, is cut for long, and nothing else happens."""
+    """Whether one link, or all of a node's links in one direction, is cut for a long time, with no other faults."""
     machines: bool = False
-    """Machines are off, stand still or are cut off for a moment, one at a time, in rings with everyday timeouts."""
+    """Whether hosts are powered off, stalled or briefly cut off, one at a time, with production timeouts."""
     disturbed: bool = False
-    """For minutes one healthy node after the other is disturbed, in rings with timeouts as they are by default."""
+    """Whether one healthy node after another is disturbed for minutes, with default timeouts."""
     sealed: bool = False
-    """The ring is sealed."""
+    """Whether the ring is encrypted."""
     knet: bool = False
-    """The ring is on knet, with one to three links of each node."""
+    """Whether the ring runs on knet, with one to three links per node."""
     links: int = 0
-    """Weight of what happens to single links."""
+    """The weight of faults on single links."""
     keys: bool = False
-    """It goes over to another key, cipher or hash now and then."""
+    """Whether the ring occasionally switches to another key, cipher or hash."""
     everyday: bool = False
-    """Timeouts are those of everyday use."""
+    """Whether the ring has production timeouts."""
     nodelists: bool = False
-    """The nodelists of the files differ about a node for a while, or in one file for good."""
+    """Whether the nodes' nodelists disagree about one node, temporarily or, in one file, permanently."""
     device: bool = False
-    """There is a quorum device, which the files get and lose one after the other."""
+    """Whether there is a quorum device, which is added to and removed from the configuration files one by one."""
     programs: bool = False
-    """Programs multicast much at once, others come and are killed, and some have nodes killed."""
+    """Whether clients send bursts, other clients join and are killed, and some clients kill nodes."""
     files: bool = False
-    """Programs change the cluster's files."""
+    """Whether clients change the shared files."""
     locks: bool = False
-    """Every run is one of `lock_runs.py`. With `files` alone, every fourth is."""
+    """Whether every run comes from `lock_runs.py`. With `files` alone, every fourth run does."""
     history: bool = False
-    """The nodes keep a history of what happens."""
+    """Whether the nodes keep an event history."""
     lies: bool = False
-    """Detectors of failures lie: again and again a node gives up some of the others for no reason."""
+    """Whether failure detectors give false positives: nodes repeatedly declare others failed for no reason."""
     long_run: bool = False
-    """The run lasts minutes and has production timeouts (`long_runs.py`). The following fields need it."""
+    """Whether the run lasts minutes and has production timeouts (`long_runs.py`). The following fields need this."""
     sick: bool = False
-    """One node is impaired for about a minute and then cured, with `silence 1000`."""
+    """Whether one node is impaired for about a minute and then cured, with `silence 1000`."""
     drops: int = 0
-    """Weights of the impairments, from here on."""
+    """The weight of the impairment `drop`. The next five fields are the weights of the other impairments."""
     delays: int = 0
     flaps: int = 0
     blackholes: int = 0
@@ -135,11 +135,11 @@ class Faults:
     announcements: int = 0
     """Weight of announced pauses, with or without a change of sides."""
     transport: str = ""
-    """udp, udpu or knet; empty: drawn by the seed."""
+    """The transport: udp, udpu or knet. If empty, the seed decides."""
     encrypted: bool = False
-    """The ring is always encrypted, not only for some seeds."""
+    """Whether the ring is always encrypted, not only for some seeds."""
     replicated: bool = False
-    """The cluster is always managed, not only for some seeds."""
+    """Whether the cluster is always managed, not only for some seeds."""
 
 
 _ALL: Final = Faults(
@@ -223,11 +223,11 @@ PRESETS: Final[dict[str, Faults]] = {
     "on-encrypted": Faults(long_run=True, encrypted=True),
     "on-managed": Faults(long_run=True, replicated=True),
 }
-"""By name, for `totemctl simulate --faults`."""
+"""The named fault sets of `totemctl simulate --faults`."""
 
 
 def preset(names: str) -> Faults:
-    """The union of the comma-separated fault sets. OperatorError if a name is unknown or the sets do not combine."""
+    """Return the union of comma-separated fault sets. Raise OperatorError if one is unknown or they conflict."""
     chosen = {}
     for name in names.split(","):
         if name not in PRESETS:
@@ -238,7 +238,7 @@ def preset(names: str) -> Faults:
     }
     union = Faults(**together)
     if (union.machines or union.cuts) and union not in (PRESETS["machines"], PRESETS["cuts"]):
-        # Alone these two promise that nothing else happens; a long run mixes their faults with others.
+        # On their own, these two sets exclude all other faults. Only a long run mixes their faults with others.
         union = replace(union, long_run=True)
     conflict = _conflict(union, chosen)
     if conflict:
@@ -247,7 +247,7 @@ def preset(names: str) -> Faults:
 
 
 def _conflict(union: Faults, chosen: dict[str, Faults]) -> str:
-    """Why a part of the union would not be played; empty if all of it is."""
+    """Return why part of the union would not be played; empty if all of it would."""
     transports = {"knet" if faults.knet else faults.transport for faults in chosen.values()} - {""}
     short = [name for name, faults in chosen.items() if faults.nodelists or faults.device or faults.keys or faults.lies]
     if union.disturbed and union != PRESETS["disturbed"]:

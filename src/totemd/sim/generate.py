@@ -9,7 +9,7 @@ from totemd.sim.schedule import Schedule
 
 
 def generate(seed: int, nodes: tuple[int, int], faults: Faults) -> Schedule:
-    """The schedule of `seed` for a cluster of `nodes[0]` to `nodes[1]` nodes."""
+    """Return the schedule of `seed` for a cluster of `nodes[0]` to `nodes[1]` nodes."""
     if faults.long_run:
         return LongRunGenerator(seed, nodes, faults).schedule()
     generator = Generator(seed, nodes, faults)

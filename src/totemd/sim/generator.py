@@ -1,4 +1,4 @@
-"""Schedules by seed: what a cluster is like, what is done with it, and what goes wrong, within the given faults."""
+"""Generates a schedule from a seed and a fault set: the cluster's configuration, its workload and its faults."""
 
 from collections.abc import Callable, Iterator
 from dataclasses import replace
@@ -13,14 +13,14 @@ from totemd.sim.schedule import NODES_MAX, Action, NetworkPath, Schedule, Stop
 
 TOKEN_MS: Final = 300
 TOKEN_COEFFICIENT_MS: Final = 15
-"""The token timeout of simulated rings, and how much longer it is for each node beyond five."""
+"""The token timeout of simulated rings, and its increase for each node beyond five."""
 
 EVERYDAY_TOKEN_MS: Final = 3000
 HEALTHY_S: Final = 0.95
-"""With that and the default of `totem.silence`, for so long at most a healthy node is silent."""
+"""The longest that a healthy node is unresponsive, given EVERYDAY_TOKEN_MS and the default `totem.silence`."""
 
 STAY_TOKENS: Final = 40
-"""For so many token timeouts links stay cut."""
+"""How long links stay cut, in token timeouts."""
 
 _TOTEM_OPTIONS: Final = (
     ("fail_recv_const", "20"),
@@ -45,7 +45,7 @@ _SIZE_WEIGHTS: Final = (4, 4, 2, 1)
 
 
 class Generator:
-    """Draws a run of a few seconds, as a rule with short timeouts."""
+    """Draws a run of a few seconds, usually with short timeouts."""
 
     def __init__(self, seed: int, nodes: tuple[int, int], faults: Faults) -> None:
         least, most = nodes
@@ -61,11 +61,11 @@ class Generator:
         self.votes = tuple(self._votes())
         self.actions: list[Action] = []
         self.down: set[NodeId] = set()
-        """Nodes that are not running, as far as the schedule knows."""
+        """The nodes that may be down at this point of the schedule."""
         self.links = Random(f"links {seed}").choice((1, 2, 2, 2, 3)) if faults.knet else 0
 
     def _cluster_size(self, least: int, most: int) -> int:
-        """Small clusters more often: they are played faster, and show most of what there is to see."""
+        """Draw a cluster size. Small clusters are favored: they run faster and expose most bugs."""
         sizes = range(least, most + 1)
         return self.random.choices(sizes, [1 / size for size in sizes])[0]
 
@@ -80,13 +80,13 @@ class Generator:
         random = self.random
         path = self._path()
         totem = [("token", str(self.token_ms)), ("token_coefficient", "0"), ("downcheck", "100")]
-        # A ring without news rests sooner than by default: rotations that nobody needs are all that idle time costs.
+        # An idle ring holds the token sooner than by default, because idle rotations are the only cost of idle time.
         totem.append(("seqno_unchanged_const", random.choice(("2", "3", "5", "30") if self.count < 6 else ("2", "3"))))
         if random.random() < 0.4 and not (self.faults.machines or self.faults.everyday):
             totem.append(random.choice(_TOTEM_OPTIONS))
         if self.faults.machines:
             totem.append(("silence", "1000"))
-        # Much shorter than so the timeout derived from these would be too short to be allowed.
+        # With this option, a much shorter token timeout would make the derived retransmit timeout invalid.
         self.tight = ("token_retransmits_before_loss_const", "8") in totem
         quorum: tuple[tuple[str, str], ...] = ()
         if random.random() < 0.4:
@@ -99,7 +99,7 @@ class Generator:
         if self.faults.managed:
             totem += [("cluster_id", f"{self.seed % 2**32 + 1:032x}")]
             totem += [] if self.faults.sealed else [("crypto_cipher", "none")]
-            # What changes quorum by itself is no ground for one history: now and then only.
+            # Options that change quorum automatically do not guarantee a single history, so they are used rarely.
             quorum = quorum if random.random() < 0.2 else ()
         self._boot()
         begin_s = random.uniform(0.1, 1.5) * self._unit_s
@@ -137,7 +137,7 @@ class Generator:
             path = self._quick(path)
             self._trains(begin_s, calm_s)
         elif self.faults.cuts or self.faults.machines:
-            # On a slow network the messages that others have to send again take longer than the checker waits.
+            # On a slow network, messages that other nodes must retransmit take longer than the checker allows.
             path = self._quick(path)
         return Schedule(
             seed=self.seed,
@@ -156,7 +156,7 @@ class Generator:
 
     @property
     def _unit_s(self) -> float:
-        """Time is measured by the token timeout: 1 for the usual one."""
+        """The time unit of faults, which scales with the token timeout: 1 s for the usual one."""
         return self.token_ms / TOKEN_MS
 
     def _time(self, at_s: float) -> float:
@@ -171,7 +171,7 @@ class Generator:
         def share(most: float) -> float:
             return round(random.choice((0.0, 0.0, 0.2, 1.0)) * most, 6)
 
-        # Quick links make rings go round idly; on slow ones a rotation takes a good part of the token timeout.
+        # On fast links an idle token rotates often. On slow ones a rotation takes much of the token timeout.
         slowest_s = 0.04 / max(5, self.count)
         delay_s = round(slowest_s * random.choice((0.25, 0.5, 1.0)), 6) if self.count < 10 else 0.002
         return NetworkPath(
@@ -185,7 +185,7 @@ class Generator:
         )
 
     def _boot(self) -> None:
-        """All at once, one after the other, or some much later."""
+        """Start the nodes: all at once, in quick succession, or spread out."""
         spread = self.random.choice((0.0, 0.05, 0.5))
         for nodeid in range(1, self.count + 1):
             at_s = self.random.uniform(0.0, spread)
@@ -246,8 +246,10 @@ class Generator:
             self._add(at_s, "split", 0, parts_text(nodes[:cut], nodes[cut:]))
 
     def _cuts(self) -> float:
-        """All nodes are in a ring; then something is cut, and stays so. Now and then a node leaves meanwhile: some cuts
-        only matter then."""
+        """Cut links of a formed ring and leave them cut. Return the end time.
+
+        Sometimes a node leaves meanwhile, because some cuts matter only then.
+        """
         random = Random(f"cuts {self.seed}")
         at_s = 3.0 * self._unit_s
         if self.count == 1:
@@ -276,17 +278,17 @@ class Generator:
         return at_s
 
     def _machines(self) -> float:
-        """All nodes are in a ring; then one after the other has its trouble."""
+        """Give one host of a formed ring after another a fault. Return the end time."""
         random = Random(f"machines {self.seed}")
         announced = Random(f"announced {self.seed}")
         begin_s = at_s = 1.5 * self._unit_s
         if self.count > 1 and random.random() < 0.3:
-            # For so long that the others go on without it.
+            # Cut a node off for so long that the others continue without it.
             nodeid = random.randint(1, self.count)
             others = [other for other in range(1, self.count + 1) if other != nodeid]
             self._add(at_s, "watch", 0, 0)
             if announced.random() < 0.4:
-                # Nobody may take that for a reason to wait for the one that is cut off, nor this one for the others.
+                # An announced pause must not make either side of the partition wait for the other.
                 self._add(at_s - 0.5, "announce", announced.randint(1, self.count), announced.randint(1, 30), 0)
             self._add(at_s, "split", 0, parts_text([nodeid], others))
             at_s += random.uniform(HEALTHY_S, 4 * self.token_ms / 1000)
@@ -302,13 +304,13 @@ class Generator:
                 self._add(at_s, kind, nodeid, random.randint(0, 1))
                 self._add(at_s + lasts_s, "start", nodeid)
             elif kind == "pause":
-                # Its kernel answers: the others wait for as long as their timeouts say.
+                # The node's kernel replies, so the others wait for their full timeouts.
                 lasts_s = random.uniform(0.1, 0.8 * self.token_ms / 1000)
                 self._add(at_s, "pause", nodeid, lasts_s)
             elif kind == "stall" and announced.random() < 0.5:
                 lasts_s = announced.uniform(0.1, 12.0)
                 self._add(at_s, "announce", nodeid, int(lasts_s) + 2, lasts_s)
-                # By its own clock, which has stood still, its pause begins when it wakes ([LATE-12]).
+                # The node's clock has stopped, so by that clock its pause begins when it wakes ([LATE-12]).
                 at_s += lasts_s
             elif kind == "stall":
                 self._add(at_s, "stall", nodeid, lasts_s)
@@ -385,7 +387,7 @@ class Generator:
             at_s += random.uniform(0.0, 0.2)
 
     def _link(self, at_s: float) -> None:
-        """Something happens to one link, of all nodes or of some; as a rule it is over after a while."""
+        """Add a fault on one link, for all nodes or some. Most such faults end after a while."""
         random, number = self.random, self.random.randrange(self.links)
         nodes, lasts_s = range(1, self.count + 1), random.choice((0.02, 0.1, 0.5, 2.0)) * self._unit_s
         one = self._victim()
@@ -418,26 +420,26 @@ class Generator:
                     at_s += lasts_s * random.random()
 
     def _knet_options(self) -> list[tuple[str, str]]:
-        """How links are used, and whether packets are encrypted."""
+        """Draw the link mode and the encryption options."""
         if not self.links:
             return []
         random = Random(f"knet {self.seed}")
         options = [("link_mode", random.choice(("passive", "passive", "passive", "active", "rr")))]
         options += random.choice(([], [], [("crypto_hash", "sha1")], [("secauth", "on")]))
         if self.faults.keys and options[-1][0] == "crypto_hash":
-            # Between a hash alone and nothing rings do not change while they work.
+            # A running ring cannot switch between hash-only and no protection.
             options.append(("crypto_cipher", "aes128"))
         return options
 
     def _rekey(self, begin_s: float, calm_s: float) -> None:
-        """Drawn apart: all else is as without it."""
+        """Add key changes. A separate random stream keeps the rest of the schedule unchanged."""
         random = Random(f"rekey {self.seed}")
         for _ in range(random.choice((1, 1, 2))):
             which = random.randrange(len(PROTECTIONS))
             self._add(random.uniform(begin_s, calm_s + 0.1), "rekey", random.randint(1, self.count), which)
 
     def _programs(self, begin_s: float, calm_s: float) -> None:
-        """Drawn apart: all else is as without it."""
+        """Add bursts, short-lived clients and node kills, from a separate random stream."""
         random = Random(f"programs {self.seed}")
         for _ in range(random.randint(2, 12)):
             at_s, nodeid = random.uniform(begin_s, calm_s + 0.2), random.randint(1, self.count)
@@ -454,7 +456,7 @@ class Generator:
                     self._add(at_s + random.choice((0.1, 0.5, 1.5)), "start", other)
 
     def _files(self, begin_s: float, calm_s: float) -> None:
-        """Drawn apart: all else stays as it was."""
+        """Add file changes and lock holders, from a separate random stream."""
         random = Random(f"files {self.seed}")
         at_s, pace_s = begin_s, random.choice((0.03, 0.1, 0.3)) * self._unit_s
         while at_s < calm_s + 0.2:
@@ -464,7 +466,7 @@ class Generator:
             self._add(begin_s, "hold", nodeid, random.choice((0.5, 1.0, 2.0)), max(0.0, calm_s - begin_s), 0)
 
     def _lies(self, begin_s: float, calm_s: float) -> None:
-        """Drawn apart: all else stays as it was."""
+        """Add false positives of the failure detector, from a separate random stream."""
         random = Random(f"lies {self.seed}")
         nodes = range(1, self.count + 1)
         at_s, pace_s = begin_s, random.choice((0.1, 0.2, 0.5)) * self._unit_s
@@ -481,7 +483,7 @@ class Generator:
     # Workload
 
     def _workload(self, begin_s: float, calm_s: float) -> None:
-        """Messages all the time, some of them after the calm; now and then something else."""
+        """Add a steady stream of messages, some after the calm, and occasional other requests."""
         random = self.random
         sizes = random.choices(_SIZES, _SIZE_WEIGHTS)[0] if not self.faults.cuts else _SIZES[0]
         pace_s = random.choice((0.02, 0.05, 0.15) if sizes[-1] < 20_000 else (0.15, 0.3)) * self._unit_s
@@ -505,13 +507,13 @@ class Generator:
                 if random.random() < 0.8:
                     self._add(at_s + random.uniform(0.0, 0.5), "join", nodeid)
             case "expect":
-                # Mostly as many as there are: any other number is the operator's risk, see `quorum_gives_up`.
+                # Usually expect the true total. Any other number is at the operator's risk; see `quorum_gives_up`.
                 other = random.randint(1, total + 2) if random.random() < 0.3 else total
                 self._add(at_s, "expect", nodeid, other)
             case "vote":
                 self._add(at_s, "vote", nodeid, self._victim(), random.choice((0, 1, 2)))
             case _:
-                # Whether links are cut is found out by five joins, for which a shorter consensus timeout has no time.
+                # Detecting cut links takes five joins, which do not fit in a shorter consensus timeout.
                 longer = self.tight or self.faults.cuts
                 token_ms = int(self.token_ms * random.choice((1.2, 1.5, 2) if longer else (0.7, 1.5, 2)))
                 for other in range(1, self.count + 1):
@@ -519,8 +521,10 @@ class Generator:
                         self._add(at_s + random.uniform(0.0, 0.05), "reload", other, token_ms)
 
     def _changes(self, begin_s: float, calm_s: float) -> None:
-        """The configuration is changed again and again, by one node or by several at once; what a file of one node
-        would change, and votes that are set at run time, are left out: here they go by way of all."""
+        """Add changes of the replicated configuration, proposed by one node or by several at once.
+
+        Per-node file edits and run-time vote changes are removed, because a managed cluster replicates those.
+        """
         self.actions = [
             action for action in self.actions if action.verb not in ("reload", "direct", "expect", "vote", "force")
         ]
@@ -543,7 +547,7 @@ class Generator:
                 self._interrupt(at_s, calm_s)
 
     def _interrupt(self, at_s: float, calm_s: float) -> None:
-        """Something fails while a change is being decided on, which takes a few visits of the token."""
+        """Add a fault while a change is being decided, which takes a few token rotations."""
         random = self.random
         kind = random.choice(("nothing", "split", "split", "crash", "crash", "all crash", "pause"))
         at_s += random.uniform(0.0, 0.12) * self._unit_s
@@ -564,8 +568,11 @@ class Generator:
                 self._add(at_s, "pause", nodes[0], random.choice((0.2, 0.6, 1.5)) * self._unit_s)
 
     def _fill(self, begin_s: float, calm_s: float) -> None:
-        """Disks are full while the configuration is changed; drawn apart, as what is forced. Now and then only one node
-        can store a change, and then all crash and the others come back first: they must not decide anew."""
+        """Fill disks while the configuration is being changed, from a separate random stream.
+
+        Sometimes only one node can store a change; then all crash and the others restart first. They must not decide
+        that version again.
+        """
         random = Random(f"full {self.seed}")
         times = [action.at_s for action in self.actions if action.verb in ("edit", "revote", "unlist")]
         nodes = list(range(1, self.count + 1))
@@ -588,10 +595,11 @@ class Generator:
             self._add(calm_s, "start", only)
 
     def _nodelists(self, begin_s: float, calm_s: float) -> None:
-        """The files differ about one node: it is new and some do not know it yet, or some have lost it. In the end all
-        have it, or one file lacks it still, or only one has it. Two nodes at once would let two majorities be.
+        """Make the nodelists disagree about one node: some do not list it yet, or no longer do.
 
-        Each node has one vote, and whoever lacks the node expects one less: two majorities always share a node.
+        At the end all files list it, or one still lacks it, or only one lists it. Each node has one vote, and a node
+        that lacks the disputed one expects one vote less, so any two majorities intersect. With two disputed nodes they
+        might not.
         """
         random = Random(f"nodelists {self.seed}")
         self.votes = (1,) * self.count
@@ -601,7 +609,7 @@ class Generator:
         without = tuple(nodeid for nodeid in everybody if nodeid != disputed)
 
         def write(at_s: float, nodeid: NodeId, listed: tuple[NodeId, ...]) -> None:
-            # Always of one version: a node with an older one than its ring ends itself, as with corosync.
+            # Keep config_version constant: as with corosync, a node with an older version than its ring exits.
             self._add(at_s, "list", nodeid, ",".join(map(str, listed)), 1)
 
         for nodeid in without:
@@ -622,7 +630,7 @@ class Generator:
             write(calm_s + random.uniform(0.0, 0.3), nodeid, without if nodeid == odd else everybody)
 
     def _part_by_device(self, at_s: float) -> float:
-        """The network parts between those whose files have lost the quorum device and the others. When that is over."""
+        """Partition the nodes that have removed the quorum device from the others. Return the end time."""
         random = Random(f"parted {self.seed}")
         nodes = random.sample(range(1, self.count + 1), self.count)
         cut = random.randint(1, self.count)
@@ -636,7 +644,7 @@ class Generator:
         return at_s
 
     def _device(self, begin_s: float, calm_s: float) -> tuple[tuple[str, str], ...]:
-        """What section quorum holds. The device is taken out of the files, and put back, node by node."""
+        """Remove the quorum device and add it back, node by node. Return the options of the `quorum` section."""
         random = Random(f"device {self.seed}")
         self.votes = (1,) * self.count
         self.actions = [action for action in self.actions if action.verb not in ("expect", "vote")]
@@ -654,7 +662,7 @@ class Generator:
         return (*options, ("device", str(votes)))
 
     def _renumber(self, random: Random, begin_s: float, calm_s: float) -> None:
-        """Files give a running node another id for a while."""
+        """Make some configuration files give a running node another id for a while."""
         at_s, other = random.uniform(begin_s, calm_s), random.randint(1, self.count)
         for nodeid in range(1, self.count + 1):
             if nodeid != other and random.random() < 0.6:
@@ -662,8 +670,11 @@ class Generator:
                 self._add(random.uniform(at_s + 0.1, calm_s + 0.1), "renumber", nodeid, other, 0)
 
     def _force(self, begin_s: float, calm_s: float) -> None:
-        """Expected votes are forced for a while, with a yes or without; drawn apart: all else stays as it was. Beside
-        changes of votes it is more often, and without a yes, for with one there is nothing to be held."""
+        """Force the expected votes for a while, with or without confirmation, from a separate random stream.
+
+        Managed runs, which also change votes, do this more often and never confirm: a confirmed force leaves no
+        guarantee to check.
+        """
         random = Random(f"force {self.seed}")
         total = sum(self.votes)
         managed = self.faults.managed
@@ -673,8 +684,7 @@ class Generator:
             self._add(at_s, "force", nodeid, votes, seconds, 0 if managed else yes)
 
     def _stops(self) -> Iterator[Stop]:
-        """In the end some nodes stop in the same instant or shortly after each other, then some of the others; drawn
-        apart: all else stays as it was."""
+        """Yield groups of nodes that stop together or in quick succession at the end, from a separate random stream."""
         random = Random(f"stops {self.seed}")
         left = list(range(1, self.count + 1))
         random.shuffle(left)
@@ -685,7 +695,7 @@ class Generator:
             left = left[count:]
 
     def _extensions(self, calm_s: float) -> None:
-        """The direct token is used by all nodes, by none, by some, or by some for a while."""
+        """Enable the direct token on all nodes, on none, on some, or on some for a while."""
         random = self.random
         kind = random.choice(("all", "all", "all", "none", "some", "changing", "changing"))
         for nodeid in range(1, self.count + 1):
@@ -695,12 +705,12 @@ class Generator:
             self._add(random.uniform(0.0, calm_s + 0.2), "direct", self._victim(), random.randint(0, 1))
 
     def _quick(self, path: NetworkPath) -> NetworkPath:
-        """A network on which the token rests while nothing happens, and is lent to and fro."""
+        """Return a network so fast that an idle token is held, and lent back and forth."""
         random = self.random
         return replace(path, delay_s=random.choice((0.0003, 0.001)), jitter=0.1, reordering=int(random.random() < 0.2))
 
     def _trains(self, begin_s: float, calm_s: float) -> None:
-        """One or two nodes multicast again and again, at short intervals."""
+        """Make a few nodes multicast repeatedly at short intervals."""
         random = self.random
         for _ in range(random.randint(1, 5)):
             senders = [self._victim() for _ in range(random.choice((1, 2, 2, 3)))]
@@ -717,5 +727,5 @@ def _word(argument: object) -> str:
 
 
 def parts_text(*parts: list[NodeId]) -> str:
-    """The argument of `split` and `bridge`."""
+    """Format partitions as the argument of `split` and `bridge`."""
     return "|".join(",".join(map(str, sorted(part))) for part in parts)

@@ -23,7 +23,7 @@ CLOCK_RATES: Final = (0.99, 1.01)
 """Leases tolerate clock rates in this range."""
 
 LONG_TURN_S: Final = 0.002
-"""The holder of a lease gives it up earlier than its grantor by more than this."""
+"""The holder of a lease gives it up more than this long before its grantor does."""
 
 _NO_ONSET: Final = frozenset({"start", "heal", "mend", "cure", "stay", "watch", "attack"})
 
@@ -36,13 +36,13 @@ class HealthLog:
         self._timeouts = timeouts_of(world.schedule)
         self.changes: list[Health] = []
         self.refusals: list[tuple[float, NodeId]] = []
-        """Multicasts that a daemon did not accept."""
+        """The multicasts that a daemon has rejected."""
         self._exemptions: list[Exemption] = []
         self._stalled_since: dict[NodeId, float] = {}
         self._stopping_since: dict[NodeId, float] = {}
         self._clock_resumes_at: dict[NodeId, float] = {}
         self._drifting: dict[NodeId, tuple[float, bool]] = {}
-        """Since when a clock has been off, and whether it is fast."""
+        """Since when each drifting clock has been wrong, and whether it is fast."""
         self._healthy_from: dict[NodeId, float] = {}
         self._announced_until = 0.0
         self._progress_from = 0.0
@@ -52,11 +52,11 @@ class HealthLog:
     # Events
 
     def started(self, nodeid: NodeId) -> None:
-        """A daemon starts; it may withhold its vote for one lease."""
+        """Record that a daemon has started. It may withhold its vote for one lease."""
         self._suspend(nodeid, self._timeouts.lease_s)
 
     def fault(self, action: Action) -> None:
-        """A schedule action other than workload has been played."""
+        """Record a schedule action other than workload."""
         now, wait_s = self._world.now, 0.0
         if action.verb == "announce":
             wait_s = float(action.arguments[0])
@@ -77,12 +77,12 @@ class HealthLog:
         self.sample()
 
     def fault_took_effect(self) -> None:
-        """A fault that was dormant has affected a packet for the first time, which is its real onset."""
+        """Record that a dormant fault has affected a packet for the first time, which is its real onset."""
         self._onset(0.0)
         self.sample()
 
     def stalled(self, nodeid: NodeId, *, clock_stops_s: float = 0.0) -> None:
-        """A daemon stops running, possibly together with its clock."""
+        """Record that a daemon has stalled, possibly together with its clock."""
         now = self._world.now
         self._stalled_since.setdefault(nodeid, now)
         if clock_stops_s:
@@ -96,28 +96,29 @@ class HealthLog:
         self.sample()
 
     def ran(self, nodeid: NodeId) -> None:
-        """A daemon has finished a turn."""
+        """Record that a daemon has finished an event loop iteration."""
         if nodeid in self._stalled_since:
             self._exemptions.append(Exemption(nodeid, self._stalled_since.pop(nodeid), self._world.now))
 
     def busy(self, nodeid: NodeId, until: float) -> None:
-        """A daemon on a slowed host is in a turn. Like a stalled one, it cannot tell that its lease has lapsed."""
+        """Record a long iteration on a slowed host. Like a stalled daemon, it cannot tell that its lease has lapsed."""
         if until - self._world.now > LONG_TURN_S:
             self._exemptions.append(Exemption(nodeid, self._world.now, until))
 
     def stopping(self, nodeid: NodeId) -> None:
-        """A daemon has disconnected its clients, which ends its claim of quorum without a notification."""
+        """Record that a daemon has disconnected its clients, which ends its claim of quorum without a notification."""
         self._stopping_since.setdefault(nodeid, self._world.now)
 
     def ended(self, nodeid: NodeId) -> None:
-        """A daemon is gone. That is a new fault also if the node was not healthy: it may have been a member."""
+        """Record that a daemon has ended. This is a new fault even for an unhealthy node, which may have been a
+        member."""
         self._onset(0.0)
         self.sample()
         if nodeid in self._stopping_since:
             self._exemptions.append(Exemption(nodeid, self._stopping_since.pop(nodeid), self._world.now))
 
     def calm(self) -> None:
-        """All clocks run at the right rate again."""
+        """Record that all clocks run at the right rate again."""
         for nodeid in list(self._drifting):
             self._end_drift(nodeid)
 
@@ -189,9 +190,9 @@ class HealthLog:
         )
 
     def _badly_connected(self) -> set[NodeId]:
-        """Nodes that the network's faults allow a majority to exclude.
+        """Return the nodes that the network's faults allow a majority to exclude.
 
-        That is every node that cannot reach a majority, and both ends of a cut between the remaining nodes.
+        These are all nodes that cannot reach a majority, and both ends of any cut between the remaining nodes.
         """
         world = self._world
         networks, votes = world.networks, world.schedule.votes

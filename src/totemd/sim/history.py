@@ -1,7 +1,7 @@
-"""What happened in a cluster, as seen from outside its nodes: the one input of all checkers.
+"""The externally visible events of a cluster: the only input of the checkers.
 
-The simulator records it in virtual time, the chaos runner from the clients of real daemons; the checkers do not know
-the difference. Events stand in the order of their time; of one life, in the order in which it saw them.
+The simulator records a history in virtual time, and the chaos runner from clients of real daemons. The checkers treat
+both alike. Events are ordered by time, and those of one incarnation in the order in which it saw them.
 """
 
 from enum import Enum
@@ -12,27 +12,30 @@ from totemd.record import record
 from totemd.totem.api import MembershipKind
 
 LifeId: TypeAlias = int
-"""One run of one node's daemon, unique in a history. A restarted node is another process to virtual synchrony."""
+"""An incarnation: one run of a node's daemon, unique in a history.
+
+For virtual synchrony, a restarted node is a different process.
+"""
 
 Process: TypeAlias = tuple[NodeId, int]
-"""A member of a process group: node and pid. The simulator gives a life's only process the life's id as its pid."""
+"""A member of a process group: node id and pid. The simulator uses the incarnation's id as the pid."""
 
 MessageId: TypeAlias = tuple[LifeId, int]
-"""The life that multicast it, and its number there, from 0."""
+"""The sending incarnation, and the message's number within it, counted from 0."""
 
 
 class End(Enum):
-    """How a life ended."""
+    """How an incarnation ended."""
 
     CRASH = "crash"
     LEAVE = "leave"
     EXIT = "exit"
-    """By the daemon's own decision, with a reason (it was killed by a peer, its disk failed ...)."""
+    """The daemon exited by itself with a reason, for example because a peer killed it or its disk failed."""
 
 
 @record
 class Started:
-    """A daemon starts. `stored_ring_seq` is what its disk holds, where known."""
+    """A daemon started. `stored_ring_seq` is the ring sequence number on its disk, if known."""
 
     time: float
     node: NodeId
@@ -42,7 +45,7 @@ class Started:
 
 @record
 class Ended:
-    """A daemon ended; nothing of this life follows."""
+    """A daemon ended. This is the last event of its incarnation."""
 
     time: float
     node: NodeId
@@ -53,7 +56,7 @@ class Ended:
 
 @record
 class Configured:
-    """A transitional or regular membership was delivered."""
+    """A transitional or regular configuration was delivered."""
 
     time: float
     node: NodeId
@@ -67,7 +70,7 @@ class Configured:
 
 @record
 class Synchronized:
-    """The services of all members of `ring` agree."""
+    """The services of all members of `ring` have finished synchronizing."""
 
     time: float
     node: NodeId
@@ -77,7 +80,7 @@ class Synchronized:
 
 @record
 class Accepted:
-    """The daemon took a message to be multicast to the group. `digest` is of its bytes, where known."""
+    """The daemon accepted a message for multicast to the group. `digest` is the hash of its bytes, if known."""
 
     time: float
     node: NodeId
@@ -89,7 +92,7 @@ class Accepted:
 
 @record
 class Delivered:
-    """A message was delivered to this life's process in the group. `digest` is of the bytes that arrived."""
+    """A message was delivered to this incarnation's process. `digest` is the hash of the bytes that arrived."""
 
     time: float
     node: NodeId
@@ -102,21 +105,21 @@ class Delivered:
 
 @record
 class GroupChanged:
-    """The group's view changed, at this place among the deliveries."""
+    """The group's view changed, at this point among the deliveries."""
 
     time: float
     node: NodeId
     life: LifeId
     members: tuple[Process, ...]
     joined: tuple[tuple[NodeId, int, str], ...]
-    """With the reason's word: join, nodeup."""
+    """Each joined process with its reason: join or nodeup."""
     left: tuple[tuple[NodeId, int, str], ...]
-    """With the reason's word: leave, nodedown, procdown."""
+    """Each departed process with its reason: leave, nodedown or procdown."""
 
 
 @record
 class QuorumChanged:
-    """What this node says of quorum from here on."""
+    """The node reported a new quorum state."""
 
     time: float
     node: NodeId
@@ -128,8 +131,11 @@ class QuorumChanged:
 
 @record
 class VersionInForce:
-    """A version of the replicated configuration is in force from here on. `committed` and so on are of the last
-    version that this node knows to be decided: the same, but while it has gone back from it."""
+    """A version of the replicated configuration came into force.
+
+    The `committed` fields describe the last version that the node knows to be committed. That is the same version,
+    unless the node has rolled back from it.
+    """
 
     time: float
     node: NodeId
@@ -143,7 +149,7 @@ class VersionInForce:
 
 @record
 class ChangeAnswered:
-    """The client that proposed a change is told what became of it: accepted, refused, or undecided."""
+    """The client that proposed a change was told its outcome: accepted, refused or undecided."""
 
     time: float
     node: NodeId
@@ -155,7 +161,7 @@ class ChangeAnswered:
 
 @record
 class Calm:
-    """From here on nothing fails: liveness counts from this moment, for these nodes."""
+    """The end of all faults. Liveness is measured from this moment, for these nodes."""
 
     time: float
     nodes: tuple[NodeId, ...]
@@ -163,8 +169,10 @@ class Calm:
 
 @record
 class Stopping:
-    """While nothing fails these nodes are told to stop, all within a moment. The others are to be in one synchronized
-    ring without them `within_s` later."""
+    """These nodes were told to stop almost simultaneously, in the absence of faults.
+
+    The others must be in one synchronized ring without them `within_s` later.
+    """
 
     time: float
     nodes: tuple[NodeId, ...]
@@ -173,8 +181,10 @@ class Stopping:
 
 @record
 class LinksStay:
-    """From here to `until` nothing changes: these nodes run, and between some of them nothing passes in one direction
-    (speaker, listener). The others are to have got over that after `within_s`."""
+    """Nothing changes up to `until`: these nodes run, and each (sender, receiver) pair in `cuts` is blocked.
+
+    The ring must have adapted after `within_s`.
+    """
 
     time: float
     nodes: tuple[NodeId, ...]
@@ -185,8 +195,10 @@ class LinksStay:
 
 @record
 class LinksChanged:
-    """From here on nothing gets over these links (speaker, listener, number), and nearly everything over the others, of
-    which each node has so many. Timeouts are those of everyday use."""
+    """The set of cut links changed, in a ring with production timeouts and `links` links per node.
+
+    Each cut is (sender, receiver, link number). The other links deliver nearly all packets.
+    """
 
     time: float
     links: int
@@ -195,8 +207,11 @@ class LinksChanged:
 
 @record
 class Watched:
-    """From here to `until` nobody is silent for longer than a healthy node may be, and who ends does so without a word:
-    it is known who has to go, and who has to stay. Timeouts are those of everyday use, also after that."""
+    """A period, up to `until`, in which it is known which nodes must be excluded and which must stay.
+
+    No running node is unresponsive for longer than a healthy node may be, and nodes end only by crashing. The ring has
+    production timeouts, also afterwards.
+    """
 
     time: float
     until: float
@@ -204,7 +219,7 @@ class Watched:
 
 @record
 class Measured:
-    """How much a queue, a buffer or the whole daemon holds, and how much it may."""
+    """The current size of a queue, a buffer or the whole daemon, and its bound."""
 
     time: float
     node: NodeId
@@ -238,12 +253,12 @@ History: TypeAlias = list[Event]
 
 @record
 class Violation:
-    """A promise that a history breaks."""
+    """A guarantee that a history violates."""
 
     property: str
     """The checker's name."""
     anchor: str
-    """The sentence of the specification, for example "ORD-20"."""
+    """The rule's tag in the specification, for example "ORD-20"."""
     text: str
     time: float
 
@@ -256,12 +271,12 @@ class Exemption:
     time: float
     until: float
     as_grantor: bool = False
-    """The clock ran fast, so the node's grants expired early: this excuses any quorum that it is a member of."""
+    """Whether the clock ran fast, so that the node's grants expired early. This excuses any quorum that includes it."""
 
 
 @record
 class Health:
-    """From `time` on these nodes run unstalled and have fault-free links among them."""
+    """The nodes that, from `time` on, run without stalls and have fault-free links between them."""
 
     time: float
     nodes: frozenset[NodeId]
@@ -271,27 +286,30 @@ class Health:
 
 @record
 class Limits:
-    """What a history's cluster is allowed, for checkers that depend on it."""
+    """Facts about a history's cluster that determine what the checkers may expect."""
 
     quorum_gives_up: str = ""
-    """Non-empty: a quorum option is on that may let two components be quorate; says which."""
+    """The quorum options that may let two partitions be quorate at once; empty if there are none."""
     votes: tuple[int, ...] = ()
-    """Of nodes 1, 2 and so on, where these never change; empty: not known."""
+    """The votes of nodes 1, 2 and so on, if they never change; empty if unknown."""
     majority_decides: bool = False
-    """No quorum option is on: more than half of all votes are quorum, and nothing else is."""
+    """Whether no quorum option is set, so that quorum means exactly more than half of all votes."""
     settle_s: float = 60.0
-    """After Calm, within this all is one ring and delivered."""
+    """The time after `Calm` within which one ring must form and deliver all messages."""
     apart: frozenset[NodeId] = frozenset()
-    """Nodes whose files differ from the others' for good: they may be in that ring, or not."""
+    """Nodes whose configuration permanently differs from the others'. They may or may not be in the final ring."""
     leases: bool = False
-    """All nodes hold quorum by lease, and event times are exact: quorum must never overlap. False (mixed rings, a
-    quorum device, `silence 0`, recordings of real clients) leaves the weaker property "one quorate"."""
+    """Whether all nodes use the quorum lease and event times are exact, so that quorum must never overlap.
+
+    If False (mixed rings, a quorum device, `silence 0`, recordings of real clients), only the weaker property "one
+    quorate" is checked.
+    """
     exemptions: tuple[Exemption, ...] = ()
     quorum_wait_s: float = 0.0
     """A synchronized ring with enough votes is quorate within this time."""
     health: tuple[Health, ...] = ()
-    """In order of time. Empty: unknown, and nothing is asked of a healthy majority."""
+    """The changes of the healthy set, in time order. If empty, the healthy majority is not checked."""
     delivery_s: float = 0.0
     """The time within which the messages of a healthy majority must arrive."""
     refusals: tuple[tuple[float, NodeId], ...] = ()
-    """When a node refused a multicast."""
+    """The time and node of each rejected multicast."""

@@ -1,4 +1,4 @@
-"""A simulated machine: its clock, disk, network interface and scheduler, which outlive the daemon that runs on it."""
+"""A simulated host: its clock, disk, network interface and scheduler, which outlive the daemon that runs on it."""
 
 from math import inf
 from random import Random
@@ -7,107 +7,107 @@ from typing import Final
 from totemd.ids import NodeId
 
 CLOCK_GRAIN_S: Final = 1e-6
-"""How long after a deadline that rounding put a moment too early the timer is tried again."""
+"""The delay before a timer is retried if rounding made it fire just before its deadline."""
 
 
 LOOK_AGAIN_S: Final = 0.05
 
 
 class Host:
-    """What a node's environment are like at the moment."""
+    """The current state of a node's environment."""
 
     def __init__(self, nodeid: NodeId, seed: int) -> None:
         self.nodeid = nodeid
         self.random: Final = Random(f"{seed} host {nodeid}")
         self.busy_until = 0.0
-        """No turn before this (world time): the daemon still works on the last one, or is not scheduled."""
+        """The world time until which the daemon cannot run, because it is still busy or is not scheduled."""
         self.slowness = 1.0
-        """How much longer than usual a turn takes."""
-        # The disk: what is durable.
+        """The factor by which an event loop iteration is slower than usual."""
+        # The disk: durable state.
         self.ring_seq: int | None = None
         self.files: dict[str, bytes] = {}
         self.changes: dict[str, bytes] = {}
         """The state of the replicated configuration."""
         self.disk_delay_s = 0.0
-        """How much later than usual the disk answers."""
+        """The extra latency of the disk."""
         self.disk_hesitates = True
-        """Now and then it takes much longer than usual."""
+        """Whether the disk has occasional latency spikes."""
         self.disk_refuses = False
-        """The next ring number cannot be stored."""
+        """Whether the next write of a ring sequence number fails."""
         self.full_until = 0.0
-        """Until then nothing of the replicated configuration can be stored."""
+        """The time until which the replicated configuration cannot be stored."""
         self.in_flight_survives = True
-        """Whether what is being written at a crash is there after it. Files are replaced by renaming: old or new."""
+        """Whether a write in progress survives a crash. Files are replaced by renaming, so they are never torn."""
         self.dislikes_until = 0.0
-        """Until then no text is good enough for this host's configuration."""
+        """The time until which this host rejects every new configuration."""
         self.is_on = True
-        """Whether the machine has power; else its daemon is dead, too."""
+        """Whether the host has power. Without it, its daemon is dead too."""
         # The interface
         self.link_up = True
         self.choke_until = 0.0
         self.choke_share = 0.0
-        """Until then this share of what is sent is lost: the send buffer is full."""
-        # The clock: monotonic, of this machine alone.
+        """The fraction of outgoing packets lost to a full send buffer, until `choke_until`."""
+        # The host's own monotonic clock.
         self._rate = 1.0
         self._offset = 0.0
         self._shown = 0.0
         self._stands_until = 0.0
 
     def clock(self, now: float) -> float:
-        """What this machine's monotonic clock shows at world time `now`."""
+        """Return the reading of this host's monotonic clock at world time `now`."""
         shown = now * self._rate + self._offset
         if shown > self._shown:
             self._shown = shown
         return self._shown
 
     def moment(self, clock: float) -> float:
-        """The world time at which the clock will show `clock`; inf for never."""
+        """Return the world time at which the host's clock will read `clock`; inf for never."""
         if self._rate == 1.0 and self._offset == 0.0:
             return clock
         return (clock - self._offset) / self._rate if clock not in (inf, -inf) else clock
 
     def set_rate(self, rate: float, now: float) -> None:
-        """The clock runs at `rate` from here on; it shows the same as before."""
+        """Change the clock's rate without changing its current reading."""
         shown = self.clock(now)
         self._rate = rate
         self._offset = shown - now * rate
 
     def jump(self, seconds: float) -> None:
-        """The clock is suddenly later by so much."""
+        """Advance the clock by `seconds`."""
         self._offset += seconds
 
     def stand(self, seconds: float, now: float) -> None:
-        """The machine does nothing for a while, and its clock stands."""
+        """Stall the host and its clock for `seconds`."""
         self._offset -= seconds
         self._stands_until = now + seconds
         self.busy_until = max(self.busy_until, self._stands_until)
 
     def answers(self, now: float) -> bool:
-        """Whether its kernel says something to who asks."""
+        """Return whether the host's kernel replies to probes."""
         return self.is_on and self.link_up and now >= self._stands_until
 
     def is_degraded(self, now: float) -> bool:
-        """Whether its CPU, disk or interface has a fault."""
+        """Return whether the host's CPU, disk or interface has a fault."""
         if self.slowness > 1 or self.disk_delay_s or self.disk_refuses or not self.link_up:
             return True
         return now < max(self.choke_until, self.full_until, self.dislikes_until)
 
     def free_at(self, now: float) -> float:
-        """When to look again whether the daemon is free; a pause may end sooner than planned."""
+        """Return when to check again whether the daemon can run. A pause may end sooner than planned."""
         return min(self.busy_until, now + LOOK_AGAIN_S)
 
     def chokes(self, now: float) -> bool:
-        """Whether a packet that is sent now is lost for lack of buffer."""
+        """Return whether a packet that is sent now is lost to a full send buffer."""
         return now < self.choke_until and self.random.random() < self.choke_share
 
     def disk_answers_after(self) -> float:
-        """How long a write takes, seconds."""
+        """Draw the duration of a disk write, in seconds."""
         random = self.random.random
         usual = 0.02 + 0.18 * random() if random() < 0.02 and self.disk_hesitates else 0.0001 + 0.003 * random()
         return usual + self.disk_delay_s
 
     def calm(self, now: float) -> None:
-        """Nothing is slow, full, down or refused any more."""
+        """End all CPU, clock, disk and send buffer faults."""
         self.busy_until = min(self.busy_until, now)
         self._offset += max(0.0, self._stands_until - now)
         self._stands_until = 0.0

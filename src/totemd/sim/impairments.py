@@ -64,7 +64,7 @@ class Impairment:
         self.inbound.filtered, self.outbound.filtered = True, bool(drops_outbound)
 
     def is_down(self, now: float) -> bool:
-        """Whether a flapping link is in its down phase."""
+        """Return whether a flapping link is in its down phase."""
         if self._flapping is None:
             return False
         since, down_s, up_s = self._flapping
@@ -100,7 +100,7 @@ class Impairments:
             IMPAIRMENT_ACTIONS[verb](self.nodes.setdefault(nodeid, Impairment()), now, *arguments)
 
     def ring_delay_s(self, source: NodeId, target: NodeId, now: float, size: int, *, unicast: bool) -> float | None:
-        """The extra delay of a packet to the ring's port; None if the packet is lost."""
+        """Return the extra delay of a packet to the ring's port, or None if the packet is lost."""
         sender, receiver = self.nodes.get(source, _SOUND), self.nodes.get(target, _SOUND)
         if sender.outbound.filtered or receiver.inbound.filtered or (unicast and receiver.stolen):
             return None
@@ -113,7 +113,7 @@ class Impairments:
         return self._delay_s(sender, receiver, now)
 
     def probe_delay_s(self, asker: NodeId, target: NodeId, now: float) -> float | None:
-        """The extra round trip time of a host probe; None if the probe or its ICMP reply is lost."""
+        """Return the extra round trip time of a host probe, or None if the probe or its ICMP reply is lost."""
         one, other = self.nodes.get(asker, _SOUND), self.nodes.get(target, _SOUND)
         if one.stolen or (other.stolen and not other.thief_answers):
             return None
@@ -122,7 +122,7 @@ class Impairments:
         return None if there_s is None or back_s is None else there_s + back_s
 
     def of(self, nodeid: NodeId) -> Impairment:
-        """The node's faults, for reading."""
+        """Return a node's faults. The caller must not modify them."""
         return self.nodes.get(nodeid, _SOUND)
 
     def _delay_s(self, sender: Impairment, receiver: Impairment, now: float) -> float | None:

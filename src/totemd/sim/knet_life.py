@@ -1,4 +1,4 @@
-"""A daemon on a simulated host whose ring is on knet: what `shell/knet_transport.py` does for a real one."""
+"""A simulated daemon on knet: the counterpart of `shell/knet_transport.py`."""
 
 from typing import TYPE_CHECKING
 
@@ -15,12 +15,12 @@ if TYPE_CHECKING:
 
 
 class KnetLife(Life):
-    """One of them."""
+    """One incarnation of a daemon whose ring runs on knet."""
 
     def __init__(self, world: "World", host: Host, number: int, networks: Links) -> None:
         self._networks = networks
         self._unsent: list[bytes] = []
-        """Multicasts that wait for others."""
+        """Multicasts that are held back to be sent in a batch."""
         self.began_at = world.now
         super().__init__(world, host, number, knet=networks.maker(number))
         assert self.node.knet is not None
@@ -29,7 +29,7 @@ class KnetLife(Life):
         self.look_at_interfaces()
 
     def look_at_interfaces(self) -> None:
-        """See which there are, and how much they carry."""
+        """Tell the node which interfaces are up, and their MTU."""
         now, networks = self.host.clock(self.world.now), range(len(self._networks.networks))
         there = [number for number in networks if self._networks.has_interface(self.nodeid, number)]
         for number in there:
@@ -50,7 +50,7 @@ class KnetLife(Life):
             return
         if isinstance(effect, Broadcast):
             more = self.node.sends_more or not self._unsent
-            # Not in one statement: what knet has to say itself goes out meanwhile, and what waits before it.
+            # Keep these two statements separate: `_wrap` may send knet's own packets, which flushes `_unsent`.
             datagrams = self._wrap(effect.data, None)
             self._unsent += datagrams
             if not more:
@@ -87,7 +87,7 @@ class KnetLife(Life):
         return self.links.wrap(data, nodeid, self.host.clock(self.world.now))
 
     def _flush(self) -> None:
-        """Send the multicasts that wait."""
+        """Send the multicasts that were held back."""
         datagrams, self._unsent = self._unsent, []
         if datagrams:
             for peer in self.links.knet.others():
@@ -106,7 +106,7 @@ class KnetLife(Life):
             self.links.cannot_send(number, address, hindrance)
 
     def say_will(self, data: bytes) -> None:
-        """Somebody says the last will of this life, over all links."""
+        """Send this incarnation's last will on all links."""
         self._networks.said(self.nodeid, 0, data)
         knet = self.links.knet
         for number in range(len(self._networks.networks)):

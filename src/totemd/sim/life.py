@@ -1,7 +1,8 @@
-"""One run of a node's daemon on a simulated host: what `shell` does for a real one, in virtual time.
+"""One incarnation of a daemon on a simulated host: the counterpart of `shell`, in virtual time.
 
-Datagrams wait in bounded socket buffers; a turn reads what has arrived, as `shell/transport.py` does; a ring number is
-durable only after the disk has answered, and what the node wants done after it waits until then.
+Datagrams wait in bounded socket buffers. A *turn*, one iteration of the event loop, reads them as `shell/transport.py`
+does. A ring sequence number is durable only once the disk write completes, and the node's later effects wait until
+then.
 """
 
 from collections import deque
@@ -47,7 +48,7 @@ if TYPE_CHECKING:
 BATCH_MAX: Final = 256
 DATA_BUFFER_BYTES: Final = 1024 * 1024
 TOKEN_BUFFER_PACKETS: Final = 1000
-"""What the two sockets hold while nobody reads; more is lost."""
+"""The capacities of the two socket buffers. Further packets are dropped."""
 
 WILLS_MAX: Final = 4
 
@@ -64,7 +65,7 @@ _PLAIN: Final = Plain()
 
 
 class Life:
-    """A daemon from its start to its end. `number` is unique in the world."""
+    """One incarnation: a daemon from its start to its end. `number` is unique in the world."""
 
     def __init__(self, world: "World", host: Host, number: int, knet: KnetMaker | None = None) -> None:
         self.world = world
@@ -74,9 +75,9 @@ class Life:
         self.alive = True
         self.leaving = False
         self.dies_in: tuple[str, int] | None = None
-        """The phase in which this life ends, and after how many effects in it."""
+        """The phase in which this incarnation crashes, and after how many effects in that phase."""
         self.wills: deque[tuple[bytes, bool]] = deque([(b"", False)], maxlen=WILLS_MAX)
-        """The last wills that were handed over, the newest last: the datagram, and whether it is said again."""
+        """The registered last wills, newest last: the datagram, and whether it is repeated."""
         self._tokens: deque[tuple[bytes, str]] = deque()
         self._inbox: deque[tuple[bytes, str]] = deque()
         self._inbox_bytes = 0
@@ -116,7 +117,7 @@ class Life:
         self.store = SimulatedStore(self, world.witness) if world.witness is not None else None
 
     def start(self) -> None:
-        """Begin."""
+        """Start the node, its group process and its store."""
         if self.replicated is not None:
             self.replicated.notice()
         self.call(lambda: self.node.start(self.host.clock(self.world.now)))
@@ -131,7 +132,7 @@ class Life:
             self.store.start()
 
     def invite(self, pid: int, seconds: float) -> None:
-        """Another program joins the group, and is killed so much later."""
+        """Let another client join the group, and kill it after `seconds`."""
         guest = Guest()
         self.call(lambda: self.node.cpg.join(guest, GROUP, pid))
         self.guests.append(guest)
@@ -161,18 +162,18 @@ class Life:
 
     @property
     def writes(self) -> bool:
-        """Whether a ring number is on its way to the disk, which may have been slow when it was asked."""
+        """Whether a ring sequence number is being written. The disk may have been slow when the write began."""
         return self._ring_seq_in_flight is not None
 
     @property
     def held_effects(self) -> int:
-        """Effects that wait for the disk."""
+        """The number of effects that wait for the disk."""
         return len(self._held)
 
     # Inputs
 
     def call(self, action: Callable[[], object]) -> None:
-        """Have the node do something now. ServiceErrors are the caller's; nothing else may come out of a node."""
+        """Run `action` on the node now. A ServiceError goes to the caller; any other exception is a violation."""
         if not self.alive:
             return
         self.node.now = self.host.clock(self.world.now)
@@ -195,7 +196,7 @@ class Life:
             self.world.defect(self, error)
 
     def arrive(self, data: bytes, source: str, *, unicast: bool) -> None:
-        """A datagram is at this host."""
+        """Receive a datagram into a socket buffer."""
         if not self.alive or not self.host.link_up:
             return
         if unicast and not self.world.schedule.one_socket:
@@ -210,7 +211,7 @@ class Life:
             self._plan(self.host.busy_until)
 
     def hear_of_machine(self, nodeid: NodeId, has_daemon: bool) -> None:
-        """The kernel of another host has answered."""
+        """Deliver another host's reply to a probe."""
         host, world = self.host, self.world
         if self.alive and host.busy_until > world.now:
             world.at(host.free_at(world.now), self.hear_of_machine, nodeid, has_daemon)
@@ -218,7 +219,7 @@ class Life:
         self.call(lambda: self.node.machine_answered(nodeid, host.clock(world.now), has_daemon=has_daemon))
 
     def _plan(self, at: float) -> None:
-        """Have a turn at world time `at`, if none comes sooner. One that comes too soon plans the next."""
+        """Schedule a turn at world time `at`, unless one comes sooner. A turn that is too early schedules the next."""
         if at < self._turn_at:
             self._turn_at = at
             self.world.at(at, self._planned, at)
@@ -235,7 +236,7 @@ class Life:
             self._wake()
 
     def _turn(self) -> None:
-        """Handle what has arrived and what is due."""
+        """Handle the received datagrams and the timers that are due."""
         world, host, node = self.world, self.host, self.node
         now = host.clock(world.now)
         if world.trace is not None:
@@ -266,7 +267,7 @@ class Life:
         self._wake()
 
     def _receive(self) -> tuple[list[Datagram], bool]:
-        """A token, and the messages if it has to wait for them."""
+        """Read one token, and the buffered messages too unless the token can be handled without them."""
         datagrams: list[Datagram] = []
         while self._tokens and not datagrams:
             self._open(*self._tokens.popleft(), datagrams)
@@ -283,7 +284,7 @@ class Life:
         return self.node.sealing or _PLAIN
 
     def _open(self, data: bytes, source: str, into: list[Datagram]) -> None:
-        """What a datagram holds for the ring."""
+        """Unwrap a datagram, and append its ring packet, if any, to `into`."""
         opened = self._envelope.open(data, source, self.host.clock(self.world.now))
         if opened is not None:
             if self.world.seals is not None:
@@ -291,7 +292,7 @@ class Life:
             into.append(opened)
 
     def _wake(self) -> None:
-        """Plan the next turn."""
+        """Schedule the next turn."""
         if not self.alive:
             return
         if self.node.stopping:
@@ -302,7 +303,7 @@ class Life:
             return
         busy_until = self.host.busy_until
         if at <= now and busy_until <= now:
-            # Never twice in the same instant: a node without end would stop the world.
+            # Never run twice in the same instant: a node that is always due would stop virtual time.
             at = now + CLOCK_GRAIN_S
         self._plan(max(at, busy_until))
 
@@ -396,7 +397,7 @@ class Life:
             self.call(lambda: self.node.effects_performed(self.host.clock(self.world.now)))
 
     def _file_written(self, name: str) -> None:
-        # The latest content: a write that follows an unfinished one replaces it.
+        # Store the latest content, because a later write replaces an unfinished one.
         if self.alive and name in self._files_in_flight:
             file = self._files_in_flight.pop(name)
             self.host.files[name] = file.data
@@ -409,7 +410,7 @@ class Life:
         configuration = self.world.configuration(self.nodeid)
         self.call(lambda: self.node.configuration_read(configuration, self.host.clock(self.world.now)))
 
-    # The end
+    # Termination
 
     def _die_if_due(self) -> None:
         if self.dies_in is None or not self.alive:
@@ -424,7 +425,7 @@ class Life:
             self.dies_in = phase, effects - 1
 
     def end(self, how: End, reason: str) -> None:
-        """Nothing of this life follows."""
+        """End this incarnation."""
         if self.alive:
             self.note(Ended(self.world.now, self.nodeid, self.number, how, reason))
             self.alive = False
@@ -441,6 +442,6 @@ class Life:
                 self.store.ended(survives=self.host.in_flight_survives)
 
     def note(self, event: Event) -> None:
-        """An event for the history."""
+        """Record an event in the history."""
         if self.alive:
             self.world.note(event)

@@ -1,7 +1,7 @@
-"""Rings on knet in the virtual world: several networks, the interfaces on them, and what must stay true of links.
+"""Simulated knet links: one network per link, the nodes' interfaces on them, and the invariants of links.
 
-Whatever happens to the links, the ring is given what a node has sent, as it was, and no more often than it was sent;
-and a link that has worked for a while is used.
+Whatever happens to the links, the ring receives only packets that a node has sent, unmodified and no more often than
+they were sent. A link that has worked for a while is used.
 """
 
 from collections import Counter
@@ -33,21 +33,21 @@ PROTECTIONS: Final = (
     {"secauth": "off", "crypto_cipher": "aes128", "crypto_hash": "sha1", "keyfile": "/second"},
     {"secauth": "off", "crypto_cipher": "aes128", "crypto_hash": "sha256", "keyfile": "/first"},
 )
-"""What files say of encryption after a `rekey`, by its number."""
+"""The encryption options that `rekey` writes to the configuration files, indexed by its argument."""
 
 INTERFACE_MTU: Final = 1500
 LOSS_MAX: Final = 0.02
-"""A link that loses more does not work."""
+"""A link with a higher loss rate counts as not working."""
 
 USED_S: Final = 2.0
-"""How long a link has to work until both ends have to use it again."""
+"""The time within which both ends must use a working link again."""
 
 _TYPE: Final = 3
 _TARGET: Final = slice(9, 13)
 
 
 def link_address(nodeid: NodeId, number: int) -> str:
-    """Where a node is on a link."""
+    """Return a node's address on a link."""
     return f"10.0.{number}.{nodeid}"
 
 
@@ -55,7 +55,7 @@ class Links:
     """The links of one run."""
 
     def __init__(self, world: "World", first: Network, *, alone: bool) -> None:
-        """`alone`: nothing but links and whole nodes fails."""
+        """`alone` means that only links and whole nodes fail in this run."""
         schedule = world.schedule
         self._world = world
         self._alone = alone
@@ -70,17 +70,17 @@ class Links:
             link_address(nodeid, number): (nodeid, number) for nodeid in world.hosts for number in range(schedule.links)
         }
         self._away: set[tuple[NodeId, int]] = set()
-        """Interfaces that are down: of which node, on which link."""
+        """The interfaces that are down, as (node, link number)."""
         self._cuts: set[tuple[NodeId, NodeId, int]] | None = None
         self._works_since: dict[tuple[NodeId, NodeId, int], float] = {}
-        """For each node, each other one with a higher id, and each link that works both ways."""
+        """Since when each link has worked in both directions, by (lower node id, higher node id, link number)."""
         self._sent: Counter[tuple[NodeId, NodeId, bytes]] = Counter()
-        """How often a node has sent a packet to another one, or to all (0)."""
+        """How often each packet was sent, by (sender, target or 0 for all, digest)."""
         self._given: Counter[tuple[int, NodeId, bytes]] = Counter()
-        """How often the ring of a life was given a packet of a node."""
+        """How often each packet was passed to the ring, by (receiving incarnation, sender, digest)."""
 
     def with_key(self, configuration: Configuration) -> Configuration:
-        """The configuration with the key that its file names."""
+        """Return the configuration with the contents of its key file filled in."""
         transport = configuration.transport
         assert transport.knet is not None
         name = f"{self._world.schedule.seed} knet key {transport.knet.keyfile}"
@@ -88,7 +88,7 @@ class Links:
         return replace(configuration, transport=replace(transport, knet=replace(transport.knet, key=key)))
 
     def maker(self, life: int) -> KnetMaker:
-        """What makes the knet of the life with that number, as the daemon's shell does of its own."""
+        """Return the knet factory for an incarnation, like the one that the real daemon provides."""
 
         def make(nodeid: NodeId, changed: Callable[[Link], None]) -> Knet:
             settings = self._world.configuration(nodeid).transport.knet
@@ -102,11 +102,11 @@ class Links:
     # Datagrams
 
     def place_of(self, address: str) -> tuple[NodeId, int]:
-        """Whose address that is, on which link."""
+        """Return the node and the link number of an address."""
         return self._places[address]
 
     def transmit(self, life: "KnetLife", number: int, address: str, data: bytes) -> str | None:
-        """A datagram leaves a node on a link, or the machine says why not."""
+        """Send a datagram on a link. Return the operating system's error text if the send fails."""
         world, host = self._world, life.host
         size = len(data) + IP_UDP_HEADERS[False]
         if not self.has_interface(life.nodeid, number):
@@ -127,38 +127,38 @@ class Links:
         if life is not None and (target, number) not in self._away and not self._world.is_too_late(sent):
             life.arrive(data, link_address(source, number), unicast=False)
 
-    # What is done to links
+    # Link faults
 
     def has_interface(self, nodeid: NodeId, number: int) -> bool:
-        """Whether the node's interface on that link is there."""
+        """Return whether the node's interface on a link is up."""
         return self._world.hosts[nodeid].link_up and (nodeid, number) not in self._away
 
     def is_unplugged(self, nodeid: NodeId) -> bool:
-        """Whether any interface of the node is away."""
+        """Return whether any interface of the node is unplugged."""
         return any(away == nodeid for away, _ in self._away)
 
     def have_interfaces(self, one: NodeId, other: NodeId, network: Network) -> bool:
-        """Whether both nodes are on that network."""
+        """Return whether both nodes have a working interface on `network`."""
         number = self.networks.index(network)
         return self.has_interface(one, number) and self.has_interface(other, number)
 
     def unplug(self, nodeid: NodeId, number: int) -> None:
-        """The interface is away."""
+        """Take a node's interface on a link down."""
         self._away.add((nodeid, number))
         self.changed()
 
     def plug_in(self, nodeid: NodeId, number: int) -> None:
-        """It is back."""
+        """Bring a node's interface on a link back up."""
         self._away.discard((nodeid, number))
         self.changed()
 
     def calm(self) -> None:
-        """All interfaces are there, and all networks are whole."""
+        """Plug all interfaces back in."""
         self._away.clear()
         self.changed()
 
     def changed(self) -> None:
-        """Something was done to the links."""
+        """Update the set of working links after a fault or a repair."""
         world = self._world
         cuts = {
             (speaker, listener, number)
@@ -188,20 +188,20 @@ class Links:
         if self._alone:
             world.note(LinksChanged(world.now, len(self.networks), tuple(sorted(cuts))))
 
-    # What must stay true
+    # Invariants
 
     def said(self, sender: NodeId, target: NodeId, packet: bytes) -> None:
-        """A node sends one of the ring's packets; `target` 0: to all."""
+        """Record that a node has sent a ring packet. A `target` of 0 means all nodes."""
         self._sent[sender, target, _digest(packet)] += 1
 
     def given(self, life: "KnetLife", packet: bytes, sender: NodeId) -> None:
-        """The ring of a life is given a packet."""
+        """Check a packet that knet passes to an incarnation's ring against the packets sent."""
         digest = _digest(packet)
         sent = self._sent[sender, 0, digest] + self._sent[sender, life.nodeid, digest]
         if self._given[life.number, sender, digest] < sent:
             self._given[life.number, sender, digest] += 1
         elif not sent and not life.links.knet.is_protected:
-            # Who checks nothing takes an HMAC for bytes behind the packet, which nobody reads.
+            # A node without crypto takes an HMAC for trailing bytes of the packet, which are never read.
             return
         elif not sent or self._are_connected(life.nodeid, sender):
             what = f"a packet {sent + 1} times that was sent {sent} times" if sent else "what nobody has sent"
@@ -209,20 +209,24 @@ class Links:
             self._world.violated("only what was sent", "KNET-4", text)
 
     def _are_connected(self, one: NodeId, other: NodeId) -> bool:
-        """Whether a link has worked between two nodes for a while, and neither has stood still. Else one of them may
-        have started anew for all that the other knows, and then its numbers have, too."""
+        """Return whether a link between two nodes has worked for a while, and neither node has stalled.
+
+        Otherwise one node may assume that the other has restarted, and with it its sequence numbers.
+        """
         return self._alone and any(self._is_known(one, other, number) for number in range(len(self.networks)))
 
     def _is_known(self, one: NodeId, other: NodeId, number: int) -> bool:
-        """Whether that link has worked for so long that both ends, which run, have to use it."""
+        """Return whether a link has worked, with both nodes running, for so long that they must use it."""
         lives = self._world.knet_life(one), self._world.knet_life(other)
         begins = [self._works_since.get((min(one, other), max(one, other), number), inf)]
         begins += [inf if life is None else life.began_at for life in lives]
         return self._world.now - max(begins) > USED_S
 
     def check_used(self, *, lossless: bool = False) -> None:
-        """Links that have worked for a while are up at both ends, and the best of them are used. Unless nothing is lost
-        any more, a ping may just have been."""
+        """Check that links that have worked for a while are up at both ends, and that the best one is used.
+
+        Unless the network is `lossless`, a link may be passed over because a ping was just lost.
+        """
         for life in filter(None, map(self._world.knet_life, self._world.hosts)):
             settings = life.node.configuration.transport.knet
             assert settings is not None
@@ -242,7 +246,7 @@ class Links:
 
 
 def _rank(link: Link) -> tuple[int, int]:
-    """The first in this order is used alone."""
+    """Return a link's sort key. In passive mode only the first link is used."""
     return -link.settings.priority, link.number
 
 

@@ -1,5 +1,7 @@
-"""Lock holders in the virtual world: a client that behaves like `totemctl lock`, and the part of its store that asks
-the daemon and extends locks (`filestore.presence` and `filestore.lock_requests` in production)."""
+"""Simulated lock holders: a client that behaves like `totemctl lock`, and its store's lock extension logic.
+
+In production, that logic is in `filestore.presence` and `filestore.lock_requests`.
+"""
 
 from collections.abc import Callable
 from math import inf
@@ -14,7 +16,7 @@ if TYPE_CHECKING:
     from totemd.sim.world import World
 
 NAME: Final = "held"
-"""The lock that all holders want."""
+"""The lock that all holders compete for."""
 
 LOOK_S: Final = 0.1
 """How often a client without the lock checks whether it is free."""
@@ -24,7 +26,7 @@ CLOCK_FAULTS: Final = frozenset({"stall", "jump", "drift"})
 
 
 class SimulatedPresence:
-    """Lasts as long as one connection of a store to its daemon."""
+    """A store's presence confirmation, for the lifetime of one connection to its daemon."""
 
     def __init__(self, world: "World", store: "SimulatedStore") -> None:
         self._world = world
@@ -35,7 +37,7 @@ class SimulatedPresence:
         self._review_at = inf
 
     def review(self) -> None:
-        """Keep the daemon from disconnecting the store."""
+        """Poll the daemon so that it does not disconnect the store."""
         if self._store.presence is self and (self._review_at == inf or self._review_at <= self._world.now):
             self._review_at = inf
             self._extensions.review(self._world.now)
@@ -91,8 +93,10 @@ class SimulatedPresence:
 
 
 class Holder:
-    """A client that takes the lock whenever it is free and renews it, until it is killed at `killed_at`. It must not
-    lose the lock before `survives_until`."""
+    """A client that acquires the lock whenever it is free and renews it, until it is killed at `killed_at`.
+
+    It must not lose the lock before `survives_until`.
+    """
 
     def __init__(
         self, world: "World", nodeid: "NodeId", lease_s: float, killed_at: float, survives_until: float
@@ -154,10 +158,10 @@ class Holder:
 
 
 def expect_failover(world: "World", seconds: float) -> None:
-    """The current holder of the lock has failed: within `seconds` some replica must have taken the lock from it."""
+    """Check that the lock is taken from its current holder, which has failed, within `seconds`."""
 
     def tokens() -> list[tuple[int, int]]:
-        """The version of each replica, and the lock's token there."""
+        """Return each replica's version, and the lock's token on that replica."""
         states = [life.store.replica.state for life in world.living if life.store is not None]
         return [(state.version, lock.token if (lock := state.locks.get(NAME)) else 0) for state in states]
 

@@ -1,6 +1,9 @@
-"""Schedules for locks. Node by node, the bystanders of a lock holder suffer faults that the cluster tolerates, and the
-holder has to survive them. Then the holder fails, and the lock has to pass on in time while bystanders' stores keep
-restarting. In some runs older stores take part, or the ring has no lease: then the holder need not survive."""
+"""Schedules that test lock leases.
+
+First the other nodes, one by one, suffer faults that the cluster tolerates, and the lock holder must keep its lock.
+Then the holder fails, and the lock must pass on in time while the other nodes' stores keep restarting. In runs with
+older stores or without the quorum lease, the holder may lose its lock early.
+"""
 
 from random import Random
 from typing import Final
@@ -13,7 +16,7 @@ LEASES_S: Final = (1.0, 1.0, 2.0, 4.0)
 TOKENS_MS: Final = (400, 1000, 2000)
 
 SLACK_S: Final = 1.0
-"""For the grace of a countdown, a round and the operation."""
+"""The time allowed for a countdown's grace period, a round and the expiry operation."""
 
 TURN_S: Final = 1.0
 """Each further store submits an expiry this much later."""
@@ -74,7 +77,7 @@ class LockRun:
         )
 
     def _disturb(self, nodeid: NodeId) -> None:
-        """Give a bystander one fault, and wait until it is back."""
+        """Give a node other than the holder one fault, and wait until it has recovered."""
         random = self._random
         seconds = random.uniform(0.5, 2.0) * self._lease_s
         self._add("work", random.choice(self._nodes), random.choice((1, 10)), after_s=random.uniform(0.0, 0.2))
@@ -108,17 +111,17 @@ class LockRun:
         self._add("heal", 0, after_s=seconds)
 
     def _fail(self) -> bool:
-        """Let the holder fail, for good or for a moment. Return whether the client itself is killed."""
+        """Make the holder fail, permanently or briefly. Return whether the client itself is killed."""
         random, holder, lease_s = self._random, self._holder, self._lease_s
         how = random.choice(("killed", "off", "off", "freeze", "cut", "pause", "respawn"))
         if self._kind == "no lease" and random.random() < 0.5:
-            # With a longer token timeout it keeps its quorum after the others have formed a ring without it.
+            # With a longer token timeout, the holder keeps quorum after the others have formed a ring without it.
             how = "cut"
             self._add("reload", holder, 3 * self._token_ms)
             self._now += 0.2
         within_s = lease_s + SLACK_S + TURN_S * (len(self._nodes) - 1)
         if how in ("cut", "pause", "respawn"):
-            # It may be back before or after the others have given it up, and may or may not keep the lock.
+            # The holder may return before or after it is excluded, and may or may not keep the lock.
             seconds = random.uniform(0.0, 0.5) * lease_s
             if how == "cut":
                 seconds += 3 * self._stalled_s if self._kind == "no lease" else self._quorum_lease_s

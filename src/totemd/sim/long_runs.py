@@ -1,4 +1,7 @@
-"""Schedules of minutes with production timeouts: sick nodes, changes of sides, and every short-run fault besides."""
+"""Schedules that last minutes, with production timeouts.
+
+They contain impaired nodes, nodes that switch sides of a partition, and every fault of the short runs.
+"""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -15,7 +18,7 @@ SICK_NODES: Final = (3, 7)
 """The cluster sizes of the set `sick`, as far as `--nodes` allows."""
 
 SICK_S: Final = (45.0, 75.0)
-"""How long its node is sick."""
+"""The range of how long the node of the set `sick` is impaired."""
 
 SEND_EVERY_S: Final = 0.4
 """The mean interval between messages."""
@@ -101,7 +104,7 @@ class LongRunGenerator(Generator):
         random = self.random
         token = random.choice((None, None, None, None, 10_000, 30_000))
         silence = 1000 if self.faults.sick else random.choice((1000, 1000, 5000, None))
-        # Idle rotations cost CPU and show nothing.
+        # Idle rotations cost CPU and test nothing.
         totem = [("seqno_unchanged_const", "2")]
         totem += [(key, str(value)) for key, value in (("token", token), ("silence", silence)) if value]
         if self.links:
@@ -140,12 +143,12 @@ class LongRunGenerator(Generator):
         return end_s
 
     def _lasts_s(self) -> float:
-        """Shorter than the failure timeout, a few timeouts, or long enough for progress to be due."""
+        """Draw a duration: below the failure timeout, a few timeouts, or long enough for progress to be due."""
         timeouts = self.random.choice((self.random.uniform(0.1, 0.9), self.random.uniform(1.0, 6.0), 30.0))
         return min(60.0, timeouts * self._failure_s)
 
     def _then_repaired(self, fault: Callable[[float], None]) -> Callable[[float], float]:
-        """A short-run fault may last until the calm, which would leave no healthy majority for minutes."""
+        """Follow a short-run fault with its repair. Otherwise it could leave no healthy majority for minutes."""
 
         def episode(at_s: float) -> float:
             known = len(self.actions)
@@ -228,7 +231,7 @@ class LongRunGenerator(Generator):
         return until_s
 
     def _sides(self) -> tuple[list[NodeId], list[NodeId], list[NodeId]]:
-        """Two minorities, and the nodes that make a majority of either."""
+        """Draw two minorities, and the remaining nodes, which turn either of them into a majority."""
         nodes = self.random.sample(self._nodes, self.count)
         size = (self.count - 1) // 2
         return nodes[:size], nodes[size : 2 * size], nodes[2 * size :]
@@ -238,7 +241,7 @@ class LongRunGenerator(Generator):
             self._add(at_s, "split", 0, parts_text(one, other))
 
     def _restart_on_other_side(self, at_s: float) -> float:
-        """The deciding nodes restart on the minority's side, or a whole majority restarts right after a split."""
+        """Restart the deciding nodes on the minority's side, or a whole majority right after a split."""
         random = self.random
         left, right, movers = self._sides()
         if random.random() < 0.3:
@@ -254,7 +257,7 @@ class LongRunGenerator(Generator):
         for nodeid in movers:
             self._add(at_s + 0.001, str(verb), nodeid, *arguments)
             self._add(at_s + down_s, "start", nodeid)
-        # The old side may or may not hear the leave or the last will.
+        # The old side may or may not receive the leave or the last will.
         self._split(at_s + random.choice((0.0, 0.0, 0.02)), left, right + movers)
         self.down.update(movers)
         until_s = at_s + 2 * self._failure_s + 5.0
@@ -262,7 +265,7 @@ class LongRunGenerator(Generator):
         return until_s
 
     def _announced_pause(self, at_s: float) -> float:
-        """A node announces a pause and stalls for a part of it or not at all; often it changes sides meanwhile."""
+        """Let a node announce a pause and stall for part of it or not at all, often switching sides meanwhile."""
         random = self.random
         left, right, movers = self._sides()
         seconds, changes_sides = random.choice((5, 15, 30)), random.random() < 0.7

@@ -1,4 +1,4 @@
-"""The one local process of a simulated node: it is in a process group, multicasts, and writes the history."""
+"""The local client of a simulated node: it joins a process group, multicasts, and records the history."""
 
 from hashlib import blake2b
 from random import Random
@@ -19,11 +19,11 @@ if TYPE_CHECKING:
 
 GROUP: Final = b"simulation"
 RETRY_S: Final = 0.05
-"""After how long a refused join is tried again."""
+"""The retry interval for a rejected join."""
 
 _HEAD: Final = Struct("<HIB")
 _NOISE: Final = Random("what messages are made of").randbytes(65_521)
-"""As long as a prime number: no two places in a message, a packet or some apart, look alike."""
+"""Filler for messages. Its length is prime, so that the fragments of a message all differ."""
 _WORDS: Final = {
     CpgReason.JOIN: "join",
     CpgReason.LEAVE: "leave",
@@ -34,8 +34,10 @@ _WORDS: Final = {
 
 
 class Process:
-    """A listener of the node, and its pid is the life's number. A message begins with its identity, so the shortest
-    has seven bytes."""
+    """A client of the node, whose pid is the incarnation's number.
+
+    Each message begins with its id, so the shortest has seven bytes.
+    """
 
     def __init__(self, life: "Life") -> None:
         self._life = life
@@ -45,28 +47,28 @@ class Process:
         self._retrying = False
 
     def connect(self) -> None:
-        """Listen to everything, from the first moment on."""
+        """Subscribe to membership and quorum events."""
         node = self._life.node
         node.subscribe_membership(self)
         node.quorum.track_start(self, MODEL_NOTIFICATION, current=True, changes=True)
 
     @property
     def joined(self) -> bool:
-        """Whether it may hear the group."""
+        """Whether the process has completed its join."""
         return self._life.node.cpg.state(self) is EndpointState.JOIN_COMPLETED
 
     @property
     def settled(self) -> bool:
-        """Whether it is where it wants to be and has heard all that it sent."""
+        """Whether the process has no join or leave outstanding, and has received all its own messages."""
         return self.joined == self.wants_in and self.own_heard == self.accepted
 
     def join(self) -> None:
-        """Join the group, now or as soon as it can be done."""
+        """Join the group as soon as possible."""
         self.wants_in = True
         self._pursue()
 
     def part(self) -> None:
-        """Leave the group, now or as soon as it can be done."""
+        """Leave the group as soon as possible."""
         self.wants_in = False
         self._pursue()
 
@@ -92,7 +94,7 @@ class Process:
         self._pursue()
 
     def send(self, count: int, size: int, safe: bool) -> None:
-        """Multicast until the node refuses."""
+        """Multicast `count` messages, or fewer if the node rejects one."""
         life = self._life
         for _ in range(count):
             data = self._message(self.accepted, size, safe)
@@ -105,7 +107,7 @@ class Process:
             self._note_accepted(data, safe)
 
     def send_all(self, count: int, size: int) -> None:
-        """Hand over agreed messages together, as a program's requests are that have come together."""
+        """Submit agreed messages in one batch, like client requests that arrive together."""
         life = self._life
         data = [self._message(self.accepted + index, size, safe=False) for index in range(count)]
         taken: list[int] = []
@@ -131,12 +133,12 @@ class Process:
         life.note(Accepted(life.world.now, life.nodeid, life.number, message, safe, _digest(data)))
 
     def push_run(self, run: CpgRun) -> None:
-        """Messages that came together."""
+        """Handle a batch of delivered messages."""
         for head, body in zip(run.heads, run.bodies, strict=True):
             self.push(CpgDelivered(head.group, run.nodeid, head.pid, body[MCAST_OVERHEAD:]))
 
     def push(self, event: object) -> None:
-        """What the node says."""
+        """Record an event from the node in the history."""
         life = self._life
         if not life.alive or life.node.stopping:
             return
@@ -162,10 +164,10 @@ class Process:
 
 
 class Guest:
-    """Another program on the node, in the same group: it says nothing, and is killed. Only others tell of it."""
+    """A short-lived client in the same group. It sends nothing, and appears only in other processes' views."""
 
     def push(self, event: object) -> None:
-        """Nobody listens."""
+        """Ignore the event."""
 
 
 def _digest(data: bytes) -> bytes:

@@ -1,6 +1,6 @@
-"""Packets, states and effects as short lines for people: one form for traces and for scenario transcripts.
+"""Renders packets, states and effects as short lines, in one format for traces and scenario transcripts.
 
-Nothing here depends on hashing or on addresses, so the same run gives the same lines in every process.
+Nothing here depends on hashes or memory addresses, so the same run gives the same lines in every process.
 """
 
 from collections.abc import Iterable
@@ -52,17 +52,17 @@ _UNSET = 0xFFFFFFFF
 
 
 def ring_text(ring: RingId) -> str:
-    """Representative and number, both decimal as in the specification's examples: "1/8"."""
+    """Format a ring id as decimal representative and sequence number, as the specification does: "1/8"."""
     return f"{ring.rep}/{ring.seq}"
 
 
 def nodes_text(nodes: Iterable[NodeId]) -> str:
-    """Node ids in the given order; "-" for none."""
+    """Format node ids in the given order; "-" for none."""
     return ",".join(map(str, nodes)) or "-"
 
 
 def packet_line(packet: Packet) -> str:
-    """One packet: its kind, its ring and what is needed to follow the protocol by eye."""
+    """Format a packet: its type, its ring, and the fields needed to follow the protocol."""
     if isinstance(packet, OrfToken):
         return _token_line(packet)
     if isinstance(packet, Mcast):
@@ -102,7 +102,7 @@ def packet_line(packet: Packet) -> str:
 
 
 def datagram_line(data: bytes) -> str:
-    """The packet that `data` is, or why it is none."""
+    """Format the packet in `data`, or the reason why it is malformed."""
     try:
         return packet_line(decode_packet(data))
     except BadPacket as error:
@@ -110,7 +110,7 @@ def datagram_line(data: bytes) -> str:
 
 
 def effect_line(effect: NodeEffect) -> str:
-    """What a node wants done."""
+    """Format one of a node's effects."""
     if isinstance(effect, Broadcast):
         return f"to all: {datagram_line(effect.data)}"
     if isinstance(effect, Unicast):
@@ -148,7 +148,7 @@ def effect_line(effect: NodeEffect) -> str:
 
 
 def configuration_line(change: RingMembership) -> str:
-    """A configuration, without its reason."""
+    """Format a configuration change, without its reason."""
     parts = [f"{change.kind.value} {ring_text(change.ring)} members={nodes_text(change.members)}"]
     if change.joined:
         parts.append(f"joined={nodes_text(change.joined)}")
@@ -158,7 +158,7 @@ def configuration_line(change: RingMembership) -> str:
 
 
 def state_line(core: Core) -> str:
-    """The ring's state: what is agreed on or installed, and how far the order has come."""
+    """Format the ring's state: the installed and proposed membership, and the progress of ordering."""
     parts = [
         f"{core.membership.state.value} ring={ring_text(core.membership.ring)} memb={nodes_text(core.membership.memb)}"
     ]
@@ -175,7 +175,7 @@ def state_line(core: Core) -> str:
 
 
 def timers_line(core: Core) -> str:
-    """The timers that run, and in how many milliseconds they are due."""
+    """Format the running timers with their remaining milliseconds."""
     timers = {
         "token": core.ordering.token_deadline,
         "retransmit": core.ordering.retransmit_deadline,
@@ -215,7 +215,8 @@ def _mcast_line(message: Mcast) -> str:
 
 
 def _old_message_text(payload: bytes) -> str:
-    """The message in a recovery message; only one level deep, whatever a peer has wrapped."""
+    """Format the message inside a recovery message. Only one level is unwrapped, however deeply a peer has nested
+    it."""
     try:
         inner = decode_packet(payload)
     except BadPacket as error:

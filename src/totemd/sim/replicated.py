@@ -1,7 +1,7 @@
-"""The configuration's files on a simulated host, and the clients that change it: what `shell` does for a managed node.
+"""The replicated configuration on a simulated host, and the clients that change it: the counterpart of `shell`.
 
-Texts are read beside everything else; the disk writes in order, one file at a time, and may take its time. Of what it
-was writing at a crash the first file is there afterwards, or not; of what was waiting, nothing.
+Configuration texts are checked in the background. The disk writes one file at a time, in order, and may be slow. In a
+crash, the file being written may or may not survive, and queued writes are lost.
 """
 
 from collections import deque
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 CHECK_S: Final = 0.002
 CHANGE_S: Final = 30.0
-"""Within this a change is decided on, and all have settled again, while nothing fails."""
+"""The time within which a change must be decided and the cluster must settle again, in the absence of faults."""
 CHANGE_AGAIN_S: Final = 1.0
 
 FIRST_VERSION: Final = 1
@@ -37,7 +37,7 @@ CONFIGURATION_EFFECTS: Final = (CheckConfiguration, StoreChange, WriteConfigurat
 
 
 def stored_on(host: Host, first_text: str) -> dict[str, bytes]:
-    """The host's files; those of a first life have what the cluster was made with."""
+    """Return the host's configuration state, creating the cluster's initial version at the first start."""
     if COMMITTED_FILE not in host.changes:
         first = Change(digest(first_text), "create", FIRST_VERSION, FIRST_VERSION, first_text)
         host.changes[COMMITTED_FILE] = first.encode()
@@ -45,7 +45,7 @@ def stored_on(host: Host, first_text: str) -> dict[str, bytes]:
 
 
 class Replicated:
-    """One life's part."""
+    """The configuration disk and clients of one incarnation."""
 
     def __init__(self, life: "Life") -> None:
         self._life = life
@@ -53,19 +53,19 @@ class Replicated:
         self._order = WriteOrder()
         self._asked = 0
         self.unanswered: set[bytes] = set()
-        """Changes whose clients still wait."""
+        """The changes whose clients still wait for a reply."""
         self.last_answer: Outcome | None = None
         self._shown = b""
 
     # Effects
 
     def notice(self) -> None:
-        """What is in force, for the history, if it is something else than before."""
+        """Record the version in force in the history, if it has changed."""
         changes = self._life.node.changes
         assert changes is not None
         active, current = changes.active(), changes.current()
         if active.ident != self._shown and not self._life.node.stopping:
-            # The program of a node that stops hears nothing more: its place among the messages would be unknown.
+            # A stopping node's client receives no more messages, so the change's position among them is unknown.
             self._shown = active.ident
             life = self._life
             committed = (current.version, current.ident, current.base_version)
@@ -74,7 +74,7 @@ class Replicated:
             )
 
     def perform(self, effect: ConfigurationEffect) -> None:
-        """As the daemon's shell does it."""
+        """Carry out an effect as the real daemon does."""
         world, host = self._life.world, self._life.host
         if isinstance(effect, CheckConfiguration):
             world.at(world.now + CHECK_S * (1 + host.random.random()), self._checked, effect)
@@ -116,7 +116,7 @@ class Replicated:
         life.call(lambda: life.node.change_stored(effect.ident, error or None, life.host.clock(world.now)))
 
     def crashed(self, *, survives: bool) -> None:
-        """Nothing is written any more."""
+        """Drop the queued writes after a crash. With `survives`, the write in progress completes."""
         host = self._life.host
         if survives and self._disk and self._life.world.now >= host.full_until:
             name = self._disk[0].name
@@ -127,7 +127,7 @@ class Replicated:
     # Clients
 
     def edit(self, token_ms: int, rollback_after_s: int) -> None:
-        """Another token timeout for all."""
+        """Propose another token timeout for all nodes."""
         changes = self._life.node.changes
         assert changes is not None
         lines = [line for line in changes.current().text.split("\n") if not line.startswith(" token: ")]
@@ -136,7 +136,7 @@ class Replicated:
         self._propose("\n".join(lines), rollback_after_s)
 
     def revote(self, nodeid: NodeId, votes: int) -> None:
-        """Another number of votes for a node."""
+        """Propose another number of votes for a node."""
         changes = self._life.node.changes
         assert changes is not None
         try:
@@ -145,7 +145,7 @@ class Replicated:
             return
 
     def unlist(self, nodeid: NodeId) -> None:
-        """Take a node out of the cluster, whether it runs or not."""
+        """Propose to remove a node from the cluster, whether it runs or not."""
         changes = self._life.node.changes
         assert changes is not None
         base = changes.current()
@@ -175,11 +175,11 @@ class Replicated:
 
 
 def try_change(world: "World") -> None:
-    """When all is well a change that everybody can use is accepted, and nobody waits for an answer to a former one."""
+    """Check that a settled cluster accepts a valid change, and that no earlier change is still unanswered."""
     life = world.living[0]
     changes, replicated = life.node.changes, life.replicated
     if changes is None or replicated is None or changes.obstacle():
-        # Without quorum clients wait, for a while.
+        # Without quorum, clients legitimately wait for a while.
         return
     for other in world.living:
         if other.replicated is not None and other.replicated.unanswered:
@@ -195,7 +195,7 @@ def try_change(world: "World") -> None:
             why = "" if answer is None else f": {answer.why} {dict(answer.reasons)}"
             _stuck(world, f"no change is accepted though all is well{why}")
             break
-        # A node whose disk was full may not have stored yet what is in force.
+        # A node whose disk was full may not have stored the version in force yet.
         world.run_until(world.now + CHANGE_AGAIN_S)
     world.run_until(world.now + CHANGE_S, world.settled)
 
@@ -205,7 +205,7 @@ def _stuck(world: "World", text: str) -> None:
 
 
 def taken_out(lives: list["Life"]) -> list["Life"]:
-    """Those that the latest version of all does not list, and that have not heard of it."""
+    """Return the running incarnations that the latest committed version no longer lists."""
     committed = [life.node.changes.current() for life in lives if life.node.changes is not None]
     if not committed:
         return []
@@ -214,7 +214,7 @@ def taken_out(lives: list["Life"]) -> list["Life"]:
 
 
 def has_settled(life: "Life", others: list["Life"]) -> bool:
-    """Whether nothing is left to decide, and all have the same version."""
+    """Return whether no change is undecided, and all nodes have the same version."""
     changes = life.node.changes
     if changes is None:
         return True

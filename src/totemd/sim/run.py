@@ -1,4 +1,4 @@
-"""One seed, played and checked."""
+"""Runs one seed and checks its history."""
 
 from typing import Final
 
@@ -15,35 +15,37 @@ from totemd.sim.trace import Trace
 from totemd.sim.world import World
 
 SETTLE_TOKENS: Final = 30
-"""Within so many token timeouts (the longest that is configured in the run) after the calm all is well: one ring of all
-living nodes that has synchronized, and every message delivered."""
+"""The time to settle after the calm, in multiples of the run's longest token timeout.
+
+By then all running nodes must be in one synchronized ring, and every message must be delivered.
+"""
 
 SETTLE_CHANGES_S: Final = 60.0
-"""Where the configuration is replicated: proposals in doubt are waited for, and going back is made a version."""
+"""Extra time to settle in managed clusters, for proposals in doubt and for committing a rollback as a version."""
 
 SETTLE_QUARANTINE_S: Final = 330.0
-"""In long runs and after impairments: the longest quarantine and its probation."""
+"""Extra time to settle in long runs and after impairments: the longest quarantine and its probation."""
 
 SETTLE_PER_NODE_S: Final = 0.5
-"""The same bound's part for each node: all of them may have to be believed dead one after the other."""
+"""Extra time to settle per node, because the nodes may be declared failed one after another."""
 
 
 @record
 class Outcome:
-    """What became of a run."""
+    """The result of a run."""
 
     seed: int
     schedule: Schedule
     history: History
     violations: list[Violation]
     trace_digest: str
-    """Of the trace, if there was one."""
+    """The digest of the trace; empty if the run was not traced."""
     steps: int
-    """Turns of nodes."""
+    """The number of event loop iterations of all nodes."""
     packets: int
     virtual_s: float
     settled_s: float | None
-    """How long after the calm all was well."""
+    """How long after the calm the cluster settled; None if it never did."""
 
 
 def run_seed(
@@ -56,8 +58,8 @@ def run_seed(
 ) -> Outcome:
     """Play the schedule of `seed`, or `schedule` instead of it, and check its history.
 
-    ConfigError: the schedule's configuration is not valid. Nothing else is raised: what nodes do wrong, exceptions
-    included, are violations.
+    Raise ConfigError if the schedule's configuration is invalid. Nothing else is raised: errors of the nodes, including
+    exceptions, are reported as violations.
     """
     if schedule is None:
         schedule = generate(seed, nodes, faults)
@@ -79,7 +81,7 @@ def run_seed(
 
 
 def limits_of(world: World) -> Limits:
-    """What the checkers may expect of a world that has been played."""
+    """Return what the checkers may expect of a finished run."""
     schedule = world.schedule
     timeouts = timeouts_of(schedule)
     detects = timeouts.failure_s > 0
@@ -103,7 +105,7 @@ def limits_of(world: World) -> Limits:
 
 
 def _own_checks(world: World) -> list[Violation]:
-    """What a history does not show."""
+    """Return the violations that the history does not show."""
     found = []
     if world.settled_s is None:
         text = f"not all is well {world.now - world.schedule.calm_s:.1f} s after the calm: {world.unfinished()}"
@@ -121,15 +123,14 @@ def _own_checks(world: World) -> list[Violation]:
 
 
 def _expects_other_votes(world: World) -> list[Violation]:
-    """Where in the end, when nothing is forced any more, not all votes are expected, though nothing else was done that
-    would change them for good."""
+    """Check that all configured votes are expected again after a force ends, unless other actions changed them."""
     schedule = world.schedule
     verbs = {action.verb for action in schedule.actions}
     if "force" not in verbs or verbs & {"expect", "vote"} or schedule.quorum or world.apart:
         return []
     for life in world.living:
         assert life.node.votequorum is not None
-        # With those of changes of votes; a simulated configuration gives no other number of its own.
+        # This includes replicated vote changes. A simulated configuration never sets expected votes explicitly.
         total = sum(life.node.configuration.votes.values())
         expected = life.node.votequorum.get_info().expected_votes
         if expected != total:
@@ -139,7 +140,7 @@ def _expects_other_votes(world: World) -> list[Violation]:
 
 
 def settle_bound_s(schedule: Schedule) -> float:
-    """Within how many seconds after the calm all must be well."""
+    """Return how many seconds after the calm the cluster must have settled."""
     token_s = timeouts_of(schedule).token_s
     long_run = schedule.calm_s >= LONG_RUN_S or any(action.verb in IMPAIRMENT_ACTIONS for action in schedule.actions)
     forced_s = max((float(action.arguments[1]) for action in schedule.actions if action.verb == "force"), default=0.0)
@@ -153,20 +154,22 @@ def settle_bound_s(schedule: Schedule) -> float:
 
 
 def constant_votes(schedule: Schedule) -> tuple[int, ...]:
-    """The votes of the nodes, if neither these nor what is expected can change in this schedule; else nothing."""
+    """Return the nodes' votes, or an empty tuple if the schedule can change them or the expected votes."""
     verbs = {action.verb for action in schedule.actions}
     changed = verbs & {"expect", "force", "vote", "revote", "unlist", "list", "renumber", "device"}
     return () if changed or configured_votes(schedule) else schedule.votes
 
 
 def quorum_gives_up(schedule: Schedule) -> str:
-    """Which option or request of this schedule lets two components be quorate at once; empty if none does.
+    """Return the options and requests of a schedule that allow a split brain; empty if there are none.
 
-    `two_node` makes one vote enough, so both halves of a partition have it. `last_man_standing` and `allow_downscale`
-    lower the expected votes of those who stay, which those who left do not learn. `auto_tie_breaker` alone does not
-    keep a node that was cut off earlier from remembering another breaker. Expected votes other than the sum of all
-    votes, and votes other than configured, are known only where they were set, and forgotten at a restart. While votes
-    change a half that wins a tie by the old ones may be apart from a majority by the new ones.
+    - `two_node` makes one vote enough, so both halves of a partition are quorate.
+    - `last_man_standing` and `allow_downscale` lower the expected votes of the remaining nodes, which the departed
+      nodes do not learn.
+    - `auto_tie_breaker` alone does not stop a node that was cut off earlier from remembering another tie breaker.
+    - Votes and expected votes that were changed at run time are known only where they were set, and are lost at a
+      restart.
+    - While votes change, a half that wins a tie by the old votes may be partitioned from a majority by the new ones.
     """
     options = [key for key, value in schedule.quorum if value == "1"]
     given_up: list[str] = [key for key in ("two_node", "last_man_standing", "allow_downscale") if key in options]

@@ -1,7 +1,7 @@
-"""A schedule: everything that is done to and in a simulated cluster, each thing with its time.
+"""Schedules: the timed list of everything that is done to and in a simulated cluster.
 
-Schedule and code together make a run; nothing else does. A schedule is generated from a seed (`generate.py`), can be
-printed, stored, edited, shrunk and played again. Its text has one statement in a line:
+A run depends only on its schedule and the code. A schedule is generated from a seed (`generate.py`), and can be
+printed, stored, edited, shrunk and replayed. Its text has one statement per line:
 
     seed 17
     nodes 3
@@ -14,36 +14,37 @@ printed, stored, edited, shrunk and played again. Its text has one statement in 
     calm 3.5
     stop 2,3 0.001 0.5 1
 
-With `links` the ring is on knet. Each node has so many, numbered from 0, and each of them is a network of its own; at
-first all are as `link` says. What is done to "the network" is done to all of them.
+With `links` the ring runs on knet. Each node has that many links, numbered from 0. Each link is a separate network,
+which initially behaves as `link` says. A fault of "the network" affects all links.
 
-The last line says what follows when all is well again: nodes 2 and 3 are told to stop, one after the other, within
-0.001 s; half of the others do not hear their first farewell, and every node multicasts one message just before.
+`calm` is the time at which all faults end. The last line says what follows once the cluster has settled: nodes 2 and 3
+are told to stop, one after the other within 0.001 s; half of the others miss their first leave message; and every node
+multicasts one message just before.
 
-Verbs of faults are described in `faults.py`; those of the workload are:
+The fault verbs are described in `faults.py`. The workload verbs are:
 
-    start N                  the daemon starts, if it does not run; its process joins the group as soon as it can
+    start N                  the daemon starts unless it is running; its process joins the group as soon as it can
     send N COUNT SIZE SAFE   multicast COUNT messages of SIZE bytes to the group, SAFE (1) or agreed (0)
-    burst N COUNT SIZE       the process hands over COUNT agreed messages together
-    guest N SECONDS          another program on the node joins the group, and is killed after SECONDS
-    work N COUNT             programs on the node change COUNT of the cluster's files at once
+    burst N COUNT SIZE       the process submits COUNT agreed messages in one batch
+    guest N SECONDS          another client on the node joins the group, and is killed after SECONDS
+    work N COUNT             clients on the node make COUNT concurrent changes to the shared files
     hold N LEASE SECONDS SAFE  a client on the node takes a lock whenever it is free, and is killed after SECONDS; it
                              must not lose the lock in the first SAFE seconds
     failover SECONDS         the lock must be taken from its current holder within SECONDS
-    part N, join N           the process leaves the group; it joins it again
-    expect N VOTES           expected votes, as by `totemctl expected`
-    vote N NODE VOTES        a node's votes, as by `totemctl votes`
-    reload N TOKEN           the configuration file has another token timeout (milliseconds) and is read again
-    rekey N WHICH            the files of all nodes have another key, cipher or hash (knet; see `links.py`), and a
-                             client on N has them read
-    edit N TOKEN SECONDS     a client on the node proposes another token timeout for all (managed clusters); without
-                             quorum for SECONDS after it all go back
-    unlist N NODE            a client proposes to take NODE out of the cluster, running or not (managed clusters)
+    part N, join N           the process leaves the group; it joins again
+    expect N VOTES           set the expected votes, like `totemctl expected`
+    vote N NODE VOTES        set a node's votes, like `totemctl votes`
+    reload N TOKEN           the configuration file gets another token timeout (milliseconds) and is reloaded
+    rekey N WHICH            all configuration files get another key, cipher or hash (knet; see `links.py`), and a
+                             client on N requests a cluster-wide reload
+    edit N TOKEN SECONDS     a client on the node proposes another token timeout (managed clusters); all nodes roll
+                             back if quorum is then missing for SECONDS
+    unlist N NODE            a client proposes to remove NODE from the cluster, running or not (managed clusters)
     revote N NODE VOTES      a client proposes other votes for NODE (managed clusters)
-    list N NODES VERSION     the configuration file lists NODES (1,2,3) and N, has config_version VERSION, and is read
-                             again
-    renumber N NODE ID       the configuration file gives NODE another id (0: its own again), and is read again
-    direct N YES             the configuration file allows the direct token (1) or not (0) and is read again
+    list N NODES VERSION     the configuration file lists NODES (1,2,3) and N, has config_version VERSION, and is
+                             reloaded
+    renumber N NODE ID       the configuration file gives NODE another id (0: its own again), and is reloaded
+    direct N YES             the configuration file allows the direct token (1) or not (0), and is reloaded
 """
 
 from dataclasses import fields
@@ -56,7 +57,7 @@ from totemd.record import record
 from totemd.sim.attacks import ATTACKS
 
 NODES_MAX: Final = 64
-"""The largest cluster that is simulated; its rings already take seconds to play."""
+"""The largest simulated cluster. Its rings already take seconds to simulate."""
 
 LINKS_MAX: Final = 8
 
@@ -64,16 +65,16 @@ LONG_RUN_S: Final = 60.0
 """A run whose faults last this long is a long run."""
 
 TEXT_MAX: Final = 4 * 1024 * 1024
-"""Characters of a schedule file."""
+"""Maximum number of characters in a schedule file."""
 
 
 @record
 class NetworkPath:
-    """The quality of the network; shares of packets, and seconds."""
+    """The quality of the network. Rates are fractions of all packets, and times are in seconds."""
 
     delay_s: float = 0.003
     jitter: float = 0.4
-    """A packet takes `delay_s`, more or less by at most this share."""
+    """The largest deviation of a packet's latency from `delay_s`, as a fraction of it."""
     loss: float = 0.0
     duplication: float = 0.0
     late: float = 0.0
@@ -83,7 +84,7 @@ class NetworkPath:
 
 @record
 class Action:
-    """Something done at a moment, by or to `node` (0: to the network)."""
+    """A timed action by or on `node`, or on the network if `node` is 0."""
 
     at_s: float
     verb: str
@@ -97,15 +98,15 @@ class Action:
 
 @record
 class Stop:
-    """Nodes are told to stop, in this order, when all is well."""
+    """A group of nodes that are told to stop, in this order, once the cluster has settled."""
 
     nodes: tuple[NodeId, ...]
     spread_s: float
-    """From the first to the last."""
+    """The time from the first stop request to the last."""
     lost: float
-    """The share of the others whom the first farewell does not reach."""
+    """The fraction of the other nodes that miss the first leave message."""
     messages: int
-    """What every node multicasts just before."""
+    """The number of messages that every node multicasts just before."""
 
     def __str__(self) -> str:
         return f"{','.join(map(str, self.nodes))} {self.spread_s!r} {self.lost!r} {self.messages}"
@@ -123,15 +124,15 @@ class Schedule:
     quorum: tuple[tuple[str, str], ...]
     actions: tuple[Action, ...]
     calm_s: float
-    """When the faults end: the network heals, nothing is slow or paused any more."""
+    """When all faults end: the network heals, and nothing is slow or paused any more."""
     one_socket: int = 0
-    """As with transport udpu: tokens and messages are read in the order in which they arrived."""
+    """Whether tokens and messages share one socket and are read in order of arrival, as with transport udpu."""
     stops: tuple[Stop, ...] = ()
-    """What is done after the calm, each when all is well again."""
+    """The stops after the calm. Each waits until the cluster has settled again."""
     links: int = 0
-    """Of each node, on transport knet; 0: the transport is udp."""
+    """The number of knet links per node; 0 if the transport is udp."""
     history: int = 0
-    """Whether the nodes keep a history of what happens."""
+    """Whether the nodes keep an event history."""
     locks: int = 0
     """Whether the timing of locks is checked: stores then freeze only when the schedule says so."""
 
@@ -219,13 +220,13 @@ ARGUMENTS: Final[dict[str, tuple[bool, int]]] = {
 """For each verb: whether it names a node, and how many arguments follow."""
 
 LINK_VERBS: Final = ("cut", "mend", "lose", "lag", "narrow", "unplug")
-"""Their first argument is a link."""
+"""The verbs whose first argument is a link number."""
 
 _LINK_FIELDS: Final = tuple(field.name for field in fields(NetworkPath))
 
 
 def encode_schedule(schedule: Schedule) -> str:
-    """The text of a schedule; `decode_schedule` gives the same schedule."""
+    """Return the text of a schedule, which `decode_schedule` reads back unchanged."""
     lines = [f"seed {schedule.seed}", f"nodes {schedule.nodes}", f"votes {' '.join(map(str, schedule.votes))}"]
     lines += [f"totem {key} {value}" for key, value in schedule.totem]
     lines += [f"quorum {key} {value}" for key, value in schedule.quorum]
@@ -240,7 +241,7 @@ def encode_schedule(schedule: Schedule) -> str:
 
 
 def decode_schedule(text: str, file: str = "schedule") -> Schedule:
-    """A schedule from its text. ConfigError names the line that is wrong."""
+    """Parse a schedule. Raise ConfigError, with the line number, if it is invalid."""
     if len(text) > TEXT_MAX:
         raise ConfigError(f"too long: a schedule has at most {TEXT_MAX} characters", file=file)
     reader = _Reader(file)
@@ -309,7 +310,7 @@ class _Reader:
         return Action(at_s, verb, node, tuple(words))
 
     def check_word(self, verb: str, word: str) -> None:
-        """What an action is played with must be what its verb needs."""
+        """Raise ConfigError unless `word` is a valid argument for `verb`."""
         if verb in ("split", "bridge"):
             for part in word.split("|"):
                 for nodeid in filter(None, part.split(",")):

@@ -1,7 +1,7 @@
-"""Sealed rings in the virtual world: keys and sessions by the seed, somebody on the wire, and what must stay true.
+"""Simulated encrypted rings: keys and sessions derived from the seed, an attacker, and the invariants of encryption.
 
-Whatever is on the wire, a node lets in only what a node has sealed, as it was, once, and nothing of a life of that node
-that it knows to be over.
+Whatever is on the wire, a node accepts only packets that a node has encrypted, unmodified and at most once. It accepts
+nothing from an incarnation that it knows to have ended.
 """
 
 from collections.abc import Callable
@@ -26,23 +26,23 @@ ATTACK_INTERVAL_S: Final = 0.001
 
 
 class Seals:
-    """The seals of one run."""
+    """The encryption state of one run."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
         seed = world.schedule.seed
         self._keys = KeyRing(Key.of(Random(f"{seed} cluster key").randbytes(32)))
         self._sealed: dict[bytes, tuple[NodeId, int, bytes]] = {}
-        """By the tag: who sealed what, in which life."""
+        """The sender, its incarnation and the plaintext digest of each encrypted packet, by authentication tag."""
         self._opened: dict[int, set[bytes]] = {}
-        """Tags that each life has let in."""
+        """The authentication tags that each incarnation has accepted."""
         self._met: dict[tuple[int, NodeId], int] = {}
-        """Which life of a node a life has let in last."""
+        """The last sender incarnation accepted, by (receiving incarnation, sending node)."""
         stranger = self._make(1, bytes(16), "stranger", _nobody, lambda shown: ADMITTED, lambda level, text: None)
         self._attacker = Attacker(seed, stranger.seal(b"\x00" * 90))
 
     def maker(self, life: "Life") -> "Maker":
-        """What makes the seal of that life."""
+        """Return the `Seal` factory for an incarnation."""
         return Maker(self, life)
 
     def make(
@@ -53,7 +53,7 @@ class Seals:
         judge: Callable[[Credentials], Verdict],
         log: Callable[[str, str], None],
     ) -> Seal:
-        """The seal of that life."""
+        """Create an incarnation's `Seal`."""
         return self._make(life.nodeid, cluster_id, f"life {life.number}", credentials, judge, log)
 
     def _make(
@@ -80,18 +80,18 @@ class Seals:
             log=log,
         )
 
-    # What is on the wire
+    # The attacker
 
     def overhear(self, life: "Life", target: NodeId, data: bytes) -> None:
-        """A life sends something."""
+        """Let the attacker capture a datagram."""
         self._attacker.hear(life.nodeid, target, life.number, data)
 
     def life_is_over(self, life: "Life") -> None:
-        """What it has sent is a recording from here on."""
+        """Tell the attacker that an incarnation has ended."""
         self._attacker.life_is_over(life.number)
 
     def attack(self, target: NodeId, kind: str, count: int) -> None:
-        """Send `target` so many datagrams of that kind."""
+        """Send `target` up to `count` forged datagrams of one kind."""
         world = self._world
         for number in range(count):
             forged = self._attacker.forge(kind, target, len(world.hosts))
@@ -101,14 +101,14 @@ class Seals:
     def _strike(self, target: NodeId, data: bytes, source: NodeId, unicast: bool) -> None:
         self._world.attack(target, data, source, unicast=unicast)
 
-    # What must stay true
+    # Invariants
 
     def sealed(self, life: "Life", data: bytes, plain: bytes) -> None:
-        """A life has sealed a packet of the ring."""
+        """Record that an incarnation has encrypted a ring packet."""
         self._sealed[_tag(data)] = life.nodeid, life.number, _digest(plain)
 
     def opened(self, life: "Life", data: bytes, opened: Datagram) -> None:
-        """A life has let a datagram in."""
+        """Check a datagram that an incarnation has decrypted and accepted."""
         plain, opened_of = opened
         known = self._sealed.get(_tag(data))
         if known is None or known[2] != _digest(plain):
@@ -133,7 +133,7 @@ class Seals:
 
 
 class Maker:
-    """Makes the seal of one life, as the daemon's shell does of its own."""
+    """The `Seal` factory of one incarnation, like the one that the real daemon provides."""
 
     def __init__(self, seals: Seals, life: "Life") -> None:
         self._seals = seals

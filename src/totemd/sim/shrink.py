@@ -1,7 +1,7 @@
-"""Makes a failing schedule small: whatever is not needed for the same promise to be broken is taken away.
+"""Shrinks a failing schedule by removing everything that is not needed to violate the same property.
 
-Delta debugging (Zeller and Hildebrandt, "Simplifying and isolating failure-inducing input", 2002) over the actions;
-whole nodes, the network's faults and the options of the configuration file are tried as well.
+This is delta debugging (Zeller and Hildebrandt, "Simplifying and isolating failure-inducing input", 2002) over the
+actions. It also tries removing whole nodes, network faults and configuration options.
 """
 
 from collections.abc import Callable, Iterator
@@ -11,14 +11,14 @@ from typing import TypeAlias
 from totemd.sim.schedule import LINK_VERBS, Action, NetworkPath, Schedule
 
 Fails: TypeAlias = Callable[[Schedule], bool]
-"""Whether a schedule still breaks the promise."""
+"""A predicate that says whether a schedule still violates the property."""
 
 RUNS_MAX = 400
-"""How often a schedule is played at most while it is made smaller."""
+"""Maximum number of runs spent on shrinking one schedule."""
 
 
 def shrink(schedule: Schedule, fails: Fails, runs: int = RUNS_MAX) -> tuple[Schedule, int]:
-    """The smallest schedule found that still fails, and how often one was played. `schedule` itself must fail."""
+    """Return the smallest failing schedule found, and the number of runs used. `schedule` itself must fail."""
     shrinker = _Shrinker(schedule, fails, runs)
     shrinker.work()
     return shrinker.best, runs - shrinker.runs_left
@@ -31,7 +31,7 @@ class _Shrinker:
         self._fails = fails
 
     def work(self) -> None:
-        """Go on until nothing more can be taken away, or the runs are used up."""
+        """Shrink until nothing more can be removed, or the runs are used up."""
         while self.runs_left > 0:
             before = self.best
             self._fewer_nodes()
@@ -56,7 +56,7 @@ class _Shrinker:
             pass
 
     def _fewer_actions(self) -> None:
-        """Take away the whole in parts, then smaller parts."""
+        """Try removing chunks of actions, halving the chunk size after each pass."""
         size = max(1, len(self.best.actions) // 2)
         while size and self.runs_left > 0:
             position = 0
@@ -72,7 +72,7 @@ class _Shrinker:
         ):
             pass
         for candidate in _simplifications(self.best):
-            # Each is made of the best one so far, so that they add up.
+            # Each simplification is applied to the best schedule so far, so that they add up.
             self._try(candidate(self.best))
 
 
@@ -101,7 +101,7 @@ def _one_message_each(schedule: Schedule) -> Schedule:
 
 
 def without_node(schedule: Schedule, nodeid: int) -> Schedule:
-    """The schedule of a cluster that lacks this node; those with higher ids move down by one."""
+    """Return the schedule without this node. Higher node ids move down by one."""
 
     def moved(word: str) -> str:
         return str(int(word) - (int(word) > nodeid))
@@ -139,7 +139,7 @@ def without_node(schedule: Schedule, nodeid: int) -> Schedule:
 
 
 def without_link(schedule: Schedule, number: int) -> Schedule:
-    """The schedule of a cluster that lacks this link; those with higher numbers move down by one."""
+    """Return the schedule without this link. Higher link numbers move down by one."""
     actions = []
     for action in schedule.actions:
         if action.verb in LINK_VERBS:

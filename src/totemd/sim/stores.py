@@ -1,8 +1,7 @@
-"""The cluster's files in the virtual world: beside each daemon a store, with a disk of its own and programs that change
-things; and a witness who holds all of them to what is promised.
+"""Simulated shared files: a store with its own disk and clients beside each daemon, and a checker of their guarantees.
 
-A store is a process of its own: what the daemon says reaches it a little later, and now and then it stands still while
-the daemon goes on.
+A store is a separate process. The daemon's events reach it with a small delay, and it occasionally stalls while the
+daemon keeps running.
 """
 
 from collections import deque
@@ -38,19 +37,19 @@ if TYPE_CHECKING:
     from totemd.sim.world import World
 
 PID: Final = 2_000_000
-"""Above the numbers of lives, which are the other processes' ids."""
+"""The base of the stores' pids. It is above the incarnation numbers, which the other processes use as pids."""
 
 HEARS_S: Final = 0.00005, 0.0005
-"""How much later than its daemon a store knows something."""
+"""The range of the latency between a daemon and its store."""
 
 STANDS: Final = 0.002
-"""The share of what it hears before which a store stands still, and for how long."""
+"""The probability that a store stalls before it handles an event. STANDS_S is the range of the duration."""
 
 STANDS_S: Final = 0.01, 2.5
 RETRY_S: Final = 0.02
 RECONNECT_S: Final = 0.5
 TIMEOUT_S: Final = 2.0
-"""After so long a program gives up."""
+"""The timeout of a client's operation."""
 
 LEASE_S: Final = 0.5
 
@@ -61,7 +60,7 @@ _SIZES: Final = (*(0, 10, 10, 10, 100, 100, 3000) * 10, 300_000)
 
 
 class Disk:
-    """What a node's database holds. A batch is there as a whole or not at all."""
+    """The contents of a node's database. A batch is written atomically."""
 
     def __init__(self, copy: bytes) -> None:
         self.copy = copy
@@ -72,7 +71,7 @@ class Disk:
         self.items: dict[str, bytes] = {}
 
     def write(self, batch: list[Store | Promise]) -> None:
-        """All of it."""
+        """Apply a batch."""
         for effect in batch:
             if isinstance(effect, Promise):
                 self.promised, self.store = effect.epoch, effect.store
@@ -88,7 +87,7 @@ class Disk:
                     self.items[name] = value
 
     def state(self) -> State:
-        """As a store finds it at its start."""
+        """Load the state as a store does at startup."""
         buckets: dict[int, list[Entry]] = {}
         for data in self.entries.values():
             entry = entry_from(unpack(data))
@@ -100,34 +99,34 @@ class Disk:
 
 
 class Witness:
-    """Sees what all stores do."""
+    """Observes all stores and checks their guarantees."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
         self.disks: dict[int, Disk] = {}
         self._applied: dict[int, tuple[bytes, int]] = {}
-        """By version: which operation it was."""
+        """The id of the operation that produced each version."""
         self._answered: dict[tuple[bytes, int], int] = {}
         self._refused: set[tuple[bytes, int]] = set()
         self._held: dict[str, tuple[int, float]] = {}
-        """By lock: the last token, and until when its program believes that it has the lock."""
+        """Each lock's last token, and the time until which its client believes that it holds the lock."""
         self.aside = 0
-        """Files that only one copy had."""
+        """The number of files saved as conflict copies."""
         self.caught_up = 0
-        """How often a copy has got what it lacked."""
+        """The number of completed state transfers."""
         self.answers = 0
 
     def disk(self, host: "Host") -> Disk:
-        """The machine's."""
+        """Return a host's disk."""
         return self.disks.setdefault(host.nodeid, Disk(host.nodeid.to_bytes(16, "big")))
 
     def applied(self, version: int, life: bytes, number: int) -> None:
-        """Some copy has done this operation."""
+        """Check that a replica has applied the same operation at `version` as all others."""
         if self._applied.setdefault(version, (life, number)) != (life, number):
             self._world.violated("one order of files", "FIL-1", f"version {version} is another operation elsewhere")
 
     def answered(self, store: "SimulatedStore", number: int, version: int, code: str) -> None:
-        """A program was told what became of its operation."""
+        """Check an outcome that was reported to a client."""
         self.answers += 1
         name = store.identity.life, number
         if code in ("busy", "no_quorum") and not version:
@@ -145,7 +144,7 @@ class Witness:
                 self._world.violated("what was answered stays", "FIL-3", text)
 
     def holds(self, name: str, token: int, until: float) -> None:
-        """A program believes that it has this lock until then."""
+        """Check mutual exclusion, given that a client believes that it holds a lock up to `until`."""
         if until <= self._world.now:
             return
         last, last_until = self._held.get(name, (0, 0.0))
@@ -155,16 +154,16 @@ class Witness:
         self._held[name] = token, max(until, last_until) if token == last else until
 
     def gives_back(self, name: str, token: int) -> None:
-        """It does not use the lock any more."""
+        """Record that a client has stopped using a lock."""
         if self._held.get(name, (0, 0.0))[0] == token:
             self._held[name] = token, 0.0
 
     def put_aside(self, effect: PutAside) -> None:
-        """A copy has had something alone."""
+        """Count the files that a replica has saved as conflict copies."""
         self.aside += len(effect.files)
 
     def check(self) -> None:
-        """When all is well again: what was answered is there, and what was refused is not."""
+        """Check in the settled cluster that acknowledged operations are applied, and rejected ones are not."""
         stores = [
             life.store for life in self._world.living if life.store is not None and life.store.replica.reason == ""
         ]
@@ -210,8 +209,11 @@ _DISCONNECTED: Final = object()
 
 
 class SimulatedStore:
-    """A store beside one life of a daemon, which has seen `restarts` stores before. An old one treats locks as versions
-    up to commit 7ea02d0 do: it extends none, counts every lease itself, and restarts them in each round."""
+    """A store beside one incarnation of a daemon, which has had `restarts` stores before.
+
+    With `is_old` it treats locks as versions up to commit 7ea02d0 do: it extends none, counts every lease itself, and
+    restarts the countdowns in each round.
+    """
 
     def __init__(self, life: "Life", witness: Witness, restarts: int = 0, *, is_old: bool = False) -> None:
         self.restarts = restarts
@@ -236,9 +238,9 @@ class SimulatedStore:
         self._writing: list[Store | Promise] = []
         self._retrying = False
         self._locks: dict[str, int] = {}
-        """Which programs on this node hold, and their tokens."""
+        """The tokens of the locks that this node's clients hold, by name."""
         self._known_tokens: set[int] = set()
-        """Those that this node's programs have, or had."""
+        """All tokens that this node's clients have ever held."""
         self.replica = Replica(
             self.identity,
             self._disk.state(),
@@ -251,9 +253,9 @@ class SimulatedStore:
         )
         self.replica.set_listed(range(1, len(life.world.hosts) + 1), life.world.now)
         self._wanted: dict[int, tuple[float, Operation]] = {}
-        """What programs have asked for, and when."""
+        """The pending client operations with their submission times, by number."""
         self._granted: dict[int, Callable[[int], None]] = {}
-        """Holders that wait for the token of an operation."""
+        """The callbacks of holders that wait for an operation's token, by number."""
         self._timer_at = inf
 
     @property
@@ -262,7 +264,7 @@ class SimulatedStore:
         return self._life.alive and not self._is_killed
 
     def start(self) -> None:
-        """Connect to the daemon, and join the groups as soon as that can be done."""
+        """Connect to the daemon, and join the groups as soon as possible."""
         node = self._life.node
         self._is_connected = True
         self._outbox.clear()
@@ -302,17 +304,17 @@ class SimulatedStore:
         self.push(_DISCONNECTED)
 
     def kill(self) -> None:
-        """End the process; the daemon goes on."""
+        """Kill the store process. The daemon keeps running."""
         self._life.call(self._disconnect)
         self.ended(survives=self._random.random() < 0.5)
         self._is_killed = True
 
     def freeze(self, seconds: float) -> None:
-        """Do nothing for a while."""
+        """Stall the store for `seconds`."""
         self._stands_until = max(self._stands_until, self._world.now + seconds)
 
     def when_running(self, time: float, action: Callable[[], None]) -> None:
-        """Do something at `time`, or when the store is no longer frozen."""
+        """Run `action` at `time`, or later once the store is no longer stalled."""
 
         def run() -> None:
             if self._stands_until > self._world.now:
@@ -340,15 +342,15 @@ class SimulatedStore:
 
         world.at(world.now + self._random.uniform(*HEARS_S), arrive)
 
-    # What the daemon says
+    # Events from the daemon
 
     def push_run(self, run: CpgRun) -> None:
-        """Messages that came together."""
+        """Queue a batch of delivered messages."""
         for head, body in zip(run.heads, run.bodies, strict=True):
             self.push(CpgDelivered(head.group, run.nodeid, head.pid, body[MCAST_OVERHEAD:]))
 
     def push(self, event: object) -> None:
-        """An event, which is heard a little later."""
+        """Queue an event, which the store handles after a small delay."""
         heard = CpgDelivered | CpgWhispered | CpgMembershipChanged | QuorumNotification | RingMembership
         if isinstance(event, heard) or event is _DISCONNECTED:
             at = self._world.now + self._random.uniform(*HEARS_S)
@@ -400,7 +402,7 @@ class SimulatedStore:
         elif isinstance(event, RingMembership) and event.kind is MembershipKind.TRANSITIONAL:
             self.replica.ring_ends(event.left, now)
 
-    # What the replica wants
+    # The replica's effects
 
     def _emit(self, effect: Effect) -> None:
         if isinstance(effect, Send):
@@ -432,7 +434,7 @@ class SimulatedStore:
         for name in sorted(set(_LOCKS).intersection(Locks.named(changes.items))):
             lock = self.replica.state.locks.get(name)
             if lock is not None and lock.holder.life == self.identity.life and lock.token not in self._known_tokens:
-                # Who has waited does not know since when it is theirs, and so renews it first.
+                # A client that has waited does not know when its lease began, so it renews the lock first.
                 self._known_tokens.add(lock.token)
                 self._world.at(self._world.now + self._random.uniform(*HEARS_S), self._take_lock, name, lock.token)
 
@@ -444,7 +446,7 @@ class SimulatedStore:
 
     def _whisper(self, whisper: Whisper) -> None:
         if self.alive and not self._outbox:
-            # Where it cannot be done the order may have no room for it either.
+            # If the unicast is rejected, a multicast might be too, so drop the message.
             with suppress(ServiceError):
                 self._life.call(lambda: self._life.node.cpg.whisper(self, whisper.member[0], whisper.data))
 
@@ -495,7 +497,7 @@ class SimulatedStore:
         self._plan()
 
     def ended(self, *, survives: bool) -> None:
-        """The machine's processes are gone; what was being written may be there."""
+        """Handle the end of the process. With `survives`, the write in progress completes."""
         if survives and not self._is_killed:
             self._disk.write(self._writing)
 
@@ -517,10 +519,10 @@ class SimulatedStore:
             self.replica.handle_timer(self._world.now)
         self._plan()
 
-    # Programs
+    # Clients
 
     def work(self, count: int) -> None:
-        """Programs on this node change so many things at once."""
+        """Submit `count` random operations at once."""
         if not self.alive:
             return
         for _ in range(count):
@@ -573,7 +575,7 @@ class SimulatedStore:
                 return SetRights(path, mode=random.choice((0o600, 0o644)))
 
     def _some_path(self) -> str:
-        """Usually in a directory that is there."""
+        """Draw a path, usually in an existing directory."""
         random, tree = self._random, self.replica.state.tree
         directory = random.choice(_DIRECTORIES)
         if tree.find(directory) is None and random.random() < 0.8:
@@ -593,17 +595,18 @@ class SimulatedStore:
             elif outcome.version:
                 del self._locks[operation.name]
 
-    # What the world looks at
+    # Queries for the simulator
 
     def companions(self) -> list["SimulatedStore"]:
-        """Those that have to have what this one answers: whoever takes part in its round, up to date and awake."""
+        """Return the stores that must have applied what this one acknowledges: its round's synced, responsive
+        members."""
         return [
             life.store for life in self._world.living if life.store is not None and self.replica.awaits(life.store._me)
         ]
 
     @property
     def settled(self) -> bool:
-        """Whether nothing is under way, and no lock is held whose lease is to end yet."""
+        """Whether nothing is in progress, and no lock has yet to expire."""
         replica = self.replica
         idle = not (self._wanted or self._outbox or self._writing or self._unwritten or self._heard)
         if not idle or not self._is_connected or replica.behind or replica.reason in ("comparing", "apart"):

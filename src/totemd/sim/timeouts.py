@@ -1,4 +1,4 @@
-"""The timeouts that a schedule's cluster is held to, derived from the schedule and not from the code under test."""
+"""The timeouts that a run is checked against, derived from its schedule and not from the code under test."""
 
 from typing import Final
 
@@ -25,7 +25,7 @@ class Timeouts:
 
     token_s: float
     failure_s: float
-    """0: `silence 0` has switched off the failure detector and the lease."""
+    """The failure timeout; 0 if `silence 0` has switched off the failure detector and the lease."""
 
     @property
     def lease_s(self) -> float:
@@ -44,7 +44,11 @@ class Timeouts:
 
 
 def timeouts_of(schedule: Schedule) -> Timeouts:
-    """The failure timeout is `silence` if set, else the token timeout, or 1 s if managed without an explicit token."""
+    """Return a schedule's timeouts.
+
+    The failure timeout is `silence` if that is set. Otherwise it is the token timeout, or 1 s in a managed cluster
+    without an explicit token timeout.
+    """
     totem = dict(schedule.totem)
     changes = [int(float(action.arguments[0])) for action in schedule.actions if action.verb in ("reload", "edit")]
     token_s = max([schedule.token_ms, *(token_ms + schedule.token_growth_ms for token_ms in changes)]) / 1000

@@ -1,6 +1,6 @@
-"""The trace of a run: one line for each packet, timer, effect and event; the same bytes for the same schedule, always.
+"""The trace of a run: one line for each packet, timer, effect and event, byte-identical for the same schedule.
 
-Lines are made of integers, floats and texts only, never of hashes, addresses or the order of a set.
+Lines contain only integers, floats and strings. They never depend on hashes, memory addresses or the order of a set.
 """
 
 from collections.abc import Callable
@@ -31,11 +31,11 @@ from totemd.sim.history import (
 from totemd.sim.render import effect_line, nodes_text, ring_text
 
 NETWORK: Final = 0
-"""Stands in place of a node in lines about none."""
+"""The node id of lines that concern no particular node."""
 
 
 class Trace:
-    """Hands lines to `write` (each with its newline) and keeps their digest."""
+    """Passes each line, with its newline, to `write`, and keeps a digest of all lines."""
 
     def __init__(self, write: Callable[[str], object] | None = None) -> None:
         self._write = write
@@ -48,7 +48,7 @@ class Trace:
         return self._digest.hexdigest()
 
     def line(self, time: float, node: NodeId, text: str) -> None:
-        """Something happened at `time` (virtual seconds) on `node`."""
+        """Add a line for `node` at `time`, in virtual seconds."""
         line = f"{time:.6f} {f'n{node}' if node else '--'} {text}\n"
         self.lines += 1
         self._digest.update(line.encode())
@@ -56,11 +56,11 @@ class Trace:
             self._write(line)
 
     def effect(self, time: float, node: NodeId, effect: NodeEffect) -> None:
-        """A node wants something done."""
+        """Add a line for a node's effect."""
         self.line(time, node, effect_line(effect))
 
     def event(self, event: Event) -> None:
-        """Something entered the history."""
+        """Add a line for a history event."""
         self.line(
             event.time,
             NETWORK if isinstance(event, Calm | Stopping | LinksStay | LinksChanged | Watched) else event.node,
@@ -69,7 +69,7 @@ class Trace:
 
 
 def event_text(event: Event) -> str:
-    """An event of a history in words, without its time and node."""
+    """Describe a history event, without its time and node."""
     if isinstance(event, Calm):
         return f"calm, alive: {nodes_text(event.nodes)}"
     if isinstance(event, Stopping):

@@ -1,4 +1,4 @@
-"""What each verb of a schedule does: to the network, to a host, or to the daemon that runs on it."""
+"""The implementation of each schedule verb, on the network, a host, or the daemon that runs on it."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
@@ -20,44 +20,44 @@ if TYPE_CHECKING:
     from totemd.sim.world import World
 
 GUEST_PID: Final = 1_000_000
-"""Above the numbers of lives, which are the other processes' ids."""
+"""The base of the guests' pids. It is above the incarnation numbers, which the other processes use as pids."""
 
 DOWNCHECK_S: Final = 0.1
-"""How long after its interface a node notices."""
+"""The longest delay before a node notices a change of its interface."""
 
 
 def crash(world: "World", life: "Life", survives: float) -> None:
-    """The daemon is gone; what it was writing is there in part of the cases."""
+    """Crash the daemon. `survives` says whether its writes in progress reach the disk."""
     life.host.in_flight_survives = bool(survives)
     life.end(End.CRASH, "killed")
 
 
 def off(world: "World", life: "Life", survives: float) -> None:
-    """The machine is switched off: its kernel answers nobody, and nobody says a last will."""
+    """Power the host off: its kernel stops replying, and no last will is sent."""
     life.host.is_on = False
     crash(world, life, survives)
 
 
 def will(world: "World", life: "Life", survives: float, late_s: float, older: float) -> None:
-    """As `crash`, but somebody says the last will: so late, and not the last one, but one `older` than that."""
+    """Crash the daemon, and send its last will after `late_s`. `older` selects an outdated will."""
     crash(world, life, survives)
     say(world, life, late_s, int(older))
 
 
 def leave(world: "World", life: "Life") -> None:
-    """The daemon is told to stop."""
+    """Tell the daemon to stop."""
     life.leaving = True
     life.call(lambda: life.node.leave(life.host.clock(world.now)))
 
 
 def reload(world: "World", life: "Life", token_ms: float) -> None:
-    """The file has another token timeout."""
+    """Change the token timeout in the node's configuration file, and reload it."""
     world.set_totem(life.nodeid, "token", str(int(token_ms)))
     life.call(lambda: life.node.request_reload(lambda error: None))
 
 
 def rekey(world: "World", life: "Life", which: float) -> None:
-    """All files have other words about encryption, and a client has all nodes read them."""
+    """Change the encryption options in all configuration files, and request a cluster-wide reload."""
     for nodeid in world.hosts:
         for key, value in PROTECTIONS[int(which)].items():
             world.set_totem(nodeid, key, value)
@@ -65,31 +65,31 @@ def rekey(world: "World", life: "Life", which: float) -> None:
 
 
 def _direct(world: "World", host: Host, yes: float) -> None:
-    """The file allows the direct token, or not."""
+    """Enable or disable the direct token in the node's configuration file, and reload it."""
     world.set_totem(host.nodeid, "direct_token", "yes" if yes else "no")
     _read_again(world, host)
 
 
 def write_nodelist(world: "World", host: Host, listed: str, version: str) -> None:
-    """The file lists other nodes."""
+    """Change the nodelist in the node's configuration file, and reload it."""
     world.set_nodelist(host.nodeid, tuple(map(int, listed.split(","))), int(version))
     _read_again(world, host)
 
 
 def renumber(world: "World", host: Host, nodeid: str, other: str) -> None:
-    """The file gives a node another id."""
+    """Change a node id in the node's configuration file, and reload it."""
     world.set_nodeid(host.nodeid, int(float(nodeid)), int(float(other)))
     _read_again(world, host)
 
 
 def write_device(world: "World", host: Host, votes: str) -> None:
-    """The file gives the quorum device other votes, or has none any more."""
+    """Change the quorum device's votes in the node's configuration file (0 removes it), and reload it."""
     world.set_device_votes(host.nodeid, int(float(votes)))
     _read_again(world, host)
 
 
 def _read_again(world: "World", host: Host) -> None:
-    """A daemon that stands reads the file later, as it is then."""
+    """Reload the configuration. A stalled daemon does so later, and sees the file as it is then."""
     if host.busy_until > world.now:
         world.at(host.free_at(world.now), _read_again, world, host)
         return
@@ -100,28 +100,28 @@ def _read_again(world: "World", host: Host) -> None:
 
 
 def expect(world: "World", life: "Life", votes: float) -> None:
-    """Expected votes of the whole cluster."""
+    """Set the expected votes of the whole cluster."""
     if life.node.votequorum is not None:
         votequorum = life.node.votequorum
         life.call(lambda: votequorum.set_expected(int(votes)))
 
 
 def force(world: "World", life: "Life", votes: float, seconds: float, yes: float) -> None:
-    """Expected votes of those who are present, for a while."""
+    """Force the expected votes of the present nodes for `seconds`."""
     if life.node.votequorum is not None:
         votequorum = life.node.votequorum
         life.call(lambda: votequorum.force_expected(int(votes), int(seconds), yes=bool(yes)))
 
 
 def vote(world: "World", life: "Life", nodeid: float, votes: float) -> None:
-    """A node's votes."""
+    """Set a node's votes."""
     if life.node.votequorum is not None:
         votequorum = life.node.votequorum
         life.call(lambda: votequorum.set_votes(int(nodeid), int(votes)))
 
 
 def interface_down(world: "World", host: Host, seconds: float) -> None:
-    """The interface is down for a while."""
+    """Take the host's interface down for `seconds`."""
     if host.link_up:
         host.link_up = False
         world.at(world.now + DOWNCHECK_S * host.random.random(), _interface_seen, world, host, False)
@@ -129,14 +129,14 @@ def interface_down(world: "World", host: Host, seconds: float) -> None:
 
 
 def interface_up(world: "World", host: Host) -> None:
-    """It is up again, if it was down."""
+    """Bring the host's interface back up, if it is down."""
     if not host.link_up:
         host.link_up = True
         world.at(world.now + DOWNCHECK_S * host.random.random(), _interface_seen, world, host, True)
 
 
 def unplug(world: "World", host: Host, number: int, seconds: float) -> None:
-    """The interface on one link is away for a while."""
+    """Take the host's interface on one link down for `seconds`."""
     links = world.links
     if links is not None and links.has_interface(host.nodeid, number):
         links.unplug(host.nodeid, number)
@@ -151,7 +151,7 @@ def _plug_in(world: "World", host: Host, number: int) -> None:
 
 
 def links_seen(world: "World", host: Host) -> None:
-    """The daemon on knet looks at its interfaces."""
+    """Make a daemon on knet check its interfaces."""
     life = world.knet_life(host.nodeid)
     if host.busy_until > world.now:
         world.at(host.free_at(world.now), links_seen, world, host)
@@ -221,7 +221,7 @@ def _choke(world: "World", host: Host, share: float, seconds: float) -> None:
 
 
 def _announce(world: "World", life: "Life", seconds: float, stands_s: float) -> None:
-    """The others are asked to wait for the node so long; its machine stands still when all know that."""
+    """Announce a pause of `seconds`, and stall the host for `stands_s` once all members know of it."""
     host = life.host
     life.call(
         lambda: life.node.pauses.announce(int(seconds), lambda: world.at(world.now, _stall, world, host, stands_s))
@@ -242,7 +242,7 @@ def _kill(world: "World", life: "Life", nodeid: float) -> None:
 
 
 def _accuse(world: "World", life: "Life", nodeid: float) -> None:
-    """What a detector of failures does that believes in this one."""
+    """Make the node declare `nodeid` failed, as its failure detector would."""
     core, accused = life.node.ring.core, int(nodeid)
 
     def lie() -> None:
@@ -317,13 +317,13 @@ LINK_ACTIONS: Final[dict[str, Callable[..., None]]] = {
     "lag": lambda network, seconds: network.delay(float(seconds)),
     "narrow": lambda network, mtu_bytes: network.narrow(int(float(mtu_bytes))),
 }
-"""What is done to the network of one link."""
+"""The verbs that act on the network of one link."""
 FILE_ACTIONS: Final[dict[str, Callable[..., None]]] = {
     "list": write_nodelist,
     "renumber": renumber,
     "device": write_device,
 }
-"""What is done to a node's configuration file, which is read again if the daemon runs."""
+"""The verbs that edit a node's configuration file, which is then reloaded if the daemon is running."""
 HOST_ACTIONS: Final[dict[str, Callable[..., None]]] = {
     "pause": _pause,
     "stall": _stall,

@@ -1,7 +1,7 @@
-"""Last wills in the virtual world: somebody says them when a daemon has ended, and what that must bring about.
+"""Simulated last wills: sending them after a daemon has crashed, and checking their effect.
 
-A real keeper speaks only while no other daemon has the port. Here copies come whenever they like, as if the network had
-kept them back.
+A real crash notifier sends a will only while no other daemon has the port. Here copies arrive at any time, as if the
+network had delayed them.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -15,16 +15,16 @@ if TYPE_CHECKING:
     from totemd.sim.world import World
 
 SAID_S: Final = (0.0005, 0.01, 0.05)
-"""When a keeper speaks, from the daemon's end on."""
+"""When the crash notifier sends the will, in seconds after the daemon's end."""
 
 COPY_S: Final = 0.001
-"""How often a copy comes to a node that is starting again."""
+"""The interval at which stale copies of a will are sent while its node restarts."""
 
 PROPERTY: Final = "last wills"
 
 
 def say(world: "World", life: Life, late_s: float = 0.0, older: int = 0) -> None:
-    """Have the will of a life that has ended said, or one that it had handed over before the last."""
+    """Send the last will of an ended incarnation, or with `older` one that it had registered earlier."""
     data, repeat = life.wills[max(0, len(life.wills) - 1 - older)]
     for after_s in SAID_S if repeat else SAID_S[:1]:
         world.at(world.now + late_s + after_s, _say, world, life, data)
@@ -45,8 +45,11 @@ def _say(world: "World", life: Life, data: bytes) -> None:
 
 
 def kill_each(world: "World") -> None:
-    """Kill each node in turn, while nothing fails. Its will spares the others the timeouts; and it is back as soon as
-    usual, though copies of that keep coming."""
+    """Kill each node in turn, in the absence of other faults.
+
+    Check that its last will spares the others the timeouts, and that it rejoins as fast as usual although stale copies
+    of the will keep arriving.
+    """
     living = world.living
     if len(living) < 2:
         return

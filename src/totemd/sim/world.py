@@ -1,7 +1,7 @@
-"""A cluster in a virtual world: production `Node` objects, one clock, and a schedule of what is done to them.
+"""A simulated cluster: production `Node` objects, one virtual clock, and a schedule of faults and workload.
 
-Packets cross the network as bytes, so the codecs are always in the loop. Everything that happens is an entry in one
-heap, ordered by time and then by when it was entered, so a schedule has one history only.
+Packets cross the network as bytes, so the codecs are always exercised. Every event is an entry in one heap, ordered by
+time and then by insertion, so a schedule always produces the same history.
 """
 
 import heapq
@@ -61,31 +61,31 @@ from totemd.sim.wills import kill_each
 from totemd.totem.core import RING_SEQ_MARGIN, State
 
 LOOK_S: Final = 0.05
-"""How often bounds are checked and the end is looked for."""
+"""How often the bounds and the stop condition are checked."""
 
 STEPS_MAX: Final = 5_000_000
-"""Turns of nodes in one run; a run that needs more goes in circles."""
+"""Maximum number of event loop iterations in one run. A run that needs more is in a livelock."""
 
 MARGINS: Final = 0, 8, RING_SEQ_MARGIN
-"""How far ahead ring numbers are stored: with less than usual rings have to wait for disks."""
+"""How far ahead ring sequence numbers are stored. With less than the usual margin, new rings wait for the disk."""
 
 LINGER_S: Final = 0.3
-"""How long a cluster that is whole is watched for whether it stays so."""
+"""How long a settled cluster is watched to see that it stays settled."""
 
 LINGER_APART_S: Final = 4.0
-"""After so long all rings have formed that will, if a file differs for good; then they are watched for as long."""
+"""If a configuration differs permanently: the time allowed for rings to form, and then for watching them."""
 
 HISTORY_S: Final = 10.0
-"""Within this all have told each other what they have noted."""
+"""The time within which all nodes must have exchanged their event histories."""
 
 CLEAR_S: Final = 0.05
-"""After the calm packets from before arrive within this or never."""
+"""Packets sent before the calm arrive within this time after it, or never."""
 
 NOTICED_TOKENS: Final = 4.0
-"""Within so many token timeouts after a link was cut the others have got over it, also if they find out twice."""
+"""The token timeouts within which a ring must adapt to a cut link, even if it detects the cut twice."""
 
 STOP_TOKENS: Final = 0.5
-"""Within so many token timeouts the others are in a ring without those who were told to stop."""
+"""The token timeouts within which the remaining nodes must form a ring without those that were told to stop."""
 
 WORKLOAD: Final = frozenset(
     [
@@ -110,11 +110,11 @@ WORKLOAD: Final = frozenset(
         "work",
     ]
 )
-"""Verbs that are no faults, and so may come after the calm."""
+"""The verbs that are not faults, and so may come after the calm."""
 
 
 def address(nodeid: NodeId) -> str:
-    """Where a node is."""
+    """Return a node's address on link 0."""
     return link_address(nodeid, 0)
 
 
@@ -126,8 +126,11 @@ def configuration_text(
     renumbered: tuple[NodeId, NodeId] = (0, 0),
     links: int = 0,
 ) -> str:
-    """A configuration file; with the `listed` nodes alone, if given, and the `renumbered` node under another id. With
-    `links` the ring is on knet."""
+    """Return the text of a configuration file.
+
+    If given, only the `listed` nodes appear, and the `renumbered` node gets another id. With `links` the ring runs on
+    knet.
+    """
     ids = {renumbered[0]: renumbered[1]}
     nodes = "".join(
         f"node {{\n{_addresses(i, links)} nodeid: {ids.get(i) or i}\n quorum_votes: {n}\n}}\n"
@@ -154,7 +157,7 @@ def _addresses(nodeid: NodeId, links: int) -> str:
 
 @lru_cache(maxsize=512)
 def configuration(text: str, nodeid: NodeId) -> Configuration:
-    """What a file means to node `nodeid`. ConfigError if it is wrong."""
+    """Parse a configuration file for node `nodeid`. Raise ConfigError if it is invalid."""
     return load(text, file="simulation", resolve=lambda name, version: [name], local_addresses=[address(nodeid)])
 
 
@@ -170,9 +173,9 @@ class World:
         self.history: History = []
         self.violations: list[Violation] = []
         self.settled_s: float | None = None
-        """How long after the calm all was well; None if it never was."""
+        """How long after the calm the cluster settled; None if it never did."""
         self.unwell: str | None = None
-        """What was not as it should be any more after that."""
+        """A description of the cluster's state if it did not stay settled."""
         self.hosts = {nodeid: Host(nodeid, schedule.seed) for nodeid in range(1, schedule.nodes + 1)}
         self.lives: dict[NodeId, Life] = {}
         self.peaks: dict[str, int] = {}
@@ -181,13 +184,13 @@ class World:
         self._device_votes: dict[NodeId, str] = {}
         self.arbiter = Arbiter(self) if configured_votes(schedule) else None
         self._listed: dict[NodeId, tuple[NodeId, ...]] = {}
-        """The nodelist of each file that does not have all nodes."""
+        """The nodelist of each configuration file that may not list all nodes."""
         self._renumbered: dict[NodeId, tuple[NodeId, NodeId]] = {}
         self.network = Network(schedule.seed, schedule.nodes, schedule.path)
         self.health = HealthLog(self)
         self.impairments = Impairments(schedule.seed, self.health.fault_took_effect)
         self.links: Links | None = None
-        """None: the transport is udp."""
+        """The knet links; None if the transport is udp."""
         if schedule.links:
             alone = {action.verb for action in schedule.actions} <= WORKLOAD | {*LINK_VERBS, "start", "crash"}
             self.links = Links(self, self.network, alone=alone)
@@ -195,17 +198,17 @@ class World:
         self._event_count = 0
         self._life_count = 0
         self.witness = Witness(self) if any(action.verb in ("work", "hold") for action in schedule.actions) else None
-        """None: the nodes have no files in common."""
+        """The checker of the shared files; None if the schedule does not use them."""
         self.guests = 0
-        """How many there have been."""
+        """The number of guest clients so far."""
         self._calm = False
         self._has_kills = any(action.verb == "kill" for action in schedule.actions)
         self._random = Random(f"{schedule.seed} farewells").random
         self.ring_seq_margin = Random(f"{schedule.seed} margin").choice(MARGINS)
         self._farewells: set[tuple[NodeId, NodeId]] = set()
-        """Who loses whose first farewell."""
+        """The (sender, receiver) pairs for which the first leave message is lost."""
         self.seals = Seals(self) if self.load(self.text(1), 1).seal else None
-        """None: the ring is open."""
+        """The encryption state; None if the ring is unencrypted."""
         if self.links is not None:
             self.links.changed()
         for action in schedule.actions:
@@ -213,11 +216,11 @@ class World:
         self.at(schedule.calm_s, self._make_calm)
 
     def configuration(self, nodeid: NodeId) -> Configuration:
-        """What the node's file holds now."""
+        """Return the configuration in the node's current file."""
         return self.load(self.text(nodeid), nodeid)
 
     def text(self, nodeid: NodeId) -> str:
-        """The node's file, where the configuration is not replicated; else the one that all begin with."""
+        """Return the text of the node's configuration file; in a managed cluster, the initial version."""
         schedule = self.schedule
         listed = self._listed.get(nodeid)
         renumbered = self._renumbered.get(nodeid, (0, 0))
@@ -228,30 +231,30 @@ class World:
         return configuration_text(schedule.votes, totem, tuple(quorum.items()), listed, renumbered, schedule.links)
 
     def load(self, text: str, nodeid: NodeId) -> Configuration:
-        """What a file means to a node. ConfigError if it is wrong."""
+        """Parse a configuration file for a node. Raise ConfigError if it is invalid."""
         loaded = configuration(text, nodeid)
         return loaded if self.links is None else self.links.with_key(loaded)
 
     def set_totem(self, nodeid: NodeId, key: str, value: str) -> None:
-        """Change a line of section totem in the node's file."""
+        """Set an option of the `totem` section in the node's file."""
         self._totem[nodeid][key] = value
 
     def set_device_votes(self, nodeid: NodeId, votes: int) -> None:
-        """Have the node's file give the quorum device so many votes; 0: have no device."""
+        """Set the quorum device's votes in the node's file; 0 removes the device."""
         self._device_votes[nodeid] = str(votes)
 
     def set_nodelist(self, nodeid: NodeId, listed: tuple[NodeId, ...], version: int) -> None:
-        """Have the node's file list these nodes, and itself."""
+        """Set the nodelist in the node's file to `listed` plus the node itself."""
         self._listed[nodeid] = tuple(sorted({nodeid, *listed}))
         self._totem[nodeid]["config_version"] = str(version)
 
     def set_nodeid(self, nodeid: NodeId, other: NodeId, new_id: NodeId) -> None:
-        """Have the node's file give `other` another id; 0: its own."""
+        """Give `other` the id `new_id` in the node's file; 0 restores its own id."""
         self._renumbered[nodeid] = other, new_id
 
     @property
     def apart(self) -> frozenset[NodeId]:
-        """The nodes whose files do not list the same nodes as most, and those that a file lacks."""
+        """The nodes whose nodelist differs from the most common one, and those that some nodelist lacks."""
         lists = {
             nodeid: (self._listed.get(nodeid, tuple(self.hosts)), self._renumbered.get(nodeid, (0, 0))[1])
             for nodeid in self.hosts
@@ -263,12 +266,12 @@ class World:
     # Time
 
     def at(self, time: float, action: Callable[..., None], *arguments: Any) -> None:
-        """Have `action` done at `time`."""
+        """Schedule `action` to run at `time`."""
         self._event_count += 1
         heapq.heappush(self._events, (time, self._event_count, action, arguments))
 
     def play(self, settle_s: float) -> None:
-        """Play the schedule, and after its calm until all is well, at most `settle_s`, and a little longer."""
+        """Play the schedule, wait up to `settle_s` after the calm for the cluster to settle, then run final checks."""
         self.run_until(
             max([self.schedule.calm_s, *(action.at_s for action in self.schedule.actions)]) + 2 * LOOK_AGAIN_S
         )
@@ -290,7 +293,7 @@ class World:
                 if self.arbiter is None and "auto_tie_breaker" not in dict(self.schedule.quorum):
                     self._look_at_votes()
                 if self.schedule.managed and self.schedule.stops and self.living:
-                    # Without stops nothing is to follow after the calm.
+                    # In a schedule without stops, nothing may follow the calm.
                     try_change(self)
                 if self.links is not None:
                     self.run_until(self.now + USED_S + LINGER_S)
@@ -301,18 +304,18 @@ class World:
                     self._stop_together(stop, settle_s)
 
     def _watch_rings(self) -> None:
-        """Whoever is kept out, or has another nodelist, must not have the others form rings again and again."""
+        """Check that an excluded node, or one with another nodelist, does not cause repeated ring changes."""
         self.run_until(self.now + LINGER_APART_S)
         rings = {life.nodeid: (life.node.ring.ring, set(life.node.ring.members)) for life in self.living}
         self.run_until(self.now + LINGER_APART_S)
         moved = {nodeid for nodeid, (ring, _) in rings.items() if self.lives[nodeid].node.ring.ring != ring}
-        # One that was refused may come back late, but then it stays.
+        # A rejected node may rejoin late, but must then stay.
         if any(not rings[nodeid][1] < set(self.lives[nodeid].node.ring.members) for nodeid in moved - self.apart):
             text = f"nodes {sorted(moved)} have formed rings anew long after the calm"
             self.violated("a ring that works stays", "LST-4", text)
 
     def _look_at_group(self) -> None:
-        """Whoever has come and gone: in the end all know the same processes, and these are there."""
+        """Check that every node finally lists exactly the processes that are in the group."""
         there = {(life.nodeid, life.number) for life in self.living if life.process.joined}
         for life in self.living:
             known = {(member.nodeid, member.pid) for member in life.node.cpg.members(GROUP)}
@@ -321,14 +324,14 @@ class World:
                 self.violated("only who is there", "CPG-10", text)
 
     def _look_at_history(self) -> None:
-        """In the end all know the same events."""
+        """Check that all nodes finally have the same event history."""
         if not self.run_until(self.now + HISTORY_S, lambda: len(set(self._histories().values())) < 2):
             known = {nodeid: {node: last for node, last, _ in logs} for nodeid, logs in self._histories().items()}
             text = f"of each node's events the nodes have up to, or other ones than others: {known}"
             self.violated("same events", "HIS-4", text)
 
     def _histories(self) -> dict[NodeId, tuple[tuple[NodeId, int, bytes], ...]]:
-        """What each node knows of each one's events."""
+        """Return each node's copy of every node's event history."""
         found = {}
         for life in self.living:
             assert life.node.reporter is not None
@@ -339,8 +342,11 @@ class World:
         return found
 
     def _look_at_votes(self) -> None:
-        """In the end all count alike: but for a quorum device, whose votes are each node's own, and for ties, which one
-        that has just started does not know how to break."""
+        """Check that all nodes finally agree on votes and quorum.
+
+        This does not hold with a quorum device, whose votes are local to each node, or with a tie breaker, which a
+        freshly started node does not know.
+        """
         shown: dict[tuple[int, int, bool], NodeId] = {}
         for life in self.living:
             if life.node.votequorum is not None:
@@ -355,7 +361,7 @@ class World:
             self.violated("all count alike", "VQ-19", text)
 
     def run_until(self, end: float, until: Callable[[], bool] | None = None) -> bool:
-        """Let time pass up to `end`, or until `until` holds. Whether it does."""
+        """Advance virtual time to `end`, or until the condition `until` holds. Return whether it holds."""
         if until is not None and until():
             return True
         events = self._events
@@ -379,10 +385,10 @@ class World:
         self.now = max(self.now, end)
         return until is not None and until()
 
-    # What nodes do to each other
+    # Traffic between nodes
 
     def transmit(self, host: Host, target: NodeId, data: bytes, *, unicast: bool) -> None:
-        """A packet leaves `host`, or not."""
+        """Send a packet from `host`, unless a fault drops it."""
         if not host.link_up or host.chokes(self.now):
             return
         if self.loses_farewell(host, target):
@@ -396,7 +402,7 @@ class World:
     def arrivals(
         self, network: Network, source: NodeId, target: NodeId, data: bytes, *, unicast: bool
     ) -> tuple[float, ...]:
-        """When a ring packet that is sent now arrives, given the network and the impairments of both nodes."""
+        """Return the arrival times of a ring packet sent now, given the network and both nodes' impairments."""
         arrivals = network.arrivals(source, target, self.now)
         if not self.impairments.nodes:
             return arrivals
@@ -405,7 +411,7 @@ class World:
         return () if delay_s is None else tuple(arrival + delay_s for arrival in arrivals)
 
     def loses_farewell(self, host: Host, target: NodeId) -> bool:
-        """Whether this is a farewell that the target does not hear."""
+        """Return whether this packet is a leave message that `target` is meant to miss."""
         if self._farewells and (host.nodeid, target) in self._farewells and self.lives[host.nodeid].node.ended:
             self._farewells.remove((host.nodeid, target))
             return True
@@ -415,7 +421,7 @@ class World:
         """Probe a host. Its kernel answers if probe and reply get past cuts and the impairments of both nodes."""
         host, life = self.hosts[target], self.lives.get(target)
         pairs = {(asker.nodeid, target), (target, asker.nodeid)}
-        # On knet they are asked on all links.
+        # On knet, hosts are probed on all links.
         ways = [network for network in self.networks if not pairs & network.blocked]
         if self.links is not None:
             ways = [network for network in ways if self.links.have_interfaces(asker.nodeid, target, network)]
@@ -432,32 +438,34 @@ class World:
                     self.at(back, asker.hear_of_machine, target, has_daemon)
 
     def knet_life(self, nodeid: NodeId) -> KnetLife | None:
-        """The life of a node whose ring is on knet, if it runs."""
+        """Return a node's running incarnation, if its ring runs on knet."""
         life = self.lives.get(nodeid)
         return life if isinstance(life, KnetLife) and life.alive else None
 
     def node_at(self, where: str) -> NodeId | None:
-        """Whose address that is."""
+        """Return the node with this address, or None."""
         return next((nodeid for nodeid, known in self._addresses.items() if known == where), None)
 
     def attack(self, target: NodeId, data: bytes, source: NodeId, *, unicast: bool) -> None:
-        """Somebody sends `target` something that pretends to come from the address of `source`."""
+        """Inject a datagram at `target` with the spoofed address of `source`."""
         life = self.lives.get(target)
         if life is not None:
             life.arrive(data, self._addresses[source], unicast=unicast)
 
     def arrive(self, source: NodeId, target: NodeId, data: bytes, sent: float, unicast: bool) -> None:
-        """A datagram that was sent at `sent` is there."""
+        """Deliver a datagram that was sent at time `sent`."""
         life = self.lives.get(target)
         if life is not None and not self.is_too_late(sent):
             life.arrive(data, self._addresses[source], unicast=unicast)
 
     def is_too_late(self, sent: float) -> bool:
-        """Whether a datagram of that time does not arrive any more. It was late, and a ring that hears of an old one
-        rightly looks for it: that would be no calm."""
+        """Return whether a datagram from before the calm is now too late to be delivered.
+
+        A ring that receives a packet from an old ring rightly looks for that ring, which would disturb the calm.
+        """
         return self._calm and sent < self.schedule.calm_s and self.now > self.schedule.calm_s + CLEAR_S
 
-    # What is recorded
+    # Recording
 
     def note(self, event: Event) -> None:
         """Append to the history."""
@@ -466,7 +474,7 @@ class World:
             self.trace.event(event)
 
     def defect(self, life: Life, error: Exception) -> None:
-        """An exception came out of a node: a violation, and this life's end."""
+        """Report an exception from a node as a violation, and end the incarnation."""
         place = extract_tb(error.__traceback__)[-1]
         where = f"{place.filename.rpartition('/')[2]}:{place.lineno} in {place.name}"
         self.violated(
@@ -475,13 +483,13 @@ class World:
         life.end(End.CRASH, "an exception escaped")
 
     def violated(self, promise: str, anchor: str, text: str) -> None:
-        """Something is wrong that a history does not show."""
+        """Report a violation that the history does not show. Only the first per property is kept."""
         if not any(known.property == promise for known in self.violations):
             self.violations.append(Violation(promise, anchor, text, self.now))
             if self.trace is not None:
                 self.trace.line(self.now, NETWORK, f"VIOLATED {promise}: {text}")
 
-    # What the schedule does
+    # Schedule actions
 
     def _act(self, action: Action) -> None:
         if self._calm and action.verb not in WORKLOAD:
@@ -492,7 +500,7 @@ class World:
             and action.verb not in ("crash", "will")
             and self.hosts[action.node].busy_until > self.now
         ):
-            # The daemon is busy, or stopped: clients wait.
+            # Clients wait while the daemon is busy or stalled.
             self.at(self.hosts[action.node].free_at(self.now), self._act, action)
             return
         if self.trace is not None:
@@ -533,12 +541,12 @@ class World:
             try:
                 LIFE_ACTIONS[action.verb](self, life, *map(float, action.arguments))
             except ServiceError:
-                # Refused, as a client may be.
+                # The node rejected the request, which any client must expect.
                 return
 
     @property
     def networks(self) -> tuple[Network, ...]:
-        """All of them."""
+        """All networks: one per knet link, or a single one."""
         return (self.network,) if self.links is None else self.links.networks
 
     def _act_on_link(self, action: Action) -> None:
@@ -551,17 +559,17 @@ class World:
             self.links.changed()
 
     def new_process(self, life: Life) -> Process:
-        """The program on the life's node."""
+        """Create the client process of an incarnation."""
         return Process(life)
 
     def start_daemon(self, host: Host) -> None:
-        """A daemon begins there."""
+        """Start a daemon on a host."""
         stored = host.ring_seq
         try:
             number = self._life_count + 1
             life = Life(self, host, number) if self.links is None else KnetLife(self, host, number, self.links)
         except ConfigError:
-            # It was taken out of the cluster, and knows it.
+            # The node was removed from the cluster, and its configuration says so.
             return
         host.is_on = True
         self._life_count += 1
@@ -580,7 +588,7 @@ class World:
             self.lives[host.nodeid].dies_in = phase, int(float(effects))
 
     def _leave_links(self, seconds: float) -> None:
-        """Nothing changes for a while: say so, for who checks what becomes of it."""
+        """Record for the checkers that the current cuts will stay for `seconds`."""
         nodes = tuple(life.nodeid for life in self.living if not life.leaving)
         cuts = tuple(sorted(pair for pair in self.network.blocked if set(pair) <= set(nodes)))
         within_s = NOTICED_TOKENS * self.living[0].node.configuration.totem.token_timeout_s if nodes else 0.0
@@ -602,17 +610,17 @@ class World:
             if life is not None:
                 life.dies_in = None
                 life.call(lambda: None)
-        # Who has given up already, for want of a disk, say, still takes its leave.
+        # A node that is already stopping, for example after a disk failure, still leaves.
         stay = (nodeid for nodeid, life in sorted(self.lives.items()) if life.alive and not life.node.stopping)
         self.note(Calm(self.now, tuple(stay)))
 
     def _switch_off(self) -> None:
-        """Somebody who is taken out and has not heard of it would look for its ring for ever."""
+        """Stop the nodes that were removed without learning of it. They would look for their ring forever."""
         for life in taken_out(self.living):
             life.end(End.LEAVE, f"switched off: it {TAKEN_OUT}")
 
     def _stop_together(self, stop: Stop, settle_s: float) -> None:
-        """Have nodes stop while nothing fails, and see the others go on."""
+        """Stop a group of nodes in the absence of faults, and wait for the others to form a ring."""
         stopping = [self.lives[nodeid] for nodeid in stop.nodes if nodeid in self.lives and self.lives[nodeid].alive]
         if not stopping or len(stopping) == len(self.living):
             return
@@ -641,20 +649,20 @@ class World:
         else:
             leave(self, life)
 
-    # What is looked at
+    # Queries and checks
 
     @property
     def is_calm(self) -> bool:
-        """Whether nothing goes wrong any more."""
+        """Whether all faults have ended."""
         return self._calm
 
     @property
     def living(self) -> list[Life]:
-        """The lives that go on, by node."""
+        """The running incarnations, sorted by node id."""
         return [life for _, life in sorted(self.lives.items()) if life.alive]
 
     def whole(self) -> bool:
-        """Whether all living nodes are in one ring that has synchronized."""
+        """Return whether all running nodes are in one synchronized ring."""
         apart = self.apart
         living = [life for life in self.living if life.nodeid not in apart]
         members = tuple(life.nodeid for life in living)
@@ -663,14 +671,17 @@ class World:
             and life.node.ring.ring == living[0].node.ring.ring
             and tuple(nodeid for nodeid in life.node.ring.members if nodeid not in apart) == members
             and not life.node.synchronizing
-            # A member that no list has any more is about to leave.
+            # A member that is no longer in any nodelist is about to leave.
             and (apart or all(life.node.nodelists.in_force.node(nodeid) for nodeid in life.node.ring.members))
             for life in living
         )
 
     def settled(self) -> bool:
-        """Whether, besides, all processes are where they want to be and have heard all that they sent, and nobody's
-        expected votes are forced."""
+        """Return whether the cluster is `whole` and idle.
+
+        All processes must have completed their joins and leaves and received their own messages, and no expected votes
+        may be forced.
+        """
         apart = self.apart
         living = [life for life in self.living if life.nodeid not in apart]
         if not self.whole() or not all(has_settled(life, living) for life in living):
@@ -682,10 +693,10 @@ class World:
         if self._has_kills and any(
             life.node.ring.core.ordering.high_delivered != life.node.ring.core.ordering.high for life in living
         ):
-            # It may be an order to end, which waits to be safe.
+            # The undelivered message may be a kill request that waits for safe delivery.
             return False
         if any(life.node.ring.has_queued or life.node.groups.waits_for_token() for life in living):
-            # What waits to be sent may change something yet.
+            # Queued messages may still change the state.
             return False
         return all(
             not life.writes
@@ -697,7 +708,7 @@ class World:
         )
 
     def _check_bounds(self) -> None:
-        """Measure what must not grow without bound: when it has doubled, and when it is too much."""
+        """Measure the bounded queues and buffers. Record a size when it has doubled or exceeds its bound."""
         for life in self.lives.values():
             if not life.alive:
                 continue
@@ -707,7 +718,7 @@ class World:
                 ("window", len(core.ordering.window), 16384),
                 ("recovery window", len(core.ordering.recovery_window), 16384),
                 ("recovery queue", len(core.membership.recovery_queue), 16384),
-                # A message that was sent in part is queued again when the ring changes.
+                # A partly sent message is queued again when the ring changes.
                 ("queue", len(core.ordering.queue), core.queue_max + MESSAGE_SIZE_MAX // core.payload_size + 64),
                 ("transitional queue", len(core.ordering.transitional_queue), core.queue_max),
                 ("miss counts", len(core.ordering.miss_counts), 16384),
@@ -722,7 +733,7 @@ class World:
                     self.note(Measured(self.now, life.nodeid, life.number, name, value, bound))
 
     def unfinished(self) -> str:
-        """What is not as it should be in the end, for people."""
+        """Describe the state of each node, to explain why the cluster has not settled."""
         parts = []
         for life in self.living:
             ring, process = life.node.ring, life.process
@@ -736,7 +747,7 @@ class World:
         return "; ".join(parts)
 
     def ended_unasked(self) -> Ended | None:
-        """The first daemon that ended by its own decision although its host let it do what it had to."""
+        """Return the first exit of a daemon that neither the schedule nor a host fault explains."""
         return next(
             (
                 event

@@ -1,8 +1,8 @@
-"""One checker for each property that the protocol promises (protocol/, chapter "Proof").
+"""One checker for each property that the protocol guarantees (protocol/, chapter "Proof").
 
-A checker reads a history, whoever recorded it, and finds where the promise is broken. All of them need time in
-proportion to the length of the history; what they need to know of it they say themselves. A checker that lacks
-something, as in the record of a client that came late, checks less, and never finds what is not wrong.
+A checker reads a history, simulated or recorded from real daemons, and finds the violations in it. Each runs in time
+linear in the history's length and documents which information it needs. If information is missing, as when a client
+started recording late, the checker checks less; it never reports a false positive.
 """
 
 from typing import Final
@@ -63,11 +63,11 @@ ALL: Final[tuple[Checker, ...]] = (
 )
 
 FINDINGS_MAX: Final = 20
-"""Of one checker in one history: one mistake early in a history has many followers."""
+"""Maximum number of findings per checker and history, because one early error causes many follow-up errors."""
 
 
 def check(checkers: tuple[Checker, ...], history: History, limits: Limits) -> list[Violation]:
-    """Where a history breaks what these checkers check, the earliest first; at most FINDINGS_MAX for each of them."""
+    """Run the given checkers and return their violations, earliest first and at most FINDINGS_MAX per checker."""
     chronicle = read(history)
     violations: list[Violation] = []
     for checker in checkers:
@@ -79,5 +79,5 @@ def check(checkers: tuple[Checker, ...], history: History, limits: Limits) -> li
 
 
 def check_all(history: History, limits: Limits) -> list[Violation]:
-    """Where a history breaks any promise, the earliest first."""
+    """Run all checkers and return their violations, earliest first."""
     return check(ALL, history, limits)

@@ -1,4 +1,4 @@
-"""What a checker is."""
+"""The type of a checker."""
 
 from collections.abc import Callable, Iterator
 from typing import TypeAlias
@@ -8,13 +8,12 @@ from totemd.sim.checkers.chronicle import Chronicle
 from totemd.sim.history import Limits
 
 Finding: TypeAlias = tuple[str, float]
-"""What is wrong, and when it showed."""
+"""The description of a violation, and the time at which it became visible."""
 
 
 @record
 class Checker:
-    """One property: its name, the sentences of the specification that promise it, and the function that finds where a
-    history breaks it."""
+    """One property: its name, its rule tag in the specification, and the function that finds its violations."""
 
     name: str
     anchor: str

@@ -1,11 +1,11 @@
-"""A history sorted by life: what all checkers read.
+"""A history indexed by incarnation: the input of all checkers.
 
-One pass over the events gives each life a `Story`, cut into `Span`s at its regular memberships. The deliveries of a
-span are in `Piece`s: without a break in hearing the group there is one; a process that joins or leaves in the middle
-of a span has heard a part of it only, and is held to that part.
+One pass over the events gives each incarnation a `Story`, divided into `Span`s at its regular configurations. A span's
+deliveries form `Piece`s, one for each uninterrupted period of group membership. A process that joins or leaves in the
+middle of a span receives only part of it, and is checked only for that part.
 
-What is recorded of real daemons may begin late: a client connects to a daemon that has been in a ring for a while. The
-first span of a story has no ring then (`ring` is None), and its first piece is not `from_start`.
+A recording of real daemons may start late, when a client connects to a daemon that is already in a ring. The story's
+first span then has no ring (`ring` is None), and its first piece is not `from_start`.
 """
 
 from collections import defaultdict
@@ -40,66 +40,68 @@ from totemd.totem.api import MembershipKind
 
 @dataclass(slots=True, eq=False)
 class Piece:
-    """What a process delivered in a span without a break."""
+    """The deliveries to a process during one uninterrupted period of group membership within a span."""
 
     from_start: bool
-    """It was in the group when the span began."""
+    """Whether the process was in the group when the span began."""
     to_end: bool = True
-    """It was still in the group when the span ended, or is."""
+    """Whether the process was still in the group when the span, or the history, ended."""
     regular: list[Delivered] = field(default_factory=list)
     transitional: list[Delivered] = field(default_factory=list)
     process: Process | None = None
     ordinal: int = 0
-    """It began with the process's so manieth join in this ring."""
+    """Which of the process's joins in this ring began the piece, counted from 1."""
     joins: dict[tuple[Process, int], int] = field(default_factory=dict)
-    """After how many deliveries a process joined the group, by how often it had done so."""
+    """The number of deliveries before each observed join, keyed by process and join count."""
     parted: set[Process] = field(default_factory=set)
-    """Processes that left in this ring."""
+    """The processes that left the group in this ring."""
 
     def heard_from(self, other: "Piece") -> int | None:
-        """From which delivery on the process of `other` was in the group, if this one has heard it join for that.
-        Without having heard the ring from the start, it cannot tell one join of a process from the next."""
+        """Return the index of the delivery at which `other` began, or None if this piece did not observe that join.
+
+        A piece that has not observed the ring from its start cannot tell one join of a process from the next.
+        """
         if other.process is None or other.from_start or (not self.from_start and other.process in self.parted):
             return None
         return self.joins.get((other.process, other.ordinal))
 
     def all(self) -> list[Delivered]:
-        """Both parts, in order."""
+        """Return the regular and then the transitional deliveries."""
         return self.regular + self.transitional
 
 
 @dataclass(slots=True, eq=False)
 class Span:
-    """What a life saw from one regular membership to the next."""
+    """The events of one incarnation from one regular configuration to the next."""
 
     story: "Story"
     index: int
-    """Its place among the spans of its story."""
+    """The span's position in its story."""
     configured: Configured | None
-    """The regular membership that began it."""
+    """The regular configuration that began the span."""
     view: frozenset[Process] | None = None
-    """The group's view when the span began; None: not in the group, or not known."""
+    """The group's view when the span began; None if unknown, or if the process was not in the group."""
     seen_to_form: bool = False
-    """The transitional membership before it was recorded too: the recorder did not come into a ring that was."""
+    """Whether the preceding transitional configuration was recorded too, so that the ring was seen from its start."""
     events: list[Event] = field(default_factory=list)
-    """All that followed, up to the next regular membership: that one is the last."""
+    """All following events, up to and including the next regular configuration."""
     pieces: list[Piece] = field(default_factory=list)
     transition: Configured | None = None
     following: Configured | None = None
-    """The regular membership that ended it."""
+    """The regular configuration that ended the span."""
 
     @property
     def last_piece(self) -> Piece | None:
-        """What the process heard to the span's end, if it was in the group then."""
+        """The piece that reaches the span's end, if the process was in the group then."""
         return self.pieces[-1] if self.pieces and self.pieces[-1].to_end else None
 
     @property
     def ring(self) -> RingId | None:
-        """None before the first known configuration."""
+        """The span's ring; None before the first known configuration."""
         return None if self.configured is None else self.configured.ring
 
     def delivered(self) -> Iterator[Delivered]:
-        """All deliveries, in order."""
+        """Yield all deliveries in order."""
         for piece in self.pieces:
             yield from piece.regular
             yield from piece.transitional
@@ -107,7 +109,7 @@ class Span:
 
 @dataclass(slots=True, eq=False)
 class Story:
-    """One life. `process` is its member of the group, once it has joined."""
+    """The events of one incarnation. `process` is its group member, once that has joined."""
 
     life: LifeId
     node: NodeId
@@ -117,40 +119,40 @@ class Story:
     process: Process | None = None
     hears: bool = False
     view: frozenset[Process] | None = None
-    """The group's view at the end, while it is in the group."""
+    """The group's last view; None if the process is not in the group."""
     spans: list[Span] = field(default_factory=list)
     events: list[Event] = field(default_factory=list)
     accepted: list[Accepted] = field(default_factory=list)
 
     @property
     def last(self) -> Span:
-        """The span in which the life ended, or is."""
+        """The incarnation's last span."""
         return self.spans[-1]
 
     def delivered(self) -> Iterator[Delivered]:
-        """All deliveries, in order."""
+        """Yield all deliveries in order."""
         for span in self.spans:
             yield from span.delivered()
 
 
 @dataclass(slots=True, eq=False)
 class Chronicle:
-    """A whole history. `by_node` has the lives of each node in the order of their begin."""
+    """A whole history, indexed. `by_node` lists each node's incarnations in the order in which they started."""
 
     history: History
     stories: dict[LifeId, Story]
     by_node: dict[NodeId, list[Story]]
     by_ring: dict[RingId, list[Span]]
-    """The spans of each ring, in the order of their begin."""
+    """The spans of each ring, in the order in which they began."""
     calm: Calm | None
-    """The last one."""
+    """The last `Calm` event."""
     stops: list[Stopping]
     stays: list[LinksStay]
     watches: list[Watched]
 
 
 def common_begin(one: Piece, two: Piece) -> tuple[int, int] | None:
-    """How many deliveries of either piece are from before the other process was in the group; None: not known."""
+    """Return, for each piece, how many deliveries precede the other process's join; None if that is unknown."""
     if one is two or (one.from_start and two.from_start):
         return 0, 0
     if one.process == two.process:
@@ -163,7 +165,7 @@ def common_begin(one: Piece, two: Piece) -> tuple[int, int] | None:
 
 
 def read(history: History) -> Chronicle:
-    """Sort a history."""
+    """Index a history."""
     stories: dict[LifeId, Story] = {}
     calm: Calm | None = None
     stops: list[Stopping] = []
@@ -240,7 +242,7 @@ def _note(story: Story, event: Event) -> None:
 
 def _deliver(story: Story, span: Span, event: Delivered) -> None:
     if not story.hears:
-        # Its join was not recorded: the recorder came later.
+        # The process's join was not recorded, because the recording started later.
         story.hears = True
         span.pieces.append(Piece(from_start=False))
     piece = span.pieces[-1]

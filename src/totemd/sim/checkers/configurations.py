@@ -1,4 +1,4 @@
-"""Configurations and ring ids."""
+"""Checkers for configurations and ring ids."""
 
 from collections.abc import Iterator
 
@@ -13,10 +13,11 @@ TRANSITIONAL = MembershipKind.TRANSITIONAL
 
 
 def transitional_first(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """A membership change is a transitional membership, of members of the last regular one, and then the regular
-    one of the same ring: nobody is in it who was not said to stay or to join. A node is a member of what it installs.
+    """Check that each membership change is a transitional configuration followed by the same ring's regular one.
 
-    What is recorded of a daemon that was there before may begin with a regular membership.
+    The transitional members come from the previous regular configuration. Every regular member was reported as staying
+    or joining, and a node is a member of each configuration that it installs. A recording of a daemon that was already
+    running may begin with a regular configuration.
     """
     for story in chronicle.stories.values():
         yield from _in_turn(story)
@@ -71,8 +72,10 @@ def _wrong_regular(event: Configured, transitional: Configured | None) -> Iterat
 
 
 def transitional_members(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """The transitional membership's members are those that come from the same ring: all of them are told the same,
-    and whoever of them installs the new ring comes from that ring."""
+    """Check that a transitional configuration consists of nodes that come from the same ring.
+
+    All of them must get the same member list, and each one that installs the new ring must come from that old ring.
+    """
     for spans in chronicle.by_ring.values():
         said: dict[RingId, Configured] = {}
         came: dict[RingId, dict[NodeId, RingId | None]] = {}
@@ -94,7 +97,7 @@ def transitional_members(chronicle: Chronicle, limits: Limits) -> Iterator[Findi
 
 
 def _origins(chronicle: Chronicle, ring: RingId) -> dict[NodeId, RingId | None]:
-    """From which ring each node came that has installed this one, as far as it was seen."""
+    """Return the previous ring of each node that has installed `ring`, as far as it was recorded."""
     result: dict[NodeId, RingId | None] = {}
     for span in chronicle.by_ring.get(ring, ()):
         if span.seen_to_form:
@@ -105,8 +108,11 @@ def _origins(chronicle: Chronicle, ring: RingId) -> dict[NodeId, RingId | None]:
 
 
 def ring_ids_grow(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """The rings that a node installs have growing numbers, over all its lives, and what its disk holds when it starts
-    is at least the last one's: so no ring id ever comes twice."""
+    """Check that no ring id is reused.
+
+    A node's ring sequence numbers must increase across all its incarnations, and the number on its disk at startup must
+    be at least that of its last ring.
+    """
     for nodeid, stories in chronicle.by_node.items():
         last: RingId | None = None
         for story in stories:
@@ -124,7 +130,7 @@ def ring_ids_grow(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def one_membership(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """A ring id stands for one set of members, and one life of each node."""
+    """Check that a ring id stands for one set of members and one incarnation of each node."""
     for ring, spans in chronicle.by_ring.items():
         first = spans[0].configured
         assert first is not None

@@ -1,4 +1,4 @@
-"""Process groups: the views are the same for all, and at the same places among the messages."""
+"""Checkers for process groups: all members see the same views, at the same points in the message order."""
 
 from collections import defaultdict
 from collections.abc import Iterator
@@ -13,13 +13,15 @@ from totemd.totem.api import MembershipKind
 View: TypeAlias = frozenset[Process]
 
 _Point: TypeAlias = MessageId | str
-"""A place in a ring's order: a message's, that of the end of synchronization, or the next ring's."""
+"""A point in a ring's total order: a message, the end of synchronization, or the start of the next ring."""
 
 
 def views_follow(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """Each view is the one before it with `joined` and without `left`; who joins was not in it, who leaves was. The
-    process itself is in each view until it leaves. In a ring that is synchronized the sender of each message is in the
-    view at its place."""
+    """Check that each view is the previous view plus `joined` and minus `left`.
+
+    A joining process must be new, and a leaving one must have been a member. A process is in each of its own views
+    until it leaves. In a synchronized ring, the sender of each message is in the current view.
+    """
     for story in chronicle.stories.values():
         yield from _follow(story)
 
@@ -38,7 +40,7 @@ def _follow(story: Story) -> Iterator[Finding]:
                 yield text, event.time
             elif not joined <= now or left & now:
                 yield f"{where}: {sorted(now)} after {event.joined} joined and {event.left} left", event.time
-            # Who has left hears of no further changes until it is back.
+            # A process that has left sees no further changes until it rejoins.
             view = None if story.process in left and story.process not in now else now
             if view is not None and story.process is not None and story.process not in view:
                 yield f"{where}: its own process {story.process} is not in {sorted(view)}", event.time
@@ -51,10 +53,13 @@ def _follow(story: Story) -> Iterator[Finding]:
 
 
 def reasons(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """Between a regular membership and the end of its synchronization processes are gone "nodedown" of nodes that
-    were missing from a transitional membership since the groups were last synchronized, "procdown" of others, and
-    new ones are there "nodeup". At all other places they come and go by themselves. A process that hears the group is
-    never gone against its will."""
+    """Check the reason given for each join and leave.
+
+    During synchronization, a process leaves with "nodedown" if its node was missing from a transitional configuration
+    since the groups were last synchronized, and otherwise with "procdown"; new processes join with "nodeup". At all
+    other times, processes join and leave on their own. A process that still receives the group's events is never
+    removed against its will.
+    """
     for story in chronicle.stories.values():
         stayed: set[NodeId] | None = None
         changing = renewed = False
@@ -62,7 +67,7 @@ def reasons(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
         for event in story.events:
             if isinstance(event, Configured):
                 if renewed:
-                    # The groups came so far in that ring, though not all services did.
+                    # The groups were synchronized in that ring, although not all services were.
                     stayed = set(members)
                 changing, renewed, members = event.kind is MembershipKind.REGULAR, False, event.members
                 if not changing and stayed is not None:
@@ -75,7 +80,7 @@ def reasons(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def _wrong_reasons(story: Story, event: GroupChanged, stayed: set[NodeId] | None) -> Iterator[Finding]:
-    """`stayed`: who did, while synchronization is going on; None at other times."""
+    """Yield wrong reasons. `stayed` holds the nodes that stayed during synchronization, and is None at other times."""
     where = f"life {story.life} of node {story.node}"
     for nodeid, pid, word in event.left:
         lost = stayed is not None and nodeid not in stayed
@@ -87,9 +92,12 @@ def _wrong_reasons(story: Story, event: GroupChanged, stayed: set[NodeId] | None
 
 
 def same_views(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """Members of a ring that are in the group have the same view when synchronization is complete, of processes of the
-    ring's members only. From then on they see the same changes, each between the same two messages: all of them in the
-    regular membership, and those that go together to the next ring up to there."""
+    """Check that the group members in a ring see the same views.
+
+    When synchronization ends, all have the same view, which contains only processes on the ring's members. After that
+    they see the same changes, each between the same two messages. This holds for all members during the regular
+    configuration, and up to the next ring for those that move to it together.
+    """
     for ring, spans in chronicle.by_ring.items():
         regular = _SameViews(ring, whole=False)
         together: defaultdict[RingId, list[Span]] = defaultdict(list)
@@ -104,17 +112,17 @@ def same_views(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 class _SameViews:
-    """What is known of one ring's views."""
+    """The views seen so far in one ring."""
 
     def __init__(self, ring: RingId, *, whole: bool) -> None:
         self.ring = ring
         self.whole = whole
-        """Up to the next ring, or only as long as the regular membership lasts."""
+        """Whether to compare up to the next ring, or only during the regular configuration."""
         self.at: dict[_Point, tuple[View, Story]] = {}
         self.between: dict[tuple[_Point, _Point], tuple[list[GroupChanged], Story]] = {}
 
     def check(self, span: Span) -> Iterator[Finding]:
-        """A further member's span, held against those before it."""
+        """Compare another member's span with the spans checked before."""
         story = span.story
         view = span.view
         previous: _Point | None = None
@@ -124,7 +132,7 @@ class _SameViews:
             here: _Point
             if isinstance(event, GroupChanged):
                 if any(process[:2] == story.process for process in (*event.joined, *event.left)):
-                    # What it has not heard before its join, or will not after its leave, cannot be compared.
+                    # Changes before the process's own join or after its own leave cannot be compared.
                     previous = None
                 in_group = story.process is None or story.process in event.members
                 view = frozenset(event.members) if in_group else None

@@ -1,4 +1,4 @@
-"""What a ring owes its members while links between some of them are cut, and while each has several."""
+"""Checkers for rings with cut links between some members, and for rings with redundant links."""
 
 from collections.abc import Collection, Iterator
 from itertools import combinations, pairwise
@@ -22,22 +22,22 @@ from totemd.sim.history import (
 from totemd.totem.api import MembershipKind
 
 MEMBERSHIPS_MAX: Final = 2
-"""One for the cut itself, and one for a ring that found out about it too late."""
+"""The ring changes allowed per cut: one for the cut itself, and one for a ring that noticed it too late."""
 
 SHARE_MIN: Final = 0.95
 
 SLOW_S: Final = 0.3
-"""A ring in which a process waits longer for its own message does not work meanwhile."""
+"""A ring counts as not working while a process has waited longer than this for its own message."""
 
 KNOWN_S: Final = 2.0
-"""When a link has worked for so long, both ends use it."""
+"""Both ends use a link once it has worked for this long."""
 
 PAST_S: Final = 8.0
-"""What happened longer ago than this has no effect on the ring any more."""
+"""Events older than this no longer affect the ring."""
 
 
 def rest_under_a_cut(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """While the same links stay cut, as many nodes as can be in one ring are in one that works, nearly all the time."""
+    """Check that while the same links stay cut, the largest possible ring forms and works nearly all the time."""
     for stay in chronicle.stays:
         size = largest_ring(stay.nodes, stay.cuts)
         inside = [
@@ -65,8 +65,11 @@ def rest_under_a_cut(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def largest_ring(nodes: Collection[NodeId], cuts: Collection[tuple[NodeId, NodeId]]) -> int:
-    """How many of the nodes can be in one ring: in the order of their ids each has to hear the one before it, for the
-    token, and the first one all others, for their joins."""
+    """Return the size of the largest ring that the nodes can form despite the cuts.
+
+    In node id order, each member must receive from its predecessor, for the token. The first member must receive from
+    all others, for their joins.
+    """
     for size in range(len(nodes), 1, -1):
         for ring in combinations(sorted(nodes), size):
             needed = {*pairwise(ring), (ring[-1], ring[0]), *((nodeid, ring[0]) for nodeid in ring[1:])}
@@ -88,8 +91,8 @@ def _members_at(story: Story, time: float) -> tuple[NodeId, ...]:
 
 
 def _share(story: Story, begin: float, end: float) -> float:
-    """The part of the time from `begin` to `end` in which the node was in a synchronized ring that did not keep its
-    process waiting for its own messages."""
+    """Return the fraction of the period in which the node's ring was synchronized and delivered its messages
+    promptly."""
     ready = [
         (event.time, end if span.transition is None else span.transition.time)
         for span in story.spans
@@ -112,7 +115,7 @@ def _covered(before: float, after: float, spans: Collection[tuple[float, float]]
 
 
 def links_carry(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """No ring ends because of links while each two nodes have one that works."""
+    """Check that link faults end no ring while every pair of nodes has a working link."""
     for event, _, cables in _rings(chronicle):
         if cables.connect(cables.running, event.time):
             text = f"node {event.node} is in the new ring {event.ring} of {event.members}"
@@ -120,7 +123,7 @@ def links_carry(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def all_links_cut(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """Nodes stay together if each of them has a link that works to every other node."""
+    """Check that nodes stay in one ring if each of them has a working link to every other node."""
     for event, before, cables in _rings(chronicle):
         whole = {
             nodeid
@@ -133,8 +136,7 @@ def all_links_cut(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def _rings(chronicle: Chronicle) -> Iterator[tuple[Configured, tuple[NodeId, ...], "_Cables"]]:
-    """Each ring that is formed while nothing but links can be the reason, the members of the one before it, and what is
-    known of links then."""
+    """Yield each ring change that only links can have caused, with the previous members and the link state."""
     cables: _Cables | None = None
     members: dict[LifeId, tuple[NodeId, ...]] = {}
     for event in chronicle.history:
@@ -154,28 +156,28 @@ def _rings(chronicle: Chronicle) -> Iterator[tuple[Configured, tuple[NodeId, ...
 
 
 class _Cables:
-    """Since when each two nodes have been connected: by links that work and that both know."""
+    """Tracks since when each pair of nodes has been connected by a working link that both ends use."""
 
     def __init__(self, first: LinksChanged) -> None:
         self.running: set[NodeId] = set()
         self._nodes_changed_at = self._changed_at = self._begin = first.time
         self._numbers = range(first.links)
         self._works_since: dict[tuple[NodeId, NodeId, int], float] = {}
-        """Where that is not from the beginning; inf: it does not work."""
+        """When each link that was ever cut began to work again; inf while it is cut."""
         self._connected_since: dict[tuple[NodeId, NodeId], float] = {}
-        """As it was before the last change."""
+        """Since when each pair was connected, as of just before the last change."""
 
     def nodes_changed(self, event: Started | Ended) -> None:
-        """A node has come or gone."""
+        """Record that a node has started or ended."""
         (self.running.add if isinstance(event, Started) else self.running.discard)(event.node)
         self._nodes_changed_at = event.time
 
     def are_alone(self, time: float) -> bool:
-        """Whether no node has come or gone lately."""
+        """Return whether no node has started or ended recently."""
         return time - self._nodes_changed_at > PAST_S
 
     def change(self, event: LinksChanged) -> None:
-        """Some links work, or do not, from here on."""
+        """Record a new set of cut links."""
         for pair in combinations(sorted(self.running), 2):
             self._connected_since[pair] = self._since(pair, event.time)
         cut = {(min(one, other), max(one, other), number) for one, other, number in event.cuts}
@@ -187,13 +189,13 @@ class _Cables:
         self._changed_at = event.time
 
     def connect(self, nodes: Collection[NodeId], time: float) -> bool:
-        """Whether each two of them have been connected for so long that nothing else matters."""
+        """Return whether all pairs of `nodes` have been connected for so long that earlier faults no longer matter."""
         return all(time - self._since(pair, time) > PAST_S for pair in combinations(sorted(nodes), 2))
 
     def _since(self, pair: tuple[NodeId, NodeId], time: float) -> float:
-        """Since when they have been connected without a break; inf: they are not at `time`."""
+        """Return since when a pair has been connected without a break; inf if it is not connected at `time`."""
         known = KNOWN_S + min(self._works_since.get((*pair, number), self._begin) for number in self._numbers)
         if known > time:
             return inf
-        # A link that was known before the last change has worked through it.
+        # A link that was in use before the last change has kept working through it.
         return known if known > self._changed_at else self._connected_since.get(pair, known)

@@ -1,7 +1,7 @@
-"""What has to happen once nothing fails any more, and what never grows.
+"""Checkers for liveness after the last fault, and for bounded queues.
 
-Who records `Calm` goes on until the cluster has settled or `limits.settle_s` has passed, and lets nobody multicast in
-the last part of that time: at the end of the history everything is due.
+After recording `Calm`, a recorder must continue until the cluster has settled or `limits.settle_s` has passed, and must
+stop multicasting before the end. Everything is therefore due by the end of the history.
 """
 
 from collections.abc import Iterator
@@ -13,8 +13,7 @@ from totemd.sim.history import Calm, End, Limits, Measured, Synchronized
 
 
 def one_ring(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """Within `limits.settle_s` after `Calm` its nodes are in one synchronized ring, and stay
-    there."""
+    """Check that the nodes form one synchronized ring within `limits.settle_s` after `Calm`, and stay in it."""
     calm = chronicle.calm
     if calm is None:
         return
@@ -23,7 +22,7 @@ def one_ring(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
     members = tuple(story.node for story in stories)
     for nodeid in sorted(set(calm.nodes) - set(members) - limits.apart):
         last = chronicle.by_node[nodeid][-1] if nodeid in chronicle.by_node else None
-        # A leave that was asked for before the calm may take until after it.
+        # A leave that was requested before `Calm` may complete after it.
         if last is None or last.ended is None or last.ended.how is not End.LEAVE:
             yield f"node {nodeid} does not run in the end", deadline
     for story in stories:
@@ -44,8 +43,7 @@ def one_ring(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def leaves_at_once(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """Nodes that are told to stop, together or shortly after each other, cost the others no timeout, and none of the
-    others is left behind meanwhile."""
+    """Check that nodes that stop cleanly, together or in quick succession, cause no timeout and no other exclusion."""
     for stop in chronicle.stops:
         due = stop.time + stop.within_s
         others = [
@@ -63,7 +61,7 @@ def leaves_at_once(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
                 took = "never" if at is None else f"after {at - stop.time:.3f} s"
                 text = f"nodes {stop.nodes} were told to stop, and node {story.node} was in a ring of {members}"
                 yield f"{text} {took}, not within {stop.within_s:.3f} s", due
-            # Only members count: who comes to a ring a moment later than the others may be new to them in the next one.
+            # Only the members matter: a node that enters a ring slightly late may appear as new in the next one.
             for event in (span.configured for span in story.spans if span.configured is not None):
                 if stop.time < event.time <= due and not set(members) <= set(event.members):
                     text = f"nodes {stop.nodes} were told to stop, and node {story.node} was in ring {event.ring}"
@@ -71,15 +69,17 @@ def leaves_at_once(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def _synchronized(span: Span, members: tuple[NodeId, ...]) -> float | None:
-    """When this ring was synchronized, if it is one of these members."""
+    """Return when the span's ring was synchronized, if it has exactly these members."""
     if span.configured is None or span.configured.members != members:
         return None
     return next((event.time for event in span.events if isinstance(event, Synchronized)), None)
 
 
 def all_delivered(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """After `Calm` every message that a living process got accepted is delivered to it within `limits.settle_s`. All
-    processes in the group have delivered the same in the last ring, and have the same view."""
+    """Check that after `Calm` every accepted message is delivered to its surviving sender within `limits.settle_s`.
+
+    All processes in the group must also have delivered the same messages in the last ring, and have the same view.
+    """
     calm = chronicle.calm
     if calm is None:
         return
@@ -130,7 +130,7 @@ def _in_last_piece(story: Story) -> list[tuple[int, int]]:
 
 
 def bounds(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """No queue or buffer of a node that is measured holds more than its bound."""
+    """Check that no measured queue or buffer exceeds its bound."""
     for event in chronicle.history:
         if isinstance(event, Measured) and event.amount > event.bound:
             text = f"life {event.life} of node {event.node}: {event.name} holds {event.amount} of at most {event.bound}"

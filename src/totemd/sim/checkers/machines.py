@@ -1,4 +1,4 @@
-"""What the members of a ring owe each other when machines fail or stand still, while it is known which of both."""
+"""Checkers for the failure detector, in periods where it is known which hosts have failed and which only stalled."""
 
 from collections.abc import Iterator
 from typing import Final
@@ -9,11 +9,11 @@ from totemd.sim.history import Configured, Limits, Synchronized
 from totemd.totem.api import MembershipKind
 
 GONE_S: Final = 2.0
-"""Within this the others are together without a node whose machine is off, or whose daemon is."""
+"""The time within which the survivors must form a ring without a node whose host or daemon is down."""
 
 
 def gone_in_time(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """Whoever was in a ring with a node that ended is soon in a synchronized one without it."""
+    """Check that when a node ends, the other members soon form a synchronized ring without it."""
     for watch in chronicle.watches:
         for gone in chronicle.stories.values():
             ended = gone.ended
@@ -30,7 +30,7 @@ def gone_in_time(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def healthy_stay(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """No ring goes on without a node that lives."""
+    """Check that no running node is excluded from a ring."""
     for watch in chronicle.watches:
         for story in chronicle.stories.values():
             for event in story.events:
@@ -42,12 +42,12 @@ def healthy_stay(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def _lives(story: Story, time: float) -> bool:
-    """Whether it lived then, and had for a while."""
+    """Return whether the incarnation was running at `time`, and had been for more than GONE_S."""
     return story.begin < time - GONE_S and (story.ended is None or story.ended.time > time)
 
 
 def _members_at(story: Story, time: float) -> tuple[int, ...]:
-    """Of the ring in which it was synchronized last."""
+    """Return the members of the last ring that the incarnation had synchronized by `time`."""
     members: tuple[int, ...] = ()
     synchronized: tuple[int, ...] = ()
     for event in story.events:

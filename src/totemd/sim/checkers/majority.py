@@ -16,14 +16,16 @@ LATE_SHARE_MAX: Final = 0.05
 
 
 def healthy_majority(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """A connected healthy majority keeps quorum and makes progress. Needs `limits.health` and `limits.votes`."""
+    """Check that a connected healthy majority keeps quorum and makes progress.
+
+    Needs `limits.health` and `limits.votes`.
+    """
     yield from _keeps_quorum(chronicle, limits)
     yield from _makes_progress(chronicle, limits)
 
 
 def _keeps_quorum(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """Healthy nodes that hold a majority of the votes and were quorate together neither lose quorum nor exclude each
-    other."""
+    """Check that a healthy majority that was quorate together neither loses quorum nor excludes one of its nodes."""
     for event, majority in _with_majority(chronicle, limits):
         if isinstance(event, Health | Ended) or event.node not in majority:
             continue
@@ -36,8 +38,10 @@ def _keeps_quorum(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def _makes_progress(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """Once the grace period after the last fault is over, 95 % of the healthy majority's messages reach all its nodes
-    within `limits.delivery_s`. A multicast that the daemon refuses counts as late."""
+    """Check that 95 % of the healthy majority's messages reach all its nodes within `limits.delivery_s`.
+
+    This applies once the grace period after the last fault is over. A multicast that the daemon rejects counts as late.
+    """
     windows = [window for window in _windows(chronicle, limits) if window[1] < window[2] - limits.delivery_s]
     if not windows:
         return
@@ -64,7 +68,7 @@ def _makes_progress(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 def _with_majority(
     chronicle: Chronicle, limits: Limits
 ) -> Iterator[tuple[Health | Ended | Configured | QuorumChanged, frozenset[NodeId]]]:
-    """Events, each with the protected majority at that moment; empty if there is none.
+    """Yield each event with the protected majority at that moment, which is empty if there is none.
 
     A majority is protected from when its nodes are healthy and quorate in one ring. It shrinks as nodes become faulty,
     and dissolves when too few votes are left.
@@ -87,7 +91,7 @@ def _with_majority(
         elif isinstance(event, QuorumChanged) and event.quorate:
             quorate_in[event.node] = event.ring
         else:
-            # A node that is changing rings joins no majority until its next verdict.
+            # A node that is changing rings joins no majority until it next reports its quorum state.
             quorate_in.pop(event.node, None)
         for ring in set(quorate_in.values()):
             together = if_majority(frozenset(nodeid for nodeid in healthy if quorate_in.get(nodeid) == ring))
@@ -97,7 +101,7 @@ def _with_majority(
 
 
 def _windows(chronicle: Chronicle, limits: Limits) -> Iterator[tuple[frozenset[NodeId], float, float]]:
-    """The intervals in which one majority owes progress."""
+    """Yield each protected majority with the interval in which it must make progress."""
     current, since = frozenset[NodeId](), 0.0
     progress_from = 0.0
     for event, majority in _with_majority(chronicle, limits):
@@ -109,7 +113,7 @@ def _windows(chronicle: Chronicle, limits: Limits) -> Iterator[tuple[frozenset[N
 
 
 def _group_members(chronicle: Chronicle, begin: float, end: float) -> set[NodeId]:
-    """The nodes whose process was in the group from `begin` to `end`."""
+    """Return the nodes whose process was in the group from `begin` to `end`."""
     nodes: set[NodeId] = set()
     for event in chronicle.history:
         if event.time > end:

@@ -1,4 +1,4 @@
-"""Single messages: what is delivered was sent so, once, and one's own comes back."""
+"""Checkers for single messages: integrity, no duplicates, and self-delivery."""
 
 from collections.abc import Iterator
 
@@ -8,11 +8,12 @@ from totemd.sim.history import Accepted, Delivered, GroupChanged, Limits, Messag
 
 
 def integrity(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """A message that is delivered was accepted by its sender's daemon, arrives with the bytes and the guarantee with
-    which it was sent, from the process that sent it, and once in a life.
+    """Check that each delivered message was accepted by its sender's daemon, and is delivered once per incarnation.
 
-    `Accepted` may stand behind the deliveries (a client learns late that its message was taken); a request whose answer
-    was lost with the daemon is recorded as accepted when that life ends.
+    Its bytes, its delivery guarantee and its sender must be unchanged.
+
+    `Accepted` may come after the deliveries, because a client learns late that its message was accepted. A request
+    whose reply was lost with the daemon is recorded as accepted when that incarnation ends.
     """
     accepted = {event.message: event for story in chronicle.stories.values() for event in story.accepted}
     first: dict[MessageId, Delivered] = {}
@@ -47,8 +48,10 @@ def _word(safe: bool) -> str:
 
 
 def self_delivery(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """A process gets its own messages in the order in which they were accepted, none is left out, and all before its
-    leave from the group. (That the last ones come at all is for `liveness`.)"""
+    """Check that a process gets its own messages in the order accepted, without gaps, and before its own leave.
+
+    `liveness` checks that the last ones arrive at all.
+    """
     for story in chronicle.stories.values():
         yield from _own_messages(story)
 
@@ -72,6 +75,8 @@ def _own_messages(story: Story) -> Iterator[Finding]:
 
 
 def _before(story: Story, accepted: Accepted, left: GroupChanged) -> bool:
-    """Whether the message was accepted before the leave was delivered. One that is accepted at the same time may be
-    the first of the next membership."""
+    """Return whether the message was accepted strictly before the leave was delivered.
+
+    A message that is accepted at the same instant may be the first after the process has rejoined.
+    """
     return accepted.time < left.time

@@ -1,4 +1,4 @@
-"""The agreed order: one for all, without gaps inside a membership."""
+"""Checkers for the agreed order: one total order, without gaps within a configuration."""
 
 from collections import defaultdict
 from collections.abc import Iterator
@@ -11,8 +11,10 @@ from totemd.sim.history import Delivered, LifeId, Limits, MessageId
 
 
 def agreed_order(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """There is one order of all messages that every life's deliveries follow. (So any two lives deliver what both
-    deliver in the same order; a circle of three, each of which agrees with the next, is no order either.)"""
+    """Check that the deliveries of all incarnations are consistent with one total order.
+
+    This is stronger than pairwise agreement: it also rules out a cycle among three incarnations.
+    """
     after: dict[MessageId, dict[MessageId, Delivered]] = defaultdict(dict)
     waits_for: dict[MessageId, int] = defaultdict(int)
     for story in chronicle.stories.values():
@@ -36,7 +38,7 @@ def agreed_order(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def _circle(after: dict[MessageId, dict[MessageId, Delivered]], left: set[MessageId]) -> Finding:
-    """A circle among the messages that could not be placed: each of them comes after another one of them."""
+    """Describe a cycle among the messages that the topological sort could not place."""
     before = {later: message for message in left for later in after.get(message, ()) if later in left}
     path: dict[MessageId, None] = {}
     message = min(left)
@@ -50,8 +52,8 @@ def _circle(after: dict[MessageId, dict[MessageId, Delivered]], left: set[Messag
 
 
 def one_configuration(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """A message belongs to one ring: everybody delivers it in that ring's configuration or in the transitional one
-    that follows."""
+    """Check that a message is delivered in only one ring, in its regular or the following transitional
+    configuration."""
     home: dict[MessageId, tuple[RingId, LifeId]] = {}
     for ring, spans in chronicle.by_ring.items():
         for span in spans:
@@ -63,9 +65,12 @@ def one_configuration(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]
 
 
 def no_gaps(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """In a regular membership every member delivers the ring's messages one after the other from the first on: what
-    one has delivered is the beginning of what another one has, or the other way round. A process that joins the group
-    later begins later. In the transitional membership, too, no message of a sender comes without its former ones."""
+    """Check that members deliver a ring's messages without gaps.
+
+    In a regular configuration, of any two members' deliveries one is a prefix of the other; a process that joins the
+    group later starts later. In the transitional configuration too, no message is delivered without its sender's
+    earlier ones.
+    """
     for ring, spans in chronicle.by_ring.items():
         yield from _same_beginning(ring, spans)
     for story in chronicle.stories.values():
@@ -92,7 +97,7 @@ def _same_beginning(ring: RingId, spans: list[Span]) -> Iterator[Finding]:
                 continue
             skip, begin = begins
             if not (piece.from_start and model.from_start):
-                # It may have heard more than anyone who was there from the start.
+                # This process may have received more than any that was present from the start.
                 messages = messages[: max(0, len(reference) - begin) + skip]
             for index, message in enumerate(messages[skip:], begin):
                 if index >= len(reference) or message != reference[index]:

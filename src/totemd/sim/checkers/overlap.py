@@ -9,10 +9,10 @@ from totemd.sim.history import Ended, Exemption, LifeId, Limits, QuorumChanged
 
 
 def no_overlap(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """No node claims quorum while another node claims it for a membership that lacks the first.
+    """Check that no node claims quorum while another node claims it for a membership that lacks the first.
 
-    A merge is no overlap: a newcomer may claim quorum for the new ring while a member of that ring still claims it for
-    the previous one. Needs `limits.leases`; the weaker `quorum.one_quorate` holds without.
+    A merge is not an overlap: a newcomer may claim quorum for the new ring while a member of that ring still claims it
+    for the previous one. Needs `limits.leases`; the weaker `quorum.one_quorate` holds without leases.
     """
     if not limits.leases or limits.quorum_gives_up:
         return
@@ -29,12 +29,12 @@ def no_overlap(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def _supersedes(claim: QuorumChanged, other: QuorumChanged) -> bool:
-    """Whether `claim` excludes the other claimant and is not of an older ring."""
+    """Return whether `claim` excludes the other claimant and is not from an older ring."""
     return other.node not in claim.members and claim.ring.seq >= other.ring.seq
 
 
 def _simultaneous_claims(chronicle: Chronicle) -> Iterator[tuple[QuorumChanged, QuorumChanged, float]]:
-    """Pairs of claims that were in force together, and when the first of them ended."""
+    """Yield the pairs of claims that were in force together, with the time at which the first of them ended."""
     claims: dict[LifeId, QuorumChanged] = {}
     for event in chronicle.history:
         if isinstance(event, QuorumChanged | Ended):

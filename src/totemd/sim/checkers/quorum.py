@@ -1,4 +1,4 @@
-"""Quorum: one component at a time."""
+"""Checkers for quorum: no split brain, and a quorum state that follows from the votes."""
 
 from collections import defaultdict
 from collections.abc import Iterator
@@ -11,11 +11,13 @@ from totemd.sim.history import Ended, LifeId, Limits, QuorumChanged, Synchronize
 
 
 def one_quorate(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """Two verdicts "quorate" that hold at the same instant are of the same ring, or of one ring and an earlier one:
-    then the node in the earlier ring has not heard yet. Earlier is what a node installed before, over all its lives,
-    directly or by way of other rings. (A verdict of a ring whose installation nobody recorded proves nothing.)
+    """Check that two nodes are quorate at the same instant only in the same ring, or in a ring and its ancestor.
 
-    With a quorum option that gives this up (`limits.quorum_gives_up`) nothing is checked here.
+    In the second case, the node in the earlier ring has not yet learned of the change. A ring's ancestors are the rings
+    that one of its members installed before it, in any incarnation, and their ancestors. A claim in a ring whose
+    installation was not recorded proves nothing.
+
+    Nothing is checked if a quorum option gives up this guarantee (`limits.quorum_gives_up`).
     """
     if limits.quorum_gives_up:
         return
@@ -37,7 +39,7 @@ def one_quorate(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 class _Ancestry:
-    """Which rings came before which."""
+    """The ancestor relation between rings."""
 
     def __init__(self, chronicle: Chronicle) -> None:
         self._next: defaultdict[RingId, set[RingId]] = defaultdict(set)
@@ -49,7 +51,7 @@ class _Ancestry:
                 self._next[one].add(two)
 
     def related(self, one: RingId, two: RingId) -> bool:
-        """Whether they are the same, or one of them is earlier than the other."""
+        """Return whether two rings are the same, or one is an ancestor of the other."""
         if one == two or not (one in self._rings and two in self._rings):
             return True
         earlier, later = (one, two) if one.seq <= two.seq else (two, one)
@@ -72,8 +74,10 @@ class _Ancestry:
 
 
 def verdict_in_ring(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """When a ring is synchronized its members have a verdict of that ring, about its members. (Not in a history
-    without any verdict: there is no quorum provider, or nobody asked.)"""
+    """Check that each member of a synchronized ring has reported a quorum state for that ring and its members.
+
+    A history without any quorum report is skipped: it has no quorum provider, or quorum was not tracked.
+    """
     voting = any(isinstance(event, QuorumChanged) for event in chronicle.history)
     for story in chronicle.stories.values() if voting else ():
         for span in story.spans:
@@ -95,9 +99,11 @@ def verdict_in_ring(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def verdict_by_votes(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """A ring without more than half of all votes is never quorate. A synchronized ring with them is quorate within
-    `limits.quorum_wait_s`, if it lasts that long. With a quorum option this is checked only where no vote is missing,
-    and it is not checked where votes change."""
+    """Check that a ring is quorate exactly if it has more than half of all votes.
+
+    A synchronized ring with enough votes must be quorate within `limits.quorum_wait_s`, if it lasts that long. With a
+    quorum option, only rings with all votes are checked. Runs in which votes change are not checked.
+    """
     total = sum(limits.votes)
     for story in chronicle.stories.values() if total else ():
         for span in story.spans:
@@ -117,7 +123,7 @@ def verdict_by_votes(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def _quorum_due(chronicle: Chronicle, span: Span, limits: Limits) -> float | None:
-    """When the ring must be quorate; None if it ended before for any member, or a member stalled meanwhile."""
+    """Return when the ring must be quorate; None if it ended earlier for any member, or a member stalled meanwhile."""
     begin = next((event.time for event in span.events if isinstance(event, Synchronized)), None)
     if begin is None or span.configured is None:
         return None

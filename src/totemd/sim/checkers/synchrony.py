@@ -1,4 +1,4 @@
-"""Extended virtual synchrony: what members of one configuration may rely on when the next one comes."""
+"""Checkers for extended virtual synchrony: the guarantees across a configuration change."""
 
 from collections import defaultdict
 from collections.abc import Iterator
@@ -11,8 +11,10 @@ from totemd.totem.api import MembershipKind
 
 
 def virtual_synchrony(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """Lives that go together from one regular membership to the next have delivered the same messages in the
-    former, its transitional part included. A process that joined the group meanwhile has those from its join on."""
+    """Check that incarnations that move to the next ring together have delivered the same messages in the old one.
+
+    This includes the transitional configuration. A process that joined the group later is checked from its join on.
+    """
     for ring, spans in chronicle.by_ring.items():
         together: defaultdict[RingId, list[Span]] = defaultdict(list)
         for span in spans:
@@ -26,7 +28,7 @@ def virtual_synchrony(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]
 def _same_messages(ring: RingId, following: RingId, spans: list[Span]) -> Iterator[Finding]:
     last = [(span, span.last_piece) for span in spans if span.last_piece is not None]
     whole = [(span, piece) for span, piece in last if piece.from_start]
-    # Of those that were not there from the start, who came first has the most.
+    # If no process was present from the start, the earliest to join has the most messages.
     model_span, model = max(whole or last, key=lambda pair: len(pair[1].all()))
     reference = [event.message for event in model.all()]
     for span, piece in last:
@@ -42,8 +44,10 @@ def _same_messages(ring: RingId, following: RingId, spans: list[Span]) -> Iterat
 
 
 def safe_delivery(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """A SAFE message that one member delivers in the regular membership is delivered by every member, in the
-    regular or the following transitional membership, unless that member's life ends before."""
+    """Check that a SAFE message that one member delivers in the regular configuration is delivered by every member.
+
+    The others may deliver it in the following transitional configuration, and are excused if they end first.
+    """
     for ring, spans in chronicle.by_ring.items():
         pieces = [piece for span in spans for piece in span.pieces]
         safe = {event.message: event for piece in pieces for event in piece.regular if event.safe}
@@ -66,7 +70,7 @@ def safe_delivery(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def _never_installed(chronicle: Chronicle, ring: RingId, spans: list[Span], sure: Delivered) -> Iterator[Finding]:
-    """Members that were never in the ring cannot deliver what is safe in it, and live on."""
+    """Find members that survived without ever installing the ring, and so cannot have delivered its SAFE messages."""
     configured = spans[0].configured
     assert configured is not None
     known = {span.story.node for span in spans}
@@ -81,7 +85,7 @@ def _never_installed(chronicle: Chronicle, ring: RingId, spans: list[Span], sure
 
 
 def _passed_by(story: Story, configured: Configured) -> Configured | None:
-    """The first ring that the life installed after that one, if it lived and was being recorded before."""
+    """Return the first ring that the incarnation installed after `configured`, if it was already being recorded."""
     before = [span.configured for span in story.spans if span.configured is not None]
     if not before or (story.started is None and before[0].ring.seq > configured.ring.seq):
         return None
@@ -91,8 +95,10 @@ def _passed_by(story: Story, configured: Configured) -> Configured | None:
 
 
 def synchronized_service(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """In a regular membership no message of the group is delivered before the services of all members agree; and
-    that they agree is said once, of the ring that is installed."""
+    """Check that no group message is delivered in a regular configuration before synchronization is complete.
+
+    Completion must be reported once, and for the installed ring.
+    """
     for story in chronicle.stories.values():
         for span in story.spans:
             if span.configured is not None and span.seen_to_form:

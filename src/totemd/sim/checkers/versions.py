@@ -1,4 +1,4 @@
-"""The replicated configuration: one history of versions, and one version in a component."""
+"""Checkers for the replicated configuration: one history of versions, and one active version per ring."""
 
 from collections.abc import Iterator
 
@@ -19,10 +19,11 @@ from totemd.totem.api import MembershipKind
 
 
 def one_history(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """A committed version has one content for all lives, each was made from the one before it, and a life's never
-    goes back: the version rises once with every commit, and no commit is without one.
+    """Check that the committed configuration versions form a single history.
 
-    With a quorum option that gives this up (`limits.quorum_gives_up`) only the last is checked.
+    Each version has the same content everywhere and is based on the previous one, so each commit has its own version.
+    An incarnation's committed version never decreases. If a quorum option gives up the guarantee
+    (`limits.quorum_gives_up`), only this last rule is checked.
     """
     contents: dict[int, tuple[bytes, int]] = {}
     for story in chronicle.stories.values():
@@ -48,8 +49,10 @@ def one_history(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def one_version(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """Members of a ring, once it is synchronized, have the same versions in force one after the other, each change at
-    the same place among the messages delivered; whatever one of them is doing meanwhile."""
+    """Check that the members of a synchronized ring activate the same versions at the same points in the order.
+
+    This must hold whatever any of them is doing in the meantime.
+    """
     for ring, spans in chronicle.by_ring.items():
         paths = [path for span in spans if (path := _path(span)) is not None]
         model = max(paths, key=lambda path: len(path.versions), default=None)
@@ -59,7 +62,7 @@ def one_version(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 class _Path:
-    """What was in force in a span, with the last message of the group before each change that this life made."""
+    """The versions in force during a span, each with the last group message delivered before it."""
 
     def __init__(self, span: Span) -> None:
         self.story: Story = span.story
@@ -69,7 +72,7 @@ class _Path:
 
 
 def _path(span: Span) -> _Path | None:
-    """None: it was never synchronized, or nothing is known of versions."""
+    """Return a span's versions, or None if it was never synchronized or no version is known."""
     before = _before(span)
     path = _Path(span)
     last: tuple[int, int] | None = None
@@ -118,8 +121,10 @@ def _compare(ring: RingId, one: _Path, two: _Path) -> Iterator[Finding]:
 
 
 def answers_hold(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """A change whose client was told "refused" is never in force anywhere; one that was told "accepted" is, and in the
-    end everybody who has quorum has it or something later."""
+    """Check that a "refused" change is never in force anywhere, and that an "accepted" one is.
+
+    At the end, every quorate node must have each accepted change or a later version.
+    """
     in_force: dict[bytes, float] = {}
     for event in chronicle.history:
         if isinstance(event, VersionInForce):
@@ -145,7 +150,7 @@ def _kept(chronicle: Chronicle, answer: ChangeAnswered) -> Iterator[Finding]:
             continue
         verdicts = [event.quorate for event in story.events if isinstance(event, QuorumChanged)]
         if not (verdicts and verdicts[-1]):
-            # Nobody who has it may be here.
+            # Without quorum, this node may be cut off from all nodes that have the change.
             continue
         known = [event.committed for event in story.events if isinstance(event, VersionInForce)]
         if known and known[-1] < answer.version:
