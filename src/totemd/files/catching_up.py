@@ -81,8 +81,7 @@ class Kept:
 
 @record
 class Finished:
-    """The result of a state transfer: the changes, the files that only this replica had, and the buffered
-    operations."""
+    """The result of a state transfer: the changes, the files only this replica had, and the buffered operations."""
 
     changes: Stored
     alone: tuple[tuple[str, Entry], ...]

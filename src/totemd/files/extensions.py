@@ -80,8 +80,7 @@ class Extensions:
             del self._holds[name]
 
     def may_extend(self, name: str, now: float) -> bool:
-        """Return whether this store has been present, and the lock safe, without a break since the lock was
-        committed."""
+        """Return whether this store has been present, and the lock safe, continuously since the lock's commit."""
         hold = self._holds.get(name)
         return hold is not None and hold.term == self.term and now < hold.until
 

@@ -111,8 +111,7 @@ class Locks:
         self._waiting = sum(len(lock.waiters) for lock in locks.values())
 
     def acquire(self, life: bytes, wanted: Acquire, version: int) -> Lock:
-        """Grant a lock or queue the session, and return the lock's new state. Raise FileError if neither is
-        possible."""
+        """Grant a lock or queue the session, and return the lock's new state. Otherwise raise FileError."""
         if not wanted.name or len(wanted.name.encode()) > NAME_BYTES_MAX:
             raise FileError("invalid", f"a lock's name has 1 to {NAME_BYTES_MAX} bytes")
         if not LEASE_MS[0] <= wanted.lease_ms <= LEASE_MS[1]:

@@ -246,8 +246,7 @@ def encode_message(message: Message) -> bytes:
 
 
 def encode_submitted(message: Submitted) -> tuple[bytes, bytes]:
-    """Encode like `encode_message`, but in two pieces, so that the last operation, which may be large, is not
-    copied."""
+    """Encode like `encode_message`, but in two pieces, to avoid copying a large last operation."""
     *others, (number, last) = message.operations
     fields = [_KINDS.index(Submitted), message.round, message.time_ns, [*others, (number, b"")]]
     return packed_up_to_bytes(fields, len(last)), last

@@ -123,8 +123,10 @@ class Notes:
         return blake2b(packed, digest_size=16).digest()
 
     def _compare(self, sender: Member, digest: bytes) -> None:
-        """Record a log digest. If all are in and they differ, the lowest member with each distinct log multicasts
-        it."""
+        """Record a member's log digest.
+
+        Once all digests are in and some differ, the lowest member with each distinct log multicasts it.
+        """
         self._digests[sender] = digest
         if len(self._digests) < len(self._members) or len(set(self._digests.values())) == 1 or self._me is None:
             return

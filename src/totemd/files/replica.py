@@ -254,8 +254,7 @@ class Replica:
         self._pending.fail("no_quorum", "there is no connection to the cluster")
 
     def set_quorate(self, quorate: bool, now: float) -> None:
-        """Handle a change of quorum. Without quorum, this replica ignores all operations, whatever their senders
-        assume."""
+        """Handle a change of quorum. Without quorum, this replica ignores the operations of all members."""
         self.now = now
         if quorate == self.quorate:
             return
@@ -756,8 +755,7 @@ class Replica:
             self._whisper_progress()
 
     def _whisper_progress(self) -> None:
-        """Unicast progress to the members that wait for it. Multicast reports would outnumber the changes
-        themselves."""
+        """Unicast progress to the members that wait for it. Multicast reports would outnumber the changes."""
         self._whisper(sorted(self._waiting))
         if self._stored == self.state.version:
             self._waiting.clear()

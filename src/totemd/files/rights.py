@@ -91,8 +91,7 @@ def check(caller: Caller, tree: Tree, entry: Entry, wanted: int) -> None:
 
 
 def allowed(caller: Caller, tree: Tree, step: Step) -> Step:
-    """Check a step's permissions, and return it with the caller as the owner of new entries. Raise FileError if
-    denied."""
+    """Return a step with the caller as the owner of new entries. Raise FileError if permission is denied."""
     if caller.is_root:
         return step
     for path in places_of(step):

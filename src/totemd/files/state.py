@@ -217,8 +217,7 @@ class State:
             self._events.append(Event(version, what, path, to))
 
     def _do(self, operation: Operation, life: bytes) -> int:
-        """Apply an operation that does not change the tree. Return the token of the lock that the caller holds, or
-        0."""
+        """Apply an operation that does not change the tree. Return the caller's resulting lock token, or 0."""
         locks, version = self.locks, self.version
         match operation:
             case Acquire():

@@ -236,8 +236,7 @@ class Tree:
         return tuple(found)
 
     def replaced(self) -> tuple[tuple[str, Entry], ...]:
-        """Return the former path and state of entries removed, and files overwritten or moved, since the last
-        `settle`."""
+        """Return the former path and state of removed entries and overwritten or moved files, since `settle`."""
         found = []
         for ident, before in self._touched.items():
             if before is None:

@@ -39,8 +39,7 @@ class Disk:
     """Writes to disk in the background: the kernel or a thread writes the journal, and another thread the database."""
 
     def __init__(self, path: Path, new_copy: bytes) -> None:
-        """Open the replica; a new one gets the id `new_copy`. Raise MachineError if it cannot be opened or is
-        corrupt."""
+        """Open the replica; a new one gets the id `new_copy`. Raise MachineError if it is inaccessible or corrupt."""
         self.path: Final = path
         self.error = ""
         """Why writes are failing; empty if they succeed."""

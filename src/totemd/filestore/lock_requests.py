@@ -146,8 +146,7 @@ class LockRequests(Handler):
         return True
 
     async def _give_up(self, name: str, patience_s: float) -> None:
-        """Withdraw from a lock's wait queue. Retries continue after the client disconnects, and until quorum
-        returns."""
+        """Withdraw from a lock's wait queue. Retries outlast the client's connection and any loss of quorum."""
         is_done = trio.Event()
         self._given_up[is_done] = name
 

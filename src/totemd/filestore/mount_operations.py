@@ -336,8 +336,7 @@ class Operations:
             self.release(file)
 
     def flush(self, file: int) -> None:
-        """Implement close(2). Every process that has inherited the descriptor closes it, but only the opener
-        commits."""
+        """Implement close(2). Only the process that opened the file commits, not those that inherited it."""
         handle, thread = self._handles[file], self._who()[2]
         if handle.process >= 0 and (thread == handle.process or process_of(thread) == handle.process):
             handle.file.flush(handle)

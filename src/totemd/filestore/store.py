@@ -112,8 +112,7 @@ class FileStore:
         return number, found[0]
 
     def begin(self, operation: Operation, timeout_s: float, answer: Callable[[Outcome], None]) -> int:
-        """Submit an operation and return its number. `answer` receives the outcome. Raise FileError if it is
-        rejected."""
+        """Submit an operation and return its number, or raise FileError. `answer` receives the outcome."""
         if self.replica is None:
             raise FileError("no_quorum", "there is no connection to the cluster")
         # The steps of a change were already validated in `arguments`.

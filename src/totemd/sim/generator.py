@@ -17,7 +17,7 @@ TOKEN_COEFFICIENT_MS: Final = 15
 
 EVERYDAY_TOKEN_MS: Final = 3000
 HEALTHY_S: Final = 0.95
-"""The longest that a healthy node is unresponsive, given EVERYDAY_TOKEN_MS and the default `totem.silence`."""
+"""The longest that a healthy node is unresponsive, given EVERYDAY_TOKEN_MS and a failure timeout of 1 s."""
 
 STAY_TOKENS: Final = 40
 """How long links stay cut, in token timeouts."""

@@ -110,8 +110,7 @@ class HealthLog:
         self._stopping_since.setdefault(nodeid, self._world.now)
 
     def ended(self, nodeid: NodeId) -> None:
-        """Record that a daemon has ended. This is a new fault even for an unhealthy node, which may have been a
-        member."""
+        """Record that a daemon has ended. This is a new fault even if it was unhealthy: it may have been a member."""
         self._onset(0.0)
         self.sample()
         if nodeid in self._stopping_since:

@@ -215,8 +215,7 @@ def _mcast_line(message: Mcast) -> str:
 
 
 def _old_message_text(payload: bytes) -> str:
-    """Format the message inside a recovery message. Only one level is unwrapped, however deeply a peer has nested
-    it."""
+    """Format the message inside a recovery message. Only one level of nesting is unwrapped."""
     try:
         inner = decode_packet(payload)
     except BadPacket as error:

@@ -598,8 +598,7 @@ class SimulatedStore:
     # Queries for the simulator
 
     def companions(self) -> list["SimulatedStore"]:
-        """Return the stores that must have applied what this one acknowledges: its round's synced, responsive
-        members."""
+        """Return the stores that must have applied what this one acknowledges: synced members that are not slow."""
         return [
             life.store for life in self._world.living if life.store is not None and self.replica.awaits(life.store._me)
         ]

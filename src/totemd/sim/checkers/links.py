@@ -91,8 +91,7 @@ def _members_at(story: Story, time: float) -> tuple[NodeId, ...]:
 
 
 def _share(story: Story, begin: float, end: float) -> float:
-    """Return the fraction of the period in which the node's ring was synchronized and delivered its messages
-    promptly."""
+    """Return the fraction of the period in which the node's ring was synchronized and delivered promptly."""
     ready = [
         (event.time, end if span.transition is None else span.transition.time)
         for span in story.spans

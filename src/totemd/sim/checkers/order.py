@@ -52,8 +52,7 @@ def _circle(after: dict[MessageId, dict[MessageId, Delivered]], left: set[Messag
 
 
 def one_configuration(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """Check that a message is delivered in only one ring, in its regular or the following transitional
-    configuration."""
+    """Check that a message is delivered in only one ring, counting that ring's transitional configuration."""
     home: dict[MessageId, tuple[RingId, LifeId]] = {}
     for ring, spans in chronicle.by_ring.items():
         for span in spans:
