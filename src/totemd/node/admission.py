@@ -1,8 +1,8 @@
-"""Who may be in a sealed ring: what a node shows of itself, and what is said to what others show.
+"""Admission to an encrypted ring: the credentials that a node presents, and the verdict on those of other nodes.
 
-A node is judged before its first packet counts, so that who is refused costs the others nothing: no membership
-changes. Who belongs to the cluster follows from the configuration alone; in a managed cluster, whose configuration is
-replicated, identity and version are compared as well (protocol/, chapter "Sealed datagrams").
+A node is checked before any of its packets is accepted, so a rejected node causes no membership change. The
+configuration alone determines who belongs to the cluster. In a managed cluster, whose configuration is replicated, node
+identity and configuration version are compared as well (protocol/, chapter "Sealed datagrams").
 """
 
 from typing import Final
@@ -15,29 +15,29 @@ UNKNOWN_DIGEST: Final = bytes(16)
 NO_UUID: Final = bytes(16)
 
 FEATURES: Final = 0
-"""Bits of what every member must know of."""
+"""Feature bits that every member must support."""
 
 PROVES_ANSWERS: Final = 1
-"""Puts a proof into its answers to a joining node's probes (protocol/, chapter "Joining")."""
+"""Feature bit: the node adds a proof to its replies to a joining node's probes (protocol/, chapter "Joining")."""
 
 KNOWS_LINKS: Final = 2
-"""Can be in a ring with several networks (protocol/, chapter "Joining")."""
+"""Feature bit: the node supports rings with several networks (protocol/, chapter "Joining")."""
 
 ANNOUNCED: Final = FEATURES | PROVES_ANSWERS | KNOWS_LINKS
-"""All that this node knows of; nobody is refused for what it lacks of the rest."""
+"""All features that this node supports. Only those in `FEATURES` are required of other nodes."""
 
 
 class Admission:
-    """Judges for one node, by its configuration."""
+    """Checks other nodes' credentials against this node's configuration."""
 
     def __init__(self, configuration: Configuration, cluster_id: bytes) -> None:
         self.configuration = configuration
         self.cluster_id = cluster_id
         self.digest = UNKNOWN_DIGEST
-        """Of what all nodes' configurations have in common, where somebody knows it."""
+        """Digest of the cluster-wide part of the configuration, if known."""
 
     def credentials(self) -> Credentials:
-        """What this node shows of itself."""
+        """Return the credentials that this node presents to other nodes."""
         configuration = self.configuration
         local = configuration.local
         return Credentials(
@@ -51,7 +51,7 @@ class Admission:
         )
 
     def judge(self, shown: Credentials) -> Verdict:
-        """Whether who shows this may be in the ring, or why not and what to do about it."""
+        """Return whether a node with these credentials is admitted; a rejection includes the reason and a remedy."""
         mine = self.configuration
         if shown.cluster_id != self.cluster_id:
             return refused(
@@ -89,7 +89,7 @@ class Admission:
     def _unlisted(self, shown: Credentials) -> Verdict:
         mine = self.configuration
         if mine.cluster_id is not None and shown.config_version > mine.config_version:
-            # It may well be listed by now: it is we who have to learn.
+            # The newer configuration may list the node, so this node must catch up first.
             return self._version(shown)
         remedy = "list it on all nodes and reload" if mine.cluster_id is None else "let it join: totemctl cluster join"
         return refused(Reason.UNLISTED, f"node {shown.nodeid} is not in the nodelist", remedy)

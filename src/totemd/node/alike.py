@@ -1,12 +1,12 @@
-"""The way of a lone message, made short: what was found out about one holds for the next one like it.
+"""Fast path for receiving process group messages that match the previous one.
 
-The datagrams of a program that sends messages of one size are the same to the byte, but for two numbers and the data.
-So a datagram that turned out to be one plain message for a process group is remembered. The next one is compared with
-it, instead of being taken apart by each layer; what is left is what changes with each message: the ring's order, and
-who hears the group now. Whatever differs goes the whole way.
+The datagrams of a client that sends equal-sized messages are identical except for two numbers and the payload. A
+datagram that decoded to a plain process group message is therefore cached as a template, and the next one is compared
+with it instead of being parsed by each layer. Only the per-message work remains: ordering, and looking up the group's
+current receivers. Datagrams that do not match take the normal path.
 
-Who drives the node may do the same for a row of them by itself, as long as nothing else happens: `next_known` says what
-the next one is like, and `were_taken` has the node know of them. Where the sender or the ring is busy a datagram has
+The node's driver may handle a run of matching datagrams itself while nothing else happens: `next_known` returns the
+template, and `were_taken` updates the node afterwards. When the sender or the ring is busy, one datagram carries
 several such messages.
 """
 
@@ -39,11 +39,11 @@ _MCAST: Final = int(CpgFunction.MCAST)
 _LENGTHS_AT: Final = MCAST_HEADER_SIZE + GROUP_PACKET_HEADER_SIZE
 _COUNT_AT: Final = _LENGTHS_AT - 2
 _MESSAGES_AT: Final = _LENGTHS_AT + PIECE_OVERHEAD
-"""Where a datagram says how many messages it has, how long they are, and where the message begins if it is one."""
+"""Datagram offsets of the message count, of the message lengths, and of the message if there is only one."""
 
 
 class Known:
-    """A datagram with one message, and what it turned out to be."""
+    """A template: a single-message datagram and the result of decoding it."""
 
     __slots__ = (
         "before",
@@ -73,7 +73,7 @@ class Known:
         self.size = len(datagram)
         self.before = datagram[:MCAST_NUMBERS_BEGIN]
         self.between = datagram[MCAST_NUMBERS_END:data_at]
-        """What precedes the numbers, and what stands between them and the program's data."""
+        """The bytes before the two varying numbers, and the bytes between those and the client's payload."""
         self.data_at = data_at
         self.body_at = data_at - MCAST_OVERHEAD
         self.source = source
@@ -81,10 +81,10 @@ class Known:
         self.ring = ring
         self.head = head
         self.node_of = node_of
-        """By which the source was found to be the sender."""
+        """The lookup function that mapped `source` to `sender`."""
 
     def is_like(self, datagram: bytes) -> bool:
-        """Whether a datagram begins with such a message, whatever comes behind it."""
+        """Return whether the datagram's first message matches this template."""
         count = int.from_bytes(datagram[_COUNT_AT:_LENGTHS_AT], "little")
         return (
             datagram[:MCAST_NUMBERS_BEGIN] == self.before
@@ -94,30 +94,30 @@ class Known:
         )
 
     def messages_in(self, datagram: bytes) -> int:
-        """How many messages a datagram has that has nothing but such ones."""
+        """Return the number of messages in a datagram that contains only matching messages."""
         return 1 + (len(datagram) - self.size) // (self.size - _LENGTHS_AT)
 
     def data_of(self, datagram: bytes) -> list[bytes]:
-        """The data of each of them."""
+        """Return the payload of each message in a datagram that contains only matching messages."""
         each, size = self.size - _MESSAGES_AT, self.head.size
         begin = _LENGTHS_AT + PIECE_OVERHEAD * self.messages_in(datagram)
         return [datagram[end - size : end] for end in range(begin + each, len(datagram) + 1, each)]
 
 
 class Alike:
-    """One per node."""
+    """One node's fast-path templates."""
 
     def __init__(self, node: "Node") -> None:
         self._node = node
         self._known: dict[Sender, Known] = {}
-        """By where it came from."""
+        """Templates by datagram source."""
         self._last_length = b""
         self._last: Known | None = None
-        """What the last datagram was like, if that is known."""
+        """The template that the last datagram matched, if any."""
 
     def take(self, datagram: bytes, source: Sender, now: float) -> bool:
-        """Take a datagram that came alone, if it is like the last one from there, and the next in order; False, and
-        nothing has changed, if not."""
+        """Deliver a single datagram if it matches its source's template and is next in sequence. Otherwise return False
+        and change nothing."""
         known = self._known.get(source)
         if (
             known is None
@@ -141,8 +141,11 @@ class Alike:
         return True
 
     def next_known(self) -> Known | None:
-        """What the next datagram is like, if all there is to do with it is to give its data to those who hear its
-        group, and to tell `were_taken` before the node has any other input. None: unknown, or it needs more."""
+        """Return the template for the next datagram, or None if there is none or the fast path does not apply.
+
+        For a matching datagram the caller only has to pass the payload to the group's receivers, and call `were_taken`
+        before giving the node any other input.
+        """
         known, node = self._last, self._node
         if (
             known is None
@@ -155,13 +158,15 @@ class Alike:
         return known
 
     def _holds(self, known: Known) -> bool:
-        """Whether it is of the present ring, and still known to come from there."""
+        """Return whether the template belongs to the current ring and its source mapping is still valid."""
         node = self._node
         return node.gate.node_of is known.node_of and node.ring.core.membership.ring is known.ring
 
     def were_taken(self, known: Known, datagrams: list[bytes], now: float) -> None:
-        """These came since `next_known`, next in order, with nothing but messages like `known`; at most as many as
-        `room_in_a_row`. Those who hear the group have got them."""
+        """Account for datagrams that the caller has delivered since `next_known`.
+
+        They must be next in sequence, contain only messages that match `known`, and number at most `room_in_a_row`.
+        """
         core = self._node.ring.core
         for datagram in datagrams:
             if not take_next(core, known.sender, datagram, now):
@@ -176,12 +181,12 @@ class Alike:
         node.traffic.received(_CPG, _MCAST, messages)
 
     def is_expected(self, datagram: bytes, source: Sender) -> bool:
-        """Whether a datagram that was taken in the usual way is like what `next_known` expects."""
+        """Return whether a datagram that took the normal path matches the template of `next_known`."""
         known = self._last
         return known is not None and known.source == source and known.is_like(datagram)
 
     def learn(self, datagram: bytes, source: Sender) -> None:
-        """A datagram was taken as a plain message. Sizes that come once are not worth it."""
+        """Cache a plain message's datagram as a template, unless its size has occurred only once."""
         known = self._known.get(source)
         if known is not None and known.is_like(datagram) and self._holds(known):
             self._last = known

@@ -1,12 +1,13 @@
-"""Which datagrams are read, and in what order those that arrived together are handled (protocol/, chapter "Ordering").
+"""The order in which datagrams are read and a batch of them is handled (protocol/, chapter "Ordering").
 
-Per wake-up a token is read first, and then the messages: all that was sent before that token is there by then, and must
-be handled before it. A token that counts no message which is missing here goes on at once.
+On each wake-up the token is read first and the messages second: everything sent before that token has arrived by then
+and must be handled before it. A token that covers no message missing here is forwarded immediately.
 
-Data before tokens, lent ones too: else a message that is already here would look missing and be asked for again. Joins
-and leaves after tokens: a membership change in front of a token that is already here would throw that token, and the
-messages it accounts for, away. (corosync drops joins that arrive while it drains for a token; a lost leave costs it a
-timeout.) Commit tokens last: it is often the join sent before one, to another socket, that makes it acceptable.
+Messages are handled before tokens, including lent tokens; otherwise a message that has arrived would look missing and
+be requested again. Joins and leaves are handled after tokens: a membership change would discard a token that has
+already arrived, along with the messages it covers. (corosync drops joins that arrive while it drains its socket for a
+token; a lost leave costs it a timeout.) Commit tokens come last: one often becomes acceptable only through a join that
+was sent earlier, to another socket.
 """
 
 from collections.abc import Callable
@@ -17,7 +18,7 @@ from totemd.wire.packets import PacketType
 
 _TYPE_OFFSET: Final = 3
 _SEQ_END: Final = 17
-"""Where packets have their type, and the ordering token its seq (protocol/, chapter "Packets")."""
+"""Offset of the packet type, and end offset of the ordering token's seq (protocol/, chapter "Packets")."""
 
 _MCAST: Final = int(PacketType.MCAST)
 
@@ -31,7 +32,7 @@ _RANKS: dict[int, int] = {
 
 
 def arrange(datagrams: list[Datagram]) -> list[Datagram]:
-    """Data, then ordering tokens, then asks for them, then joins, then commit tokens; each in order of arrival."""
+    """Sort a batch, stably: messages, ordering tokens, token requests, joins, commit tokens."""
     for datagram in datagrams:
         data = datagram[0]
         if len(data) > _TYPE_OFFSET and data[_TYPE_OFFSET] != _MCAST:
@@ -47,7 +48,7 @@ def _rank(datagram: Datagram) -> int:
 
 
 class Reading:
-    """Decides whether messages are read with a token. One for each pair of sockets."""
+    """Decides whether to read waiting messages along with a token. One instance per socket pair."""
 
     def __init__(self) -> None:
         self._drained = True
@@ -55,9 +56,11 @@ class Reading:
     def is_token_enough(
         self, token: Datagram | None, has_all_up_to: Callable[[int], bool], *, messages_wait: bool = True
     ) -> bool:
-        """Whether `token` (None: there was none) is handled alone, and the messages that wait come in the next turn;
-        otherwise they are to be read now. `has_all_up_to` is the node's."""
-        # Not twice in a row while messages wait, lest a stranger's tokens keep us from them.
+        """Return True to handle `token` alone and leave waiting messages for the next turn, False to read them now.
+
+        `token` is None if none was read. `has_all_up_to` is `Node.has_all_up_to`.
+        """
+        # Never skip waiting messages twice in a row, or foreign tokens could starve them.
         if token is not None and (self._drained or not messages_wait) and has_all_up_to(_last_message(token[0])):
             self._drained = not messages_wait
             return True
@@ -66,7 +69,7 @@ class Reading:
 
 
 def _last_message(data: bytes) -> int:
-    """The number of the last message that an ordering token counts; beyond all numbers for anything else."""
+    """Return an ordering token's seq, or a value above every sequence number for any other packet."""
     if len(data) < _SEQ_END or data[_TYPE_OFFSET] != PacketType.ORF_TOKEN:
         return 1 << 32
     return int.from_bytes(data[_SEQ_END - 4 : _SEQ_END], "little")

@@ -1,7 +1,7 @@
-"""How well the members of a ring hear each other (protocol/, chapter "Partial connectivity", section "How well").
+"""Link quality between ring members (protocol/, chapter "Partial connectivity", section "How well").
 
-Each says now and then that it is there, with a number: who hears it knows what got lost, and says so in its own turn.
-So all members know it of all, whatever the transport, and whether there are messages or not.
+Each member periodically sends a numbered beat. Receivers derive packet loss from gaps in the numbers and report it in
+their own beats. Every member thus knows the loss between all pairs, on any transport, with or without traffic.
 """
 
 from math import inf
@@ -21,30 +21,30 @@ if TYPE_CHECKING:
     from totemd.node.node import Node
 
 BEAT_S: Final = 2.0
-"""Each says it so often at most."""
+"""Minimum interval between a member's beats."""
 HEARD_S: Final = 1.0
-"""And so seldom that no member hears more than one in this time: each wakes a process that may have nothing to do."""
+"""Minimum interval between beats received from all members together: each one may wake an idle process."""
 
 KNOWN_AFTER: Final = 10
-"""So many beats say something of the loss."""
+"""Number of beats needed for a loss estimate."""
 WINDOW: Final = 30
-"""Over about so many loss and latency are averaged: a minute, or more with many members."""
+"""Approximate number of beats over which loss and latency are averaged: a minute, or more in large rings."""
 SENT_MAX: Final = 8
-"""Own beats whose time is remembered: an answer is to one of the last."""
+"""Number of own beats whose send time is kept. A reply always refers to a recent one."""
 OVERTAKEN: Final = 5
-"""A beat that is older than the last one by no more comes late or twice; an older one is of a new life."""
+"""A beat up to this far behind the latest is late or duplicated; an older one is from a new incarnation."""
 
 U32_MAX: Final = 0xFFFFFFFF
 
 MISSED_MAX: Final = 10
-"""More in a row do not get lost: the way was cut, or the sender elsewhere."""
+"""A longer gap is not counted as loss: the link was down, or the sender was in another ring."""
 
 SHARES: Final = 200
-"""A loss is told in so many parts."""
+"""Denominator of the loss fraction on the wire."""
 
 
 class _Peer:
-    """What is known of another member."""
+    """Measurements for one other member."""
 
     def __init__(self) -> None:
         self.number = 0
@@ -52,12 +52,12 @@ class _Peer:
         self.asked_again = 0
         self.latencies = Latencies()
         self.losses = Losses(WINDOW)
-        """Of its beats."""
+        """Loss of this peer's beats."""
         self.told: dict[NodeId, float] = {}
-        """Which part of each member's beats it does not get."""
+        """The fraction of each member's beats that this peer reports as lost."""
 
     def heard(self, number: int, now: float) -> bool:
-        """Its beat of that number is here; False: it says nothing new."""
+        """Record a received beat. Return False if it is late or a duplicate."""
         missed = number - self.number - 1
         if self.number and -OVERTAKEN <= missed < 0:
             return False
@@ -70,26 +70,26 @@ class _Peer:
 
     @property
     def loss(self) -> float | None:
-        """Which part of its beats gets lost; None: it is too early to tell."""
+        """The fraction of this peer's beats that are lost; None if there are too few samples."""
         return self.losses.share if self.losses.count >= KNOWN_AFTER else None
 
 
 class Beats:
-    """One node's, and what it knows by those of others."""
+    """Sends this node's beats and evaluates those of other members."""
 
     def __init__(self, node: "Node") -> None:
         self._node = node
         self._members: tuple[NodeId, ...] = ()
-        """Of the ring, if all of them know of beats."""
+        """The ring's members; empty unless all of them support beats."""
         self._peers: dict[NodeId, _Peer] = {}
-        """Also those that are away: who comes back has the cable of before."""
+        """Includes absent nodes: a node that returns still has the same cabling."""
         self._number = 0
         self._sent: dict[int, float] = {}
         node.ring.core.membership.announce(FEATURE_BEATS)
         node.gate.on_beat = self.heard
 
     def ring_formed(self, change: RingMembership) -> None:
-        """There are beats if all members know of them."""
+        """Start sending beats if all members support them; otherwise stop."""
         node, members = self._node, change.members
         if len(members) < 2 or not node.ring.core.membership.all_announced(FEATURE_BEATS, members):
             self._members = ()
@@ -102,9 +102,9 @@ class Beats:
             if nodeid != node.nodeid:
                 peer = self._peers.setdefault(nodeid, _Peer())
                 if nodeid in change.joined:
-                    # What it has said to others is not lost.
+                    # Beats that the node sent in another ring do not count as lost.
                     peer.number = 0
-        # One after the other.
+        # Stagger the members' beats.
         place = members.index(node.nodeid) / len(members)
         node.timers.set("beat", node.now + self._every_s * (1 + place), self._beat)
 
@@ -129,7 +129,7 @@ class Beats:
         if all(entry.nodeid in self._members for entry in node.configuration.nodes):
             node.emit(Broadcast(data))
             return
-        # Somebody outside of the ring may not know of beats.
+        # Use unicast, because nodes outside the ring may not support beats.
         for nodeid in self._members:
             if nodeid != node.nodeid:
                 node.emit(Unicast(nodeid, data))
@@ -143,7 +143,7 @@ class Beats:
         return peer.number, held_us, lost
 
     def heard(self, beat: Beat) -> None:
-        """A member's beat is here."""
+        """Handle a beat from a member."""
         peer, now = self._peers.get(beat.sender), self._node.now
         if peer is None or beat.sender not in self._members or not peer.heard(beat.number, now):
             return
@@ -157,10 +157,10 @@ class Beats:
             if nodeid == self._node.nodeid and number in self._sent:
                 peer.latencies.add(max(now - self._sent[number] - held_us / 1e6, 0.0), WINDOW)
 
-    # What people are told
+    # Status reporting
 
     def report(self, nodeid: NodeId) -> dict[str, object] | None:
-        """How well another member is heard, and hears this one; None: nobody says."""
+        """Return latency and loss to and from another member; None if there are no measurements."""
         peer = self._peers.get(nodeid)
         if peer is None or nodeid not in self._members or not peer.number:
             return None
@@ -173,8 +173,8 @@ class Beats:
         }
 
     def losses(self) -> dict[Way, float]:
-        """Which part of what each member sends to each other one gets lost, as far as that is known. Where not all of
-        them beat, there are the pings of this node's links."""
+        """Return the known loss fraction for each (sender, receiver) pair. If not all members send beats, use the pings
+        on this node's links."""
         if not self._members:
             return self._losses_of_links()
         me, found = self._node.nodeid, {}
@@ -189,7 +189,7 @@ class Beats:
         return found
 
     def _losses_of_links(self) -> dict[Way, float]:
-        """Of the best link to each member."""
+        """Return the loss on the best link from each member."""
         node, found = self._node, {}
         links, membership = node.links, node.membership
         if links is None or membership is None:
@@ -201,7 +201,7 @@ class Beats:
         return found
 
     def warnings(self) -> list[RingWarning]:
-        """Nodes that lose much."""
+        """Return warnings about nodes with high packet loss."""
         return loss_warnings(self.losses())
 
 

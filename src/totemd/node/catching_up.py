@@ -1,6 +1,7 @@
-"""A managed, sealed node's environment of catching up: between the seal's control messages and the service "changes".
+"""Configuration catch-up for a managed, encrypted node: connects the control messages to the "changes" service.
 
-seal: this node's configuration is the older one -> CatchUp asks a member -> ReplicatedConfiguration.catch_up
+When admission shows that this node's configuration is outdated, `CatchUp` fetches the newer one from a member and
+passes it to `ReplicatedConfiguration.catch_up`.
 """
 
 from collections.abc import Callable
@@ -21,7 +22,7 @@ _TIMER: Final = "catching up"
 
 
 class CatchingUp:
-    """Made for a node that has both `sealing` and `changes`."""
+    """The environment of `CatchUp`. Requires a node with both `sealing` and `changes`."""
 
     def __init__(self, node: "Node", identity: Identity | None, random_bytes: Callable[[int], bytes]) -> None:
         sealing, changes = node.sealing, node.changes
@@ -43,7 +44,7 @@ class CatchingUp:
         sealing.seal.on_refused = self._was_refused
         sealing.seal.on_judged = self._has_judged
 
-    # What the seal tells
+    # Callbacks from the encryption layer
 
     def _heard(self, nodeid: NodeId, body: bytes, shown: Credentials) -> None:
         if self._sealing.networks.hear(nodeid, body):
@@ -57,7 +58,7 @@ class CatchingUp:
     def _was_refused(self, nodeid: NodeId, verdict: Verdict) -> None:
         self._refused(nodeid, verdict)
         if verdict.reason is Reason.STALE:
-            # How much newer it is, it will say itself.
+            # The peer will report its actual version itself.
             self.machine.behind(nodeid, self.version + 1, self._node.now)
             self._wait()
 
@@ -78,7 +79,7 @@ class CatchingUp:
 
     @property
     def version(self) -> int:
-        # Not the ledger's: what was adopted is shown to nobody before it is in force.
+        # Not the ledger's version: an adopted version is not announced until it is active.
         return self._node.configuration.config_version
 
     def send(self, nodeid: NodeId, body: bytes) -> None:

@@ -1,4 +1,4 @@
-"""What `status` says about the failure timeout, the quorum lease and quarantine (protocol/, "Native socket")."""
+"""Status fields for the failure timeout, the quorum lease and quarantine (protocol/, "Native socket")."""
 
 from collections.abc import Collection, Iterator
 from math import ceil
@@ -74,7 +74,7 @@ def missing_grants(core: Core, now: float) -> str | None:
 
 
 def quarantined(core: Core, now: float) -> list[dict[str, object]]:
-    """Return the nodes that this ring keeps out, with the evidence and the next attempt."""
+    """Return the nodes that this ring has quarantined, with the evidence and the next attempt."""
     found: list[dict[str, object]] = []
     for nodeid, case in _kept_out(core, now):
         wait_s = max(0.0, case.not_before - now)
@@ -102,7 +102,7 @@ def excluded_by(core: Core, now: float) -> list[NodeId]:
 
 
 def _kept_out(core: Core, now: float) -> list[tuple[NodeId, Case]]:
-    """Leave out nodes that are simply down: they are admitted as soon as they start."""
+    """Return the quarantine cases, omitting nodes that are simply down: those are admitted as soon as they start."""
     if not admission.is_strict(core):
         return []
     return [

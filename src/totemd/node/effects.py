@@ -1,4 +1,4 @@
-"""What a node wants done besides the ring's effects; all of them in one ordered list."""
+"""Effects that a node asks its driver to perform. They form one ordered stream with the ring's effects."""
 
 from typing import TypeAlias
 
@@ -9,8 +9,8 @@ from totemd.totem.effects import RingEffect
 
 @record
 class SendNow:
-    """Send `data` as it is to the node at `address` (None: to every other node), also while effects wait for the disk:
-    it claims nothing of the ring."""
+    """Send `data` unmodified to the node at `address` (None: to all other nodes). The data does not depend on the ring
+    number, so it is sent even while other effects wait for the disk."""
 
     address: str | None
     data: bytes
@@ -19,8 +19,8 @@ class SendNow:
 
 @record
 class PersistFile:
-    """Write the file `name` in the state directory, and tell `Node.file_stored` how it went. While one is being written
-    later contents of the same file may replace each other: the last of them is told."""
+    """Write the file `name` in the state directory and report the result to `Node.file_stored`. Writes queued behind a
+    running write of the same file may be coalesced; only the last one is reported."""
 
     name: str
     data: bytes
@@ -34,31 +34,31 @@ class ReadConfiguration:
 
 @record
 class LookForKey:
-    """Others use a key that this node does not know: read what the files have now, and give it to `Node.key_found`."""
+    """Reread the key from disk and pass it to `Node.key_found`, because other nodes use an unknown key."""
 
 
 @record
 class UseNodelist:
-    """From here on packets go to the nodes of `configuration`: not always those of the file."""
+    """Send packets to the nodes of `configuration` from now on. They may differ from those in the file."""
 
     configuration: Configuration
 
 
 @record
 class ReopenLogs:
-    """Close the log file and open it anew: it may have been moved away."""
+    """Reopen the log file, which may have been rotated."""
 
 
 @record
 class ConfigureLogs:
-    """Write log lines by these settings from now on."""
+    """Apply new logging settings."""
 
     settings: LoggingSettings
 
 
 @record
 class CheckConfiguration:
-    """Read `text` as this node's configuration file, and hand the result to `Node.configuration_checked`."""
+    """Parse `text` as this node's configuration file and pass the result to `Node.configuration_checked`."""
 
     ident: bytes
     text: str
@@ -66,8 +66,8 @@ class CheckConfiguration:
 
 @record
 class StoreChange:
-    """Write the file `name` of the replicated configuration's state, durably and after those before it, and tell
-    `Node.change_stored` how it went."""
+    """Durably write the replicated configuration's state file `name`, after all earlier such writes, and report the
+    result to `Node.change_stored`."""
 
     name: str
     data: bytes
@@ -76,7 +76,7 @@ class StoreChange:
 
 @record
 class WriteConfiguration:
-    """Replace the configuration file by `text` and, if there is a `key_ring`, the key file by that."""
+    """Replace the configuration file with `text`, and the key file with `key_ring` if given."""
 
     text: str
     key_ring: bytes | None

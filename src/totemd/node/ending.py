@@ -1,4 +1,4 @@
-"""How a node's life ends: with a farewell to the ring and to clients, or at once."""
+"""Node shutdown: either clean, with a leave announced to the ring and to clients, or immediate."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
@@ -10,27 +10,27 @@ if TYPE_CHECKING:
     from totemd.node.node import Node
 
 LEAVE_PATIENCE_S: Final = 0.5
-"""How long a clean shutdown waits for its farewell to voters and process groups to be ordered."""
+"""How long a clean shutdown waits for its leave messages to votequorum and process groups to be ordered."""
 
 FORMING_PATIENCE_S: Final = 0.3
-"""And how long it waits for a ring to be there whose real members end when they hear a leave while they recover."""
+"""How long a clean shutdown waits for a ring to form: corosync members exit if they get a leave during recovery."""
 LOOK_S: Final = 0.01
 
 
 class Ending:
-    """Ends a node once, however many ask for it."""
+    """Shuts a node down exactly once, however often that is requested."""
 
     def __init__(self, node: "Node") -> None:
         self._node = node
         self.begun = False
-        """Whether clients have been told."""
+        """Whether clients have been notified."""
         self.ended = False
         self._forming_until = 0.0
         self._go: Callable[[], None] | None = None
-        """Takes leave at once, while only the processes' leaves are waited for."""
+        """Callback that leaves immediately; set while only process group leaves are awaited."""
 
     def shut_down(self, reason: str, *, status: int = 0, at_once: bool = False) -> None:
-        """End: cleanly, with a leave, or `at_once` without a word to the ring."""
+        """Shut down cleanly with a leave, or `at_once` without notifying the ring."""
         if self.ended:
             return
         if at_once:
@@ -50,7 +50,7 @@ class Ending:
         return node.now < self._forming_until
 
     def _say_more(self, reason: str, status: int) -> bool:
-        """Begin to tell others what they must hear before the leave, which follows; False: there is nothing."""
+        """Send the messages that must precede the leave, and schedule the leave. Return False if there are none."""
         node = self._node
 
         def go() -> None:
@@ -61,13 +61,13 @@ class Ending:
 
         self._dismiss_clients(reason)
         votes = node.votequorum is not None and node.configuration.quorum.allow_downscale
-        # Their groups hear that the processes have gone, and not that the node is lost.
+        # Process groups should see their local processes leave rather than the node fail.
         processes = node.cpg.dismiss(lambda: None if votes else leave_at(node.now))
         if node.synchronizing or node.ring.state is not State.OPERATIONAL:
-            # Nobody can be told of them now.
+            # The processes' leaves cannot be multicast now.
             processes = False
         if votes:
-            # Voters who may lower the quorum when we go must hear it from us first.
+            # With allow_downscale, the other voters must be told first so that they can lower the quorum.
             assert node.votequorum is not None
             node.votequorum.leaving()
         elif processes:
@@ -77,8 +77,8 @@ class Ending:
         return votes or processes
 
     def look(self) -> None:
-        """To be called when the ring may have ended: nodes that are stopped together go together. One that waited for
-        the next ring to hear of its processes would cost the others one more."""
+        """Leave now if the ring is no longer operational, so that nodes stopped together leave together. Waiting to
+        announce process leaves in the next ring would cost the others another membership change."""
         if self._go is not None and self._node.ring.state is not State.OPERATIONAL:
             self._go()
 
@@ -89,7 +89,7 @@ class Ending:
             session.close(f"the daemon stops: {reason}")
 
     def end(self, reason: str, status: int, *, leave: bool) -> None:
-        """It is over: clients are told, and an Exit effect follows, after a leave when the others have heard it."""
+        """Disconnect clients and emit Exit; with `leave`, only after the others have received the leave."""
         node = self._node
         if self.ended:
             return

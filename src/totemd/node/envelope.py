@@ -1,7 +1,7 @@
-"""What stands between the sockets and the ring, and is all that differs between open rings and sealed ones.
+"""The layer between the sockets and the ring: the only difference between unencrypted and encrypted rings.
 
-In go bytes, the address that they came from, and the time; out come a packet and who sent it. A packet that is sent is
-wrapped last of all. An envelope has matters of its own, too: it speaks to other nodes by `SendNow`, and has deadlines.
+An envelope turns received bytes, their source address and the time into a packet and its sender, and wraps outgoing
+packets as the last step before sending. It may also send its own traffic with `SendNow`, and have deadlines.
 """
 
 from collections.abc import Mapping
@@ -12,54 +12,53 @@ from totemd.config.model import Configuration
 from totemd.ids import NodeId
 
 Sender: TypeAlias = NodeId | str
-"""The node, where the envelope proves it; else the numeric address that the datagram came from."""
+"""The node id if the envelope authenticates it; otherwise the datagram's numeric source address."""
 
 Datagram: TypeAlias = tuple[bytes, Sender]
-"""A packet as the ring has it, and who sent it."""
+"""An unwrapped packet and its sender."""
 
 
 class Envelope(Protocol):
-    """One for each node, which calls this."""
+    """The envelope interface that the node calls."""
 
     @property
     def overhead_bytes(self) -> int:
-        """By which a wrapped packet is longer."""
+        """The number of bytes that wrapping adds to a packet."""
 
     def start(self, now: float) -> None:
-        """The node begins, or looks for others anew."""
+        """Start, or restart discovery of other nodes."""
 
     def next_deadline(self) -> float:
-        """When `handle_timer` wants to be called; inf for never."""
+        """Return when `handle_timer` is next due; inf for never."""
 
     def handle_timer(self, now: float) -> None:
-        """Do what is due."""
+        """Run expired timers."""
 
     def configure(self, configuration: Configuration) -> None:
-        """Take the new nodelist."""
+        """Apply a new nodelist."""
 
     def left(self, nodeid: NodeId) -> None:
-        """The node has taken its leave."""
+        """Note that a node has left cleanly."""
 
     def statistics(self) -> Mapping[str, int] | None:
-        """What was opened and dropped, by kind; None: nothing is counted."""
+        """Return counts of accepted and dropped datagrams by kind; None if none are kept."""
 
 
 class OneLink(Envelope, Protocol):
-    """The same for transports with one link, on which a packet is a datagram: who has the sockets calls this."""
+    """An envelope for single-link transports, with one datagram per packet. The owner of the sockets calls it."""
 
     def open(self, data: bytes, source: str, now: float, /) -> Datagram | None:
-        """What a datagram holds for the ring; None: nothing."""
+        """Unwrap a datagram. Return None if it contains nothing for the ring."""
 
     def wrap(self, data: bytes, nodeid: NodeId | None, /) -> bytes:
-        """The datagram for a node, or for all, with this packet."""
+        """Wrap a packet for one node, or for all if `nodeid` is None."""
 
     def wrap_will(self, data: bytes, /) -> bytes:
-        """The datagram for all with this packet, to be sent when nothing else of this node follows."""
+        """Wrap a last will: a datagram for all nodes, to be sent after this node's last packet."""
 
 
 class Plain:
-    """An open ring's: packets as they are, and nothing to say. Whoever drives the node may pass by `open` and
-    `wrap`."""
+    """The no-op envelope of an unencrypted ring. The node's driver may skip `open` and `wrap`."""
 
     overhead_bytes = 0
 

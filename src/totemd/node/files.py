@@ -1,4 +1,4 @@
-"""The services' files in the state directory: read back at the start, and written one after the other."""
+"""The services' files in the state directory: loaded at startup and written sequentially."""
 
 from collections.abc import Callable
 from typing import TypeAlias
@@ -11,7 +11,7 @@ Stored: TypeAlias = Callable[[str | None], None]
 
 
 class Files:
-    """One node's. `load` gives what the last life has made durable; it is asked while the services are made."""
+    """One node's state files. `load` returns what the previous incarnation stored; services call it when created."""
 
     def __init__(self, load: Load, emit: Callable[[PersistFile], object]) -> None:
         self.load = load
@@ -22,7 +22,7 @@ class Files:
     def persist(self, name: str, data: bytes, stored: Stored | None) -> None:
         """See `services.base.Host.persist`."""
         if len(data) > STATE_FILE_BYTES_MAX:
-            # It could not be read back.
+            # A larger file could not be read back.
             if stored is not None:
                 stored(f"{name} would have {len(data)} bytes, and {STATE_FILE_BYTES_MAX} are the most")
             return
@@ -32,7 +32,7 @@ class Files:
         self._emit(PersistFile(name, data, self._last_ticket))
 
     def stored(self, name: str, ticket: int, error: str | None) -> None:
-        """The content with that ticket is durable, or why it is not; what it has replaced was never written."""
+        """Report the result of the write with this ticket to its callback and to those of the writes it superseded."""
         awaited = self._awaited.pop(name, [])
         later = [entry for entry in awaited if entry[0] > ticket]
         if later:

@@ -1,10 +1,10 @@
-"""The gate in front of the ring: which datagrams are let in, and counts of those that are not.
+"""The input filter in front of the ring: validates datagrams and counts those it drops.
 
-The wire of an open ring is not authenticated, so this keeps out accidents and strangers rather than attackers with the
-right address: a datagram must come from an address of the nodelist, be a valid packet, name only nodes of the nodelist,
-and claim to be from the node whose address it came from (in a sealed ring, from the node that sealed it). An
-unlisted node that were let in could never get a token (nobody knows where to send it) and would keep the whole ring
-from forming (protocol/, chapter "Membership").
+An unencrypted ring is not authenticated, so the filter stops accidents and foreign nodes, not attackers with a listed
+address. A datagram must come from an address in the nodelist, be a valid packet, name only listed nodes, and claim to
+be from the node that owns its source address (in an encrypted ring: from the authenticated sender). An unlisted node
+could never be sent the token, as nobody knows its address, so admitting it would keep the whole ring from forming
+(protocol/, chapter "Membership").
 """
 
 from collections import Counter
@@ -20,16 +20,16 @@ from totemd.wire.packets import Beat, CommitToken, Join, Mcast, MergeDetect, Pac
 UNLISTED_SOURCE = "source address is not in the nodelist"
 
 _ORIGINATED = (Mcast, MergeDetect, Join)
-"""Packets that name their originator; the others name the node of this hop."""
+"""Packet types that name their originator; the others name the sender of the last hop."""
 
 _STATING = (Join, MergeDetect)
-"""Packets that may state a nodelist."""
+"""Packet types that may carry a nodelist."""
 
 SEALED = b"tSD\x01"
-"""What sealed datagrams begin with; an open ring does not load what could tell more of them."""
+"""Magic prefix of encrypted datagrams, repeated here because an unencrypted ring does not import that code."""
 
 KEPT_OUT = "node is kept out while the nodelists differ"
-"""The reason for which a node is refused that somebody lists; the log tells of it in another way."""
+"""Drop reason for a node that is in some nodelist but excluded. Such drops are logged separately."""
 
 
 def _no_node(sender: Sender) -> NodeId | None:
@@ -42,28 +42,31 @@ class Gate:
     def __init__(self, nodeid: NodeId, configuration: Configuration) -> None:
         self.dropped: Counter[str] = Counter()
         self.known: dict[str, NodeId] = {}
-        """Where nodes are that somebody lists, in the ring or not."""
+        """Node ids by address, for every node in any known nodelist, whether or not it is a member."""
         self.on_nodelist: Callable[[NodeId, bytes], None] = _nobody
-        """Told what a known node states of its nodelist, which may change who is let in."""
+        """Callback for a nodelist announced by a known node. It may change which nodes are admitted."""
         self.on_kept_out: Callable[[NodeId], None] = _nobody
-        """Told of a known node that is not let in."""
+        """Callback for a packet from a known but excluded node."""
         self.on_unlisted_join: Callable[[Join], None] = _nobody
-        """Gets the joins and leaves of a node that was taken out, before they are dropped: they may release grants."""
+        """Callback for a removed node's joins and leaves, before they are dropped: they may release lease grants."""
         self.on_beat: Callable[[Beat], None] = _nobody
-        """Gets the beats, which the ring knows nothing of."""
+        """Callback for beats, which bypass the ring."""
         self.on_whisper: Callable[[Whisper], None] = _nobody
-        """And the whispers."""
+        """Callback for unordered unicasts, which bypass the ring."""
         self._shut = False
         self._me = nodeid
         self._senders: dict[Sender, NodeId] = {}
-        """The nodes of the list, by their addresses and by their ids."""
+        """The listed nodes, keyed both by address and by id."""
         self._heard: dict[Sender, NodeId] = {}
-        """Those, and members that were taken out."""
+        """The listed nodes plus current members that were removed from the nodelist."""
         self.configure(configuration)
 
     def configure(self, configuration: Configuration, members: Collection[NodeId] = ()) -> None:
-        """Take the (new) nodelist. Nodes that it lacks and that are `members` of the ring are heard, and may be named,
-        until `ring_formed`: the ring in which they were taken out has to end in good order. Their joins are not."""
+        """Apply a new nodelist.
+
+        Unlisted `members` remain valid as senders and in packets until `ring_formed`, so that the ring in which they
+        were removed ends cleanly. Their joins are rejected.
+        """
         senders: dict[Sender, NodeId] = {}
         for node in configuration.nodes:
             senders[node.address] = senders[node.nodeid] = node.nodeid
@@ -75,13 +78,13 @@ class Gate:
         self._let_in({**senders, **leaving})
 
     def ring_formed(self) -> None:
-        """The ring of those who were taken out is over."""
+        """Stop accepting packets from members that were removed during the previous ring."""
         if len(self._heard) != len(self._senders):
             self._let_in(self._senders)
 
     @property
     def shut(self) -> bool:
-        """Whether nobody is heard."""
+        """Whether all incoming packets are ignored."""
         return self._shut
 
     @shut.setter
@@ -91,13 +94,15 @@ class Gate:
 
     def _let_in(self, senders: dict[Sender, NodeId]) -> None:
         self._heard = senders
-        # Without a known sender nothing goes past `admit`.
+        # With no known senders, no packet can bypass `admit`.
         self.node_of = _no_node if self._shut else senders.get
         self._listed = frozenset(senders.values())
 
     def admit(self, data: bytes, sender: Sender) -> Packet | None:
-        """The packet, or None if there is nothing for the ring: one's own echo, a beat, a whisper, or nobody is heard.
-        BadPacket says why a datagram is refused."""
+        """Decode and validate a datagram; raise BadPacket if it is rejected.
+
+        Return None if there is nothing for the ring: an own echo, a beat, an unordered unicast, or the gate is shut.
+        """
         if self._shut:
             return None
         node = self.node_of(sender)
@@ -124,7 +129,7 @@ class Gate:
         if isinstance(packet, Join) and packet.nodelist:
             packet = self._without_unlisted(packet)
         self._check(packet, claimed)
-        # Anybody may re-send a message unchanged; all else comes from the node that it names.
+        # Any member may retransmit a message unchanged; other packets must come from the node they name.
         if node is not None and node != claimed and not isinstance(packet, Mcast):
             raise BadPacket("node id does not belong to the source address", f"{sender} claims to be node {claimed}")
         if isinstance(packet, Beat):
@@ -141,7 +146,7 @@ class Gate:
         return sender if sender in self.known.values() else None
 
     def _without_unlisted(self, join: Join) -> Join:
-        """The join without the nodes that may not be in this node's ring: its sender learns of that from our joins."""
+        """Return the join without the nodes that may not be in this ring. Its sender learns this from our joins."""
         if self._may_join.issuperset(join.proc_list) and self._may_join.issuperset(join.failed_list):
             return join
         proc = tuple(nodeid for nodeid in join.proc_list if nodeid in self._may_join)
@@ -191,4 +196,4 @@ class Gate:
 
 
 def _nobody(*_: object) -> None:
-    """Nobody wants to know."""
+    """Do nothing (the default callback)."""

@@ -1,7 +1,7 @@
-"""The ring number on its way to the disk, and what a node wants done meanwhile.
+"""Holds back a node's effects until the ring number is on disk.
 
-A packet that claims a number which a crash could still take back must not go out: after the crash the node might use
-the number again, for another ring. Whoever drives a node, the daemon or a simulator, keeps the order by this.
+A packet must not carry a ring number that a crash could still lose, or the node might reuse the number for another ring
+after restarting. Both the daemon and the simulators use this module to enforce that order.
 """
 
 from collections import deque
@@ -12,18 +12,21 @@ from totemd.node.effects import NodeEffect, SendNow
 from totemd.totem.effects import Broadcast, LastWill, PersistRingSeq, Unicast
 
 HELD_EFFECTS_MAX: Final = 100_000
-"""Far more than a ring makes before it gives up a node whose disk does not answer."""
+"""Far more effects than a ring produces before it drops a node whose disk hangs."""
 
 
 class HeldEffects:
-    """`perform` does an effect now, but gives a PersistRingSeq to `persist`. `write` begins to write a number; when the
-    disk has answered call `written` or `refuse`, then `resume`. `stored` is what the disk holds at first."""
+    """A queue of effects that wait for the ring number to become durable.
+
+    `perform` executes an effect immediately, but must pass a PersistRingSeq to `persist`. `write` starts writing a
+    number; when it completes, call `written` or `refuse`, then `resume`. `stored` is the number initially on disk.
+    """
 
     def __init__(self, perform: Callable[[NodeEffect], None], write: Callable[[int], None], stored: int) -> None:
         self.holding = False
-        """Whether effects wait for the number: then they are not performed but given to `add`."""
+        """Whether effects must wait. While true, pass them to `add` instead of performing them."""
         self.writing = False
-        """Whether a number is on its way to the disk, also one that nothing waits for."""
+        """Whether a write is in progress, even if no effect waits for it."""
         self._perform = perform
         self._write = write
         self._stored = stored
@@ -34,7 +37,7 @@ class HeldEffects:
         return len(self._held)
 
     def persist(self, effect: PersistRingSeq) -> None:
-        """Have a number written, one at a time and the latest last."""
+        """Request that a number be written. Writes run one at a time, and the latest number is written last."""
         self._wanted = effect.seq
         if not self.writing and self._wanted != self._stored:
             self.writing = True
@@ -42,7 +45,7 @@ class HeldEffects:
         self.holding = self.writing and not effect.ahead
 
     def add(self, effect: NodeEffect) -> bool:
-        """Keep an effect for later, but for one that claims nothing of the ring. False: too many wait."""
+        """Queue an effect, or perform it now if it is a SendNow. Return False if the queue is full."""
         if isinstance(effect, SendNow):
             self._perform(effect)
             return True
@@ -52,19 +55,21 @@ class HeldEffects:
         return True
 
     def refuse(self) -> None:
-        """The disk has refused the number: what claims it is dropped. All else must be done, the node's Exit, say."""
+        """Handle a failed write: drop the effects that use the number and keep the rest, such as Exit."""
         self._wanted = self._stored
         if self.holding:
             claims = (Unicast, Broadcast, PersistRingSeq, LastWill)
             self._held = deque(effect for effect in self._held if not isinstance(effect, claims))
 
     def written(self, seq: int) -> None:
-        """The disk holds `seq`."""
+        """Record that `seq` is on disk."""
         self._stored = seq
 
     def resume(self) -> bool:
-        """The disk has answered: perform what waits, up to the next number to wait for. Whether all is done; the node
-        is to be told then (`effects_performed`)."""
+        """Perform held effects after a write, up to the next number that must be waited for.
+
+        Return True if nothing is left; the caller must then call `Node.effects_performed`.
+        """
         if self._wanted != self._stored:
             self._write(self._wanted)
             return False

@@ -1,4 +1,4 @@
-"""What the node offers to its services (`services.base.Host`)."""
+"""The node's implementation of `services.base.Host`."""
 
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class ServiceHost:
-    """One per service, so that its log lines carry its name."""
+    """A service's view of the node. One instance per service, so that log lines carry the service's name."""
 
     def __init__(self, node: "Node", subsystem: str) -> None:
         self._node = node
@@ -41,7 +41,7 @@ class ServiceHost:
         return self._node.synchronizing or self._node.ring.state is not State.OPERATIONAL
 
     def multicast(self, message: bytes, *, safe: bool = False) -> bool:
-        # What a service says while it is asked for its state is part of synchronization; all else waits for its end.
+        # Messages sent while sync collects a service's state belong to the sync; all others wait until it ends.
         node = self._node
         accepted = node.groups.multicast(SERVICE_GROUP, message, safe=safe, after_sync=not node.sync.collecting)
         if accepted:

@@ -1,8 +1,8 @@
-"""A node whose interface is too small for the others' packets stays out of their ring.
+"""Self-exclusion of a node whose interface MTU is too small for the other nodes' packets.
 
-What is larger than an interface's MTU never arrives, while tokens and joins do: the others would wait for such a node
-for ever. That the MTU is below the size of a full packet proves nothing (where all interfaces are alike, packets come
-in fragments), but if the node then fails to receive messages, it is the reason (protocol/, chapter "Ordering").
+Packets above the MTU never arrive while tokens and joins do, so the others would wait for such a node forever. An MTU
+below the full packet size proves nothing by itself (if all interfaces match, packets arrive fragmented), but if the
+node then fails to receive messages, the MTU is the cause (protocol/, chapter "Ordering").
 """
 
 from dataclasses import replace
@@ -16,15 +16,15 @@ if TYPE_CHECKING:
     from totemd.node.node import Node
 
 ROTATIONS: Final = 25
-"""Instead of `fail_recv_const`: a lost message comes within ten, and an idle ring's token rests after thirty."""
+"""Replaces `fail_recv_const`: a lost message is resent within 10 rotations, and an idle token is held after 30."""
 
 AGAIN_S: Final = 60.0
 AGAIN_MAX_S: Final = 3600.0
-"""When the node tries again; each time it waits twice as long, for it disturbs the others."""
+"""Initial and maximum retry delay. The delay doubles each time, because retries disturb the other nodes."""
 
 
 class KeptOut:
-    """Whether this node takes part, and why not."""
+    """Tracks whether this node has excluded itself, and why."""
 
     def __init__(self, node: "Node") -> None:
         self._node = node
@@ -35,7 +35,7 @@ class KeptOut:
         self._until: float | None = None
 
     def interface_carries(self, name: str, mtu_bytes: int) -> None:
-        """The MTU of the ring's interface, now."""
+        """Record the current MTU of the ring's interface."""
         if (name, mtu_bytes) == (self._interface, self._mtu_bytes):
             return
         self._interface, self._mtu_bytes = name, mtu_bytes
@@ -48,15 +48,17 @@ class KeptOut:
         self._end(Cause(CauseKind.MTU_CHANGED, (), (name, mtu_bytes)))
 
     def parameters(self, parameters: TotemParameters) -> TotemParameters:
-        """The ring's, with less patience where the reason is known beforehand."""
+        """Return the ring parameters, with `fail_recv_const` lowered if the MTU is too small."""
         if not self._too_small:
             return parameters
         rotations = min(parameters.fail_recv_const_rotations, ROTATIONS)
         return replace(parameters, fail_recv_const_rotations=rotations)
 
     def ring_formed(self) -> None:
-        """To be called at each new ring: one that follows a failure to receive is this node's own, and no packet of it
-        has been sent yet."""
+        """Exclude this node if the new ring follows a failure to receive and the MTU is too small.
+
+        Call this for every new ring. After such a failure the ring contains only this node and has sent no packet yet.
+        """
         core = self._node.ring.core
         failures, self._failures = self._failures, core.membership.failures_to_receive
         if core.membership.failures_to_receive == failures or not self._too_small or len(core.membership.memb) > 1:
@@ -73,7 +75,7 @@ class KeptOut:
         node.timers.set("kept out", self._until, lambda: self._end(Cause(CauseKind.MTU_TRIED)))
 
     def status(self) -> dict[str, object] | None:
-        """For `status`; None: it takes part."""
+        """Return the exclusion's details for `status`; None if the node is not excluded."""
         if self._until is None:
             return None
         again_in_s = round(self._until - self._node.now, 1)
@@ -98,7 +100,7 @@ class KeptOut:
     @property
     def _too_small(self) -> bool:
         if self._mtu_bytes is None or self._node.knet is not None:
-            # knet splits packets by itself.
+            # knet fragments packets itself.
             return False
         return self._mtu_bytes < self._full_packet_bytes
 

@@ -1,6 +1,6 @@
-"""Keys of the configuration map that say what this daemon is made of, and count its services' messages (cmap_keys(7)).
+"""cmap keys that list the daemon's services and count their messages (cmap_keys(7)).
 
-Counting is two additions in the way of every message; the keys are written when somebody looks at them.
+Counting costs two additions per message; the keys are built only when read.
 """
 
 from collections.abc import Iterable, Mapping
@@ -17,7 +17,7 @@ _TRAFFIC_PREFIX: Final = "runtime.services."
 
 
 class Traffic:
-    """How many messages of each kind were ordered here, and how many of them are our own; since the start."""
+    """Counts of delivered and sent messages per service and function, since startup."""
 
     def __init__(self, services: Iterable[Service]) -> None:
         kinds = [
@@ -30,19 +30,19 @@ class Traffic:
         self._sent = dict.fromkeys(self._names, 0)
 
     def received(self, service: int, function: int, count: int = 1) -> None:
-        """Count messages that have come to their place in the order."""
+        """Count delivered messages."""
         kind = service << 16 | function
-        if kind in self._received:  # what others make up is not counted: it has no end
+        if kind in self._received:  # ignore unknown kinds, whose number is unbounded
             self._received[kind] += count
 
     def sent(self, message: bytes, count: int = 1) -> None:
-        """Count a message of ours that was queued, and others of its kind."""
+        """Count `count` queued messages of the same kind as `message`."""
         kind = int.from_bytes(message[:4], "little")
         if kind in self._sent:
             self._sent[kind] += count
 
     def entries(self) -> Mapping[str, CmapEntry]:
-        """The counters as keys."""
+        """Return the counters as cmap keys."""
         keys = {}
         for word, counts in (("rx", self._received), ("tx", self._sent)):
             for kind, count in counts.items():
@@ -51,7 +51,7 @@ class Traffic:
 
 
 def publish_knet_defaults(cmap: Cmap, token_ms: int) -> None:
-    """What corosync publishes about knet whatever the transport, for programs that read it: its defaults."""
+    """Publish the knet defaults that corosync publishes on every transport, for clients that read them."""
     prefix = "runtime.config.totem"
     numbers = {"knet_compression_threshold": 0, "knet_mtu": 0, "knet_pmtud_interval": 30}
     numbers |= {"interface.0.knet_ping_interval": token_ms // 4, "interface.0.knet_ping_timeout": token_ms // 2}
@@ -62,7 +62,7 @@ def publish_knet_defaults(cmap: Cmap, token_ms: int) -> None:
 
 
 def publish_services(cmap: Cmap, services: Iterable[Service], traffic: Traffic) -> None:
-    """Say which services there are, and have their counters read when somebody looks."""
+    """Publish the list of services and register their counters as live keys."""
     for service in services:
         ident, name = int(service.service_id), service.name
         cmap.publish(f"internal_configuration.service.{ident}.name", _text(f"corosync_{name}"))

@@ -1,7 +1,7 @@
-"""knet in its place: between the sockets of a node's links and everything else.
+"""The knet envelope: sits between the sockets of a node's links and the rest of the node.
 
-The ring begins once the other nodes can be heard, lest it form alone and then anew: knet's real nodes believe in a link
-only after some seconds.
+corosync nodes consider a link up only after several seconds. The ring therefore starts only when the other nodes are
+reachable; otherwise it would first form alone and then again.
 """
 
 from collections import deque
@@ -26,30 +26,30 @@ if TYPE_CHECKING:
     from totemd.node.node import Node
 
 FIRST_SIGN_S: Final = 1.0
-"""Who has not been heard by then is not there."""
+"""At startup, a node not heard from within this time is considered down."""
 FIRST_LINKS_S: Final = 5.0
-"""For so long those are waited for who have been heard and do not listen yet."""
+"""At startup, how long to wait for nodes that were heard from but do not accept our packets yet."""
 _LOOK_S: Final = 0.05
 _TIMER: Final = "first links"
 
 STRANGE_MAX: Final = 256
-"""Datagrams that are kept while the key for them is looked for."""
+"""Maximum number of undecryptable datagrams buffered while the key is reread."""
 LOOK_FOR_KEY_S: Final = 0.5
 LOOK_FOR_KEY_MAX_S: Final = 60.0
-"""How soon it is looked for again; each time it takes twice as long."""
+"""Initial and maximum interval between rereads of the key. The interval doubles each time."""
 
 
 class KnetMaker(Protocol):
-    """Makes the knet of a node: with the key and random numbers of the shell's choice."""
+    """Factory for a node's `Knet`, with the key and random source chosen by the shell."""
 
     def __call__(self, nodeid: NodeId, changed: Callable[[Link], None]) -> Knet: ...
 
 
 class KnetLinks:
-    """One for each node of a ring on knet."""
+    """One node's envelope on the knet transport."""
 
     overhead_bytes = 0
-    """knet splits what is too large."""
+    """Zero, because knet fragments large packets itself."""
 
     def __init__(self, node: "Node", make: KnetMaker) -> None:
         self._node = node
@@ -57,23 +57,23 @@ class KnetLinks:
         self._begin: Callable[[float], None] | None = None
         self._begun_at = node.now
         self.links_changed: Callable[[], None] = _nothing
-        """Called when there may be other links."""
+        """Callback for when the set of links may have changed."""
         self._configure(node.configuration)
         self.rekeying = Rekeying(node, self.knet, self._look_for_key)
         self.knet.on_strange = self._is_strange
         self.knet.on_unlisted = self._is_unlisted
         self._strange: deque[tuple[bytes, str, int]] = deque(maxlen=STRANGE_MAX)
         self._suspects: set[str] = set()
-        """Addresses of whom nothing could be opened, though the files were looked into for another key."""
+        """Addresses whose datagrams could not be decrypted even after rereading the key."""
         self._other_protection: set[str] = set()
-        """Those of whom that was still so the next time: what is on its way when a key changes is over by then."""
+        """Suspects that persisted through a second reread. Packets in flight during a key change are gone by then."""
         self._look_for_key_at = -inf
         self._look_again_s = LOOK_FOR_KEY_S
 
-    # What a node wants of what stands before it
+    # The Envelope interface
 
     def start(self, now: float) -> None:
-        """Look which links work."""
+        """Start probing the links."""
         self.handle_timer(now)
 
     def next_deadline(self) -> float:
@@ -94,7 +94,7 @@ class KnetLinks:
         self._send()
 
     def ring_formed(self) -> None:
-        """Members that were taken out of the nodelist, and in whose ring this node was, are not heard any more."""
+        """Drop the links to members of the previous ring that were removed from the nodelist."""
         heard = self._node.gate.node_of
         if any(heard(nodeid) is None for nodeid in self.knet.peers):
             self._configure(self._configuration)
@@ -102,7 +102,7 @@ class KnetLinks:
             self._send()
 
     def left(self, nodeid: NodeId) -> None:
-        """It has taken its leave: its links show by themselves that it is gone."""
+        """Do nothing: the links detect by themselves that the node is gone."""
 
     def statistics(self) -> dict[str, int]:
         return dict(self.knet.dropped)
@@ -110,46 +110,46 @@ class KnetLinks:
     # Datagrams
 
     def open(self, data: bytes, source: str, number: int, now: float) -> tuple[bytes, NodeId] | None:
-        """What a datagram that came on that link completes for the ring, and who sent it."""
+        """Unwrap a datagram from link `number`. Return the ring packet that it completes and the sender, or None."""
         opened = self.knet.open(data, source, number, now)
         if self.knet.outbox:
             self._send()
-        # Who can speak to this node may not hear it yet.
+        # Drop packets until the ring starts: their sender may not be able to receive from us yet.
         return None if self._begin is not None else opened
 
     def wrap(self, data: bytes, nodeid: NodeId | None, now: float) -> list[bytes]:
-        """The datagrams with a packet."""
+        """Return the datagrams that carry a packet."""
         wrapped = self.knet.wrap(data, nodeid, now)
         if self.knet.outbox:
             self._send()
         return wrapped
 
     def _is_strange(self, data: bytes, source: str, number: int) -> None:
-        """A datagram that cannot be opened: if it is a listed node's, there may be another key in this node's files."""
+        """Buffer an undecryptable datagram from a listed node, and check for a new key on disk."""
         links = [link for link in self.knet.links(number) if link.address == source]
         if not links:
             return
         self._strange.append((data, source, number))
         if source in self._other_protection and not any(link.up for link in links):
-            # Else it has been put right since, and the key changes again.
+            # If a link were up, the mismatch would have been fixed and this would be another key change.
             self._node.unlisted_peers.dropped(source, OTHER_PROTECTION)
             for link in links:
                 link.reason = link.obstacle = f"what it sends is {OTHER_PROTECTION}"
         self._look_for_key()
 
     def _is_unlisted(self, source: str, number: int, nodeid: NodeId) -> None:
-        """The nodelist does not have the sender of a datagram, or not there."""
+        """Report a datagram whose sender is not in the nodelist, or is listed with another address."""
         if nodeid in self.knet.peers:
             reason = f"node {nodeid} has another address on link {number}"
         elif self._node.configuration.node(nodeid) is None:
             reason = UNLISTED_SOURCE
         else:
-            # The ring goes on without it for now.
+            # The node is listed but currently excluded from the ring.
             return
         self._node.unlisted_peers.dropped(source, reason)
 
     def _look_for_key(self) -> None:
-        """Have the files read, now and then."""
+        """Request a reread of the key, with exponential backoff."""
         now = self._node.now
         if now >= self._look_for_key_at:
             self._look_for_key_at = now + self._look_again_s
@@ -157,7 +157,7 @@ class KnetLinks:
             self._node.emit(LookForKey())
 
     def key_found(self, settings: KnetSettings, now: float) -> list[Datagram]:
-        """What the files say now; gives what can be opened by it."""
+        """Apply the settings read from disk, and return the buffered datagrams that they decrypt."""
         protection = Protection(settings.cipher, settings.hash, settings.key)
         strange, self._strange = self._strange, deque(maxlen=STRANGE_MAX)
         if protection == self.knet.protection:
@@ -173,26 +173,26 @@ class KnetLinks:
         return [datagram for datagram in opened if datagram is not None]
 
     def cannot_send(self, number: int, address: str, reason: str, count: int = 1) -> None:
-        """The machine refuses to send datagrams to that address on that link."""
+        """Record that the host failed to send to this address on link `number`."""
         for link in self.knet.links(number):
             if link.address == address:
                 link.reason = reason
                 link.counts.errors += count
 
     def cannot_open(self, number: int, reason: str) -> None:
-        """This machine has no socket for that link."""
+        """Record that the socket for link `number` could not be opened."""
         for link in self.knet.links(number):
             link.reason = link.obstacle = reason
 
     def interface_carries(self, number: int, mtu_bytes: int, now: float) -> None:
-        """The MTU of the interface that this end of a link is on; it has a socket."""
+        """Record the MTU of the local interface of link `number`, whose socket is open."""
         for link in self.knet.links(number):
             link.obstacle = None
         self.knet.interface_carries(number, mtu_bytes, now)
         self._send()
 
     def port_of(self, number: int) -> int:
-        """At which the nodes listen on that link."""
+        """Return the port that nodes listen on for link `number`."""
         return self._ports[number]
 
     def _send(self) -> None:
@@ -200,16 +200,16 @@ class KnetLinks:
         for link, data in outbox:
             self._node.emit(SendNow(link.address, data, link.number))
 
-    # The start
+    # Startup
 
     def begin_when_heard(self, begin: Callable[[float], None]) -> None:
-        """Call `begin` with the time as soon as others can be heard, or are not there."""
+        """Call `begin` with the current time once every other node is reachable or considered down."""
         self._begin, self._begun_at = begin, self._node.now
         self._look()
 
     @property
     def waits_to_begin(self) -> bool:
-        """Whether the ring has not begun yet."""
+        """Whether the ring is still waiting to start."""
         return self._begin is not None
 
     def _look(self) -> None:
@@ -235,24 +235,24 @@ class KnetLinks:
                 return True
         return False
 
-    # What people are told
+    # Status reporting
 
     def _changed(self, link: Link) -> None:
         tell_change(self._node, "KNET", link, self.knet.peers[link.nodeid].links.values())
 
     def report(self, nodeid: NodeId) -> list[dict[str, object]]:
-        """How a node is reached over each link; of this node its own ends."""
+        """Return the state of each link to a node; for this node, its local endpoints."""
         if nodeid == self._node.nodeid:
             return [link_map(number, address) for number, address in self._node.configuration.local.links]
         return [link_map(link.number, link.address, link, self._node.now) for link in self.links_to(nodeid)]
 
     def links_to(self, nodeid: NodeId) -> Collection[Link]:
-        """Those to one node, ascending."""
+        """Return the links to a node, sorted by number."""
         peer = self.knet.peers.get(nodeid)
         return () if peer is None else [link for _, link in sorted(peer.links.items())]
 
     def warnings(self) -> Iterator[RingWarning]:
-        """Links that do not work, to nodes to which others do."""
+        """Return warnings for links that are down while another link to the same node is up."""
         return down_warnings(self._node.nodeid, [peer.links.values() for peer in self.knet.others()])
 
     def _configure(self, configuration: Configuration) -> None:
@@ -260,15 +260,15 @@ class KnetLinks:
         assert settings is not None
         self._ports = {link.number: link.port for link in settings.links}
         first = settings.links[0].number
-        # Of a node that others list one address is known, and one that is about to go may have other links. Who is in
-        # this node's file, and may not be in its ring now, has to be heard to come back.
+        # A node listed only by others has a single known address, and a node about to be removed may have different
+        # links. Nodes in this node's file stay reachable while excluded from the ring, so that they can return.
         nodes = {
             node.nodeid: {
                 number: address for number, address in node.links or ((first, node.address),) if number in self._ports
             }
             for node in (*self._node.configuration.nodes, *configuration.nodes)
         }
-        # A member that was taken out gets and sends tokens until there is another ring.
+        # A removed member still exchanges tokens until the next ring forms.
         nodes |= {
             nodeid: {number: link.address for number, link in peer.links.items() if number in self._ports}
             for nodeid, peer in self.knet.peers.items()

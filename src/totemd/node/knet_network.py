@@ -1,4 +1,4 @@
-"""The links of a ring on knet as corosync's tools show them (cfgtool(8))."""
+"""knet link status in the form that corosync's tools show (cfgtool(8))."""
 
 from typing import TYPE_CHECKING, Final
 
@@ -11,11 +11,11 @@ if TYPE_CHECKING:
     from totemd.node.node import Node
 
 LOOPBACK: Final = 0
-"""corosync has a link to itself, always of this number."""
+"""The link number that corosync always uses for its loopback link."""
 
 
 class KnetNetwork:
-    """The links of a node, each of which is looked after."""
+    """The cfg service's view of a node's monitored knet links."""
 
     def __init__(self, node: "Node", knet: Knet) -> None:
         self._node = node
@@ -59,5 +59,5 @@ class KnetNetwork:
 
 
 def _scoped(address: str) -> str:
-    """As corosync's tools print it: each IPv6 address has the scope 2 for it, whatever its interface."""
+    """Format an address as corosync's tools do: IPv6 addresses get scope 2, whatever the interface."""
     return f"{address}%2" if ":" in address and "%" not in address else address

@@ -1,6 +1,6 @@
-"""stats.knet: what went over each link of a ring on knet, and how well (cmap_keys(7)).
+"""stats.knet: traffic and quality statistics for each knet link (cmap_keys(7)).
 
-Keys and types are corosync's. How long encryption and compression take is not measured: this package has no clock.
+Keys and types match corosync's. Encryption and compression times are not measured, because this package has no clock.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -22,19 +22,19 @@ _U64_MAX: Final = (1 << 64) - 1
 
 
 class KnetSource:
-    """All keys of knet."""
+    """Source of the stats.knet keys."""
 
     def __init__(self, knet: Knet, statistics: Statistics) -> None:
         self._knet = knet
         self._statistics = statistics
         self._links: dict[str, Link] = {}
-        """By the beginning of their keys, in order."""
+        """Links by key prefix, sorted."""
         self._cleared = False
         statistics.add_source(PREFIX, self, cleared_by="knet")
         self.links_changed()
 
     def links_changed(self) -> None:
-        """Take the links that knet has now, and tell the trackers which have come and gone."""
+        """Refresh the list of links, and notify trackers of added and removed keys."""
         found = {}
         for peer in self._knet.peers.values():
             for number, link in peer.links.items():
@@ -63,7 +63,7 @@ class KnetSource:
         return self._entry(kind, read(self._knet, link))
 
     def _entry(self, kind: CmapType, value: int) -> CmapEntry:
-        """The smallest time of none is the largest number, and after a clearing 0, as corosync has it."""
+        """Build an entry. As in corosync, a minimum without samples is the type's maximum, or 0 after a clear."""
         return CmapEntry(kind, 0 if self._cleared and value in (_U32_MAX, _U64_MAX) else value)
 
     def clear(self) -> None:
@@ -74,7 +74,7 @@ class KnetSource:
 
 
 def _keys(blocks: Iterable[str]) -> Iterator[str]:
-    """Of links."""
+    """Return all keys under the given link prefixes."""
     return (f"{block}.{field}" for block in blocks for field in _FIELDS)
 
 
@@ -90,13 +90,13 @@ _Read = Callable[[Knet, Link], int]
 
 
 def _of_kind(kind: str) -> dict[str, tuple[CmapType, _Read]]:
-    """What is counted of data, pings and so on alike."""
+    """Return the counter fields for one kind of packet, such as data or ping."""
     return {
         f"rx_{kind}_packets": (CmapType.U64, lambda knet, link: link.counts.received[kind]),
         f"rx_{kind}_bytes": (CmapType.U64, lambda knet, link: link.counts.received_bytes[kind]),
         f"tx_{kind}_packets": (CmapType.U64, lambda knet, link: link.counts.sent[kind]),
         f"tx_{kind}_bytes": (CmapType.U64, lambda knet, link: link.counts.sent_bytes[kind]),
-        # What the machine refuses is counted in tx_total_errors alone.
+        # Send errors are counted only in tx_total_errors.
         f"tx_{kind}_errors": (CmapType.U32, lambda knet, link: 0),
         f"tx_{kind}_retries": (CmapType.U32, lambda knet, link: link.counts.missed if kind == "ping" else 0),
     }
@@ -132,7 +132,7 @@ def _received(link: Link) -> dict[str, int]:
 
 
 def _protected(knet: Knet, counts: Callable[[Link], dict[str, int]]) -> int:
-    """Datagrams with an HMAC at least: each one if any."""
+    """Count the datagrams that carry at least an HMAC: either all of them or none."""
     if not knet.is_protected:
         return 0
     return sum(sum(counts(link).values()) for peer in knet.others() for link in peer.links.values())

@@ -1,4 +1,4 @@
-"""What status says of links that keep nodes apart (protocol/, chapter "Partial connectivity")."""
+"""Status warnings about broken links that exclude nodes (protocol/, chapter "Partial connectivity")."""
 
 from collections.abc import Collection, Iterator
 
@@ -7,11 +7,11 @@ from totemd.node.nodelist_report import RingWarning
 from totemd.totem.detector.blame import Cut
 
 DEAF = "deaf"
-"""The first node of such a warning does not hear the others."""
+"""Warning kind: the first node cannot receive from the others."""
 UNHEARD = "unheard"
-"""The first node of such a warning is not heard by the others."""
+"""Warning kind: the others cannot receive from the first node."""
 LATENT = "link"
-"""The first node of such a warning does not hear the others, and all of them are members."""
+"""Warning kind: the first node cannot receive from the others, but all are still members."""
 
 LOOK_AT = "look at cables, switches and packet filters between"
 
@@ -19,8 +19,8 @@ LOOK_AT = "look at cables, switches and packet filters between"
 def link_warnings(
     me: NodeId, members: Collection[NodeId], cuts: Collection[Cut], *, here: bool
 ) -> Iterator[RingWarning]:
-    """For each node that cuts keep out of a ring: whom it does not hear, and who does not hear it. `here`: this
-    node's ring is the main one."""
+    """For each node excluded by broken links, warn whom it cannot receive from and who cannot receive from it. `here`
+    is true if this node's ring is the main one."""
     apart = [cut for cut in cuts if (cut[0] in members) != (cut[1] in members)]
     outside = {nodeid for cut in apart for nodeid in cut if (nodeid in members) != here}
     for nodeid in sorted(outside):
@@ -35,7 +35,7 @@ def link_warnings(
 
 
 def latent_warnings(cuts: Collection[Cut]) -> Iterator[RingWarning]:
-    """For each member that does not hear others, though their ring works."""
+    """Warn about each member that cannot receive from others although the ring works."""
     for nodeid in sorted({listener for _, listener in cuts}):
         unheard = sorted(speaker for speaker, listener in cuts if listener == nodeid)
         text = f"node {nodeid} does not hear node {_listed(unheard)}"

@@ -1,4 +1,4 @@
-"""What people are told of links to other nodes that are looked after."""
+"""Log lines, status fields and warnings for monitored links."""
 
 from collections.abc import Collection, Iterable, Iterator
 from typing import TYPE_CHECKING, Final
@@ -7,16 +7,16 @@ from totemd.ids import NodeId
 from totemd.node.nodelist_report import RingWarning
 
 if TYPE_CHECKING:
-    # An open ring has no use for knet.
+    # Imported only for typing, because an unencrypted ring does not need knet.
     from totemd.knet.link import Link
     from totemd.node.node import Node
 
 LINK_DOWN: Final = "link down"
-"""The first node of such a warning is this one, the others are at the other end."""
+"""Warning kind: the first node is this one, and the others are at the link's far end."""
 
 
 def tell_change(node: "Node", subsystem: str, link: "Link", links: "Collection[Link]") -> None:
-    """Tell log and history if the link has come or gone since they were told last; `links` are all to that node."""
+    """Report a link's state change to the log and the history, once. `links` are all links to the same node."""
     if link.is_told == link.up:
         return
     link.is_told = link.up
@@ -32,7 +32,7 @@ def tell_change(node: "Node", subsystem: str, link: "Link", links: "Collection[L
 
 
 def link_map(number: int, address: str, link: "Link | None" = None, now: float = 0.0) -> dict[str, object]:
-    """For programs; without a `link` it is this node's own end."""
+    """Return a link's status fields; without `link`, those of this node's local endpoint."""
     up = link is None or link.up
     return {
         "number": number,
@@ -47,8 +47,10 @@ def link_map(number: int, address: str, link: "Link | None" = None, now: float =
 
 
 def down_warnings(me: NodeId, ways: "Iterable[Collection[Link]]") -> Iterator[RingWarning]:
-    """Of links to nodes, given for each node, those that do not work though another one to that node does; together
-    what one cable may explain."""
+    """Warn about links that are down while another link to the same node is up.
+
+    `ways` holds the links to each node. Failures that a single cable could explain share one warning.
+    """
     down: dict[tuple[int, str], list[Link]] = {}
     for links in ways:
         for link in links:

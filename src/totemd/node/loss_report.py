@@ -1,4 +1,4 @@
-"""What status says where packets get lost: at which node, if that can be told."""
+"""Status warnings about packet loss, attributed to a single node where possible."""
 
 from collections.abc import Mapping
 from typing import Final, TypeAlias
@@ -7,21 +7,21 @@ from totemd.ids import NodeId
 from totemd.node.nodelist_report import RingWarning
 
 Way: TypeAlias = tuple[NodeId, NodeId]
-"""From the first node to the second."""
+"""A (sender, receiver) pair."""
 
 LOSS: Final = "loss"
-"""The first node of such a warning loses packets, or those between it and the only other one get lost."""
+"""Warning kind: the first node loses packets or, if there are only two, the path between them does."""
 
 MUCH: Final = 0.1
-"""From here on a loss is told. Rings get over a tenth of that unnoticed."""
+"""Loss fraction that triggers a warning. A ring tolerates a tenth of this without noticeable effect."""
 SOME: Final = 0.05
-"""From here on it says something of who is to blame."""
+"""Loss fraction from which a path is used to locate the faulty node."""
 
 LOOK_AT: Final = "look at cable, switch port and interface there (ip -s link)"
 
 
 def loss_warnings(losses: Mapping[Way, float]) -> list[RingWarning]:
-    """For each node that loses much on its ways to several others, and for what is left of such ways."""
+    """Return a warning for each node with high loss on several paths, then for the remaining lossy paths."""
     left = {way: share for way, share in losses.items() if share >= SOME}
     found = []
     while max(left.values(), default=0.0) >= MUCH:
@@ -31,7 +31,7 @@ def loss_warnings(losses: Mapping[Way, float]) -> list[RingWarning]:
             for nodeid, far in ((one, other), (other, one)):
                 others.setdefault(nodeid, set()).add(far)
                 sums[nodeid] = sums.get(nodeid, 0.0) + share
-        # Whose loss explains the most. In a cluster of two it may be either's.
+        # Blame the node that explains the most loss. With two nodes it could be either.
         worst = min(others, key=lambda nodeid: (-len(others[nodeid]), -sums[nodeid], nodeid))
         sent = max((share for way, share in left.items() if way[0] == worst), default=0.0)
         got = max((share for way, share in left.items() if way[1] == worst), default=0.0)

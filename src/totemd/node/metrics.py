@@ -1,5 +1,4 @@
-"""All that a node counts and measures, in one list: `stats`, `metrics` and the statistics map (cmap_keys(7)) are made
-from it."""
+"""The table of a node's metrics, from which `stats`, `metrics` and the statistics map (cmap_keys(7)) are built."""
 
 from collections.abc import Callable, Mapping
 from enum import Enum
@@ -16,36 +15,36 @@ if TYPE_CHECKING:
     from totemd.node.node import Node
 
 FIREWALL_GATHERS: Final = 3
-"""So many fruitless searches for members in a row are taken for a firewall or a dead interface."""
+"""More consecutive failed gather rounds than this suggest a firewall or a dead interface."""
 
 Value: TypeAlias = int | float | str | Mapping[str, int] | None
 
 
 class MetricKind(Enum):
-    """What a value does."""
+    """The type of a metric."""
 
     COUNTER = "counter"
-    """It begins with 0 at the start and only grows."""
+    """Starts at 0 when the daemon starts and only increases."""
     GAUGE = "gauge"
     STATE = "state"
-    """A word."""
+    """A string value."""
 
 
 @record
 class Metric:
-    """Something that is counted or measured."""
+    """The definition of one metric."""
 
     name: str
-    """In `stats`: the section, and the name in it."""
+    """The name in `stats`, in the form section.name."""
     kind: MetricKind
     help: str
     read: "Callable[[Node], Value]"
     unit: str = ""
-    """Of what is measured; what is only counted has none."""
+    """The unit of measurement; empty for plain counts."""
     by: str = ""
-    """What tells the values apart if there are several: they are a mapping then."""
+    """The label name if the metric has several values, which are then a mapping."""
     key: str = ""
-    """In the statistics map, which has the sum of several values."""
+    """The key in the statistics map. Labelled values are summed there."""
     key_type: CmapType = CmapType.U64
 
 
@@ -55,7 +54,7 @@ _STATE: Final = MetricKind.STATE
 
 
 def _ring(name: str, text: str, *, mapped: bool = True) -> Metric:
-    """A counter of `RingStats`; corosync has it, too, if it is `mapped`."""
+    """Define a metric for a `RingStats` counter. `mapped` means that corosync has it too, under stats.srp."""
     key = f"stats.srp.{name}" if mapped else ""
     return Metric(f"ring.{name}", _COUNTER, text, attrgetter(f"ring.stats.{name}"), key=key)
 
@@ -70,7 +69,7 @@ def _sync(name: str, text: str) -> Metric:
 
 def _token_age_ms(node: "Node") -> int:
     core = node.ring.core
-    if core.ordering.token_deadline == inf or core.membership.state is State.GATHER:  # there is no token now
+    if core.ordering.token_deadline == inf or core.membership.state is State.GATHER:  # no token is circulating
         return 0
     return max(int((node.now - core.ordering.token_seen_at) * 1000), 0)
 
@@ -209,7 +208,7 @@ METRICS: Final = (
 
 
 def stats(node: "Node") -> dict[str, object]:
-    """The answer to `stats`: everything, by section."""
+    """Return the reply to `stats`: all metrics, grouped by section."""
     found: dict[str, object] = {}
     for metric in METRICS:
         section, _, name = metric.name.partition(".")
@@ -227,12 +226,12 @@ def stats(node: "Node") -> dict[str, object]:
 
 
 def described(node: "Node") -> list[dict[str, object]]:
-    """The answer to `metrics`: the same, each with what it means."""
+    """Return the reply to `metrics`: each metric's value with its description."""
     return [{**description(metric), "value": metric.read(node)} for metric in METRICS]
 
 
 def description(metric: Metric) -> dict[str, object]:
-    """What programs are told of it besides its value."""
+    """Return a metric's metadata for clients."""
     return {
         "name": metric.name,
         "kind": metric.kind.value,
@@ -243,7 +242,7 @@ def description(metric: Metric) -> dict[str, object]:
 
 
 def flight_record(node: "Node") -> list[dict[str, object]]:
-    """The answer to `flight_record`: the visits of the token in the last minutes, the oldest first."""
+    """Return the reply to `flight_record`: token visits in the last few minutes, oldest first."""
     ahead_s = node.clock_ahead_s()
     return [
         {

@@ -1,8 +1,8 @@
-"""Several networks for a sealed ring (protocol/, chapter "Sealed datagrams", section "Several networks").
+"""Redundant networks for an encrypted ring (protocol/, chapter "Sealed datagrams", section "Several networks").
 
-Nodes ping each other on each network under the seal. What is for all goes over the first network on which all who are
-there can be reached, a token over the first that its receiver has; as soon as the ring misses something, or a ping is
-late, everything goes over all networks until it is known which of them works. Copies are recognized by their headers.
+Nodes exchange encrypted pings on each network. Multicasts use the first network that reaches all live nodes, and a
+token uses the first one that reaches its receiver. When the ring misses a packet or a ping is late, all traffic goes
+over all networks until it is clear which of them work. Duplicates are recognized by their headers.
 """
 
 from collections.abc import Collection, Iterator
@@ -26,15 +26,15 @@ if TYPE_CHECKING:
 
 PING: Final = 0x50
 PONG: Final = 0x51
-"""How bodies between two seals begin that are about their networks."""
+"""First byte of the control messages that probe networks."""
 _BODY: Final = Struct("<BBd")
 
 COPIES_MAX: Final = 4096
-"""Headers that are remembered; then those before are forgotten."""
+"""Headers per generation of the duplicate filter. When one is full, the previous generation is dropped."""
 
 
 class ToAll:
-    """Where multicasts of one network go."""
+    """The multicast destination on one network."""
 
     def __init__(self, number: int, target: tuple[str, int]) -> None:
         self.number = number
@@ -43,7 +43,7 @@ class ToAll:
 
 
 class Networks:
-    """Of one node; with a single network it does nothing."""
+    """Monitors and selects one node's networks. Does nothing if there is only one."""
 
     def __init__(self, node: "Node", seal: Seal) -> None:
         self._node = node
@@ -52,18 +52,18 @@ class Networks:
         self._ways: dict[NodeId, list[Link]] = {}
         self._to_all: dict[int, ToAll] = {}
         self.ways_to_all: list[ToAll] | list[Link] = []
-        """Where what is for all goes now."""
+        """The current destinations of multicasts."""
         self.several = False
         self._watch = Watch(self, self._choose)
         self._now = node.now
-        """When a datagram was read last."""
+        """The time at which the last datagram was read."""
         self._opened: set[bytes] = set()
         self._opened_before: set[bytes] = set()
         self.copies = 0
         self.configure(self._node.configuration)
 
     def configure(self, configuration: Configuration) -> None:
-        """Take the networks and the addresses of the nodes on them."""
+        """Apply the configured networks and node addresses."""
         transport, now = configuration.transport, self._node.now
         settings = {link.number: link for link in transport.links}
         self.several = len(settings) > 1
@@ -90,7 +90,7 @@ class Networks:
     # Datagrams
 
     def is_copy(self, data: bytes, now: float) -> bool:
-        """Whether the same was opened when it came over another network."""
+        """Return whether this datagram was already accepted from another network."""
         self._now = now
         header = data[:HEADER_SIZE]
         if header in self._opened or header in self._opened_before:
@@ -99,27 +99,27 @@ class Networks:
         return False
 
     def opened(self, data: bytes) -> None:
-        """It was what it seemed to be."""
+        """Remember an authenticated datagram for duplicate detection."""
         if len(self._opened) >= COPIES_MAX:
             self._opened, self._opened_before = set(), self._opened
         self._opened.add(data[:HEADER_SIZE])
 
     def sends(self, packet: bytes, nodeid: NodeId | None, now: float) -> None:
-        """To be told of each packet before it leaves."""
+        """Note an outgoing packet. Must be called before each packet is sent."""
         self._watch.sends(packet, nodeid, now)
 
     def ways(self, nodeid: NodeId) -> list[Link]:
-        """The networks over which a node gets what is for it now."""
+        """Return the links currently used for unicasts to a node."""
         return self._ways.get(nodeid, [])
 
     def targets(self, number: int) -> list[tuple[str, int]]:
-        """Where what is for all goes on that network."""
+        """Return the destinations of a multicast on network `number`."""
         if number in self._to_all:
             return [self._to_all[number].target]
         return [links[number].target for links in self._links.values() if number in links]
 
     def say(self, nodeid: NodeId | None, data: bytes) -> None:
-        """Send a datagram of the seal's own over all networks."""
+        """Send a control datagram of the encryption layer on all networks."""
         if nodeid is None:
             for settings in self._node.configuration.transport.links:
                 self._node.emit(SendNow(None, data, settings.number))
@@ -127,15 +127,15 @@ class Networks:
         for link in self._links.get(nodeid, {}).values():
             self._node.emit(SendNow(link.address, data, link.number))
 
-    # Time
+    # Timers
 
     @property
     def next_deadline(self) -> float:
-        """When `handle_timer` wants to be called."""
+        """The time at which `handle_timer` is next due."""
         return self._watch.next_deadline
 
     def handle_timer(self, now: float) -> None:
-        """Do what is due."""
+        """Run expired timers."""
         self._watch.handle_timer(now)
 
     def _choose(self) -> None:
@@ -157,7 +157,7 @@ class Networks:
     # Pings
 
     def hear(self, nodeid: NodeId, body: bytes) -> bool:
-        """Whether a body from another seal was about its networks."""
+        """Handle a control message if it is a ping or a pong, and return whether it was."""
         if len(body) < _BODY.size or body[0] not in (PING, PONG):
             return False
         kind, number, clock = _BODY.unpack_from(body)
@@ -173,7 +173,7 @@ class Networks:
         return True
 
     def ping(self, link: Link, now: float) -> None:
-        """Ask one node; where there is multicast all of them, for that has to get through as well."""
+        """Ping one node or, on a multicast network, all nodes, because multicast must work as well."""
         number, question = link.number, _BODY.pack(PING, link.number, now)
         if number not in self._to_all:
             self._say(link, question)
@@ -186,22 +186,22 @@ class Networks:
         self._node.emit(SendNow(None, datagram, number))
 
     def probe(self, link: Link, size: int) -> None:
-        """Larger datagrams than a network carries go in fragments."""
+        """Do nothing: datagrams above a network's MTU are fragmented."""
 
     def changed(self, link: Link) -> None:
         self._choose()
         tell_change(self._node, "LINK", link, self._links[link.nodeid].values())
 
     def _say(self, link: Link, body: bytes) -> None:
-        # Without a session nobody there could open it.
+        # Without a session the peer could not decrypt the message.
         if self._seal.send_control(link.nodeid, body):
             _, datagram = self._seal.outbox.pop()
             self._node.emit(SendNow(link.address, datagram, link.number))
 
-    # What people are told
+    # Status reporting
 
     def cannot_send(self, number: int, address: str, reason: str) -> None:
-        """The machine refuses to send to that address on that network."""
+        """Record that the host failed to send to this address on network `number`."""
         to_all = number in self._to_all and address == self._to_all[number].target[0]
         for links in self._links.values():
             link = links.get(number)
@@ -209,22 +209,22 @@ class Networks:
                 link.reason = reason
 
     def cannot_open(self, number: int, reason: str) -> None:
-        """This machine has no socket on that network."""
+        """Record that the socket for network `number` could not be opened."""
         for links in self._links.values():
             if number in links:
                 links[number].reason = links[number].obstacle = reason
 
     def report(self, nodeid: NodeId) -> list[dict[str, object]]:
-        """How a node is reached over each network; of this node its own ends."""
+        """Return the state of each link to a node; for this node, its local endpoints."""
         if nodeid == self._node.nodeid:
             return [link_map(number, address) for number, address in self._node.configuration.local.links]
         now = self._node.now
         return [{**link_map(link.number, link.address, link, now), "mtu_bytes": None} for link in self.links_to(nodeid)]
 
     def links_to(self, nodeid: NodeId) -> Collection[Link]:
-        """Those to one node."""
+        """Return the links to a node."""
         return self._links.get(nodeid, {}).values()
 
     def warnings(self) -> Iterator[RingWarning]:
-        """Networks that do not work, to nodes to which others do."""
+        """Return warnings for links that are down while another link to the same node is up."""
         return down_warnings(self._node.nodeid, [links.values() for links in self._links.values()])

@@ -1,13 +1,14 @@
-"""One node, whole, without IO: datagrams, clients' bytes, configuration and time in; ordered effects out.
+"""A complete node, without IO: datagrams, client input, configuration and time go in; ordered effects come out.
 
     datagrams -> gate -> ring -> groups -+-> sync -> services (cmap, cfg, cpg, quorum, votequorum)
                                          +-> services -> sessions of local clients
 
-The shell and every simulator drive it alike: hand in what is there, write what sessions have for their clients, sleep
-until something is readable or `next_deadline()`. Effects are given to `emit` one by one, in the order in which they
-must be performed; that may be done at once, so that the token is on its way before its messages are delivered here, or
-after the input has been handled, as long as the order is kept. `emit` returns True for a ring number that is not
-durable yet; once it is, and all effects that wait for it are performed, the node is told by `effects_performed`.
+The shell and all simulators drive a node the same way: feed it the available input, write the sessions' output to their
+clients, and sleep until there is more input or until `next_deadline()`. The node passes effects to `emit` one at a
+time, in the order in which they must be performed. The driver may perform them immediately, so that the token is
+forwarded before its messages are delivered locally, or after the input has been handled, provided it keeps the order.
+`emit` returns True for a ring number that is not durable yet. Once it is, and all effects waiting for it have been
+performed, the driver calls `effects_performed`.
 """
 
 from collections.abc import Callable, Mapping
@@ -99,7 +100,7 @@ def _with_tracked_votes(load: Load, votes: int | None) -> Load:
 
 
 class Node:
-    """All of one node's state. `now` is always the caller's clock: seconds, never going back."""
+    """All state of one node. `now` is always the caller's monotonic clock, in seconds."""
 
     def __init__(
         self,
@@ -120,16 +121,22 @@ class Node:
         boot: str | None = None,
         tracked_expected_votes: int | None = None,
     ) -> None:
-        """`stored_ring_seq` is what the last life persisted, as are the services' files: `load_file` gives them by
-        name, while the node is made. `incarnation` is a word that no other life has; `own_uid` is the daemon's user,
-        who may use its socket. `emit` must not call the node. With a `seal`, whoever drives the node hands each
-        datagram that it reads to `sealing.open`, and sends what `sealing.wrap` makes of the data of each Broadcast and
-        Unicast. With `knet`, which transport knet needs, `Node.knet` does both. In a managed cluster `stored_changes`
-        has the files of the replicated configuration's state, "committed" at least, whose text `configuration` is
-        (BadPacket: they are damaged); `open_box` gives the key ring in this node's box of a change. Ring numbers are
-        stored `ring_seq_margin` ahead of their use. With `boot`, a word that is new whenever the machine has started,
-        the node takes part in the cluster's history. `tracked_expected_votes`, if given, replaces the stored value of
-        expected_votes_tracking."""
+        """Create a node.
+
+        - `stored_ring_seq` is the ring number that the previous incarnation stored. `load_file` returns the services'
+          stored files by name, and is called during construction.
+        - `incarnation` is a string unique to this run. `own_uid` is the daemon's user, who may use its socket.
+        - `emit` must not call back into the node.
+        - With `seal`, the driver passes each received datagram through `sealing.open`, and the data of each Broadcast
+          and Unicast through `sealing.wrap`. With `knet`, which the knet transport requires, it uses `Node.knet` for
+          both.
+        - In a managed cluster, `stored_changes` holds the replicated configuration's state files, at least "committed",
+          whose text corresponds to `configuration`. BadPacket is raised if they are corrupt. `open_box` decrypts the
+          key ring that a change carries for this node.
+        - Ring numbers are stored `ring_seq_margin` ahead of their use.
+        - With `boot`, a string that changes on every host boot, the node takes part in the cluster history.
+        - `tracked_expected_votes`, if given, replaces the stored value of expected_votes_tracking.
+        """
         self.configuration = configuration
         self.nodeid: NodeId = configuration.local.nodeid
         self.now = now
@@ -142,27 +149,27 @@ class Node:
         self.unlisted_peers = UnlistedPeers(self)
         self.synchronizing = True
         self.served = False
-        """From the first synchronization to the end: before and after it there is nothing to tell clients."""
+        """Whether clients are served: true from the first completed synchronization until shutdown."""
         self.refused = False
-        """Whether a service has found the send queue full since its last chance to try again."""
+        """Whether a service has found the send queue full since the last retry."""
         self.membership: RingMembership | None = None
         self.together: tuple[NodeId, ...] = ()
-        """Who delivers the same as this node: the members of the last membership, transitional or regular."""
+        """The members of the latest transitional or regular configuration, who deliver the same messages."""
         self.membership_at = now
         self._membership_listeners: list[Listener] = []
         self.sessions: dict[Session, None] = {}
         self._ending = Ending(self)
         self._asked_for = inf
         self.stale_joins = False
-        """Whether joins from before a pause may still wait to be read: they are ignored."""
+        """Whether joins from before a stall may still be queued. They are ignored."""
         self.alike = Alike(self)
         self._sync_watchdog = SyncWatchdog(self)
         self._reloads = Reloads(self)
         self.kept_out = KeptOut(self)
         self.processor = Processor()
-        """Whoever drives the node tells it how long it has to wait."""
+        """Tracks CPU scheduling delay, as reported by the node's driver."""
         self.reporter: Reporter | None = None
-        """Has what happens here noted in the cluster's history."""
+        """Records this node's events in the cluster history."""
 
         self._take_envelope(seal, knet)
         upcalls = Upcalls()
@@ -177,7 +184,7 @@ class Node:
         self.whispers = Whispers(self)
         self._make_services(stored_changes, open_box)
         if boot is not None:
-            # Imported here: simulated clusters mostly have none.
+            # Imported lazily, because most simulated clusters have no history.
             from totemd.node import reporter
 
             self.reporter = reporter.Reporter(self, boot)
@@ -196,24 +203,24 @@ class Node:
         self._reloads.publish(configuration)
         self._publish_runtime_keys()
         self.machine_statistics: Callable[[], Mapping[str, object]] = dict
-        """What the shell counts and nobody else sees, for `stats`."""
+        """Callback that returns the shell's own counters, for `stats`."""
         self.clock_ahead_s: Callable[[], float] = float
-        """What the time of day has more than the clock of the inputs, where somebody knows: for people alone. It may be
-        set at any time."""
+        """Callback that returns wall-clock time minus `now`, if known. For display only: the wall clock may be set at
+        any time."""
         self._pauses = add_sources(self)
 
     def _take_envelope(self, seal: "SealMaker | None", knet: "KnetMaker | None") -> None:
-        """What stands between the sockets and the ring."""
+        """Create the envelope, the layer between the sockets and the ring."""
         self.envelope: Envelope = Plain()
         self.sealing: Sealing | None = None
-        """The same, in a sealed ring."""
+        """The envelope, if the ring is encrypted."""
         if seal is not None:
-            # Imported here: an open ring has no use for it.
+            # Imported lazily, because an unencrypted ring does not need it.
             from totemd.node import sealing
 
             self.envelope = self.sealing = sealing.Sealing(self, seal)
         self.knet: KnetLinks | None = None
-        """The same, in a ring on knet."""
+        """The envelope, if the transport is knet."""
         self.network: Network = OneLink(self)
         if knet is not None:
             from totemd.node import knet_links, knet_network
@@ -222,7 +229,7 @@ class Node:
             self.network = knet_network.KnetNetwork(self, self.knet.knet)
 
     def _make_services(self, stored_changes: Mapping[str, bytes], open_box: "OpenBox | None") -> None:
-        """What the members agree on."""
+        """Create the replicated services."""
         configuration = self.configuration
         self.cmap = Cmap(ServiceHost(self, "CMAP"), self.network.addresses)
         self.cfg = Cfg(
@@ -251,7 +258,7 @@ class Node:
         self.changes: ReplicatedConfiguration | None = None
         """The replicated configuration of a managed cluster."""
         self.trials: LinkTrials | None = None
-        """Of its networks."""
+        """Connectivity tests for a managed cluster's networks."""
         if configuration.cluster_id is not None and stored_changes:
             from totemd.node.replication import Replication
 
@@ -268,7 +275,7 @@ class Node:
         self.traffic = Traffic(services)
 
     def _make_sessions(self, own_uid: int) -> None:
-        """What clients reach."""
+        """Create the client-facing interfaces."""
         configuration = self.configuration
         self.access = AccessPolicy(
             own_uid, configuration.access, self._reloads.is_granted, managed=configuration.cluster_id is not None
@@ -298,7 +305,7 @@ class Node:
     # Inputs
 
     def start(self, now: float) -> None:
-        """Begin: look for other nodes."""
+        """Start the node and look for other nodes."""
         self.now = now
         local = self.configuration.local
         self.log("notice", "MAIN", f"totemd {__version__} is node {self.nodeid} ({local.name or local.address})")
@@ -316,7 +323,7 @@ class Node:
             self.knet.begin_when_heard(self.ring.start)
 
     def receive_datagrams(self, datagrams: list[Datagram], now: float, *, exhausted: bool = True) -> None:
-        """Datagrams (opened ones) that were waiting together; `exhausted`: no more are waiting."""
+        """Handle a batch of unwrapped datagrams. `exhausted` means that no more are waiting."""
         if now - self._asked_for > self.configuration.totem.token_timeout_s / 2 and not self.stale_joins:
             self.stale_joins = True
             late = now - self._asked_for
@@ -370,9 +377,11 @@ class Node:
             self.stale_joins = False
 
     def pass_plain_token(self, data: bytes, sender: Sender, now: float) -> bool:
-        """Take a single datagram if it is a token that needs no more than to be passed on: nothing else happens then,
-        and no deadline comes nearer unless the ring's core says `wanted`. False, and nothing has changed, if it is
-        anything else."""
+        """Fast path: forward a datagram if it is a token that needs no other processing.
+
+        Nothing else happens in that case, and no deadline moves closer unless the ring's core sets `wanted`. For any
+        other datagram, return False and change nothing.
+        """
         node = self.gate.node_of(sender)
         if node is None or not self.ring.receive_plain_token(data, node, now):
             return False
@@ -380,19 +389,18 @@ class Node:
         return True
 
     def use_token(self, now: float) -> None:
-        """To be called when a batch of inputs has been handled: what waits for the token is sent, if the token rests
-        here, or the token is asked for."""
+        """Send queued messages if the token is held here, or else request it. Call this after each batch of inputs."""
         if self.ring.core.lending.wanted:
             self.now = now
             self.ring.use_token(now)
 
     @property
     def sends_more(self) -> bool:
-        """Whether a multicast that is being emitted may not be the last of this visit of the token."""
+        """Whether more multicasts may follow the one being emitted during this token visit."""
         return self.ring.has_queued
 
     def next_deadline(self) -> float:
-        """When `handle_timer` wants to be called; -inf for at once, inf for never."""
+        """Return when `handle_timer` is next due: -inf for immediately, inf for never."""
         deadline = self.ring.next_deadline()
         if self.timers.next_deadline < deadline:
             deadline = self.timers.next_deadline
@@ -403,11 +411,11 @@ class Node:
         return deadline
 
     def has_all_up_to(self, seq: int) -> bool:
-        """Whether no message up to `seq` can still be on its way here: then a token needs not wait for the others."""
+        """Return whether all messages up to `seq` have arrived, so that a token need not wait for other datagrams."""
         return seq <= self.ring.core.ordering.aru
 
     def handle_timer(self, now: float) -> None:
-        """Do what is due."""
+        """Run expired timers."""
         self.now = now
         self.ring.handle_timer(now)
         self.timers.run(now)
@@ -416,22 +424,22 @@ class Node:
         self.envelope.handle_timer(now)
 
     def set_time(self, now: float) -> None:
-        """What follows is handled now: clients of the front `qb` speak to its sessions directly."""
+        """Advance the clock before input that bypasses the node: libqb clients call their sessions directly."""
         self.now = now
         self.ring.check_lease(now)
 
     def open_session(self, credentials: Credentials, now: float) -> Session:
-        """A client connected to the native socket."""
+        """Create a session for a client that has connected to the native socket."""
         self.now = now
         session = Session(credentials, self.api)
         self.sessions[session] = None
         if self.stopping:
-            # It would be told of a ring that this node has left.
+            # The client would otherwise see a ring that this node has left.
             session.close("the daemon stops")
         return session
 
     def session_receive(self, session: Session, data: bytes, now: float) -> None:
-        """A client sent `data`; empty: handle more of what it sent before."""
+        """Handle `data` from a client. If `data` is empty, resume handling its buffered input."""
         self.set_time(now)
         if data:
             session.receive(data)
@@ -439,18 +447,18 @@ class Node:
             session.resume()
 
     def session_closed(self, session: Session, now: float) -> None:
-        """A client's connection is gone."""
+        """Clean up after a client's connection has closed."""
         self.now = now
         self.sessions.pop(session, None)
         session.closed()
 
     def configuration_read(self, configuration: Configuration | str, now: float) -> None:
-        """The configuration file as it is now, or why it cannot be used: nothing changes then."""
+        """Apply the result of a ReadConfiguration: the configuration, or an error text, which changes nothing."""
         self.now = now
         self._reloads.read(configuration)
 
     def key_found(self, settings: KnetSettings, now: float) -> None:
-        """What the files say of encryption now, after a LookForKey."""
+        """Apply the encryption settings read from disk after a LookForKey."""
         self.now = now
         if self.knet is not None:
             datagrams = self.knet.key_found(settings, now)
@@ -458,37 +466,37 @@ class Node:
                 self.receive_datagrams(datagrams, now)
 
     def request_reload(self, done: ReloadDone) -> None:
-        """Have the configuration file read; `done` gets None, or why nothing changed."""
+        """Reload the configuration file, then call `done` with None or the error."""
         self._reloads.request(done)
 
     def configuration_checked(self, ident: bytes, configuration: Configuration | str | None, now: float) -> None:
-        """What a CheckConfiguration's text means here, why it cannot be used, or None: this node is not listed."""
+        """Handle the result of a CheckConfiguration: the configuration, an error, or None if this node is unlisted."""
         self.now = now
         if self.changes is not None:
             self.changes.configuration_checked(ident, configuration)
 
     def change_stored(self, ident: bytes, error: str | None, now: float) -> None:
-        """A StoreChange is durable, or why it is not."""
+        """Handle the completion of a StoreChange. `error` is None if the data is durable."""
         self.now = now
         if self.changes is not None:
             self.changes.change_stored(ident, error)
 
     def file_stored(self, name: str, ticket: int, error: str | None, now: float) -> None:
-        """The content of a PersistFile is durable, or why it is not."""
+        """Handle the completion of a PersistFile. `error` is None if the data is durable."""
         self.now = now
         self.files.stored(name, ticket, error)
 
     def put_in_force(self, configuration: Configuration) -> str | None:
-        """Have `configuration` in force from here on; or why nothing changed."""
+        """Activate `configuration`. Return None, or the reason why nothing changed."""
         return self._reloads.apply(configuration)
 
     def machine_answered(self, nodeid: NodeId, now: float, *, has_daemon: bool) -> None:
-        """Another node's machine is there; or it is, and has no daemon."""
+        """Record that another node's host has answered a probe. `has_daemon` is false if no daemon runs there."""
         self.now = now
         self.ring.machine_answered(nodeid, now, has_daemon=has_daemon)
 
     def interface_changed(self, *, up: bool, now: float) -> None:
-        """Our address has come or gone. The ring stays what it is; a lone node finds the others again faster."""
+        """Handle the local address going up or down. The ring is kept; an isolated node finds the others sooner."""
         self.now = now
         address = self.configuration.local.address
         if up:
@@ -501,29 +509,29 @@ class Node:
             )
 
     def interface_carries(self, name: str, mtu_bytes: int, now: float) -> None:
-        """The MTU of the interface that has our address, at the start and when it has changed."""
+        """Record the MTU of the interface with the local address, at startup and whenever it changes."""
         self.now = now
         self.kept_out.interface_carries(name, mtu_bytes)
 
     def stood_still(self, seconds: float, what: str, pressure: Mapping[str, float], now: float) -> None:
-        """Whoever drives the node could not do so for a while; see `Reporter.stalled`."""
+        """Record that the node's driver was stalled; see `Reporter.stalled`."""
         self.now = now
         if self.reporter is not None:
             self.reporter.stalled(seconds, what, pressure)
 
     def disk_looked_at(self, problem: str | None, now: float) -> None:
-        """Why the disk would take nothing now; None: it would."""
+        """Record the result of a disk check: why writes would fail, or None if they would succeed."""
         self.now = now
         if self.reporter is not None:
             self.reporter.disk("room", problem)
 
     def effects_performed(self, now: float) -> None:
-        """The disk has answered, and no effect waits for it any more."""
+        """Note that the ring number is on disk and all effects that waited for it have been performed."""
         self.now = now
         self.ring.effects_performed(now)
 
     def persist_failed(self, reason: str, now: float) -> None:
-        """The ring number could not be made durable: leave rather than risk to use it twice."""
+        """Leave the ring because its number could not be stored, rather than risk reusing the number."""
         self.now = now
         self._ending.end(f"the ring number cannot be stored: {reason}", 1, leave=True)
 
@@ -532,50 +540,52 @@ class Node:
         self.now = now
         self.shut_down(reason)
 
-    # What services and sessions ask of the node
+    # Interface for services and sessions
 
     def log(self, level: str, subsystem: str, text: str) -> None:
         """Queue a log line."""
         self.emit(Log(level, subsystem, text))
 
     def address_of(self, nodeid: NodeId) -> str | None:
-        """A listed node's numeric address."""
+        """Return a listed node's numeric address."""
         node = self.configuration.node(nodeid)
         return None if node is None else node.address
 
     @property
     def links(self) -> "KnetLinks | Networks | None":
-        """What looks after the links to other nodes, if there can be several."""
+        """The link monitor, if the transport supports several links."""
         if self.sealing is not None and self.sealing.networks.several:
             return self.sealing.networks
         return self.knet
 
     def in_ring(self, nodeid: NodeId) -> bool:
-        """Whether a node is in the last regular membership."""
+        """Return whether a node is in the latest regular configuration."""
         return self.membership is not None and nodeid in self.membership.members
 
     @property
     def has_quorum(self) -> bool:
-        """Whether this node's ring has quorum; by a majority of the votes listed if nobody provides quorum."""
+        """Whether this node's ring has quorum. Without a quorum provider, a majority of the listed votes decides."""
         if self.votequorum is not None:
             return self.votequorum.quorate
         return self.voting.claims_quorum()
 
     def use_nodelist(self, configuration: Configuration, before: Configuration, *, at_once: bool) -> None:
-        """Form rings with the nodes of `configuration` and listen to no others; to members that are gone from it until
-        the present ring is over, or not any more `at_once`."""
+        """Form rings only with the nodes of `configuration`, and ignore all others.
+
+        Members that it no longer lists are still heard until the current ring ends, unless `at_once` is set.
+        """
         listed = {node.nodeid for node in configuration.nodes}
         gone = {node.nodeid for node in before.nodes} - listed
         came = listed - {node.nodeid for node in before.nodes}
         members = () if self.membership is None else self.membership.members
         self.gate.configure(configuration, () if at_once else members)
         if not at_once and not came and self.ring.notices_silence and not listed.issuperset(members):
-            # A member that is taken out gives back its grants first, and an encrypted ring would drop that packet.
+            # A removed member first returns its lease grants, and an encrypted ring would drop that packet.
             self.nodelists.leave_behind_soon()
         else:
             self.envelope.configure(configuration)
         if came:
-            # Each may have refused the other before.
+            # This node and the added ones may have rejected each other earlier.
             self.envelope.start(self.now)
         self.emit(UseNodelist(configuration))
         barred = sorted(gone.union(members) - listed)
@@ -583,11 +593,11 @@ class Node:
             self.timers.cancel("nodelist")
             self.ring.exclude(barred, self.now)
         else:
-            # The ring may be delivering just now.
+            # Defer this, because the ring may be delivering messages right now.
             self.timers.set("nodelist", self.now, lambda: self.ring.exclude(barred, self.now))
 
     def multicast_to_services(self, message: bytes) -> bool:
-        """Queue a service's message after the synchronization; False: the queue is full now."""
+        """Queue a service message, to be sent after synchronization. Return False if the queue is full."""
         return self.groups.multicast(SERVICE_GROUP, message, after_sync=True)
 
     @property
@@ -597,11 +607,11 @@ class Node:
 
     @property
     def netmtu_bytes(self) -> int:
-        """What a packet of the ring may have: less than the file's netmtu if it is sealed."""
+        """The maximum ring packet size: the configured netmtu minus any encryption overhead."""
         return self.ring.core.parameters.netmtu_bytes
 
     def ring_parameters(self, totem: TotemParameters) -> TotemParameters:
-        """What the file says, as the ring is to have it: the seal needs some room in each datagram."""
+        """Return the configured ring parameters, adjusted for the encryption overhead in each datagram."""
         totem = self.kept_out.parameters(totem)
         return replace(totem, netmtu_bytes=totem.netmtu_bytes - self.envelope.overhead_bytes)
 
@@ -654,24 +664,24 @@ class Node:
 
     @property
     def stopping(self) -> bool:
-        """Whether its clients have been told that this node stops; they hear nothing more."""
+        """Whether clients have been told that this node is stopping. They receive nothing further."""
         return self._ending.begun
 
     @property
     def ended(self) -> bool:
-        """Whether this node has taken leave of its ring and its clients."""
+        """Whether this node has left its ring and disconnected its clients."""
         return self._ending.ended
 
     @property
     def client_count(self) -> int:
-        """Open sessions."""
+        """The number of open sessions."""
         return len(self.sessions)
 
     def shut_down(self, reason: str, *, status: int = 0, at_once: bool = False) -> None:
-        """End: cleanly, with a leave, or `at_once` without a word to the ring."""
+        """Shut down cleanly with a leave, or `at_once` without notifying the ring."""
         self._ending.shut_down(reason, status=status, at_once=at_once)
 
-    # What the groups layer calls
+    # Callbacks from the groups layer
 
     def message_delivered(self, group: bytes, sender: NodeId, body: bytes) -> None:
         if group == SYNC_GROUP:
@@ -705,7 +715,7 @@ class Node:
         return True
 
     def configuration_changed(self, change: RingMembership) -> None:
-        """The first release's name for `membership_changed`."""
+        """Alias of `membership_changed`, kept for compatibility with the first release."""
         self.membership_changed(change)
 
     def membership_changed(self, change: RingMembership) -> None:
@@ -739,7 +749,7 @@ class Node:
         return self.synchronizing or self.refused or bool(self.api.waiting) or self.sync.in_progress
 
     def _retry(self) -> None:
-        """Room in the queue, perhaps: what services could not send, and clients that were told to try again."""
+        """Retry the services' unsent messages and notify waiting clients, as the send queue may have room again."""
         self.refused = False
         for service in self.services.values():
             service.retry_pending()

@@ -1,6 +1,6 @@
-"""Which nodelist is followed where nodes state different ones (protocol/, chapter "Nodelists"); pure functions.
+"""Pure functions that choose a nodelist when nodes announce different ones (protocol/, chapter "Nodelists").
 
-All who have heard the same statements choose alike, so that a file that differs keeps no ring from forming.
+Nodes that have received the same announcements choose the same list, so a differing file cannot block ring formation.
 """
 
 from collections.abc import Mapping
@@ -10,10 +10,10 @@ from totemd.wire.nodelists import Nodelist, StatedNode
 
 
 def nodes_to_follow(me: NodeId, stated: Mapping[NodeId, Nodelist]) -> tuple[StatedNode, ...]:
-    """The nodes that `me`, who states a list that has `me`, may be in a ring with; ascending, with itself.
+    """Return the nodes that `me` may form a ring with, ascending and including `me`, whose own list must contain it.
 
-    The best list goes to those whom it lists. Who is in none of the better lists chooses among what is left: a list
-    that leaves out healthy nodes cannot keep these apart.
+    The best list applies to the nodes that it lists. Nodes in none of the better lists choose among the remaining ones,
+    so a list that omits healthy nodes cannot stop them from forming their own ring.
     """
     taken: set[NodeId] = set()
     left = dict(stated)
@@ -23,13 +23,13 @@ def nodes_to_follow(me: NodeId, stated: Mapping[NodeId, Nodelist]) -> tuple[Stat
         group -= _deaf(group, best, left)
         if me in group:
             return tuple(node for node in best.nodes if node.nodeid in group)
-        # Whoever states the best list is in the group, so that fewer are left each time.
+        # The node that announced the best list is in the group, so the loop terminates.
         taken |= group
         left = {nodeid: nodelist for nodeid, nodelist in left.items() if nodeid not in group}
 
 
 def _best(stated: Mapping[NodeId, Nodelist]) -> Nodelist:
-    """That of a ring with quorum, the newest, that with the most votes, the longest."""
+    """Return the best list: prefer a quorate ring's, then the newest, the one with most votes, and the longest."""
     support: dict[tuple[NodeId, ...], int] = {}
     for nodeid, nodelist in stated.items():
         votes = next((node.votes for node in nodelist.nodes if node.nodeid == nodeid), 0)
@@ -43,7 +43,7 @@ def _best(stated: Mapping[NodeId, Nodelist]) -> Nodelist:
 
 
 def _deaf(group: set[NodeId], best: Nodelist, stated: Mapping[NodeId, Nodelist]) -> set[NodeId]:
-    """Who of the group lists nobody else of those that speak for it: it does not hear that it is wanted."""
+    """Return the group's nodes that list none of its other announcing nodes, and so would drop their packets."""
     speakers = {nodeid for nodeid in group if nodeid in stated}
     return {
         nodeid

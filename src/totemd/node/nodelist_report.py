@@ -1,4 +1,4 @@
-"""What status and the log say of nodelists that differ (protocol/, chapter "Nodelists")."""
+"""Status and log warnings about differing nodelists (protocol/, chapter "Nodelists")."""
 
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final
@@ -12,7 +12,7 @@ _SHOWN: Final = "has shown the nodelist and quorum options of this node"
 
 @record
 class RingWarning:
-    """What is not as it should be though the ring works: in a word, whom it concerns, and what to do about it."""
+    """A problem that does not stop the ring: its kind, the nodes concerned, and a text that includes the remedy."""
 
     kind: str
     nodes: tuple[NodeId, ...]
@@ -28,7 +28,7 @@ class Difference:
     in_force: bool
 
     def __str__(self) -> str:
-        """For people: which files lack the node, what that means now, and what to do."""
+        """Describe which files lack the node, the current effect, and the remedy."""
         state = "it stays in the ring until all agree" if self.in_force else "it is kept out until all list it"
         files = ", ".join(map(str, self.without))
         return (
@@ -42,44 +42,44 @@ def differences(
     ring: Collection[NodeId],
     in_force: Collection[NodeId],
 ) -> Iterator[Difference]:
-    """The nodes about which the members' files differ. Who has not `told` of its file has the `ring`'s list."""
+    """Yield the nodes on which the members' files differ. Members missing from `told` are assumed to list `ring`."""
     lists = {
         member: {node.nodeid for node in told[member].nodes} if member in told else set(ring) for member in members
     }
     for nodeid in sorted(set(ring).union(*lists.values())):
         others = [member for member in members if member != nodeid]
         without = tuple(member for member in others if nodeid not in lists[member])
-        # A node that no member lists is nobody's concern, unless it is still here.
+        # A node that no member lists matters only while it is still in the active nodelist.
         if without and (nodeid in in_force or len(without) < len(others)):
             yield Difference(nodeid, without, nodeid in in_force)
 
 
 def kept_out_warning(nodeid: NodeId, listed: tuple[NodeId, ...]) -> RingWarning:
-    """For the node itself: a ring with quorum goes on without it."""
+    """Return the warning for a node that a quorate ring has excluded, to be shown on that node."""
     nodes = ", ".join(map(str, listed))
     text = f"the ring of node {nodes} goes on without this node ({nodeid}), which not all its members list"
     return RingWarning("nodelist", (nodeid,), f"{text}; add it to the nodelist of all files, and reload")
 
 
 def transport_warning(nodeid: NodeId, theirs: str, own: str) -> RingWarning:
-    """A node that speaks another transport than this ring."""
+    """Return the warning about a node that uses a different transport from this ring."""
     text = f"node {nodeid} speaks {theirs}, and this ring {own}: the two cannot form a ring"
     return RingWarning("transport", (nodeid,), f"{text}; stop all nodes, write one transport, start all")
 
 
 def options_warning(option: str, waits_for: tuple[NodeId, ...]) -> RingWarning:
-    """An option that is off until these nodes have the same nodelist and options."""
+    """Return the warning that an option is disabled until these nodes have the same nodelist and options."""
     return _waiting(f"{option} is off until", waits_for, _SHOWN)
 
 
 def device_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
-    """These nodes may have quorum by votes that the quorum device has no more here."""
+    """Return the warning that these nodes may have quorum through device votes that were removed here."""
     begin = "the former votes of the quorum device are expected until the file of"
     return _waiting(begin, waits_for, "has changed as well")
 
 
 def ties_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
-    """These nodes may have won a tie by the nodelist of before."""
+    """Return the warning that these nodes may have won a tie under the previous nodelist."""
     why = "with auto_tie_breaker half of the former votes may have quorum elsewhere"
     return _waiting("quorum takes one vote more until", waits_for, f"{_SHOWN}: {why}")
 

@@ -1,9 +1,8 @@
-"""The nodelist in force: who may be in this node's ring while the members' files differ (protocol/, chapter
-"Nodelists").
+"""The active nodelist: which nodes may be in the ring while the members' files differ (protocol/, chapter "Nodelists").
 
-Each node states its nodelist after its joins, and to its ring when its file is read again. While all say the same,
-the file's nodelist is in force, and nothing here is noticed. A ring with quorum goes on with the nodes that it has
-until its members agree about another; without such a ring one of the stated lists is followed by all whom it lists.
+Each node appends its nodelist to its joins, and multicasts it to the ring after a reload. While all lists agree, the
+file's nodelist is active and this module has no visible effect. A quorate ring keeps its current nodes until its
+members agree on another list. Without a quorate ring, one announced list is chosen and followed by all nodes in it.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -48,20 +47,20 @@ TRANSPORTS: Final = {TransportKind.UDP: 1, TransportKind.UDPU: 2, TransportKind.
 TRANSPORT_WORDS: Final = {number: kind.value for kind, number in TRANSPORTS.items()}
 
 KEPT_CONSENSUS_TIMEOUTS: Final = 3
-"""For so long what a node says that is in no ring with this one counts, without being said again."""
+"""Lifetime of a nodelist announced by a node outside this ring, in consensus timeouts."""
 
 SHOW_AGAIN_S: Final = 1.0
-"""How often at most a ring shows itself to a node that it does not let in."""
+"""Minimum interval between announcements of the ring to an excluded node."""
 
 JOIN_ROOM: Final = 160
-"""Bytes of a join besides its lists and its nodelist, the UDP and IP headers among them."""
+"""Size of a join in bytes, including the UDP and IP headers but excluding its lists and its nodelist."""
 
 REPORT_AFTER_S: Final = 1.0
-"""By then the members of a new ring have said what their files have."""
+"""Time allowed for the members of a new ring to announce their files' nodelists."""
 
 TAKEN_OUT_S: Final = 0.1
-"""By then all members know who was taken out, and that node has given back its grants, so that the others agree on a
-ring without it at once."""
+"""Time for all members to learn of a node's removal and for that node to return its lease grants, so that the others
+agree immediately on a ring without it."""
 
 _REPORT: Final = "nodelists report"
 _EXPIRY: Final = "nodelists stated"
@@ -71,7 +70,7 @@ _TAKEN_OUT: Final = "nodelists taken out"
 
 
 def stated_by(configuration: Configuration) -> Nodelist:
-    """What a node states of its file."""
+    """Return the nodelist that a node with this configuration announces."""
     nodes = sorted(configuration.nodes, key=lambda node: node.nodeid)
     return Nodelist(
         transport=TRANSPORTS[configuration.transport.kind],
@@ -82,7 +81,7 @@ def stated_by(configuration: Configuration) -> Nodelist:
 
 
 def _digest(nodes: list[NodeEntry], quorum: QuorumSettings) -> bytes:
-    """Of all that makes quorum easier or harder, and is the same in the files of all nodes ([LST-1])."""
+    """Return a digest of all settings that affect quorum and must match on all nodes ([LST-1])."""
     numbers = {
         "expected_votes": quorum.expected_votes,
         "two_node": quorum.two_node,
@@ -93,7 +92,7 @@ def _digest(nodes: list[NodeEntry], quorum: QuorumSettings) -> bytes:
         "expected_votes_tracking": quorum.expected_votes_tracking,
         "device_votes": quorum.device_votes,
     }
-    # One that joins a managed cluster changes nobody's quorum before it has a vote.
+    # A node that is joining a managed cluster does not affect quorum until it has a vote.
     lines = [f"node {node.nodeid} {node.quorum_votes}\n" for node in nodes if not node.votes_later]
     lines += [f"breaks ties {nodeid}\n" for nodeid in quorum.tie_breaker_nodes]
     lines += [f"{name} {int(number)}\n" for name, number in numbers.items()]
@@ -101,39 +100,40 @@ def _digest(nodes: list[NodeEntry], quorum: QuorumSettings) -> bytes:
 
 
 class Nodelists:
-    """Compares, decides, and tells the node's parts who may be in the ring."""
+    """Compares announced nodelists, chooses the active one, and applies it to the node."""
 
     def __init__(self, node: "Node", agree: Callable[[bool], None]) -> None:
-        """`agree` is told whether all listed nodes have the same nodelist and quorum options."""
+        """Set up the state. The callback `agree` receives whether all listed nodes share nodelist and quorum
+        options."""
         self._node = node
         self._agree = agree
         self._configuration = node.configuration
         self._managed = node.configuration.cluster_id is not None
         self._own = stated_by(node.configuration)
         self.in_force = node.configuration
-        """The configuration with the nodes that may be in the ring."""
+        """The configuration with the active nodelist: the nodes that may be in the ring."""
         self._stated: dict[NodeId, tuple[Nodelist, float]] = {}
-        """What others have stated last after a packet, and when."""
+        """The latest nodelist that each node appended to a packet, and when it arrived."""
         self._raw: dict[NodeId, bytes] = {}
-        """The same as it came."""
+        """The entries of `_stated` in their wire encoding."""
         self._others: set[NodeId] = set()
-        """Whose nodelist or transport was not this node's."""
+        """Nodes that announced a different nodelist or transport."""
         self._told: dict[NodeId, Nodelist] = {}
-        """What members of this ring have said that their files have."""
+        """The nodelists that members have multicast from their files in this ring."""
         self._files: dict[NodeId, Nodelist] = {}
-        """What the file of each has, as far as it has been said; rings state their own list after joins."""
+        """The nodelist in each node's file, if known. Joins from a quorate ring carry the ring's list instead."""
         self._unable: set[NodeId] = set()
-        """Who sends joins without a nodelist."""
+        """Nodes that send joins without a nodelist."""
         self._ring_nodes: tuple[StatedNode, ...] = ()
-        """With whom the present ring was formed, members or not."""
+        """The nodelist with which the current ring was formed, including non-members."""
         self._members: tuple[NodeId, ...] = ()
         self._kept_out_by: tuple[NodeId, ...] = ()
-        """The nodelist of a ring with quorum that lacks this node, until it is in a ring with one of them."""
+        """The nodelist of a quorate ring that excludes this node; cleared on sharing a ring with one of its nodes."""
         self._must_confirm = False
         self._confirmed: dict[NodeId, bytes] = {}
-        """The digest that each node has stated last."""
+        """The latest digest that each node has announced."""
         self._has_spoken = False
-        """This ring has been told what this node's file has, or will be when there is room."""
+        """Whether this node's nodelist has been multicast in this ring, or is waiting for queue space."""
         self._unsent = False
         self._unsent_ring_list = False
         self._ring_list_told = False
@@ -141,14 +141,14 @@ class Nodelists:
         self._reported: tuple[Difference, ...] = ()
         self._refresh_statement()
 
-    # --- what others say
+    # --- announcements from other nodes
 
     def heard(self, sender: NodeId, data: bytes) -> None:
-        """A node that somebody lists states its nodelist after a join or a merge detect."""
+        """Handle the nodelist that a known node appended to a join or merge detect."""
         if self._managed:
             return
         if self._raw.get(sender) == data and sender in self._stated and not self._differ():
-            # As nearly always. When 32 nodes start at once they say it thousands of times.
+            # Fast path for an unchanged list: 32 nodes that start together announce theirs thousands of times.
             self._stated[sender] = self._stated[sender][0], self._node.now
             return
         try:
@@ -173,18 +173,18 @@ class Nodelists:
             self._node.log("warning", "CONFIG", kept_out_warning(self._node.nodeid, self._kept_out_by).text)
             self._look_whether_agreed()
         if self._differ():
-            # Members of an installed ring are heard until it ends.
+            # Members of an installed ring are still heard until that ring ends.
             self._choose(at_once=self._node.ring.state is State.GATHER)
 
     def heard_nothing(self, sender: NodeId) -> None:
-        """A node has sent a join without a nodelist."""
+        """Handle a join that carries no nodelist."""
         if not self._managed:
             self._unable.add(sender)
             self._forget([sender] if sender in self._stated else [])
             self._look_whether_agreed()
 
     def receive(self, sender: NodeId, message: bytes) -> None:
-        """A member tells the ring what its file has, at its place in the total order."""
+        """Handle a nodelist that a member multicast to the ring, in total order."""
         nodelist = decode_statement(message)
         if self._managed or sender not in self._members:
             return
@@ -195,15 +195,15 @@ class Nodelists:
         else:
             self._note_told(sender, nodelist)
 
-    # --- what happens to this node
+    # --- local events
 
     def configured(self, configuration: Configuration) -> None:
-        """The file was read again."""
+        """Apply a reloaded configuration."""
         before = self._own
         former = self._configuration.quorum
         self._configuration = configuration
         self._own = stated_by(configuration)
-        # Others' files may have been changed, too, and who is kept out of a sealed ring does not hear of it.
+        # Other nodes' files may have changed too, and a node excluded from an encrypted ring would not learn that.
         ring = self._node.membership
         here = {*self._members, *(() if ring is None else ring.members)}
         self._forget([nodeid for nodeid in self._stated if nodeid not in here])
@@ -211,10 +211,10 @@ class Nodelists:
         if self._own.digest != before.digest:
             self._must_confirm = True
             if self._managed:
-                # It came into force at one place of the order on all who are here.
+                # The change was activated at the same point in the total order on all members.
                 self._confirmed = dict.fromkeys(self._members, self._own.digest)
             else:
-                # Whoever is elsewhere may have changed its file as well.
+                # Nodes outside the ring may have changed their files as well.
                 self._confirmed = {each: digest for each, digest in self._confirmed.items() if each in here}
         if self._managed:
             self._put_in_force(configuration)
@@ -226,17 +226,20 @@ class Nodelists:
         eases = quorum.two_node or quorum.breaks_ties or former.breaks_ties
         if eases or quorum.device_votes < former.device_votes:
             self._look_whether_agreed()
-        # Else what made quorum easier ends with the new options, and not a moment before them.
+        # Otherwise, options that relaxed quorum must end when the new options apply, and no earlier.
 
     def ring_begins(self, members: tuple[NodeId, ...]) -> None:
-        """Nobody has said anything in it. Whoever has gone counts for as long as others that are in no ring with this
-        node, also when no synchronization ends for a while."""
+        """Reset the per-ring state.
+
+        Departed members' announcements now expire like those of any non-member, even if no synchronization completes
+        for a while.
+        """
         self._members = tuple(member for member in self._members if member in members)
         self._told = {}
         self._ring_list_told = self._unsent_ring_list = self._has_spoken = False
 
     def synchronized(self, members: tuple[NodeId, ...]) -> None:
-        """The ring has formed; its quorum is known."""
+        """Handle a completed synchronization. The ring's quorum state is now known."""
         self._members = members
         if not set(members).isdisjoint(self._kept_out_by):
             self._kept_out_by = ()
@@ -247,21 +250,21 @@ class Nodelists:
             return
         self._ring_nodes = _stated_nodes(self.in_force.nodes)
         if self._quorate():
-            # The ring that others had quorum in is over. Its list would prevail as soon as this one loses quorum.
+            # Forget other quorate rings, which have ended: their list would win as soon as this ring loses quorum.
             self._forget([each for each, (said, _) in self._stated.items() if said.quorate and each not in members])
         self._refresh_statement()
         files = [self._files[member] for member in members if member in self._files]
         if self._differ() or any(nodelist.nodes != self._own.nodes for nodelist in files):
             self._tell()
-            # Without quorum other lists may be followed than before. Not now: the ring is delivering.
+            # Without quorum a different list may win. Defer the choice, because the ring is delivering.
             self._node.timers.set(_AGREED, self._node.now, self._choose)
         if self._differ() or self._reported:
             self._report_soon()
         self._look_whether_agreed()
 
     def unlisted_votes(self, members: tuple[NodeId, ...]) -> int:
-        """The votes of nodes that this node's file lacks, and that may make up a majority elsewhere: `members`, and
-        whom a member's file lists."""
+        """Return the votes of nodes that this node's file lacks but that could form a majority elsewhere: unlisted
+        `members`, and nodes in a member's file."""
         own = {node.nodeid for node in self._configuration.nodes}
         if self._managed or not own:
             return 0
@@ -273,11 +276,11 @@ class Nodelists:
         return sum(unlisted.values())
 
     def quorum_changed(self) -> None:
-        """There is quorum now, or none any more."""
+        """Handle a gain or loss of quorum."""
         self._refresh_statement()
 
     def retry_pending(self) -> bool:
-        """Tell the ring what the file has, if it does not know yet and there is room."""
+        """Multicast pending nodelist announcements. Return False if the send queue is still full."""
         send = self._node.multicast_to_services
         if self._unsent:
             self._unsent = not send(encode_statement(self._own.stated(unconfirmed=self._must_confirm)))
@@ -286,11 +289,11 @@ class Nodelists:
         return not (self._unsent or self._unsent_ring_list)
 
     def refused(self, nodeid: NodeId) -> None:
-        """The gate has kept out a node that somebody lists: let it know why, so that it rests."""
+        """Send the ring's nodelist to a known node that the gate has excluded, so that it stops trying to join."""
         now = self._node.now
         stated = self._stated.get(nodeid)
         if stated is not None and stated[0].transport != self._own.transport:
-            # It cannot know: it does not hear this ring. Its word counts for as long as it is heard.
+            # That node cannot receive from this ring. Keep its announcement valid while its packets keep arriving.
             self._stated[nodeid] = stated[0], now
             return
         if self._node.ring.core.membership.nodelist and now - self._shown_at >= SHOW_AGAIN_S:
@@ -301,13 +304,13 @@ class Nodelists:
                 self._node.emit(SendNow(address, packet))
 
     def can_tell(self, nodeid: NodeId) -> bool:
-        """Whether the node knows of messages that real ones lack."""
+        """Return whether the node supports the messages that totemd adds to corosync's."""
         return nodeid not in self._unable
 
-    # --- for status
+    # --- status
 
     def warnings(self) -> list[RingWarning]:
-        """What keeps nodes out, or options off, though the ring works."""
+        """Return warnings about excluded nodes and disabled quorum options."""
         found = [RingWarning("nodelist", (each.nodeid,), str(each)) for each in self._differences()]
         if self._kept_out_by:
             found.append(kept_out_warning(self._node.nodeid, self._kept_out_by))
@@ -327,7 +330,7 @@ class Nodelists:
 
     @property
     def _easing(self) -> str:
-        """The configured option that makes quorum easier, about which all nodes have to agree; "" if there is none."""
+        """The configured option that relaxes quorum and needs all nodes' agreement; "" if there is none."""
         quorum = self._configuration.quorum
         if quorum.tie_breaker is not TieBreaker.NONE:
             return "auto_tie_breaker"
@@ -339,29 +342,29 @@ class Nodelists:
 
     @property
     def waits_for(self) -> tuple[NodeId, ...]:
-        """The listed nodes that have not confirmed this node's nodelist and quorum options, while that matters."""
+        """The listed nodes that still have to confirm this node's nodelist and quorum options."""
         return tuple(node.nodeid for node in self._configuration.nodes if self._must_confirm and not self._agrees(node))
 
     def other_transports(self) -> dict[NodeId, str]:
-        """Nodes that speak another transport than this one, and which."""
+        """Return the nodes that use a different transport, with its name."""
         return {
             nodeid: TRANSPORT_WORDS.get(nodelist.transport, "an unknown transport")
             for nodeid, (nodelist, _) in sorted(self._stated.items())
             if nodelist.transport != self._own.transport
         }
 
-    # --- inside
+    # --- internals
 
     def _differ(self) -> bool:
-        """Whether a nodelist or transport is in play that is not this node's."""
+        """Return whether any active or announced nodelist or transport differs from this node's."""
         return self.in_force is not self._configuration or bool(self._others)
 
     def _is_other(self, nodelist: Nodelist) -> bool:
-        """Comparing takes long in large clusters: once for each statement."""
+        """Return whether an announcement differs from ours. Slow in large clusters: call it once per announcement."""
         return nodelist.transport != self._own.transport or nodelist.nodes != self._own.nodes
 
     def _tell(self) -> None:
-        """Have the members know what this node's file has; at the same place of the order it counts here, too."""
+        """Multicast this node's nodelist. It takes effect locally at the same point in the total order."""
         if len(self._members) > 1:
             self._unsent = self._has_spoken = True
             self.retry_pending()
@@ -369,7 +372,7 @@ class Nodelists:
             self._note_told(self._node.nodeid, self._own)
 
     def _forget(self, nodes: Iterable[NodeId]) -> None:
-        """What they have stated does not count any more."""
+        """Discard these nodes' announcements."""
         for nodeid in nodes:
             del self._stated[nodeid], self._raw[nodeid]
             self._others.discard(nodeid)
@@ -379,7 +382,7 @@ class Nodelists:
             self._files[nodeid] = nodelist
 
     def _answer(self) -> None:
-        """Somebody has seen a difference: who is let in depends on all files."""
+        """Announce this node's nodelist once a member has seen a difference: admission depends on all files."""
         if not self._has_spoken:
             self._tell()
 
@@ -390,11 +393,11 @@ class Nodelists:
             self._node.votequorum.nodelists_changed()
         speaker = next((other for other in self._members if other not in self._unable), None)
         if not self._ring_list_told and speaker == self._node.nodeid and len(self._members) > 1:
-            # Members may have come here with different lists in force: this one's counts.
+            # Members may have arrived with different active lists, so the speaker's list is made binding.
             self._unsent_ring_list = True
             self.retry_pending()
         if self.in_force is not self._configuration:
-            # Another list was followed for what this member's file had before. Not now: the ring is delivering.
+            # The active list was chosen by this member's old file. Defer the new choice: the ring is delivering.
             self._node.timers.set(_FOLLOWED, self._node.now, self._choose)
         self._follow_members()
         self._report_soon()
@@ -402,7 +405,7 @@ class Nodelists:
             self._answer()
 
     def _adopt_ring_list(self, nodelist: Nodelist) -> None:
-        """One member's word for the list with which the ring was formed, at the same place of the order for all."""
+        """Adopt one member's version of the ring's nodelist, at the same point in the total order on all members."""
         if not self._ring_list_told:
             self._ring_list_told = True
             self._ring_nodes = nodelist.nodes
@@ -415,7 +418,7 @@ class Nodelists:
         return bool(self._ring_nodes) and node.has_quorum
 
     def _follow_members(self) -> None:
-        """A ring with quorum lets a node in when all members list it, and gives one up when no other member does."""
+        """Update a quorate ring's nodelist: add nodes that all members list, and drop those no other member lists."""
         ring = {node.nodeid: node for node in self._ring_nodes}
         lists = {member: self._told.get(member) for member in self._members}
         stated = {node.nodeid: node for nodelist in lists.values() if nodelist is not None for node in nodelist.nodes}
@@ -430,17 +433,17 @@ class Nodelists:
         nodes = tuple(ring[nodeid] for nodeid in sorted(ring))
         if _ids(nodes) != _ids(self._ring_nodes):
             self._ring_nodes = nodes
-            # Not now: the ring is delivering.
+            # Defer this, because the ring is delivering.
             self._node.timers.set(_AGREED, self._node.now, self._use_agreed)
 
     def _can_spare(self, nodeid: NodeId, ring: Mapping[NodeId, StatedNode]) -> bool:
-        """Whether the ring is to go on without a node that no file has: a member only if the others have a majority of
-        what is left of the `ring`."""
+        """Return whether a node that no file lists can be dropped. A member is dropped only if the other members hold a
+        majority of the remaining votes in `ring`."""
         left = {other: node.votes for other, node in ring.items() if other != nodeid}
         if nodeid not in self._members:
             return True
         if any(member in self._unable for member in self._members if member != nodeid):
-            # Real nodes keep a member that their file lacks, until it goes.
+            # corosync nodes keep an unlisted member until it leaves.
             return False
         return 2 * sum(left.get(member, 0) for member in self._members) > sum(left.values())
 
@@ -448,18 +451,18 @@ class Nodelists:
         node = self._node
         gone = set(self._members) - set(_ids(self._ring_nodes))
         if node.nodeid in gone:
-            # Now, while packets still go to the others: they would wait for the grants to expire.
+            # Do this while packets still reach the others, or they would wait for the grants to expire.
             node.ring.renounce_grants(node.now)
         self._choose()
         if gone:
-            # It gets no token any more, or is not heard: the others need not wait for one that it has.
+            # The removed node gets no more tokens or is ignored, so do not wait for a token that it holds.
             self.leave_behind_soon()
         else:
-            # Whoever was let in learns it so.
+            # Announce the ring, so that newly admitted nodes learn of their admission.
             node.ring.show()
 
     def leave_behind_soon(self) -> None:
-        """Stop hearing the members that were taken out, and form a ring without them, after `TAKEN_OUT_S`."""
+        """After `TAKEN_OUT_S`, start ignoring the removed members and form a ring without them."""
         self._node.timers.set(_TAKEN_OUT, self._node.now + TAKEN_OUT_S, self._leave_behind)
 
     def _leave_behind(self) -> None:
@@ -472,7 +475,7 @@ class Nodelists:
             node.ring.gather_again(Cause(CauseKind.UNLISTED, tuple(sorted(gone or {node.nodeid}))), node.now)
 
     def _choose(self, *, at_once: bool = False) -> None:
-        """Find out anew who may be in the ring."""
+        """Recompute which nodes may be in the ring."""
         self._refresh_statement()
         now, me = self._node.now, self._node.nodeid
         kept_s = KEPT_CONSENSUS_TIMEOUTS * self._configuration.totem.consensus_timeout_s
@@ -484,7 +487,7 @@ class Nodelists:
             if nodelist.transport == self._own.transport and nodelist.lists(nodeid)
         }
         if self._quorate():
-            # The ring's list is theirs, too, and newer than their joins.
+            # The ring's list applies to all members and is newer than their joins.
             stated |= dict.fromkeys(self._members, self._ring_statement())
         stated[me] = self._statement
         nodes = nodes_to_follow(me, stated)
@@ -522,7 +525,7 @@ class Nodelists:
         return Nodelist(own.transport, own.version, own.digest, self._ring_nodes, True, ring)
 
     def _refresh_statement(self) -> None:
-        """What this node states after its joins."""
+        """Update the nodelist that this node appends to its joins."""
         self._statement = self._own
         if self._quorate() and self._node.nodeid in _ids(self._ring_nodes):
             self._statement = self._ring_statement()
@@ -536,7 +539,7 @@ class Nodelists:
         if listed or nodeid in self._confirmed or len(self._confirmed) < PROCESSOR_COUNT_MAX:
             self._confirmed[nodeid] = digest
         if listed and (nodelist.unconfirmed or digest != self._own.digest):
-            # Who has just started has no doubts of its own.
+            # A node that has just started has no reason of its own to require confirmation.
             self._must_confirm = True
         self._look_whether_agreed()
 
@@ -551,14 +554,14 @@ class Nodelists:
             self._must_confirm = False
         if self._statement.unconfirmed != self._must_confirm:
             self._refresh_statement()
-        # Each may have had this node's list at some moment, and they may go on with another one all the same.
+        # Even if every node confirmed this list at some point, they may now be running with another one.
         self._agree(not self._must_confirm and not self._kept_out_by)
 
     def _report_soon(self) -> None:
         self._node.timers.set(_REPORT, self._node.now + REPORT_AFTER_S, self._report)
 
     def _report(self) -> None:
-        """Say it once when the files differ, and when they do not any more."""
+        """Log each new difference between the files once, and log when they agree again."""
         found = self._differences()
         if found == self._reported:
             return
@@ -571,7 +574,7 @@ class Nodelists:
 
 
 def _stated_nodes(nodes: Iterable[NodeEntry]) -> tuple[StatedNode, ...]:
-    """With the addresses written as those are that come from the wire."""
+    """Convert nodes to their announced form, with addresses normalized like those decoded from the wire."""
     return tuple(
         stated_node(node.nodeid, node.quorum_votes, str(ip_address(node.address.partition("%")[0])))
         for node in sorted(nodes, key=lambda node: node.nodeid)
@@ -579,7 +582,7 @@ def _stated_nodes(nodes: Iterable[NodeEntry]) -> tuple[StatedNode, ...]:
 
 
 def _entry(node: StatedNode) -> NodeEntry:
-    """A node that this node's own file lacks."""
+    """Return an entry for a node that is missing from this node's file."""
     return NodeEntry(-1, node.nodeid, None, (node.address,), node.address, node.votes)
 
 

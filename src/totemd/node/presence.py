@@ -56,7 +56,7 @@ class Presence:
         return True
 
     def unwatch(self, pid: int) -> None:
-        """Forget a store: its connection has ended."""
+        """Stop watching a store whose connection has closed."""
         if self._terms.pop(pid, None) is not None:
             del self._evict[pid]
             self._node.timers.cancel(f"presence {pid}")

@@ -1,4 +1,4 @@
-"""What status says where the machine has too little processor time for the daemon."""
+"""The status warning for a host that gives the daemon too little CPU time."""
 
 from collections.abc import Iterator
 from typing import Final
@@ -9,33 +9,33 @@ from totemd.node.nodelist_report import RingWarning
 PROCESSOR: Final = "processor"
 
 SHORT_S: Final = 0.002
-"""Who waits so long for a processor whenever there is something to do delays every message by more than all else."""
+"""Scheduling delay per wake-up that counts as CPU starvation. At this level it dominates message latency."""
 
 ENOUGH_S: Final = 0.001
-"""Such a machine has enough again when it is no more than this."""
+"""Scheduling delay below which a starved host counts as recovered."""
 
 LOOKS: Final = 5
-"""About so many looks count together."""
+"""Approximate number of samples in the moving average."""
 
 LASTS_LOOKS: Final = 60
-"""For so many in a row it is to be like this, two minutes: what is over by itself is nothing to be warned of."""
+"""Consecutive starved samples (two minutes) before a warning, so that brief episodes are not reported."""
 
 
 class Processor:
-    """Whether the daemon of this node gets a processor when it needs one."""
+    """Tracks whether the daemon gets a CPU when it needs one."""
 
     def __init__(self) -> None:
         self._wait_s = 0.0
         self._looks = 0
-        """For how many the processor has been short."""
+        """Number of consecutive starved samples."""
 
     def looked_at(self, wait_s: float) -> None:
-        """It has waited so long for each of its turns since the last look."""
+        """Record the average scheduling delay per wake-up since the previous sample."""
         self._wait_s += (wait_s - self._wait_s) / LOOKS
         self._looks = self._looks + 1 if self._wait_s >= (ENOUGH_S if self._looks else SHORT_S) else 0
 
     def warnings(self, me: NodeId) -> Iterator[RingWarning]:
-        """At most one, always in the same words."""
+        """Yield at most one warning, whose text never varies."""
         if self._looks >= LASTS_LOOKS:
             text = f"the machine of node {me} is short of processor time, and messages wait for it"
             yield RingWarning(PROCESSOR, (me,), f"{text}: run less beside totemd, or give the machine more")

@@ -1,11 +1,11 @@
-"""Another key, cipher or hash for a ring on knet, without a break (protocol/, chapter "knet", section "Another key").
+"""Online change of the key, cipher or hash on knet (protocol/, chapter "knet", section "Another key").
 
-From when it has read its file each node opens both, and says so; it closes by the new one when all members have said
-it. Then it says that it has gone over, and forgets the old one when that has come to its place in the order.
+After reloading its file, each node accepts both the old and the new key and announces that. When all members have done
+so, it sends with the new key, announces the switch, and drops the old key once that announcement is delivered.
 
-Real nodes read their files at once when they hear of a reload, and go over within a millisecond, whatever others do. So
-what comes under a key that is not known here makes a node look for it in its own files, and who hears the new one from
-a real node goes over, too.
+corosync nodes reread their files as soon as they hear of a reload and switch within a millisecond, without waiting for
+others. A datagram with an unknown key therefore makes a node reread its own files, and a node that receives the new key
+from a corosync node switches too.
 """
 
 from collections.abc import Callable
@@ -25,15 +25,15 @@ ACTIVATE: Final = 1
 CLEAN_UP: Final = 2
 
 AGAIN_S: Final = 0.05
-"""How soon it is said again if there was no room for it."""
+"""Retry delay when the send queue is full."""
 _TIMER: Final = "rekeying"
 
 
 class Rekeying:
-    """Goes over from one protection to the next, one at a time."""
+    """Switches from one `Protection` (cipher, hash and key) to the next, one change at a time."""
 
     def __init__(self, node: "Node", knet: Knet, ask: Callable[[], None]) -> None:
-        """`ask` has this node's files looked into for another protection, which `want` is told."""
+        """Set up the state. The callback `ask` requests a reread of the key files, whose result goes to `want`."""
         self._node = node
         self._knet = knet
         self._ask = ask
@@ -41,17 +41,17 @@ class Rekeying:
         self._wanted = self._next = self._settled = knet.protection
         self._changing = self._withdraws = False
         self._ready: dict[NodeId, int] = {}
-        """Who opens the next one, and which that is."""
+        """The fingerprint of the key that each member is ready to accept."""
         self._answered = False
-        """Whether this node, which has nothing to change, has said so in this ring."""
+        """Whether this node has announced in this ring that it already uses the new key."""
 
     def want(self, protection: Protection) -> None:
-        """The files ask for this: they were read again, or somebody uses it already."""
+        """Change to the protection in the files, which were reloaded or which another node already uses."""
         self._wanted = protection
         if not self._changing:
             self._begin()
         elif self._wanted != self._next != self._knet.protection and not self._withdraws:
-            # Until that has come to its place in the order the others may still go over.
+            # The others may still switch until the withdrawal is delivered.
             self._withdraws = True
             self._say(ACTIVATE)
 
@@ -65,7 +65,7 @@ class Rekeying:
         self._say(ACTIVATE)
 
     def _has_gone_over(self, nodeid: NodeId) -> None:
-        """That node closes by the new one. A real one in the ring waits for nobody, and soon forgets the old one."""
+        """Follow a corosync member that sends with the new key: it waits for nobody and soon drops the old key."""
         is_real = not self._node.ring.core.membership.features.get(nodeid)
         if is_real and self._node.in_ring(nodeid):
             self._use_next()
@@ -87,14 +87,14 @@ class Rekeying:
             node.timers.set(_TIMER, node.now + AGAIN_S, lambda: self._say(phase))
 
     def ring_begins(self) -> None:
-        """A ring has synchronized: who is in it may know nothing of the next one."""
+        """Announce a pending change again after synchronization, because new members may not know of it."""
         self._ready.clear()
         self._answered = False
         if self._changing:
             self._say(ACTIVATE)
 
     def ordered(self, sender: NodeId, step: CryptoReconfig) -> None:
-        """A member's message has come to its place in the order."""
+        """Handle a member's rekeying message, in total order."""
         if step.phase != ACTIVATE:
             if sender == self._node.nodeid and self._changing and self._next == self._knet.protection:
                 self._settled = self._next
@@ -110,14 +110,14 @@ class Rekeying:
             self._look()
         elif step.mark == _mark(self._knet.protection):
             if not self._answered:
-                # It has been here before the others.
+                # This node switched before the others.
                 self._answered = True
                 self._say(ACTIVATE)
         elif step.mark:
             self._ask()
 
     def _look(self) -> None:
-        """Go over if all members can follow."""
+        """Switch to the new key if all members are ready."""
         node, mark = self._node, _mark(self._next)
         if node.synchronizing or node.membership is None or self._ready.get(node.nodeid) != mark:
             return
@@ -127,6 +127,6 @@ class Rekeying:
 
 
 def _mark(protection: Protection) -> int:
-    """Tells one from another, and nothing of the key."""
+    """Return a fingerprint that identifies a protection without revealing the key."""
     about = f"totemd knet {protection.cipher} {protection.hash} ".encode() + protection.key
     return int.from_bytes(sha256(about).digest()[:4], "little") | 1

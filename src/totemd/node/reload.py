@@ -1,4 +1,4 @@
-"""The node's configuration after its start: what the cmap shows of it, and the file being read again."""
+"""Reloads the configuration file and publishes its keys in the cmap."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING
@@ -15,16 +15,16 @@ ReloadDone = Callable[[str | None], None]
 
 
 class Reloads:
-    """Those who wait for the file to be read, and what becomes of what was read."""
+    """Queues reload requests and applies the configuration that was read."""
 
     def __init__(self, node: "Node") -> None:
         self._node = node
         self._waiting: list[ReloadDone] = []
         self._reading: list[ReloadDone] | None = None
-        """Whom the reading that goes on answers. For who comes later the file may have changed since it began."""
+        """Callbacks for the read in progress. Later requests need a new read, as the file may have changed."""
 
     def request(self, done: ReloadDone) -> None:
-        """Have the configuration file read; `done` gets None, or why nothing changed."""
+        """Reload the configuration file, then call `done` with None or the error."""
         self._waiting.append(done)
         self._begin()
 
@@ -34,7 +34,7 @@ class Reloads:
             self._node.emit(ReadConfiguration())
 
     def read(self, configuration: Configuration | str) -> None:
-        """The file as it is now, or why it cannot be used: nothing changes then."""
+        """Apply the result of a read: the configuration, or an error text, which changes nothing."""
         done, self._reading = self._reading or [], None
         error = self._refused(configuration) if isinstance(configuration, str) else self.apply(configuration)
         for callback in done:
@@ -42,7 +42,7 @@ class Reloads:
         self._begin()
 
     def publish(self, configuration: Configuration) -> None:
-        """The file's keys as the file has them, and the values derived from them as the daemon's own. ServiceError."""
+        """Publish the file's keys in the cmap, and derived values as daemon-owned keys. May raise ServiceError."""
         node, entries = self._node, configuration.entries
         node.cmap.replace_configuration({key: e for key, e in entries.items() if not key.startswith("runtime.")})
         for key, entry in entries.items():
@@ -51,12 +51,12 @@ class Reloads:
         node.settings.forget()
 
     def is_granted(self, key: str) -> bool:
-        """Whether a key of the cmap lets a user or group in."""
+        """Return whether this cmap key grants access to a user or group."""
         entry = self._node.cmap.find(key)
         return entry is not None and entry.type is CmapType.U8 and entry.value == 1
 
     def apply(self, configuration: Configuration) -> str | None:
-        """Have `configuration` in force from here on; or why nothing changed."""
+        """Activate `configuration`. Return None, or the reason why nothing changed."""
         node = self._node
         members = () if node.membership is None else node.membership.members
         plan = compare(node.configuration, configuration, members)

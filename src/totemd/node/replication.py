@@ -1,6 +1,6 @@
-"""A managed node's environment of the service "changes": effects for the disk, and what a new version puts in force.
+"""The environment of the "changes" service on a managed node: disk effects and activation of new versions.
 
-In the daemon a version that is in force has been applied as a reload is, but at one place of the order on all nodes.
+The daemon applies a new version like a reload, but at the same point in the total order on all nodes.
 """
 
 from collections.abc import Callable, Mapping
@@ -22,25 +22,25 @@ if TYPE_CHECKING:
     from totemd.seal.keys import KeyRing
 
 OpenBox = Callable[[Change], bytes | None]
-"""The key ring in this node's box of a change, None if it has none. BadPacket: it cannot be opened."""
+"""Decrypts the key ring that a change carries for this node. Returns None if there is none; may raise BadPacket."""
 
 OVERLAP_TOKEN_TIMEOUTS: Final = 2
-"""For so long after a change of keys the ring's packets are opened with the old key, too."""
+"""How long the old key is still accepted after a key change, in token timeouts."""
 
 _OVERLAP: Final = "changes overlap"
 
 
 class Replication:
-    """Makes the service, and does for it what it cannot do itself."""
+    """Creates the "changes" service and implements its environment."""
 
     def __init__(self, node: "Node", stored: Mapping[str, bytes], open_box: OpenBox | None) -> None:
-        """BadPacket if what is stored is damaged."""
+        """Create the service. Raise BadPacket if the stored state is corrupt."""
         self._node = node
         self._open_box = open_box
         self.changes = ReplicatedConfiguration(ServiceHost(node, "CHANGES"), self, stored, node.configuration)
         self._compare_by(self.changes.active())
         if node.sealing is not None and node.sealing.seal.keys.accepted:
-            # The last life ended while two keys were understood.
+            # The previous incarnation stopped while two keys were accepted.
             self._overlap()
         self.changes.accept_keys()
 
@@ -91,7 +91,7 @@ class Replication:
             return ""
         forced = votequorum.forced.now
         if forced is not None and forced.votes < forced.configured:
-            return ""  # the operator has said that the others are off
+            return ""  # the operator has declared the other nodes down
         return lacks_own_majority(node.configuration, () if node.membership is None else node.membership.members)
 
     def unix_time(self) -> int:
@@ -104,7 +104,7 @@ class Replication:
             raise BadPacket("no box", f"none for node {self._node.nodeid}, or no identity here to open it with")
         key_ring = self._open_box(change)
         if key_ring is not None and self._keys(key_ring) is None:
-            # Written to the disk it would keep the daemon from starting.
+            # Storing an invalid key ring would keep the daemon from starting.
             raise BadPacket("bad key ring", "what is in this node's box is no key ring")
         return key_ring
 
@@ -122,7 +122,7 @@ class Replication:
         sealing = node.sealing
         if sealing is None or keys is None:
             return
-        # Of former keys a node has those that it was a member with, whatever came with the new one.
+        # Keep only the old keys that this node used as a member, whichever ones came with the new key.
         sealing.seal.set_keys(sealing.seal.keys.sending_with(keys.sending))
         self._overlap()
 
@@ -132,7 +132,7 @@ class Replication:
         node.timers.set(_OVERLAP, node.now + overlap_s, self._settle_keys)
 
     def _settle_keys(self) -> None:
-        """The overlap is over: what the old key sealed is no longer the ring's."""
+        """End the key overlap: stop accepting ring packets encrypted with the old key."""
         sealing = self._node.sealing
         assert sealing is not None
         keys = sealing.seal.keys.settled()
@@ -141,7 +141,7 @@ class Replication:
         self.write(self.changes.active().text, keys.to_bytes())
 
     def _keys(self, key_ring: bytes) -> "KeyRing | None":
-        # Imported here: an open ring has no use for it.
+        # Imported lazily, because an unencrypted ring does not need it.
         from totemd.seal.keys import KeyRing
 
         try:
@@ -151,6 +151,6 @@ class Replication:
             return None
 
     def _compare_by(self, change: Change) -> None:
-        """Admission compares what the configuration means."""
+        """Set the configuration digest by which admission compares nodes."""
         if self._node.sealing is not None:
             self._node.sealing.admission.digest = digest(change.text)

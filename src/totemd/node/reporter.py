@@ -1,7 +1,6 @@
-"""What happens to a node, as events for the history (protocol/, chapter "History").
+"""Turns what happens on a node into history events (protocol/, chapter "History").
 
-Of what all members of a ring see alike one of them notes it: the one with the lowest id of those who come from the
-largest of the former rings.
+An event that all members observe is recorded by only one: the lowest node id from the largest of the previous rings.
 """
 
 from collections.abc import Collection, Iterator, Mapping
@@ -28,25 +27,25 @@ if TYPE_CHECKING:
     from totemd.node.node import Node
 
 LINKS_S: Final = 1.0
-"""Links that fail or come back within this are one event: a cable has several nodes behind it."""
+"""Link changes within this time form one event, because one cable can affect several nodes."""
 
 LOOK_S: Final = 5.0
-"""How often warnings are looked at."""
+"""Interval between checks for warnings."""
 TURN_S: Final = 0.25
-"""How much later each member does it than the one before: what that one has noted is told by then."""
+"""Offset between members' checks, so that each has already received the previous member's events."""
 
 WARNINGS_MAX: Final = 1000
-"""Of others that are remembered."""
+"""Maximum number of other nodes' warnings to remember."""
 
 _LINKS: Final = "history links"
 _WARNINGS: Final = "history warnings"
 
 
 class Reporter:
-    """Of one node."""
+    """Records one node's events in the history."""
 
     def __init__(self, node: "Node", boot: str) -> None:
-        """`boot` is a word that is new whenever the machine has started."""
+        """Create the reporter. `boot` is a string that changes on every host boot."""
         self._node = node
         self._boot = boot
         host = ServiceHost(node, "HISTORY")
@@ -54,25 +53,25 @@ class Reporter:
         self.history.on_stored = lambda error: self.disk("write", error)
         self._repetitions = Repetitions(host)
         node.ring.core.membership.announce(FEATURE_HISTORY)
-        # Since the last ring that has synchronized
+        # Changes accumulated since the last synchronized ring.
         self._cause: Cause | None = None
         self._left: dict[NodeId, Departure] = {}
         self._joined: set[NodeId] = set()
         self._cuts: list[tuple[NodeId, NodeId]] = []
         self._quorate = False
-        """The verdict that the history has, or need not have."""
+        """The last quorum state that was recorded or did not need recording."""
         self._links: dict[tuple[NodeId, int], tuple[Link, bool]] = {}
-        """Links that have changed, and whether another one to that node works."""
+        """Links that have changed state, each with whether another link to the same node is up."""
         self._down: set[tuple[NodeId, int]] = set()
-        """Those that were noted as down."""
+        """Links recorded as down."""
         self._file_is_refused = False
-        """Whether that is the last that was noted of the file."""
+        """Whether the last configuration event was a rejected file."""
         self._disk: dict[str, str] = {}
-        """What keeps the disk from taking anything, by how it was noticed."""
+        """Current disk problems, keyed by how they were detected."""
         self._warned: dict[object, RingWarning] = {}
-        """The warnings that this node has noted, and that are not over."""
+        """Active warnings that this node has recorded."""
         self._known_warnings: dict[object, NodeId] = {}
-        """Who has noted a warning of which it is not said that it is over."""
+        """The node that recorded each active warning."""
         self.history.watch(self)
 
     def _takes_part(self, nodeid: NodeId) -> bool:
@@ -81,7 +80,7 @@ class Reporter:
     def _note(
         self, what: str, kind: EventKind, text: str, nodes: Collection[NodeId], details: Mapping[str, object]
     ) -> None:
-        """`what` comes and goes: if it does so too often, only its latest state is noted."""
+        """Record an event about the subject `what`. If the subject flaps, record only its latest state."""
         at = self.history.unix_time()
 
         def note(times: int) -> None:
@@ -90,10 +89,10 @@ class Reporter:
 
         self._repetitions.happens((what, tuple(nodes)), note)
 
-    # The daemon's life
+    # Startup and shutdown
 
     def started(self) -> None:
-        """This life begins; the last one may have ended without a word."""
+        """Record the start, preceded by a crash event if the previous incarnation recorded no stop."""
         me, last = self._node.nodeid, self.history.last_own()
         before = self.history.last_own(EventKind.STARTED)
         machine = "unknown"
@@ -106,11 +105,11 @@ class Reporter:
             self.history.note(EventKind.CRASHED, text, (me,), {"machine": machine, "last_event": last.time})
         details = {"version": __version__, "machine": machine, "boot": self._boot, "first": last is None}
         self.history.note(EventKind.STARTED, f"the daemon of node {me} started (totemd {__version__})", (me,), details)
-        # By then most know their place in the ring.
+        # By then most nodes know their position in the ring.
         self._node.timers.set(_WARNINGS, self._node.now + LOOK_S, self._look_later)
 
     def stops(self, reason: str, exit_status: int) -> None:
-        """This life ends in order, or at least with a word."""
+        """Record that the daemon is stopping, and why."""
         me = self._node.nodeid
         text = f"the daemon of node {me} stopped: {reason}"
         self.history.note(EventKind.STOPPED, text, (me,), {"reason": reason, "status": exit_status})
@@ -119,7 +118,7 @@ class Reporter:
     # The ring
 
     def membership_changed(self, change: RingMembership) -> None:
-        """A transitional or regular membership; it is noted when the ring has synchronized."""
+        """Accumulate a transitional or regular configuration, to be recorded after synchronization."""
         self.history.membership_changed(change)
         if self._cause is None:
             self._cause = change.cause
@@ -130,7 +129,7 @@ class Reporter:
             self._cuts = sorted(cuts_of(self._node.ring.core, change.left))
 
     def synchronized(self) -> None:
-        """The members agree on everything: the ring is worth a word."""
+        """Record the membership change, now that the ring has synchronized."""
         membership, cause = self._node.membership, self._cause
         assert membership is not None
         joined, left, cuts = self._joined, self._left, self._cuts
@@ -155,7 +154,7 @@ class Reporter:
         self.history.synchronized()
 
     def _speaks(self) -> bool:
-        """Whether this member notes what all see."""
+        """Return whether this member records the events that all members observe."""
         membership = self._node.membership
         if membership is None:
             return False
@@ -163,7 +162,7 @@ class Reporter:
         return self._node.nodeid == min([each for each in known if each in membership.largest_part] or known)
 
     def quorum_changed(self) -> None:
-        """There may be another verdict, while the ring goes on."""
+        """Record a gain or loss of quorum that occurs without a membership change."""
         node = self._node
         if node.synchronizing or node.has_quorum == self._quorate:
             return
@@ -184,7 +183,7 @@ class Reporter:
         self._note("quorum", EventKind.QUORUM_GAINED if self._quorate else EventKind.QUORUM_LOST, text, (), details)
 
     def pauses(self, nodeid: NodeId, seconds: int) -> None:
-        """A node has announced that it may be silent."""
+        """Record an announced pause if it is this node's."""
         if nodeid == self._node.nodeid:
             text = f"node {nodeid} announced a pause of up to {seconds} s"
             self._note("pause", EventKind.PAUSE, text, (nodeid,), {"seconds": seconds})
@@ -192,7 +191,7 @@ class Reporter:
     # The configuration
 
     def configured(self, keys: Collection[str]) -> None:
-        """Another configuration is in force; these keys have changed, and what is derived from them."""
+        """Record a newly active configuration. `keys` are the changed keys, including derived ones."""
         node = self._node
         keys = [key for key in keys if not key.startswith("runtime.")]
         details: dict[str, object] = {"keys": sorted(keys), "version": node.configuration.config_version}
@@ -211,7 +210,7 @@ class Reporter:
             self._note("configuration", EventKind.CONFIGURATION, text, (), details)
 
     def not_configured(self, why: str) -> None:
-        """The file cannot be used."""
+        """Record that the configuration file was rejected."""
         me = self._node.nodeid
         self._file_is_refused = True
         text = f"node {me} did not take its configuration, and goes on as before: {why}"
@@ -220,14 +219,14 @@ class Reporter:
     # Links
 
     def link_changed(self, link: "Link", links: "Collection[Link]") -> None:
-        """A link has failed or come back; `links` are all to that node."""
+        """Queue an event for a link that went down or up. `links` are all links to the same node."""
         goes_on = any(other.up for other in links if other is not link)
         self._links[link.nodeid, link.number] = link, goes_on
         if len(self._links) == 1:
             self._node.timers.set(_LINKS, self._node.now + LINKS_S, self._note_links)
 
     def _note_links(self) -> None:
-        """Of a node that is silent on all links the membership tells."""
+        """Record the queued link changes. A node that is down on all links is covered by the membership event."""
         changed, self._links = self._links, {}
         events: dict[tuple[EventKind, int, str], list[NodeId]] = {}
         for place, (link, goes_on) in changed.items():
@@ -243,18 +242,18 @@ class Reporter:
             details = {"link": number, "to": nodes, "reason": reason}
             self._note(f"link {number}", kind, text, sorted({self._node.nodeid, *nodes}), details)
 
-    # The machine
+    # The host
 
     def stalled(self, seconds: float, what: str, pressure: Mapping[str, float]) -> None:
-        """The daemon stood still; `what` completes "the daemon", and `pressure` is what the machine was short of
-        meanwhile, per cent of the time."""
+        """Record a stall. `what` completes the sentence "the daemon ...", and `pressure` gives the percentage of that
+        time for which the host was short of each resource."""
         me = self._node.nodeid
         text = f"the daemon of node {me} {what} for {seconds:.1f} s"
         details = {"seconds": round(seconds, 3), "what": what, "pressure": pressure}
         self._note("stalled", EventKind.STALLED, text, (me,), details)
 
     def disk(self, how: str, problem: str | None) -> None:
-        """Whether the disk takes something, noticed in this way."""
+        """Record the start or end of a disk problem. `how` names the check that detected it."""
         before = bool(self._disk)
         if problem is None:
             self._disk.pop(how, None)
@@ -267,13 +266,13 @@ class Reporter:
         elif before and not self._disk:
             self._note("disk", EventKind.DISK_WORKS, f"the disk of node {me} takes something again", (me,), {})
         elif how == "room" and problem is None and self._disk:
-            # Nothing may be written for days.
+            # Retry the write now, because no other write may happen for days.
             self.history.store_own()
 
     # Warnings
 
     def push(self, event: object) -> None:
-        """Remember who has noted which warning."""
+        """Track which node has recorded which warning."""
         if isinstance(event, HistoryEvent) and event.kind in (EventKind.WARNING, EventKind.WARNING_OVER):
             key = _key(str(event.details.get("warning")), event.nodes, str(event.details.get("text")))
             if event.kind == EventKind.WARNING and len(self._known_warnings) < WARNINGS_MAX:
@@ -288,7 +287,7 @@ class Reporter:
         node.timers.set(_WARNINGS, node.now + LOOK_S + TURN_S * turn, self._look_at_warnings)
 
     def _look_at_warnings(self) -> None:
-        """Note those that are new, and those that are over."""
+        """Record new warnings and those that have cleared."""
         node = self._node
         if node.ring.state is State.OPERATIONAL and not node.synchronizing:
             found = {_key(warning.kind, warning.nodes, warning.text): warning for warning in _all_warnings(node)}
@@ -308,7 +307,7 @@ class Reporter:
 
 
 def _all_warnings(node: "Node") -> Iterator[RingWarning]:
-    """Those of `status`, but for links, which are events of their own; and who keeps this node out."""
+    """Yield the `status` warnings (except for links, which have their own events) and this node's exclusions."""
     yield from (warning for warning in status.warnings(node) if warning.kind != LINK_DOWN)
     members = () if node.membership is None else node.membership.members
     for refusal in status.refusals(node, members):
@@ -321,5 +320,5 @@ def _all_warnings(node: "Node") -> Iterator[RingWarning]:
 
 
 def _key(kind: str, nodes: tuple[NodeId, ...], text: str) -> object:
-    """What makes a warning the same, whoever tells it: who words it may speak of itself."""
+    """Return a warning's identity across nodes. The text may depend on the node that reports it."""
     return (kind, tuple(sorted(nodes))) if nodes else (kind, text)

@@ -1,10 +1,10 @@
-"""The seal of one node, in its place: between the sockets and everything else.
+"""The envelope of an encrypted ring: sits between the sockets and the rest of the node.
 
-    socket -> open -> receive_datagrams ...      ... Broadcast, Unicast -> seal -> socket
+    socket -> open -> receive_datagrams ...         ... Broadcast, Unicast -> seal -> socket
 
-Datagrams are opened as they are read and sealed as they are sent, for their counters must leave in order; effects that
-wait for the disk wait unsealed. What belongs to the seal itself (handshakes, refusals) is dealt with here and never
-waits. What is dropped is counted, and told of now and then in one line.
+Datagrams are decrypted when read and encrypted only when sent, because their counters must go out in order; effects
+that wait for the disk stay unencrypted. The layer's own traffic (handshakes, rejections) is handled here and never
+waits. Dropped datagrams are counted and periodically summarized in one log line.
 """
 
 from collections import Counter
@@ -29,29 +29,29 @@ if TYPE_CHECKING:
 
 FIRST_LOOK_S: Final = 5.0
 LOOK_S: Final = 60.0
-"""How long after the first dropped datagram they are told of, and how often at most after that."""
+"""Delay before the first report of dropped datagrams, and minimum interval between later reports."""
 AGAIN_S: Final = 3600.0
-"""How often if nothing of another kind is dropped."""
+"""Interval between reports while no new kind of drop occurs."""
 
 REFUSALS_MAX: Final = 64
 STRANGERS_MAX: Final = 64
-"""Addresses that are remembered of nodes that are not in the nodelist, to answer them."""
+"""Maximum number of unlisted nodes' addresses kept for replies."""
 
 UNLISTED: Final = "sealed by a node that is not in the nodelist"
 
 UNKNOWN_KEY: Final = "unknown key"
 NOT_SEALED: Final = "not sealed"
 NOT_DROPPED: Final = frozenset(("own packet", "unknown session"))
-"""Counters that are part of a healthy ring's life; refusals have lines of their own."""
+"""Counters that also grow in a healthy ring. Rejections are logged separately."""
 
 COPIED: Final = ("replayed", "answer to no challenge", "ruling on something else")
-"""Counters of what comes over several networks and counts once."""
+"""Counters that duplicates from redundant networks increase."""
 
 _TIMER: Final = "seal"
 
 
 class SealMaker(Protocol):
-    """Makes the seal of a node: with keys, a suite and a session of the shell's choice."""
+    """Factory for a node's `Seal`, with the keys, cipher suite and session chosen by the shell."""
 
     def __call__(
         self,
@@ -65,17 +65,17 @@ class SealMaker(Protocol):
 
 
 def cluster_id_of(configuration: Configuration) -> bytes:
-    """What keeps apart rings that have the same key: the cluster's id, or one made of its name."""
+    """Return the id that separates rings with the same key: the cluster id, or a hash of the cluster name."""
     if configuration.cluster_id is not None:
         return configuration.cluster_id
     return sha256(b"totemd cluster " + configuration.cluster_name.encode()).digest()[:16]
 
 
 class Sealing:
-    """Opens, seals, and speaks for the seal."""
+    """Decrypts and encrypts a node's datagrams, and sends the encryption layer's control messages."""
 
     overhead_bytes = OVERHEAD_BYTES
-    """By which a sealed datagram is longer."""
+    """The number of bytes that encryption adds to a datagram."""
 
     def __init__(self, node: "Node", make: SealMaker) -> None:
         self._node = node
@@ -89,48 +89,49 @@ class Sealing:
             log=lambda level, text: node.log(level, "SEAL", text),
         )
         self.wrap = self.seal.seal
-        """Bytes as they go on the wire."""
+        """Encrypts a packet for the wire."""
         self.wrap_will = self.seal.seal_will
         self.seal.on_resealed = self._resealed
         self.networks = Networks(node, self.seal)
         self.dropped: Counter[str] = Counter()
         self.on_stranger: Callable[[bytes, str], object] = _ignore
-        """Given what has no seal at all, with its source; true: it was meant so, and is not counted as dropped."""
+        """Callback for unencrypted data and its source. If it returns true, the data is not counted as dropped."""
         self.refusals: dict[NodeId, Verdict] = {}
-        """What nodes have said that do not admit this one, the last of each; at most REFUSALS_MAX."""
+        """The latest verdict from each node that rejects this one; at most REFUSALS_MAX entries."""
         self.seal.on_refused = self._was_refused
         self._strangers: dict[NodeId, str] = {}
         self._told: Counter[str] = Counter()
         self._told_at: dict[str, float] = {}
         self._unknown_keys = 0
         self._neighbours = 0
-        """Datagrams under keys of other rings, of which is told elsewhere."""
+        """Number of datagrams with other rings' keys, which are reported elsewhere."""
         self._watching = False
         self._configure(configuration)
 
     def start(self, now: float) -> None:
-        """Say that this node is there."""
+        """Announce this node to the others."""
         self.seal.start(now)
         self._send(None)
 
     def renew(self, session: bytes) -> None:
-        """Go on as another session, whose 16 random bytes these are."""
+        """Switch to a new session, identified by these 16 random bytes."""
         self.seal.renew(session)
         self._send(None)
 
     def show_again(self) -> None:
-        """This node has another version than the one for which others may have refused it: they would ask again only
-        after a while, and not hear it until then."""
+        """Announce this node again after its configuration version has changed.
+
+        Nodes that rejected the old version would otherwise ignore it until their next retry.
+        """
         if self.refusals:
             self.refusals.clear()
             self.start(self._node.now)
 
     def open(self, data: bytes, source: str, now: float) -> Datagram | None:
-        """The packet that was sealed, and the node that sealed it; None if there is nothing for the ring: it is dropped
-        and counted, or the seal's own.
+        """Decrypt a datagram and return the packet and its sender; None if it is dropped or is a control message.
 
-        Who sealed it is proved, so where it comes from is not asked. A copy that arrives first, from elsewhere, is as
-        good: were it dropped, then the original, too, as a repetition.
+        The sender is authenticated, so the source address is not checked. A copy that arrives first from another
+        address must be accepted: if it were dropped, the original would be dropped too, as a replay.
         """
         several = self.networks.several
         if several and self.networks.is_copy(data, now):
@@ -148,41 +149,41 @@ class Sealing:
         return None
 
     def next_deadline(self) -> float:
-        """When `handle_timer` wants to be called."""
+        """Return when `handle_timer` is next due."""
         deadline, other = self.seal.next_deadline(), self.networks.next_deadline
         return deadline if deadline < other else other
 
     def handle_timer(self, now: float) -> None:
-        """Do what is due."""
+        """Run expired timers."""
         if self.seal.next_deadline() <= now:
             self.seal.handle_timer(now)
             self._send(None)
         self.networks.handle_timer(now)
 
     def configure(self, configuration: Configuration) -> None:
-        """Take the new nodelist, and judge by it who was admitted by the old one."""
+        """Apply a new nodelist, and recheck the admitted nodes against it."""
         self._configure(configuration)
         self.networks.configure(configuration)
-        # In a managed cluster those who are together took it together; who is elsewhere has to show what it has.
+        # In a managed cluster the members activated it together; other nodes must present their version again.
         self.seal.recheck(self._node.together)
         self._send(None)
 
     def left(self, nodeid: NodeId) -> None:
-        """The node has taken its leave: when it starts again, no sign of life of the former session is waited for."""
+        """Forget a node that left cleanly, so that its restart need not wait for the old session to time out."""
         self.seal.forget(nodeid)
 
     def send_control(self, nodeid: NodeId, body: bytes) -> bool:
-        """Say something to a node outside of the ring, if it listens: it is admitted, or may catch up."""
+        """Send a control message outside the ring. Return False unless the node is admitted or may catch up."""
         said = self.seal.send_control(nodeid, body)
         self._send(None)
         return said
 
     def statistics(self) -> dict[str, int]:
-        """What was opened, dropped and refused, by kind."""
+        """Return counts of accepted, dropped and rejected datagrams by kind."""
         return {**self.seal.counters, **self.dropped}
 
     def _resealed(self) -> None:
-        # Something may be being sealed or opened just now.
+        # Defer this, because encryption or decryption of a datagram may be in progress.
         node = self._node
         node.timers.set("last will", node.now, lambda: node.ring.hand_will_over())
 
@@ -213,7 +214,7 @@ class Sealing:
             self._node.timers.set(_TIMER, now + FIRST_LOOK_S, self._look)
 
     def _send(self, source: str | None) -> None:
-        """Send what the seal has to say; `source` is where that came from which it answers."""
+        """Flush the encryption layer's outbox. `source` is the address of the datagram being answered, if any."""
         outbox = self.seal.outbox
         emit = self._node.emit
         while outbox:
@@ -226,7 +227,7 @@ class Sealing:
             if nodeid is None:
                 continue
             if source is not None and source != address:
-                # It is not in the nodelist, or not where the nodelist has it: it is to learn why it is not heard.
+                # The node is unlisted or at another address. Reply there, so that it learns why it is rejected.
                 self._remember(nodeid, source)
                 emit(SendNow(source, data))
             elif address is None and nodeid in self._strangers:
@@ -238,10 +239,10 @@ class Sealing:
         if len(self._strangers) > STRANGERS_MAX:
             del self._strangers[next(iter(self._strangers))]
 
-    # What people are told
+    # Logging
 
     def _look(self) -> None:
-        """Tell of what was dropped since the last look, in one line, and look again if there was anything."""
+        """Log one summary line of the datagrams dropped since the last report, and check again later if any were."""
         dropped, now = self._dropped(), self._node.now
         news = dropped - self._told
         self._watching = bool(news)
@@ -249,7 +250,7 @@ class Sealing:
             return
         self._node.timers.set(_TIMER, now + LOOK_S, self._look)
         if all(now - self._told_at.get(kind, -AGAIN_S) < AGAIN_S for kind in news):
-            # Nothing of another kind: what goes on is told of with its count.
+            # No new kind of drop: the ongoing ones are reported later, with their counts.
             return
         self._told = dropped
         self._told_at |= dict.fromkeys(news, now)
@@ -289,4 +290,4 @@ class Sealing:
 
 
 def _ignore(data: bytes, source: str) -> None:
-    """Nobody wants to know."""
+    """Do nothing (the default callback)."""

@@ -1,9 +1,8 @@
-"""Configuration values that clients change in the cmap at run time, as cmap_keys(7) has them.
+"""Settings that clients can change at run time through the cmap, as in cmap_keys(7).
 
-`totem.` timeouts and constants, `quorum.expected_votes`, `quorum.two_node` and keys under `logging.` take effect at
-once; values that cannot are logged, and the old ones stay in force. `quorum.cancel_wait_for_all` and
-`runtime.force_gather` are wishes, taken back once they are fulfilled. Writing to `runtime.blackbox.` has the node's
-state logged.
+`totem.` timeouts and constants, `quorum.expected_votes`, `quorum.two_node` and keys under `logging.` take effect
+immediately; invalid values are logged and the old ones kept. `quorum.cancel_wait_for_all` and `runtime.force_gather`
+are triggers that are reset after use. Writing to `runtime.blackbox.` logs the node's state.
 """
 
 from dataclasses import replace
@@ -32,7 +31,7 @@ FORCE_GATHER: Final = "runtime.force_gather"
 
 
 class LiveSettings:
-    """Listens to the node's own cmap; acts right after the input that changed it."""
+    """Tracks the local cmap and applies changes right after the input that made them."""
 
     def __init__(self, node: "Node") -> None:
         self._node = node
@@ -49,7 +48,7 @@ class LiveSettings:
             self._node.timers.set("settings", self._node.now, self._act)
 
     def forget(self) -> None:
-        """The changes come from the configuration file, which takes effect in its own way."""
+        """Discard the pending changes: they came from a reload, which applies them itself."""
         self._changed.clear()
 
     def _act(self) -> None:
@@ -153,7 +152,7 @@ class LiveSettings:
             node.log("notice", "CONFIG", "the log is written by the cmap's new keys")
 
     def _log_state(self) -> None:
-        """What corosync's flight recorder would tell is in the log; the rest is said now."""
+        """Log status, statistics and token visits. The rest of corosync's flight recorder data is already logged."""
         for section, values in (("status", self._node.status()), ("statistics", self._node.stats())):
             for name, value in values.items():
                 self._node.log("notice", "MAIN", f"{section}: {name}: {value}")

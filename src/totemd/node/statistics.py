@@ -1,6 +1,6 @@
 """The node's part of the statistics map: stats.srp (the ring), stats.pg (its send queue) and stats.schedmiss.
 
-Keys and types are corosync's (cmap_keys(7)). What totemd does not measure stays 0, as it does there most of the time.
+Keys and types match corosync's (cmap_keys(7)). Values that totemd does not measure stay 0, as they usually do there.
 """
 
 from collections import deque
@@ -19,7 +19,7 @@ QUEUE_PREFIX: Final = "stats.pg."
 PAUSES_PREFIX: Final = "stats.schedmiss."
 
 PAUSES_MAX: Final = 10
-"""Pauses that are remembered."""
+"""Number of stalls to keep."""
 
 _UNMEASURED: Final = (
     *("stats.srp.mtt_rx_token", "stats.srp.avg_token_workload", "stats.srp.avg_backlog_calc"),
@@ -28,14 +28,14 @@ _UNMEASURED: Final = (
 
 
 class MetricsSource:
-    """The metrics that have a key with the prefix."""
+    """Source of the metrics whose keys have a given prefix."""
 
     def __init__(self, node: "Node", prefix: str) -> None:
         self._node = node
         self._metrics = {metric.key: metric for metric in METRICS if metric.key.startswith(prefix)}
         self._names = sorted([*self._metrics, *(key for key in _UNMEASURED if key.startswith(prefix))])
         self._before: dict[str, int] = {}
-        """The counters when they were cleared; `totemctl stats` goes on counting."""
+        """The counter values at the last clear, which does not affect `totemctl stats`."""
 
     def names(self) -> Iterable[str]:
         return self._names
@@ -59,14 +59,14 @@ class MetricsSource:
 
 
 class PausesSource:
-    """stats.schedmiss: when this process was last kept from running, the newest first."""
+    """Source of stats.schedmiss: this process's most recent scheduling stalls, newest first."""
 
     def __init__(self, statistics: Statistics) -> None:
         self._statistics = statistics
         self._pauses: deque[tuple[int, float]] = deque(maxlen=PAUSES_MAX)
 
     def add(self, at_ms: int, late_ms: float) -> None:
-        """Remember a pause that ended at `at_ms` by the time of day, where that is known."""
+        """Record a stall that ended at `at_ms` (wall-clock time, if known)."""
         known = set(self.names())
         self._pauses.appendleft((at_ms, late_ms))
         self._statistics.came([name for name in self.names() if name not in known])
@@ -89,14 +89,14 @@ class PausesSource:
 
 
 def add_sources(node: "Node") -> PausesSource:
-    """Have all of it answered for the node; gives what pauses are to be told."""
+    """Register the node's statistics sources, and return the one that records stalls."""
     statistics = node.cmap.statistics
     pauses = PausesSource(statistics)
     statistics.add_source(RING_PREFIX, MetricsSource(node, RING_PREFIX), cleared_by="totem")
     statistics.add_source(QUEUE_PREFIX, MetricsSource(node, QUEUE_PREFIX), cleared_by="totem")
     statistics.add_source(PAUSES_PREFIX, pauses, cleared_by="schedmiss")
     if node.knet is not None:
-        # Imported here, as all of knet.
+        # Imported lazily, like all of knet.
         from totemd.node.knet_statistics import KnetSource
 
         node.knet.links_changed = KnetSource(node.knet.knet, statistics).links_changed

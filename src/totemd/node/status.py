@@ -1,4 +1,4 @@
-"""What `status` and `nodes` answer (protocol/, chapter "Native socket")."""
+"""The replies to `status` and `nodes` (protocol/, chapter "Native socket")."""
 
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def status(node: "Node") -> dict[str, object]:
-    """The answer to `status`: quorate or not, votes, members, and why the membership is what it is."""
+    """Return the reply to `status`: quorum state, votes, members, and the cause of the last membership change."""
     membership = node.membership
     votequorum = node.votequorum
     members = membership.members if membership is not None else ()
@@ -45,7 +45,7 @@ def status(node: "Node") -> dict[str, object]:
         "provider": node.configuration.quorum.provider,
         "quorate": node.quorum.get_quorate(),
         "votes": {
-            # Without a quorum provider nobody counts them.
+            # Votes are not counted without a quorum provider.
             "expected": 0 if own is None else own.expected_votes,
             "highest": 0 if own is None else own.highest_expected,
             "total": 0 if own is None else own.total_votes,
@@ -74,7 +74,7 @@ def _lease_blocks_quorum(node: "Node") -> str | None:
 
 
 def warnings(node: "Node") -> Iterator[RingWarning]:
-    """What is not as it should be though the ring works."""
+    """Yield all warnings about problems that do not stop the ring."""
     yield from node.nodelists.warnings()
     yield from node.unlisted_peers.warnings()
     yield from _links(node)
@@ -86,19 +86,19 @@ def warnings(node: "Node") -> Iterator[RingWarning]:
 
 
 def _links(node: "Node") -> Iterator[RingWarning]:
-    """Links that keep nodes apart."""
+    """Yield warnings about broken links that exclude nodes or may do so."""
     core = node.ring.core
     yield from detector_report.warnings(core, node.now)
     yield from latent_warnings(core.detector.roll_call.cuts(node.now))
 
 
 def _silences(node: "Node") -> Iterator[RingWarning]:
-    """Members that differ in how long they are waited for."""
+    """Return warnings about members with different failure timeouts."""
     return silence_warnings(node.ring.core.detector.timeouts)
 
 
 def refusals(node: "Node", members: tuple[int, ...]) -> list[dict[str, object]]:
-    """Why others do not let this node in, as they said; members of its ring do no more."""
+    """Return the reasons that other nodes gave for rejecting this one, omitting nodes that are now members."""
     if node.sealing is None:
         return []
     return [
@@ -114,7 +114,7 @@ def refusals(node: "Node", members: tuple[int, ...]) -> list[dict[str, object]]:
 
 
 def _configuration(configuration: Configuration) -> dict[str, object]:
-    """What is in force; `cluster_id` is None unless the cluster is managed, `sealed` unless its packets are."""
+    """Describe the active configuration. `cluster_id` is None unless managed; `sealed` is None unless protected."""
     transport = configuration.transport
     return {
         "file": configuration.file,
@@ -135,7 +135,7 @@ def _configuration(configuration: Configuration) -> dict[str, object]:
 
 
 def _protection(configuration: Configuration) -> str | None:
-    """What keeps others from forging packets, and from reading them unless it is a hash alone."""
+    """Return the algorithms that authenticate packets and, unless there is only a hash, encrypt them."""
     if configuration.seal is not None:
         return configuration.seal.suite
     knet = configuration.transport.knet
@@ -178,7 +178,7 @@ def _member(node: "Node", nodeid: int) -> dict[str, object]:
 
 
 def summary(node: "Node") -> str:
-    """The state in a line, for people: quorum, who is there and who is not."""
+    """Return a one-line, human-readable summary of quorum and membership."""
     membership = node.membership
     if membership is None:
         return "looking for other nodes"
@@ -204,8 +204,8 @@ def summary(node: "Node") -> str:
 
 
 def nodes(node: "Node") -> list[dict[str, object]]:
-    """The answer to `nodes`: the nodelist and every node ever seen, ascending; of a managed cluster only who belongs to
-    it, for a node that did not complete its join leaves no trace."""
+    """Return the reply to `nodes`: the nodelist and every node ever seen, ascending. A managed cluster shows only the
+    nodes that belong to it, so that an incomplete join leaves no trace."""
     members = node.membership.members if node.membership is not None else ()
     states = dict.fromkeys(members, "member")
     if node.votequorum is not None:

@@ -1,4 +1,4 @@
-"""How long a synchronization may stand still before the ring is made anew."""
+"""A watchdog that forms a new ring when synchronization stalls."""
 
 from typing import TYPE_CHECKING, Final
 
@@ -10,22 +10,22 @@ if TYPE_CHECKING:
 SYNC_STALL_S: Final = 60.0
 SYNC_STALL_TOKEN_TIMEOUTS: Final = 10
 SYNC_STALL_DEVICE_TIMEOUTS: Final = 2
-"""A synchronization that gets no further for all of them so long, while the token goes round, never will: a message of
-it is not what its sender multicast, or a member does not answer. Then the ring is made anew. (A node that has a quorum
-device may rightly take as long as the device may, device.sync_timeout; half a minute if nothing is configured.)"""
+"""Stall limits, of which the largest applies. A synchronization that makes no progress for that long while the token
+circulates never will: a message was corrupted, or a member does not answer. (A node with a quorum device may
+legitimately take up to device.sync_timeout, 30 s by default.)"""
 
 _TIMER: Final = "synchronization"
 
 
 class SyncWatchdog:
-    """Looks from time to time whether the synchronization under way gets further."""
+    """Periodically checks that the current synchronization makes progress."""
 
     def __init__(self, node: "Node") -> None:
         self._node = node
         self._progress: object = None
 
     def watch(self) -> None:
-        """A synchronization has begun, or the one under way gets more time."""
+        """Start or restart the timer for the current synchronization."""
         node = self._node
         if node.ended:
             return
@@ -39,7 +39,7 @@ class SyncWatchdog:
         node.timers.set(_TIMER, node.now + stall_s, self._check)
 
     def end(self) -> None:
-        """It has completed."""
+        """Stop the timer when synchronization has completed."""
         self._node.timers.cancel(_TIMER)
 
     def _now(self) -> object:

@@ -5,25 +5,25 @@ from math import inf
 
 
 class Timers:
-    """A handful of timers; a name has one at most."""
+    """A small set of timers, at most one per name."""
 
     def __init__(self) -> None:
         self._timers: dict[str, tuple[float, Callable[[], None]]] = {}
         self.next_deadline = inf
-        """When `run` is wanted next; inf if no timer runs."""
+        """The time at which `run` is next due; inf if no timer is set."""
 
     def set(self, name: str, deadline: float, action: Callable[[], None]) -> None:
-        """Run `action` at `deadline` (seconds of the node's clock) instead of what `name` was set to before."""
+        """Schedule `action` for `deadline` (seconds on the node's clock), replacing any timer with this name."""
         self._timers[name] = (deadline, action)
         self._update()
 
     def cancel(self, name: str) -> None:
-        """Forget `name`; no error if it does not run."""
+        """Cancel the timer `name`, if it is set."""
         if self._timers.pop(name, None) is not None:
             self._update()
 
     def run(self, now: float) -> None:
-        """Do what is due."""
+        """Run expired timers."""
         if self.next_deadline > now:
             return
         due = sorted((deadline, name) for name, (deadline, _) in self._timers.items() if deadline <= now)

@@ -1,4 +1,4 @@
-"""Who is heard and does not belong here: what is dropped is told of once, and then once in an hour with its count."""
+"""Reports datagrams from foreign senders: the first drop is logged at once, later ones hourly with a count."""
 
 from typing import TYPE_CHECKING, Final
 
@@ -11,13 +11,13 @@ if TYPE_CHECKING:
 
 PERIOD_S: Final = 3600.0
 HEARD_S: Final = 60.0
-"""After so long without a packet somebody is no neighbour any more."""
+"""A sender is no longer shown in `status` after this long without a packet."""
 KNOWN_MAX: Final = 256
-"""Different sources and reasons in one period; what is beyond them is only counted."""
+"""Maximum number of (source, reason) pairs per period. Further drops are only counted."""
 
 OTHER_KEY: Final = "sealed with a key that this node does not have"
 OTHER_PROTECTION: Final = "not protected as this node's packets are"
-"""By a listed node: it has another key, as a rule."""
+"""Drop reason for a listed node, which usually has a different key."""
 
 
 _SHOWN: Final = {
@@ -25,11 +25,11 @@ _SHOWN: Final = {
     OTHER_KEY: "packets of another ring",
     OTHER_PROTECTION: "packets that cannot be opened",
 }
-"""What status tells of, by reason."""
+"""The drop reasons that `status` shows, with their descriptions."""
 
 
 class _Heard:
-    """What one address has sent in vain, for one reason."""
+    """The drops for one address and reason."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -37,7 +37,7 @@ class _Heard:
 
 
 class UnlistedPeers:
-    """Tells of them, for one node."""
+    """Tracks and logs one node's dropped datagrams by source."""
 
     def __init__(self, node: "Node") -> None:
         self._node = node
@@ -45,7 +45,7 @@ class UnlistedPeers:
         self._period_ends = 0.0
 
     def dropped(self, source: str, reason: str) -> None:
-        """A datagram from `source` did not count."""
+        """Record a dropped datagram from `source`."""
         now = self._node.now
         if now >= self._period_ends:
             self._end_period()
@@ -60,14 +60,14 @@ class UnlistedPeers:
         heard.last = now
 
     def warnings(self) -> list[RingWarning]:
-        """For status: another ring at the same place."""
+        """Return status warnings about another ring that uses the same address and port."""
         since = self._node.now - HEARD_S
         found = []
         for wanted, what in _SHOWN.items():
             sources = [
                 source
                 for (source, reason), heard in self._heard.items()
-                # One packet may be of a node that was just taken out, and some of a member whose key has changed.
+                # A few packets may come from a node that was just removed, or from a member during a key change.
                 if reason == wanted and heard.last >= since and heard.count > 2 and not self._is_explained(source)
             ]
             if sources:
@@ -76,13 +76,13 @@ class UnlistedPeers:
         return found
 
     def _is_explained(self, source: str) -> bool:
-        """Whether it is a member, or has said why it does not let this node in: another key is only what follows."""
+        """Return whether the source is a member or has rejected this node, which explains the key mismatch."""
         sealing = self._node.sealing
         refusing = {} if sealing is None else sealing.refusals
         return any(self._node.in_ring(nodeid) or nodeid in refusing for nodeid in self._listed([source]))
 
     def _listed(self, sources: list[str]) -> tuple[NodeId, ...]:
-        """The nodes of the nodelist that have these addresses."""
+        """Return the listed nodes that have these addresses."""
         nodes = self._node.configuration.nodes
         return tuple(
             node.nodeid for node in nodes if not {node.address, *dict(node.links).values()}.isdisjoint(sources)
@@ -101,7 +101,7 @@ class UnlistedPeers:
         self._node.log("warning", "TOTEM", text)
 
     def _cause(self, reason: str) -> str:
-        """What it probably is, and what to do."""
+        """Return the probable cause and remedy, as a suffix for the message."""
         if reason == OTHER_PROTECTION:
             return "; give all nodes the same key file, crypto_cipher, crypto_hash and transport"
         if reason not in (UNLISTED_SOURCE, OTHER_KEY):

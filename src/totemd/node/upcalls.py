@@ -1,13 +1,13 @@
-"""What the ring calls."""
+"""The ring's callbacks into the groups layer."""
 
 from totemd.groups.layer import Groups
 
 
 class Upcalls:
-    """The ring exists before the groups layer that sits on it: it is connected a little later."""
+    """Late-bound callbacks, needed because the ring is created before the groups layer above it."""
 
     def connect(self, groups: Groups) -> None:
-        """From now on the ring calls `groups`."""
+        """Route the ring's callbacks to `groups`."""
         self.packet_delivered = groups.packet_delivered
         self.membership_changed = groups.membership_changed
         self.token_received = groups.token_received

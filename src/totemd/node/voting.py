@@ -18,7 +18,7 @@ BOUND_FILE: Final = "lease_bound"
 _BOUND: Final = Struct("<I")
 _TIMER: Final = "lease bound"
 LOWER_AFTER_S: Final = 10.0
-"""How often a bound above the configured failure timeout is checked for whether it is still needed."""
+"""Interval between checks of whether a bound above the configured failure timeout is still needed."""
 
 
 class NodeVoting:
@@ -33,7 +33,7 @@ class NodeVoting:
         data = node.files.load(BOUND_FILE)
         stored_ms = _BOUND.unpack(data)[0] if data is not None and len(data) == _BOUND.size else 0
         self._asked_s: float = min(stored_ms / 1000, FAILURE_TIMEOUT_MAX_S + PAUSE_MAX_S)
-        """What the disk holds, or will when it has answered."""
+        """The bound that is on disk, or will be when the pending write completes."""
         self._stored_s = self._asked_s
 
     def start(self) -> None:
@@ -88,7 +88,7 @@ class NodeVoting:
                 node.log("err", "TOTEM", text)
             self._note_stored(min(milliseconds / 1000, self._asked_s))
 
-        # Until the disk has answered it may hold either value.
+        # Until the write completes, the disk may hold either value.
         self._note_stored(min(self._stored_s, self._asked_s))
         node.files.persist(BOUND_FILE, _BOUND.pack(milliseconds), stored)
 

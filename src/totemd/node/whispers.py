@@ -1,7 +1,7 @@
-"""Short messages of programs to those on one other node, outside of the order (protocol/, chapter "Services", cpg).
+"""Unordered unicasts: short messages from a client to clients on one other node (protocol/, chapter "Services", cpg).
 
-What everybody says to one, as that something is done, costs one packet each so, and not a place in the order, for which
-several nodes would want the token.
+A many-to-one message such as an acknowledgement costs one packet per sender this way. Ordering it would make several
+nodes compete for the token.
 """
 
 from typing import TYPE_CHECKING
@@ -17,21 +17,21 @@ if TYPE_CHECKING:
 
 
 class Whispers:
-    """One node's."""
+    """Sends and receives one node's unordered unicasts."""
 
     def __init__(self, node: "Node") -> None:
         self._node = node
         node.gate.on_whisper = self.heard
 
     def say(self, nodeid: NodeId, group: bytes, pid: int, data: bytes) -> bool:
-        """Send it now. False: that node is in no ring with this one, or does not know how, or it is too long."""
+        """Send a unicast now. Return False if the node is not a member or lacks support, or the data is too long."""
         node, core = self._node, self._node.ring.core
         if (
             core.membership.state is not State.OPERATIONAL
             or node.synchronizing
             or nodeid not in core.membership.memb
             or nodeid == node.nodeid
-            # Both came together.
+            # Beats and unordered unicasts were introduced together and share a feature bit.
             or not core.membership.features.get(nodeid, 0) & FEATURE_BEATS
         ):
             return False
@@ -42,7 +42,7 @@ class Whispers:
         return True
 
     def heard(self, whisper: Whisper) -> None:
-        """One has come; what is of another ring is late."""
+        """Deliver a received unicast, unless it is a late one from another ring."""
         node = self._node
         if whisper.ring == node.ring.ring and not node.synchronizing:
             node.cpg.whispered(whisper.sender, whisper.pid, whisper.group, whisper.data)
