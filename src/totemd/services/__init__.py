@@ -1,7 +1,7 @@
-"""What nodes do together on the ring's order: one module or package for each service.
+"""The replicated services that run on the ring's total order, one module or package each.
 
-A node itself makes corosync's services, which are made for each other. A further one is a class that needs no more than
-its host (`services.base.ServiceMaker`), and stands in this list.
+The node creates corosync's services itself, because they depend on each other. Any further service is a class that
+needs only its host (`services.base.ServiceMaker`) and is registered in `FURTHER_SERVICES`.
 """
 
 from typing import TYPE_CHECKING, Final

@@ -1,8 +1,8 @@
-"""The contracts between services, the node that hosts them and the fronts that serve clients.
+"""The interfaces between services, the node that hosts them, and the front ends that serve clients.
 
-A service knows neither sockets nor encodings. Requests are plain method calls that return values or raise
-`ServiceError`; events are records pushed to the `Listener` that asked for them. The native socket and any other front
-are encodings of these same calls: no rule of a service lives in a front.
+A service knows nothing of sockets or encodings. Requests are plain method calls that return values or raise
+`ServiceError`; events are records pushed to the `Listener` that subscribed to them. The native socket and every other
+front end only encode these calls: no service logic lives in a front end.
 """
 
 from collections.abc import Callable, Sequence
@@ -31,21 +31,21 @@ class ServiceId(IntEnum):
 
 
 class Listener(Protocol):
-    """Somebody on this node who receives a service's events. Compared by identity."""
+    """A local receiver of a service's events. Listeners are compared by identity."""
 
     def push(self, event: object) -> None:
-        """Take one event, in order. Must not call back into the service."""
+        """Receive the next event. Must not call back into the service."""
 
 
 class Host(Protocol):
-    """What the node offers to its services."""
+    """The node's interface for its services."""
 
     @property
     def nodeid(self) -> NodeId: ...
 
     @property
     def now(self) -> float:
-        """Time of the input being handled: seconds of a clock that never goes back."""
+        """The time of the input being handled, in seconds on a monotonic clock."""
 
     @property
     def sync_in_progress(self) -> bool:
@@ -53,20 +53,20 @@ class Host(Protocol):
 
     @property
     def sync_at_once(self) -> bool:
-        """Whether the members that synchronize now are all of this kind: none is corosync, or older."""
+        """Whether all members support one-step synchronization, which corosync and older totemd versions do not."""
 
     @property
     def between_rings(self) -> bool:
-        """Whether what is multicast now may come to other members than those of the last membership."""
+        """Whether a message multicast now may be delivered in a different membership from the last one."""
 
     def multicast(self, message: bytes, *, safe: bool = False) -> bool:
-        """Queue a service message (16-byte header included) for the total order; False: the queue is full now."""
+        """Queue a service message, including its 16-byte header, for ordering. Return False if the queue is full."""
 
     def set_timer(self, name: str, delay_s: float, action: Callable[[], None]) -> None:
         """Run `action` once after `delay_s`; a second call with the same name replaces the first."""
 
     def cancel_timer(self, name: str) -> None:
-        """Forget the timer; no error if there is none."""
+        """Cancel the timer, if it is set."""
 
     def log(self, level: str, text: str) -> None:
         """Write a log line; `level` is a syslog priority's name: debug, info, notice, warning, err, crit."""
@@ -76,63 +76,71 @@ class Host(Protocol):
         """Whether this node's ring has quorum."""
 
     def load(self, name: str) -> bytes | None:
-        """What the last life has made durable as `name`; None: nothing."""
+        """Return the state file `name` as the previous incarnation stored it; None if there is none."""
 
     def persist(self, name: str, data: bytes, stored: Callable[[str | None], None] | None = None) -> None:
-        """Write the file `name` in the state directory, all of it or nothing, up to STATE_FILE_BYTES_MAX. `stored` is
-        called when this content, or what replaced it, is durable: with None, or with why it is not."""
+        """Atomically write the file `name`, of at most STATE_FILE_BYTES_MAX, in the state directory.
+
+        `stored` is called with None once this content or a later one is durable, or else with the error.
+        """
 
     def shut_down(self, reason: str, *, status: int = 0, at_once: bool = False) -> None:
-        """End the daemon: with a clean leave, or `at_once` without a word to the ring."""
+        """Stop the daemon: with a clean leave, or `at_once` without notifying the ring."""
 
     def request_reload(self, done: Callable[[str | None], None]) -> None:
-        """Have the configuration file read again; `done(None)` after it took effect, else `done(error text)`."""
+        """Reload the configuration file, then call `done` with None if it took effect, or with the error text."""
 
     def reopen_logs(self) -> None:
-        """Have the log file closed and opened anew; not waited for."""
+        """Request that the log file be reopened, without waiting for it."""
 
 
 class BatchHost(Host, Protocol):
-    """What it offers to the service of programs' messages."""
+    """The extended host interface for cpg, which carries clients' messages."""
 
     def multicast_all(self, heads: Sequence[bytes], data: Sequence[Buffer], *, fill: bool) -> int:
-        """Queue service messages of one kind, each a head and data, in agreed order; how many of them, from the first
-        on; none while the ring synchronizes. Without `fill` it leaves some room in the queue. What stopped it is told
-        by `multicast` of the next."""
+        """Queue service messages of one kind, each a head plus data, in agreed order. Return how many were queued.
+
+        Messages are queued from the first on, and none during synchronization. Without `fill`, some queue space is left
+        free. To learn why a message was not queued, pass it to `multicast`.
+        """
 
     def whisper(self, nodeid: NodeId, group: bytes, pid: int, data: bytes) -> bool:
-        """Send a process's message to that node alone, outside of the order; it may get lost. False: it cannot be."""
+        """Send a process's message as an unordered, unreliable unicast. Return False if that is not possible."""
 
 
 class Service(Protocol):
-    """A service as the node sees it. Its messages are whole, 16-byte header included. One that has a state which all
-    members must agree on is a `sync.api.Synchronizable`, too."""
+    """The interface that a service offers to the node. Messages are passed whole, including the 16-byte header.
+
+    A service with state that all members must agree on also implements `sync.api.Synchronizable`.
+    """
 
     @property
     def service_id(self) -> int:
-        """Its number in messages."""
+        """The service's id in message headers."""
 
     @property
     def name(self) -> str:
-        """For people, and in the keys of its counters."""
+        """The name used in logs and in the keys of the service's counters."""
 
     @property
     def message_kinds(self) -> int:
-        """How many kinds of messages its nodes send each other, numbered from 0."""
+        """The number of message types (functions), which are numbered from 0."""
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
-        """A message at its place in the total order (own ones too). Raises BadPacket when it is not valid."""
+        """Handle a message, own ones included, in total order. Raise BadPacket if it is invalid."""
 
     def membership_changed(self, change: RingMembership) -> None:
-        """A transitional or regular membership; before synchronization."""
+        """Handle a transitional or regular configuration. Called before synchronization."""
 
     def retry_pending(self) -> bool:
-        """The send queue has room again, or the ring has just synchronized: multicast what was refused. False: there is
-        still something."""
+        """Multicast messages that could not be queued earlier. Return False if some are still pending.
+
+        Called when the send queue has room again and after synchronization.
+        """
 
 
 class ServiceMaker(Protocol):
-    """A service's class, if nothing but its host is needed to make it."""
+    """The class of a service whose constructor takes only its host."""
 
     @property
     def name(self) -> str: ...

@@ -2,9 +2,9 @@
 
 Its messages are sent SAFE. It takes no part in synchronization.
 
-A shutdown on request is put to a vote: every tracker except the client that asks is told (`ShutdownTested`) and
-answers; who goes away agrees, who does not answer in time objects. A request of kind REGARDLESS goes down whatever
-the answers, but waits for them.
+A requested shutdown is put to a vote: every tracker except the requesting client receives `ShutdownTested` and replies.
+A tracker that disconnects counts as agreeing, and one that times out as objecting. A REGARDLESS request waits for the
+replies but shuts down whatever they are.
 """
 
 from collections.abc import Callable
@@ -32,17 +32,17 @@ _RELOAD_ERROR_KEY: Final = "config.reload_error_message"
 _ERROR_TEXT_MAX: Final = 4000
 
 RELOAD_REFUSED: Final = Code.INVALID_PARAM
-"""What a reload that has failed is to programs; the text is for people."""
+"""The error code that clients get for a failed reload. The details are in the error text."""
 
 ReloadDone: TypeAlias = Callable[[str | None], None]
 """Called with None when the new configuration is in effect on this node, else with the error's text."""
 
 ShutdownDone: TypeAlias = Callable[[Code], None]
-"""Called with OK when the node goes down, with BUSY when the voters object."""
+"""Called with OK if the node is shutting down, or with BUSY if a voter objects."""
 
 
 class ShutdownKind(IntEnum):
-    """How much the trackers have to say, numbered as in corosync_cfg_try_shutdown(3)."""
+    """How far trackers can veto a shutdown; numbered as in corosync_cfg_try_shutdown(3)."""
 
     REQUEST = 0
     REGARDLESS = 1
@@ -51,23 +51,23 @@ class ShutdownKind(IntEnum):
 
 @record
 class ShutdownTested:
-    """May this node go down? Answer with `reply_to_shutdown`; when `cancelled` the question is settled without you."""
+    """Event: a request to approve a shutdown with `reply_to_shutdown`. If `cancelled`, no reply is needed any more."""
 
     kind: ShutdownKind
     cancelled: bool
     caller_gone: bool = False
-    """It is cancelled because nobody wants it any more."""
+    """Whether the vote was cancelled because the requesting client disconnected."""
 
 
 class _Vote:
-    """A shutdown that the trackers are asked about."""
+    """A shutdown vote in progress."""
 
     def __init__(self, kind: ShutdownKind, caller: Listener, done: ShutdownDone) -> None:
         self.kind = kind
         self.caller = caller
         self.done = done
         self.answers: dict[int, bool | None] = {}
-        """By the voter's identity; None while it has not answered. Who has gone stays in."""
+        """Replies by the voter's identity; None until it replies. Disconnected voters keep their entry."""
 
     def ask(self, voter: Listener) -> None:
         self.answers[id(voter)] = None
@@ -97,7 +97,10 @@ class Cfg:
         network: Network | None = None,
         tells: Callable[[NodeId], bool] = lambda nodeid: True,
     ) -> None:
-        """Without `network` there is nothing to say about links. `tells`: if a member can say how its reload went."""
+        """Create the service. Without `network` it reports no links.
+
+        `tells` returns whether a member supports reporting its reload result.
+        """
         self._host = host
         self._cmap = cmap
         self._network = NoNetwork() if network is None else network
@@ -107,13 +110,13 @@ class Cfg:
         self._cookies = count(1)
         self.rounds = ReloadRounds(host, tells)
         self.on_crypto_reconfig: Callable[[NodeId, wire.CryptoReconfig], None] = _nobody
-        """Told of members' steps of changing keys, at their places in the order."""
+        """Callback for the members' rekeying messages, in total order."""
         self._reload_callers: dict[int, ReloadDone] = {}
-        """Whom to answer, by the cookie of the own message that is under way."""
+        """Callbacks for this node's undelivered reload requests, by cookie."""
         self._reloading: list[ReloadDone] | None = None
-        """Whom to answer when the running reload ends; None if none runs."""
+        """Callbacks for the running reload; None if none is running."""
         self._reload_again: list[ReloadDone] | None = None
-        """Whom to answer when another one has followed it; None if none is wanted."""
+        """Callbacks for a second reload to follow the running one; None if none was requested."""
         self._handlers: Final[dict[int, Callable[[NodeId, bytes], None]]] = {
             CfgFunction.RING_REENABLE: self._receive_ring_reenable,
             CfgFunction.KILL_NODE: self._receive_kill_node,
@@ -130,31 +133,31 @@ class Cfg:
         return self._host.nodeid
 
     def links(self) -> tuple[LinkStatus, ...]:
-        """This node's ends of its links."""
+        """Return this node's link endpoints."""
         return self._network.links()
 
     def addresses(self, nodeid: NodeId) -> tuple[str, ...]:
-        """A listed node's numeric addresses (0: this node's), one for each link. NOT_EXIST: not listed."""
+        """Return a node's numeric addresses, one per link (0: this node). ServiceError: NOT_EXIST (not listed)."""
         addresses = self._network.addresses(nodeid or self._host.nodeid)
         if not addresses:
             raise ServiceError(Code.NOT_EXIST, f"node {nodeid} is not in the nodelist")
         return addresses
 
     def node_status(self, nodeid: NodeId) -> NodeStatus:
-        """How a node is reached. FAILED_OPERATION: knet has nothing to say of one that is not listed."""
+        """Return a node's link status. ServiceError: FAILED_OPERATION (on knet, the node is not listed)."""
         status = self._network.status(nodeid)
         if status is None:
             raise ServiceError(Code.FAILED_OPERATION, f"node {nodeid} is not in the nodelist")
         return status
 
     def reopen_logs(self) -> None:
-        """Have the log file closed and opened anew, as after a rotation."""
+        """Reopen the log file, for example after rotation."""
         self._host.reopen_logs()
 
     def kill_node(self, nodeid: NodeId, reason: str) -> None:
-        """Have a member end itself at once, without leaving.
+        """Make a member exit immediately, without a leave.
 
-        ServiceError: NOT_EXIST (no member), NAME_TOO_LONG (the reason), TRY_AGAIN (no room, or synchronizing).
+        ServiceError: NOT_EXIST (not a member), NAME_TOO_LONG (the reason), TRY_AGAIN (queue full, or synchronizing).
         """
         if not self._cmap.is_joined(nodeid):
             raise ServiceError(Code.NOT_EXIST, f"node {nodeid} is not in the ring")
@@ -163,9 +166,9 @@ class Cfg:
         self._multicast(wire.encode_kill_node(wire.KillNode(nodeid, reason)))
 
     def try_shutdown(self, kind: ShutdownKind, caller: Listener, done: ShutdownDone) -> None:
-        """Take this node down cleanly; `done` is called once the matter is settled, perhaps before this returns.
+        """Request a clean shutdown of this node. `done` gets the decision, possibly before this returns.
 
-        ServiceError: EXIST (another request is being voted on), TRY_AGAIN (IMMEDIATE only: no room, or synchronizing).
+        ServiceError: EXIST (another vote is in progress), TRY_AGAIN (IMMEDIATE only: queue full, or synchronizing).
         """
         if kind is ShutdownKind.IMMEDIATE:
             self._multicast(wire.encode_shutdown())
@@ -181,7 +184,7 @@ class Cfg:
         self._count_votes()
 
     def track_start(self, listener: Listener) -> None:
-        """Have the listener asked before this node goes down; also about a shutdown that is being voted on."""
+        """Register the listener as a voter on shutdowns, including one that is already being voted on."""
         if id(listener) in self._trackers:
             return
         self._trackers[id(listener)] = listener
@@ -189,18 +192,18 @@ class Cfg:
             self._vote.ask(listener)
 
     def track_stop(self, listener: Listener) -> None:
-        """Ask the listener no more; if a vote is on and it has not answered, it agrees."""
+        """Unregister a voter. If it has not replied to a vote in progress, it counts as agreeing."""
         if self._trackers.pop(id(listener), None) is not None:
             self._answer(listener, agreed=True)
 
     def reply_to_shutdown(self, listener: Listener, *, agreed: bool) -> None:
-        """A voter's answer; the first one counts. ServiceError: ACCESS (it was not asked)."""
+        """Record a voter's reply; only the first counts. ServiceError: ACCESS (the listener was not asked)."""
         if self._vote is None or id(listener) not in self._vote.answers:
             raise ServiceError(Code.ACCESS, "nobody has asked this client about a shutdown")
         self._answer(listener, agreed=agreed)
 
     def disconnect(self, listener: Listener) -> None:
-        """The client is gone: as a voter it agrees; a shutdown that it asked for is off."""
+        """Handle a client's disconnect: cancel a shutdown that it requested, and count it as agreeing to any other."""
         if self._vote is not None and self._vote.caller is listener:
             vote, self._vote = self._vote, None
             self._host.cancel_timer(_TIMER)
@@ -208,14 +211,14 @@ class Cfg:
         self.track_stop(listener)
 
     def reload(self, done: ReloadDone) -> None:
-        """Have every node read its configuration file again; `done` tells how it went here.
+        """Reload the configuration file on every node. `done` gets this node's result.
 
-        ServiceError: TRY_AGAIN (no room, or synchronizing).
+        ServiceError: TRY_AGAIN (queue full, or synchronizing).
         """
         self._reload_callers[self._ask_for_reload()] = done
 
     def reload_everywhere(self, done: OutcomeDone) -> None:
-        """The same; `done` tells how it went on all members. ServiceError as `reload`."""
+        """Like `reload`, but `done` gets the results of all members."""
         cookie = self._ask_for_reload()
         self.rounds.begin(cookie, done)
         self._reload_callers[cookie] = lambda error: self.rounds.ended_here(cookie, error)
@@ -226,11 +229,11 @@ class Cfg:
         return cookie
 
     def reload_here(self, done: ReloadDone) -> None:
-        """Have this node alone read its configuration file again; needs no ring."""
+        """Reload the configuration file on this node only. Works without a ring."""
         self._begin_reload([done])
 
     def retry_pending(self) -> bool:
-        """Send a shutdown that was agreed on but could not be queued; True if nothing is left to send."""
+        """Send an approved shutdown and reload results that could not be queued. Return True if none are left."""
         if self._shutdown_unsent and not self._host.sync_in_progress:
             self._shutdown_unsent = not self._host.multicast(wire.encode_shutdown(), safe=True)
         return self.rounds.retry_pending() and not self._shutdown_unsent
@@ -284,7 +287,7 @@ class Cfg:
     # messages in the total order
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
-        """Act on a message; BadPacket if it is not valid."""
+        """Handle a message. Raise BadPacket if it is invalid."""
         handler = self._handlers.get(function)
         if handler is None:
             raise BadPacket("cfg unknown function", str(function))
@@ -326,7 +329,7 @@ class Cfg:
         if self._reloading is None:
             self._start_reload(callers)
         else:
-            # the file may have changed since the running reload read it: once more, for all who ask meanwhile
+            # The file may have changed since the running reload read it, so later requests share one more reload.
             self._reload_again = (self._reload_again or []) + callers
 
     def _start_reload(self, callers: list[ReloadDone]) -> None:
@@ -351,14 +354,14 @@ class Cfg:
             self._start_reload(again)
 
     def _publish_reloading(self, flag: int) -> None:
-        # in this order, and both back at 0 after a failure too: readers of the map wait for that
+        # Clients of the map expect this order, and wait for both keys to return to 0 even after a failure.
         for key in ("config.totemconfig_reload_in_progress", "config.reload_in_progress"):
             self._cmap.publish(key, CmapEntry(CmapType.U8, flag))
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Who is here."""
+        """Pass the new membership to the reload rounds."""
         self.rounds.members_changed(change.members)
 
 
 def _nobody(sender: NodeId, reconfig: wire.CryptoReconfig) -> None:
-    """Nobody wants to know."""
+    """Do nothing (the default callback)."""

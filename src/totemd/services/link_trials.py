@@ -1,11 +1,11 @@
-"""The service "trials" (34): members try a network before the configuration has it (protocol/, chapter "Joining",
-section "Networks").
+"""The "trials" service (34): members test a network before it is added to the configuration (protocol/, chapter
+"Joining", section "Networks").
 
     BEGIN -> every member sends and listens on that network
-    HEARD -> from each member: whom it has heard
-    END   -> its sockets there are closed, before anything that is ordered later
+    HEARD -> each member reports which nodes it has received from
+    END   -> every member closes its sockets on that network, before any later message is delivered
 
-One trial at a time; it ends with the membership, too.
+Only one trial runs at a time. A membership change also ends it.
 """
 
 from collections.abc import Callable
@@ -25,7 +25,7 @@ from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 
 IDENT_SIZE: Final = 16
 PROBLEM_MAX: Final = 500
-"""Characters of why a member cannot take part."""
+"""Maximum length, in characters, of a member's reason for not taking part."""
 
 
 class Function(IntEnum):
@@ -35,7 +35,7 @@ class Function(IntEnum):
 
 
 class LinkTrials:
-    """`trial` is the one that goes on, `heard` what members have said of it."""
+    """Service 34. `trial` is the running trial, and `heard` holds the members' results."""
 
     service_id: ClassVar[int] = ServiceId.TRIALS
     name: ClassVar[str] = "trials"
@@ -50,17 +50,17 @@ class LinkTrials:
         """Called when a trial begins, and with None when it ends."""
 
     def begin(self, trial: Trial) -> None:
-        """Have all members try that network, unless another one is being tried."""
+        """Start a trial on all members, unless another one is running."""
         self._send(Function.BEGIN, [trial.ident, trial.number, dict(trial.addresses)])
 
     def tell(self, trial: Trial, heard: Heard) -> None:
-        """Say whom this member has heard."""
+        """Multicast which nodes this member has received from."""
         self._send(
             Function.HEARD, [trial.ident, sorted(heard.alone), sorted(heard.to_all), heard.problem[:PROBLEM_MAX]]
         )
 
     def end(self, trial: Trial) -> None:
-        """Have all members close it."""
+        """End the trial on all members."""
         self._send(Function.END, [trial.ident])
 
     def membership_changed(self, change: RingMembership) -> None:
@@ -68,14 +68,14 @@ class LinkTrials:
         self._end()
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
-        """Act on a message; BadPacket if it is not valid."""
+        """Handle a message. Raise BadPacket if it is invalid."""
         try:
             fields = msgpack.unpackb(message[SERVICE_HEADER_SIZE:], strict_map_key=False)
             self._act(Function(function), sender, fields)
         except BadPacket:
             raise
         except Exception as error:
-            # msgpack raises half a dozen kinds, and reading the usual ones for what is missing or of another type.
+            # msgpack raises many exception types, and missing or mistyped fields raise the usual built-in ones.
             raise BadPacket("bad message about a trial", f"{type(error).__name__}: {error}"[:200]) from None
 
     def _act(self, function: Function, sender: NodeId, fields: Any) -> None:
@@ -100,7 +100,7 @@ class LinkTrials:
             self.on_change(None)
 
     def retry_pending(self) -> bool:
-        """Send what found no room."""
+        """Send the messages that could not be queued."""
         while self._outbox and not self._host.sync_in_progress and self._host.multicast(self._outbox[0]):
             del self._outbox[0]
         return not self._outbox
@@ -113,7 +113,7 @@ class LinkTrials:
 
 
 def _ignore(trial: Trial | None) -> None:
-    """Nobody tries anything here."""
+    """Do nothing (the default callback)."""
 
 
 def _number(value: object, most: int) -> int:

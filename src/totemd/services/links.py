@@ -1,4 +1,4 @@
-"""How the nodes of the nodelist are reached, as the cfg service tells it (cfgtool(8))."""
+"""The status of links to the listed nodes, as the cfg service reports it (cfgtool(8))."""
 
 from ipaddress import ip_address
 from typing import Final, Protocol
@@ -8,7 +8,7 @@ from totemd.limits import MCAST_HEADER_SIZE
 from totemd.record import record
 
 LINK_NUMBER: Final = 0
-"""Of the one link that udp and udpu have."""
+"""The number of the only link of udp and udpu."""
 
 
 @record
@@ -17,16 +17,16 @@ class Way:
 
     number: int
     source: str
-    """What cfgtool prints as this end: with udp and udpu it is the node's address."""
+    """The address that cfgtool prints as the local end. With udp and udpu it is the queried node's address."""
     destination: str
     connected: bool
     mtu_bytes: int
-    """What it carries of a packet in one datagram."""
+    """The maximum payload of one datagram."""
 
 
 @record
 class NodeStatus:
-    """How a node is reached."""
+    """A node's reachability and the links to it."""
 
     nodeid: NodeId
     reachable: bool
@@ -40,25 +40,25 @@ class LinkStatus:
     number: int
     address: str
     connected: tuple[tuple[NodeId, bool], ...] | None
-    """The listed nodes in the file's order, each with whether it is reached over this link; None: the transport does
-    not look after its link."""
+    """The listed nodes in file order, each with whether this link reaches it; None if the transport does not monitor
+    its link."""
 
 
 class Network(Protocol):
     """The transport as clients see it."""
 
     def addresses(self, nodeid: NodeId) -> tuple[str, ...]:
-        """A listed node's numeric addresses, one for each link; none if it is not listed."""
+        """Return a node's numeric addresses, one per link; empty if it is not listed."""
 
     def links(self) -> tuple[LinkStatus, ...]:
-        """This node's ends of its links."""
+        """Return this node's link endpoints."""
 
     def status(self, nodeid: NodeId) -> NodeStatus | None:
-        """How a node is reached; None: there is nothing to say of one that is not listed."""
+        """Return a node's link status; None if the transport has none for an unlisted node."""
 
 
 class NoNetwork:
-    """No node but oneself, nowhere."""
+    """A null network, without addresses or links."""
 
     def addresses(self, nodeid: NodeId) -> tuple[str, ...]:
         return ()
@@ -71,25 +71,25 @@ class NoNetwork:
 
 
 class Ring(Protocol):
-    """What the node knows of addresses and of the ring."""
+    """The node's addresses and membership, as `OneLink` needs them."""
 
     @property
     def nodeid(self) -> NodeId:
-        """Its own."""
+        """This node's id."""
 
     @property
     def netmtu_bytes(self) -> int:
-        """Of the ring in force."""
+        """The ring's current maximum packet size."""
 
     def address_of(self, nodeid: NodeId) -> str | None:
-        """A listed node's numeric address."""
+        """Return a listed node's numeric address."""
 
     def in_ring(self, nodeid: NodeId) -> bool:
-        """Whether the node is in the last regular membership."""
+        """Return whether the node is in the latest regular configuration."""
 
 
 class OneLink:
-    """Of udp and udpu: who is in the ring is reached, and nobody else."""
+    """The network of udp and udpu, in which exactly the ring's members count as reachable."""
 
     def __init__(self, ring: Ring) -> None:
         self._ring = ring
@@ -102,7 +102,7 @@ class OneLink:
         return (LinkStatus(LINK_NUMBER, self._ring.address_of(self._ring.nodeid) or "", None),)
 
     def status(self, nodeid: NodeId) -> NodeStatus:
-        """Of a node that is not listed, too: there is no way to it."""
+        """Return a node's link status. An unlisted node has no links."""
         reachable = self._ring.in_ring(nodeid)
         mtu_bytes = max(self._ring.netmtu_bytes - 2 * MCAST_HEADER_SIZE, 0)
         ways = tuple(Way(LINK_NUMBER, address, "", reachable, mtu_bytes) for address in self.addresses(nodeid))
@@ -110,6 +110,6 @@ class OneLink:
 
 
 def packed_address(address: str) -> tuple[bool, bytes]:
-    """Whether a numeric address is of IPv6, and its bytes in network order."""
+    """Return whether a numeric address is IPv6, and its bytes in network order."""
     parsed = ip_address(address)
     return parsed.version == 6, parsed.packed

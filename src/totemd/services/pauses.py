@@ -1,5 +1,5 @@
-"""Announced pauses: a node says that its machine is about to stand still, and is waited for (protocol/, chapter
-"Failure detection")."""
+"""Announced pauses: a node warns that its host will stall, and the others wait for it (protocol/, chapter "Failure
+detection")."""
 
 from collections.abc import Callable
 from struct import Struct
@@ -11,37 +11,37 @@ from totemd.services.base import Host, ServiceId
 from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 
 PAUSE_MAX_S: Final = 60
-"""All messages stand still meanwhile."""
+"""The longest allowed pause. All message delivery stalls during a pause."""
 
 LOOK_S: Final = 0.02
 LOOKS: Final = 150
-"""How often the announcing node looks whether the leases cover its pause, before it answers anyway."""
+"""How many times the announcing node checks whether the leases cover its pause, before it replies anyway."""
 
 PAUSE_FUNCTION: Final = 2
 _SECONDS: Final = Struct("<H")
 
 
 class SilentRing(Protocol):
-    """What this needs of the ring."""
+    """The ring interface that pauses need."""
 
     @property
     def notices_silence(self) -> bool:
-        """Whether its members tell machines that are silent from those that are gone."""
+        """Whether the ring runs the failure detector, which announced pauses require."""
 
     def expect_silence(self, nodeid: NodeId, seconds: float, now: float) -> None:
-        """Wait for a node that says it may be silent for so long."""
+        """Extend the failure timeout for a node that has announced a pause of `seconds`."""
 
     def pause_is_granted(self) -> bool:
-        """Whether the leases cover the pause that this node has announced."""
+        """Return whether the leases cover the pause that this node has announced."""
 
 
 class Pauses:
-    """Of all members."""
+    """Announces this node's pauses and handles those of all members."""
 
     def __init__(
         self, host: Host, ring: SilentRing, announced: Callable[[NodeId, int], None] = lambda nodeid, seconds: None
     ) -> None:
-        """`announced` is told who may be silent, and for how long."""
+        """Set up the state. `announced` is called with each pausing node and the pause's length."""
         self._announced = announced
         self._host = host
         self._ring = ring
@@ -49,8 +49,10 @@ class Pauses:
         self._granting: list[Callable[[], None]] = []
 
     def announce(self, seconds: int, done: Callable[[], None]) -> None:
-        """Have the others wait for this node, for so many seconds from when `done` is called: from then on all members
-        know it. ServiceError: NOT_SUPPORTED (some would not), TRY_AGAIN."""
+        """Make the others wait for this node for `seconds`, counted from the call of `done`, when all members know.
+
+        ServiceError: NOT_SUPPORTED (not all members support pauses), TRY_AGAIN.
+        """
         if not self._ring.notices_silence:
             text = "not all members of this ring know announced pauses (corosync and older versions of totemd do not)"
             raise ServiceError(Code.NOT_SUPPORTED, f"{text}, or this node is alone")
@@ -60,7 +62,7 @@ class Pauses:
         self._callers.append(done)
 
     def receive(self, sender: NodeId, message: bytes) -> None:
-        """A member is about to stand still."""
+        """Handle a member's pause announcement."""
         if len(message) < SERVICE_HEADER_SIZE + _SECONDS.size:
             raise BadPacket("pause truncated", f"{len(message)} bytes")
         (seconds,) = _SECONDS.unpack_from(message, SERVICE_HEADER_SIZE)

@@ -1,8 +1,8 @@
-"""The quorum service: who is in the synchronized configuration, and whether it is quorate (service 3).
+"""The quorum service (3): reports the members of the synchronized configuration and whether it is quorate.
 
-It sends no messages. A provider (votequorum) tells it the verdict; without one every configuration is quorate.
-After a change of membership listeners get, in this order: `MembershipChanged`, votequorum's nodelist,
-`QuorumNotification`, votequorum's verdict (protocol/, chapter "Services").
+It sends no messages. A provider (votequorum) supplies the quorum state; without one, every configuration is quorate.
+After a membership change, listeners get in this order: `MembershipChanged`, votequorum's nodelist,
+`QuorumNotification`, votequorum's quorum state (protocol/, chapter "Services").
 """
 
 from typing import ClassVar, Final
@@ -26,7 +26,7 @@ MODEL_MEMBERSHIP: Final = 1
 
 @record
 class QuorumView:
-    """The provider's verdict on a membership; members ascending."""
+    """The provider's quorum state for a membership; members ascending."""
 
     quorate: bool
     ring: RingId
@@ -48,7 +48,7 @@ class MembershipChanged:
 
 @record
 class QuorumNotification:
-    """Event: the provider's verdict, also when it confirms the last one."""
+    """Event: the provider's quorum state, sent even if it has not changed."""
 
     quorate: bool
     ring: RingId
@@ -78,22 +78,22 @@ class Quorum:
 
     @property
     def view(self) -> QuorumView:
-        """The provider's last verdict; NO_RING and no members before the first, and always without a provider."""
+        """The provider's last quorum state. NO_RING and no members before the first, or without a provider."""
         return self._view
 
     def get_quorate(self) -> bool:
-        """Whether this node's component is quorate."""
+        """Return whether this node's partition is quorate."""
         return self._quorate
 
     def get_type(self) -> int:
-        """TYPE_FREE or TYPE_SET."""
+        """Return TYPE_SET if there is a quorum provider, otherwise TYPE_FREE."""
         return TYPE_SET if self._has_provider else TYPE_FREE
 
     def track_start(self, listener: Listener, model: int, *, current: bool, changes: bool) -> None:
-        """Push the present state (`current`) and register for changes (`changes`).
+        """Push the current state (`current`) and register for changes (`changes`).
 
-        EXIST if the listener is registered already, whatever it wants now (the present state has been pushed all the
-        same); INVALID_PARAM for an unknown model.
+        ServiceError: EXIST if the listener is already registered, whatever the flags (the current state is still
+        pushed); INVALID_PARAM for an unknown model.
         """
         if model not in (MODEL_NOTIFICATION, MODEL_MEMBERSHIP):
             raise ServiceError(Code.INVALID_PARAM, f"quorum tracking has models 0 and 1, not {model}")
@@ -107,11 +107,11 @@ class Quorum:
             self._listeners.append((listener, model))
 
     def track_stop(self, listener: Listener) -> None:
-        """Forget the listener; no error if it is not registered."""
+        """Unregister the listener, if it is registered."""
         self._listeners = [known for known in self._listeners if known[0] is not listener]
 
     def provider_changed(self, view: QuorumView) -> None:
-        """The provider's verdict: at each of its activations, and when it changes between them."""
+        """Publish the provider's quorum state. Called after each synchronization and on changes in between."""
         if view.quorate != self._quorate:
             if view.quorate:
                 self._host.log("notice", "this node is within the primary component and provides service")
@@ -128,10 +128,10 @@ class Quorum:
         raise BadPacket("quorum has no messages", f"function {function} from node {sender}")
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Nothing: only synchronized configurations count."""
+        """Do nothing: only synchronized configurations count."""
 
     def retry_pending(self) -> bool:
-        """It has no messages."""
+        """Return True: this service sends no messages."""
         return True
 
     def sync_init(self, transitional: tuple[NodeId, ...], members: tuple[NodeId, ...], ring: RingId) -> None:
@@ -150,7 +150,7 @@ class Quorum:
                 listener.push(self._next)
 
     def sync_abort(self) -> None:
-        """Nothing to undo: the next round compares with the membership activated last."""
+        """Do nothing: the next round compares with the last activated membership."""
 
     def _notification(self) -> QuorumNotification:
         return QuorumNotification(self._quorate, self._view.ring, self._view.members)

@@ -1,4 +1,4 @@
-"""An operator ends a node's quarantine wait on all members (protocol/, chapter "Quarantine")."""
+"""Lets an operator end a node's quarantine wait on all members (protocol/, chapter "Quarantine")."""
 
 from struct import Struct
 from typing import Final, Protocol
@@ -13,24 +13,24 @@ _NODEID: Final = Struct("<I")
 
 
 class QuarantiningRing(Protocol):
-    """What this needs of the ring."""
+    """The ring interface that readmission needs."""
 
     def is_quarantined(self, nodeid: NodeId) -> bool:
-        """Return whether the ring keeps the node out."""
+        """Return whether the ring has quarantined the node."""
 
     def readmit(self, nodeid: NodeId, now: float) -> None:
-        """End the node's wait."""
+        """End the node's quarantine wait."""
 
 
 class Readmissions:
-    """Each member keeps its own record of quarantined nodes, so the request goes through the total order."""
+    """Multicasts readmission requests, because each member keeps its own record of quarantined nodes."""
 
     def __init__(self, host: Host, ring: QuarantiningRing) -> None:
         self._host = host
         self._ring = ring
 
     def request(self, nodeid: NodeId) -> None:
-        """End the wait of a node. ServiceError: NOT_EXIST (it is not quarantined), TRY_AGAIN."""
+        """End a node's quarantine wait on all members. ServiceError: NOT_EXIST (not quarantined), TRY_AGAIN."""
         if not self._ring.is_quarantined(nodeid):
             raise ServiceError(Code.NOT_EXIST, f"node {nodeid} is not quarantined by this ring")
         header = encode_service_header(ServiceId.NODELISTS, READMIT_FUNCTION, SERVICE_HEADER_SIZE + _NODEID.size)

@@ -1,5 +1,5 @@
-"""What the members make of a reload: each tells the one that asked for it whether its file was taken (protocol/,
-chapter "Services", section cfg)."""
+"""Collects the results of a cluster-wide reload: each member reports to the requesting node whether it accepted its
+file (protocol/, chapter "Services", section cfg)."""
 
 from collections.abc import Callable
 from typing import Final, TypeAlias
@@ -10,28 +10,28 @@ from totemd.services.base import Host
 from totemd.wire.cfg import ReloadResult, decode_reload_result, encode_reload_result
 
 PATIENCE_S: Final = 5.0
-"""For members that read for longer, or do not know that they could tell. Clients wait for twice as long."""
+"""Timeout for members that reload slowly or do not report a result. Clients wait twice as long."""
 UNSENT_MAX: Final = 100
 _TIMER: Final = "cfg.reload."
 
 
 @record
 class ReloadOutcome:
-    """How a reload went on all nodes."""
+    """The results of a reload on all nodes."""
 
     error: str | None
-    """Why this node did not take its file."""
+    """Why this node rejected its file; None if it accepted it."""
     refused: tuple[tuple[NodeId, str], ...]
-    """Which others did not take theirs, and why."""
+    """The other nodes that rejected their files, with the reasons."""
     silent: tuple[NodeId, ...]
-    """Of whom it is not known: they read for too long, have gone, or cannot tell."""
+    """The nodes with an unknown result: they timed out, left, or do not support reporting it."""
 
 
 OutcomeDone: TypeAlias = Callable[[ReloadOutcome], None]
 
 
 class _Round:
-    """One reload that this node has asked for."""
+    """One reload that this node has requested."""
 
     def __init__(self, done: OutcomeDone) -> None:
         self.done = done
@@ -43,10 +43,10 @@ class _Round:
 
 
 class ReloadRounds:
-    """Asks and tells, for one node."""
+    """Collects the results of this node's reload requests, and reports its results for other nodes' requests."""
 
     def __init__(self, host: Host, tells: Callable[[NodeId], bool]) -> None:
-        """`tells`: whether a member knows this message."""
+        """Set up the state. `tells` returns whether a member supports the result message."""
         self._host = host
         self._tells = tells
         self._members: tuple[NodeId, ...] = ()
@@ -54,11 +54,11 @@ class ReloadRounds:
         self._unsent: list[bytes] = []
 
     def begin(self, cookie: int, done: OutcomeDone) -> None:
-        """This node asks for a reload; `done` is told what has become of it on all members."""
+        """Register a reload request from this node. `done` gets the results of all members."""
         self._rounds[cookie] = _Round(done)
 
     def ordered(self, cookie: int) -> None:
-        """The message has its place in the order: those who are members now read their files."""
+        """Start waiting for the current members' results, now that the request has been delivered."""
         wanted = self._rounds.get(cookie)
         if wanted is None:
             return
@@ -68,26 +68,26 @@ class ReloadRounds:
         self._host.set_timer(f"{_TIMER}{cookie}", PATIENCE_S, lambda: self._give_up(cookie))
 
     def ended_here(self, cookie: int, error: str | None) -> None:
-        """This node has read its own file."""
+        """Record this node's own result."""
         wanted = self._rounds.get(cookie)
         if wanted is not None:
             wanted.ended_here, wanted.error = True, error
             self._look(cookie, wanted)
 
     def tell(self, asker: NodeId, cookie: int, error: str | None) -> None:
-        """This node has read its file because `asker` wanted all to."""
+        """Report this node's result to `asker`, which requested the reload."""
         if self._tells(asker) and len(self._unsent) < UNSENT_MAX:
             self._unsent.append(encode_reload_result(ReloadResult(asker, cookie, error)))
             self.retry_pending()
 
     def retry_pending(self) -> bool:
-        """Send what there was no room for; True if nothing is left."""
+        """Send the results that could not be queued. Return True if none is left."""
         while self._unsent and not self._host.sync_in_progress and self._host.multicast(self._unsent[0]):
             del self._unsent[0]
         return not self._unsent
 
     def receive(self, sender: NodeId, message: bytes) -> None:
-        """A member tells what has become of its file. BadPacket."""
+        """Handle a member's result. Raise BadPacket if it is invalid."""
         result = decode_reload_result(message)
         wanted = self._rounds.get(result.cookie) if result.asker == self._host.nodeid else None
         if wanted is not None and sender in wanted.waits_for:
@@ -97,7 +97,7 @@ class ReloadRounds:
             self._look(result.cookie, wanted)
 
     def members_changed(self, members: tuple[NodeId, ...]) -> None:
-        """Nobody waits for who has gone."""
+        """Stop waiting for nodes that have left."""
         self._members = members
         for cookie, wanted in list(self._rounds.items()):
             gone = wanted.waits_for.difference(members)

@@ -1,9 +1,9 @@
-"""Contents larger than a message, for the members that lack them: in pieces, after synchronization.
+"""State transfer: sends data that exceeds one message, in chunks after synchronization, to members that lack it.
 
-Synchronization holds up all clients' messages, so a service exchanges no more than versions and digests in it. When it
-is over, one member that has the contents calls `send`, and those that lack them `expect`. Pieces are ordered as all
-messages are: what comes after the last piece comes after the contents on every member. A few are on their way at a
-time, so that others' messages find room between them.
+Synchronization blocks all client messages, so a service exchanges only versions and digests during it. Afterwards one
+member that has the data calls `send`, and those that lack it call `expect`. Chunks are totally ordered like any
+message, so whatever follows the last chunk follows the data on every member. Only a few chunks are in flight at a time,
+which leaves room for other messages.
 """
 
 from collections.abc import Callable
@@ -21,11 +21,13 @@ PIECES_UNDER_WAY: Final = 8
 
 
 class Transfer:
-    """One for each service that needs it; `function` is the kind of its messages that carries the pieces. The service
-    hands them to `receive`, passes on `retry_pending`, and calls `stop` when the membership changes."""
+    """One service's state transfer. `function` is the service's message type for chunks.
+
+    The service passes those messages to `receive`, forwards `retry_pending`, and calls `stop` on membership changes.
+    """
 
     def __init__(self, host: Host, service_id: int, function: int, received: Callable[[bytes], None]) -> None:
-        """`received` is called with the contents that were expected."""
+        """Set up the state. `received` is called with the expected data when it is complete."""
         self._host = host
         self._service_id = service_id
         self._function = function
@@ -40,37 +42,37 @@ class Transfer:
 
     @staticmethod
     def digest(contents: bytes) -> bytes:
-        """What `expect` knows contents by."""
+        """Return the digest that identifies `contents` to `expect`."""
         return sha256(contents).digest()
 
     @property
     def expecting(self) -> bool:
-        """Whether this member waits for contents."""
+        """Whether this member is waiting for data."""
         return self._expected is not None
 
     def send(self, contents: bytes) -> None:
-        """Multicast them. ValueError if they have more than TRANSFER_BYTES_MAX bytes."""
+        """Multicast `contents`. Raise ValueError if it exceeds TRANSFER_BYTES_MAX bytes."""
         if len(contents) > TRANSFER_BYTES_MAX:
             raise ValueError(f"{len(contents)} bytes are more than a transfer may have, {TRANSFER_BYTES_MAX}")
         self._sending, self._digest, self._sent, self._under_way = contents, self.digest(contents), 0, 0
         self._go_on()
 
     def expect(self, digest: bytes) -> None:
-        """Gather the contents with this digest, which another member sends."""
+        """Start collecting the data with this digest from another member."""
         self._expected, self._parts, self._size = digest, [], 0
 
     def stop(self) -> None:
-        """The membership has changed: whoever has, and lacks, contents is to be found out again."""
+        """Abort the transfer after a membership change. The service must determine senders and receivers again."""
         self._expected, self._parts, self._size = None, [], 0
         self._sending, self._sent, self._under_way = b"", 0, 0
 
     def retry_pending(self) -> bool:
-        """There may be room for more pieces. False: there was not enough."""
+        """Send more chunks. Return False if the send queue is full."""
         self._go_on()
         return self._under_way >= PIECES_UNDER_WAY or self._sent >= len(self._sending)
 
     def receive(self, sender: NodeId, message: bytes) -> None:
-        """A piece. BadPacket if it is not valid."""
+        """Handle a chunk. Raise BadPacket if it is invalid."""
         piece = decode_piece(message)
         if sender == self._host.nodeid and piece.digest == self._digest:
             self._under_way -= 1
@@ -78,7 +80,7 @@ class Transfer:
         if piece.digest != self._expected:
             return
         if piece.offset != self._size:
-            # Of another sender, or of one that has begun anew: the contents are the same.
+            # The chunk is from another sender or a restarted transfer of the same data, so it can be ignored.
             return
         self._parts.append(piece.data)
         self._size += len(piece.data)
@@ -94,7 +96,7 @@ class Transfer:
         self._received(contents)
 
     def _go_on(self) -> None:
-        """Multicast the next pieces, as far as there is room."""
+        """Multicast the next chunks while there is room."""
         while self._sent < len(self._sending) and self._under_way < PIECES_UNDER_WAY:
             data = self._sending[self._sent : self._sent + PIECE_BYTES]
             piece = Piece(self._digest, self._sent, len(self._sending), data)

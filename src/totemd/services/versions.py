@@ -40,7 +40,7 @@ class Versions:
             self._unsent = not self._host.multicast(header + body)
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
-        """Note a member's announcement. BadPacket if it is not valid."""
+        """Record a member's version. Raise BadPacket if the message is invalid."""
         if function != ANNOUNCE_FUNCTION:
             raise BadPacket("versions function unknown", f"{function} from node {sender}")
         found = _VERSION.match(message, SERVICE_HEADER_SIZE)

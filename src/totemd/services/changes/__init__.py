@@ -1,9 +1,9 @@
-"""The configuration as replicated data: proposed, checked by all, decided on in one order, in force at once."""
+"""The replicated configuration: a change is proposed, checked by all members, and activated in total order."""
 
 from totemd.services.changes.api import Environment, Outcome, OutcomeDone
 from totemd.services.changes.service import ReplicatedConfiguration
 
-# The first release's names.
+# Aliases kept for compatibility with the first release.
 Changes = ReplicatedConfiguration
 Surroundings = Environment
 

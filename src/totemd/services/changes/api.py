@@ -1,4 +1,4 @@
-"""What the service "changes" tells its callers, and what it needs of the node around it."""
+"""The results of the "changes" service, and the environment that it needs from the node."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -12,70 +12,75 @@ from totemd.totem.causes import Cause
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What became of a request. `reasons` are those of the nodes that refuse, or, of a change that was accepted, that
-    have not stored it yet; `why` is one for all, for people."""
+    """The result of a request.
+
+    `reasons` has each rejecting node's reason or, for an accepted change, why a node has not stored it yet. `why` is a
+    human-readable reason that is not specific to one node.
+    """
 
     accepted: bool
     version: int = 0
-    """The committed version, of a change that was accepted."""
+    """The committed version, if the change was accepted."""
     reasons: Mapping[NodeId, str] = field(default_factory=dict)
     why: str = ""
     undecided: bool = False
-    """It may still become true: the history will tell."""
+    """Whether the change may still be committed. The history will show the result."""
     quorate: bool = True
-    """False: refused for lack of quorum."""
+    """False if the request was rejected for lack of quorum."""
     again: bool = False
-    """Cut short by something that passes: worth another try in a moment."""
+    """Whether the failure is transient, so that the caller should retry shortly."""
 
 
 OutcomeDone: TypeAlias = Callable[[Outcome], None]
 
 
 class Environment(Protocol):
-    """What the node does for the service. Nothing here calls back into it before returning."""
+    """The node's interface for the service. No method calls back into the service before it returns."""
 
     def check(self, ident: bytes, text: str) -> None:
-        """Have the text read as this node's configuration; `ReplicatedConfiguration.configuration_checked` answers."""
+        """Parse the text as this node's configuration; the result goes to `configuration_checked` of the service."""
 
     def store(self, name: str, data: bytes, ident: bytes) -> None:
-        """Write a file of the state, in order; `ReplicatedConfiguration.change_stored` answers when it is durable."""
+        """Write a state file, in order; `ReplicatedConfiguration.change_stored` is called when it is durable."""
 
     def write(self, text: str, key_ring: bytes | None) -> None:
-        """Have the configuration file (and the key file) written."""
+        """Write the configuration file, and the key file if `key_ring` is given."""
 
     def objections(self, configuration: Configuration) -> tuple[str, ...]:
-        """Why a running node could not take it over."""
+        """Return the reasons why a running node could not switch to this configuration."""
 
     def activate(self, configuration: Configuration) -> str | None:
-        """Have it in force from here on; or why it takes a new start."""
+        """Activate the configuration. Return None, or the reason why a restart is required."""
 
     def configuration(self) -> Configuration:
-        """What is in force."""
+        """Return the active configuration."""
 
     def form_ring(self, cause: Cause) -> None:
-        """Have the ring formed anew."""
+        """Force a new ring to form."""
 
     def taken_out(self) -> None:
         """Give up quorum at once: this node is no longer in the cluster."""
 
     def quorate(self) -> bool:
-        """Whether this node's component has quorum."""
+        """Return whether this node's partition has quorum."""
 
     def obstacle(self) -> str:
-        """Why this component must not decide on changes now: it has no quorum, or has it by a quorum device only. "" if
-        it may."""
+        """Return why this partition must not decide on changes now, or "" if it may.
+
+        It must not if it has no quorum, or has quorum only through a quorum device.
+        """
 
     def unix_time(self) -> int:
-        """The time of day, seconds; for people."""
+        """Return the wall-clock time in seconds, for display only."""
 
     def open_box(self, change: Change) -> bytes | None:
-        """The key ring that comes with the change for this node, None if none does. BadPacket: it does not open."""
+        """Decrypt the key ring that the change carries for this node; None if there is none. May raise BadPacket."""
 
     def has_keys(self, key_ring: bytes) -> bool:
-        """Whether this node seals with the sending key of this ring, or does not seal."""
+        """Return whether this node already encrypts with the key ring's sending key, or does not encrypt at all."""
 
     def accept_keys(self, key_ring: bytes) -> None:
-        """Understand what is sealed with the keys of this ring, too."""
+        """Also accept packets encrypted with this key ring."""
 
     def switch_keys(self, key_ring: bytes) -> None:
-        """Seal with this ring from here on; the old keys are understood for a while."""
+        """Encrypt with this key ring from now on. The old keys are accepted for a while longer."""

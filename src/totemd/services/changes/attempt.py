@@ -1,4 +1,4 @@
-"""One attempt in a ring to decide on the successor of the committed version, and what the members say of it."""
+"""The state of one attempt, within one ring, to decide on the next configuration version."""
 
 from dataclasses import dataclass, field
 from math import inf
@@ -9,16 +9,20 @@ from totemd.config.model import Configuration
 from totemd.ids import NodeId
 
 PATIENCE_S: Final = 10.0
-"""After so long without all answers a change that can still be refused is."""
+"""Timeout for the members' replies, after which a change is rejected unless it is firm."""
 
 SLOW_S: Final = 5.0
-"""A disk that has not answered for so long cannot store it, as far as the others are concerned."""
+"""A member whose disk has not completed the write within this time reports that it cannot store the change."""
 
 
 @dataclass(slots=True, eq=False)
 class Attempt:
-    """`change` None: that nothing follows, after the attempt of `refused` failed. `firm`: it may be decided already.
-    `voters` are those who have to make it durable: the ring's members but for those who are `unable` to."""
+    """One attempt to decide on a change.
+
+    If `change` is None, the attempt decides that no change follows, after the attempt for `refused` failed. `firm`
+    means that the change may already have been decided. `voters` are the nodes that must make it durable: the ring's
+    members, except those `unable` to store it.
+    """
 
     number: int
     change: Change | None
@@ -28,26 +32,26 @@ class Attempt:
     refused: Change | None = None
     why: str = ""
     reasons: dict[NodeId, str] = field(default_factory=dict)
-    """Of those who refused: for `change`, or of the attempt that failed before."""
+    """The rejecting nodes' reasons: for `change`, or from the failed attempt before this one."""
     unable: dict[NodeId, str] = field(default_factory=dict)
     forgettable: bool = False
-    """Of an attempt of nothing: too few know of it to exclude that the change comes back in another ring, if somebody
-    outside this one, or a member's disk, may have it."""
+    """For a no-change attempt: too few nodes store the rejection, so the change could return in another ring if a node
+    outside this ring, or a member's disk, still has it."""
     remembered: bool = False
-    """A member's disk may have it."""
+    """Whether a member's disk may hold the change."""
     storing_since: float = inf
-    """Since when this node's disk has been asked to store it."""
+    """When this node started writing the attempt to disk; inf if no write is pending."""
     prepared: set[NodeId] = field(default_factory=set)
     answered: bool = False
-    """This node has said what it thinks, or is about to."""
+    """Whether this node has replied, or is about to."""
     configuration: Configuration | None = None
-    """What the change means here; None as well if this node is no longer in the nodelist."""
+    """The change's configuration as parsed on this node; also None if this node is no longer listed."""
     key_ring: bytes | None = None
     decision_sent: bool = False
 
     @property
     def subject(self) -> Change:
-        """The change that this is about."""
+        """The change that is being accepted or rejected."""
         subject = self.change if self.change is not None else self.refused
         assert subject is not None
         return subject

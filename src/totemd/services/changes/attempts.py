@@ -1,4 +1,4 @@
-"""Attempts to decide on the successor of the committed version, one after the other in a ring."""
+"""Runs the attempts to decide on the next configuration version, one at a time within a ring."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -24,7 +24,7 @@ NOT_STORED: Final = "it cannot be stored"
 
 
 class Attempts:
-    """The one that is open, if there is one: this node's part in it, and the lowest member's."""
+    """This node's role in the current attempt: as a voter and, if it has the lowest id, as the coordinator."""
 
     def __init__(
         self, host: Host, environment: Environment, store: ChangeStore, send: Callable[[ChangesMessage], None]
@@ -40,18 +40,18 @@ class Attempts:
         self._spares = False
 
     def enter(self, ring: RingId, members: tuple[NodeId, ...]) -> None:
-        """A new ring: what was open in the last one is left to synchronization."""
+        """Reset for a new ring. Synchronization recovers any attempt that the previous ring left open."""
         self._ring, self._members = ring, members
         self._number = 0
         self._spares = False
         self.current = None
 
     def synchronized(self, *, spares: bool) -> None:
-        """The ring is. `spares`: all members can go on without one that cannot store anything."""
+        """Record whether all members support deciding without a member that cannot store changes (`spares`)."""
         self._spares = spares
 
     def open(self, change: Change, *, firm: bool, objection: str) -> None:
-        """A proposal is heeded. `objection`: why this node refuses it, whatever it says."""
+        """Start an attempt for a proposal. A non-empty `objection` rejects it without a check, unless it is firm."""
         self._number += 1
         self.current = Attempt(self._number, change, firm, self._host.now + PATIENCE_S, self._members)
         if objection and not firm:
@@ -60,7 +60,7 @@ class Attempts:
             self._prepare(self.current, change)
 
     def pending(self) -> dict[str, object] | None:
-        """How far the open one is; None if there is none."""
+        """Return the progress of the current attempt; None if there is none."""
         attempt = self.current
         if attempt is None:
             return None
@@ -77,20 +77,20 @@ class Attempts:
             "unable": dict(attempt.unable),
         }
 
-    # messages in the order
+    # messages in the total order
 
     def prepared(self, sender: NodeId, message: Prepared) -> None:
-        """A member has made it durable."""
+        """Record that a member has made the attempt durable."""
         if self.current is not None and self.current.number == message.number:
             self.current.prepared.add(sender)
 
     def rejected(self, sender: NodeId, message: Rejected) -> None:
-        """A member cannot have it."""
+        """Record that a member rejects the change."""
         if self.current is not None and self.current.number == message.number:
             self.current.reasons[sender] = clipped(message.reason) or "without a reason"
 
     def withdrawn(self, sender: NodeId, message: Withdraw) -> None:
-        """The lowest member has given it up: nothing is to follow."""
+        """Handle the coordinator's withdrawal of the change by starting a no-change attempt."""
         attempt = self.current
         if attempt is None or attempt.number != message.number or sender != self._members[0]:
             return
@@ -105,8 +105,11 @@ class Attempts:
         self._accept(self.current)
 
     def unable(self, sender: NodeId, message: Unable) -> None:
-        """A member cannot store it: the others go on without it if they are enough to remember what is decided. They
-        begin anew, so that what each of them stores says who had to."""
+        """Handle a member that cannot store the attempt.
+
+        The others continue without it if they are enough to remember the decision. They restart the attempt, so that
+        the record each of them stores has the correct voters.
+        """
         attempt = self.current
         if attempt is None or attempt.number != message.number or sender not in attempt.voters:
             return
@@ -114,7 +117,7 @@ class Attempts:
         voters = tuple(nodeid for nodeid in attempt.voters if nodeid != sender)
         enough = can_decide_without_others(self._environment.configuration(), voters)
         if not enough and attempt.firm:
-            # It may be decided already, so it stays until it is stored.
+            # The change may already be decided, so the attempt stays open until the member has stored it.
             attempt.unable[sender] = reason
             if sender == self._host.nodeid:
                 self._host.set_timer(_ACCEPT, AGAIN_S, lambda: self._accept_again(attempt))
@@ -151,7 +154,7 @@ class Attempts:
             decision_sent=False,
         )
         if self._host.nodeid not in voters:
-            # It has said that it could have it: with the others it will.
+            # This node has already found the change acceptable, and will activate it along with the others.
             self.current.answered = True
         elif self.current.change is None or understood:
             self._accept(self.current)
@@ -159,7 +162,7 @@ class Attempts:
             self._prepare(self.current, self.current.change)
 
     def committed(self, sender: NodeId, message: Commit) -> Attempt | None:
-        """The lowest member says that all have prepared it: the attempt, which is over. BadPacket: they have not."""
+        """Handle the coordinator's COMMIT and return the finished attempt. Raise BadPacket if not all have prepared."""
         attempt = self.current
         if attempt is None or attempt.number != message.number or sender != self._members[0]:
             return None
@@ -168,12 +171,12 @@ class Attempts:
         self.current = None
         return attempt
 
-    # what this node has to say
+    # this node's replies
 
     def _prepare(self, attempt: Attempt, change: Change) -> None:
         try:
             listed = lists_node(change.text, self._host.nodeid)
-            # Of those who stay at least one must be here, to ask about votes.
+            # At least one node that stays in the nodelist must be a member, so that someone checks the votes.
             empty = not listed and not any(lists_node(change.text, nodeid) for nodeid in self._members)
         except ConfigError as error:
             self._refuse(attempt, str(error))
@@ -199,7 +202,7 @@ class Attempts:
         except BadPacket as error:
             self._refuse(attempt, f"the new keys cannot be read: {error}")
             return
-        # What may be decided on already is not asked about votes: here and now is not where and when it was.
+        # Skip the vote check for a firm change: it may have been decided in a different membership.
         members = () if attempt.firm else self._members
         reason = self.objection(meaning, members)
         if meaning.config_version != change.version:
@@ -215,7 +218,7 @@ class Attempts:
     def _refuse(self, attempt: Attempt, reason: str) -> None:
         attempt.answered = True
         if attempt.firm:
-            # Others may have it in force already: who cannot have it cannot stay.
+            # Others may already have activated the change, so a node that cannot use it must stop.
             version = attempt.subject.version
             self._host.shut_down(f"configuration version {version} cannot be used here: {reason}", status=1)
         else:
@@ -246,13 +249,13 @@ class Attempts:
             self._accept(attempt)
 
     def objection(self, meaning: Configuration, members: tuple[NodeId, ...]) -> str:
-        """Why `meaning` cannot be put in force here, in a ring of `members`; () for a ring that did not ask."""
+        """Return why `meaning` cannot be activated here; "" if it can. Empty `members` skips the vote check."""
         objections = [*self._environment.objections(meaning)]
         votes = problem(self._environment.configuration(), meaning, members) if members else None
         return clipped("; ".join([*objections, votes] if votes else objections))
 
     def decide(self) -> None:
-        """What the time that has passed means to this node's disk; and the lowest member's part."""
+        """Report a slow local disk and, on the coordinator, commit or withdraw the attempt when that is due."""
         attempt = self.current
         if attempt is not None and self._spares and self._host.now >= attempt.storing_since + SLOW_S:
             attempt.storing_since = inf

@@ -1,4 +1,4 @@
-"""Dry runs: every member says whether a text would do, and nothing changes."""
+"""Dry runs: every member reports whether it would accept a configuration text, and nothing changes."""
 
 from collections.abc import Callable
 from typing import Final
@@ -11,14 +11,16 @@ from totemd.services.changes.api import Outcome, OutcomeDone
 from totemd.wire.changes import ChangesMessage, Check, Checked
 
 ASKED_MAX: Final = 16
-"""Dry runs of this node at once, and questions of others that are being looked into."""
+"""Maximum number of concurrent dry runs started here, and of concurrent checks for other nodes."""
 
 PATIENCE_S: Final = 10.0
 
 
 class Checks:
-    """This node's dry runs, and its answers to those of others. `send` takes a message, `examine` has a text looked at
-    and calls back with what is wrong with it, "" for nothing."""
+    """Runs this node's dry runs and answers those of other nodes.
+
+    `send` multicasts a message. `examine` checks a text and calls back with the problem, or "" if there is none.
+    """
 
     def __init__(
         self,
@@ -37,11 +39,11 @@ class Checks:
 
     @property
     def waiting(self) -> bool:
-        """Whether the clock matters."""
+        """Whether a dry run is waiting for replies, so that its timeout must be checked."""
         return bool(self._asked)
 
     def ask(self, text: str, done: OutcomeDone) -> None:
-        """Have all members look at `text`."""
+        """Ask all members to check `text`."""
         if len(text.encode()) > TEXT_MAX_BYTES:
             done(Outcome(False, why=f"the text has more than {TEXT_MAX_BYTES} bytes"))
         elif self._ring is None or self._host.sync_in_progress:
@@ -55,14 +57,14 @@ class Checks:
             self._send(Check(self._ring, ident, text.encode()))
 
     def enter(self, ring: RingId, members: tuple[NodeId, ...]) -> None:
-        """A new ring: what was asked in the last one is void."""
+        """Reset for a new ring, and fail the dry runs of the previous one."""
         self._ring, self._members = ring, members
         asked, self._asked = self._asked, {}
         for _, _, done in asked.values():
             done(Outcome(False, why="the membership changed meanwhile; try again", again=True))
 
     def asked(self, message: Check) -> None:
-        """Somebody asks."""
+        """Check a member's text and multicast the result."""
         try:
             if len(message.data) > TEXT_MAX_BYTES:
                 raise BadPacket("changes text too long", f"{len(message.data)} bytes")
@@ -82,7 +84,7 @@ class Checks:
         self._examine(message.ident, text, examined)
 
     def answered(self, sender: NodeId, message: Checked) -> None:
-        """A member's answer."""
+        """Record a member's result, and finish the dry run when all have replied."""
         entry = self._asked.get(message.ident)
         if entry is None:
             return
@@ -93,7 +95,7 @@ class Checks:
             self._tell(answers, done)
 
     def look(self) -> None:
-        """Time has passed."""
+        """Finish the dry runs that have timed out."""
         for ident, (deadline, answers, done) in list(self._asked.items()):
             if deadline <= self._host.now:
                 del self._asked[ident]

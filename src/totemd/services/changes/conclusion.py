@@ -1,5 +1,6 @@
-"""A synchronization's exchange of what the members have, and what follows from it (protocol/, chapter "Replicated
-configuration"). Every member draws the same conclusions, because it draws them from the same messages.
+"""Evaluates the states that members exchange during synchronization (protocol/, chapter "Replicated configuration").
+
+All members reach the same conclusion, because they evaluate the same messages.
 """
 
 from totemd.ids import NodeId
@@ -9,7 +10,7 @@ from totemd.wire.changes import FLAG_CONFIRMED, FLAG_FIRM, FLAG_REVERTED, FLAG_S
 
 @record
 class Conclusion:
-    """What all members have after the round, and what is left to decide."""
+    """The version that all members have after the round, and the change that remains to be decided."""
 
     version: int
     ident: bytes
@@ -17,22 +18,25 @@ class Conclusion:
     reverted: bool
     highest: int
     holder: NodeId
-    """The lowest member that has all of it; it hands it to those who lack it."""
+    """The lowest member that has the complete state. It sends that to the members in `lacking`."""
     lacking: frozenset[NodeId]
     doubtful: bytes | None
-    """The change that may have been decided on and must be decided again, if there is one."""
+    """The id of the in-doubt change, if any: it may have been decided, and must be decided again."""
     doubtful_holders: tuple[NodeId, ...]
     firm: bool
-    """It really may have been; else it can be refused."""
+    """Whether the in-doubt change really may have been decided. If not, it can still be rejected."""
     conflict: bool
-    """Members have different contents of one version: quorum was given up by an option or an operator."""
+    """Whether members have different contents for one version, because an option or operator allowed split brain."""
     spares: bool
-    """All can go on without a member that cannot store a change."""
+    """Whether all members support deciding without a member that cannot store a change."""
 
 
 def conclude(states: dict[NodeId, State]) -> Conclusion:
-    """What follows from the states of all members. The latest committed version wins, and a confirmed one over one
-    that somebody went back from; then what was accepted last as its successor is in doubt."""
+    """Derive the conclusion from all members' states.
+
+    The latest committed version wins, and a confirmed one beats a reverted one. The change that was last accepted as
+    its successor is in doubt.
+    """
     latest = max(state.version for state in states.values())
     of_latest = {nodeid: state for nodeid, state in states.items() if state.version == latest}
     ident = max((bool(s.flags & FLAG_CONFIRMED), _votes(of_latest, s.ident), s.ident) for s in of_latest.values())[2]
@@ -64,8 +68,10 @@ def _votes(states: dict[NodeId, State], ident: bytes) -> int:
 
 
 def _in_doubt(states: dict[NodeId, State]) -> tuple[bytes | None, tuple[NodeId, ...], bool]:
-    """The change that was accepted last, who has it, and whether it may have been decided on: then every member of the
-    ring of that attempt accepted it, or it was in doubt before that already."""
+    """Return the last accepted change, the nodes that have it, and whether it may have been decided.
+
+    It may have been if every present voter of that attempt accepted it, or if it was already firm then.
+    """
     accepted = {nodeid: state for nodeid, state in states.items() if state.accepted_seq}
     if not accepted:
         return None, (), False

@@ -1,7 +1,7 @@
-"""Whether a version holds: confirmed by a quorate ring, or gone back from when there is none for too long.
+"""Confirms a new version once a quorate ring works with it, or reverts it if quorum stays lost for too long.
 
-Who goes back has the version before in force, provisionally: whoever has seen the new one confirmed wins when they
-meet. If nobody has, the next quorate ring makes a new version of the old text.
+A node that reverts activates the previous version provisionally: on a merge, any node that has seen the new version
+confirmed wins. If none has, the next quorate ring commits the old text as a new version.
 """
 
 import hashlib
@@ -19,37 +19,37 @@ from totemd.wire.changes import ChangesMessage, Confirm, Revert
 
 CONFIRM_AFTER_MIN_S: Final = 0.1
 CONFIRM_AFTER_MAX_S: Final = 5.0
-"""Bounds of how long a ring has to hold together with a new version: a token timeout."""
+"""Bounds on how long a ring must be stable before it confirms a version, nominally one token timeout."""
 
 ROLLBACK_AGAIN_S: Final = 10.0
 
 
 class Confirmation:
-    """Watches the version that is not confirmed yet."""
+    """Monitors a version that is not confirmed yet."""
 
     def __init__(self, host: Host, environment: Environment, store: ChangeStore) -> None:
         self._host = host
         self._environment = environment
         self._store = store
         self._since = inf
-        """Since when this ring has worked with this version."""
+        """The time since which this ring has run with this version."""
         self._alone_since: float | None = None
         self._told = False
         self._must = False
         self._rolled_back_at = -inf
 
     def ring_formed(self) -> None:
-        """A ring is synchronized."""
+        """Restart the confirmation delay after a ring has synchronized."""
         self._since = self._host.now
         self._told = False
 
     def activated(self) -> None:
-        """A new version is in force."""
+        """Restart the confirmation and rollback delays for a newly active version."""
         self.ring_formed()
         self._alone_since = None
 
     def look(self, ring: RingId | None, members: tuple[NodeId, ...], *, idle: bool) -> list[ChangesMessage]:
-        """What the lowest member has to say now."""
+        """Return the CONFIRM or REVERT message that is due, if this node is the lowest member."""
         store, now = self._store, self._host.now
         ledger = store.ledger
         if ledger.confirmed or ledger.reverted:
@@ -79,13 +79,13 @@ class Confirmation:
         )
 
     def ring_begins(self) -> None:
-        """A ring forms, and nobody has said what he has: who has to go back and could not in a ring does it here."""
+        """Revert now if that is due and was not possible in a ring. Called before the members exchange states."""
         if self._is_due or self._must:
             self._must = False
             self._revert()
 
     def decided(self, message: Confirm | Revert) -> None:
-        """At its place of the order."""
+        """Handle a CONFIRM or REVERT, in total order."""
         ledger = self._store.ledger
         self._told = False
         if ledger.confirmed or ledger.reverted or message.ident != ledger.current.ident:
@@ -96,12 +96,12 @@ class Confirmation:
         elif self._store.meaning(ledger.previous) is not None:
             self._revert()
         else:
-            # Not here and now, but together with the others all the same: when the next ring forms.
+            # The old text is not parsed yet. Force a new ring and revert then, still in step with the others.
             self._must = True
             self._environment.form_ring(Cause(CauseKind.VERSION_REVERTED, (), (message.version,)))
 
     def rollback(self, members: tuple[NodeId, ...], version: int) -> Change | None:
-        """The change that makes going back a version of its own, if it is this node's to propose it, and time."""
+        """Return the change that commits a revert as a new version, if this node should propose it now."""
         ledger, now = self._store.ledger, self._host.now
         if not self._leads(members) or self._environment.obstacle() or now < self._rolled_back_at + ROLLBACK_AGAIN_S:
             return None

@@ -1,8 +1,8 @@
-"""What a node knows for good of its configuration's versions: stored before anything is built on it.
+"""A node's durable record of configuration versions, stored before anything depends on it.
 
-Three files of the state directory: "committed" is the change whose text is in force (the one the daemon starts with),
-"state" is all that decides, "history" is for people. On each commit they are written in this order, so after a crash
-"committed" may be newer than "state", or, after a node has gone back by itself, older.
+There are three files in the state directory: "committed" is the change whose text is active (the daemon starts with
+it), "state" holds everything that decisions depend on, and "history" is informational. Each commit writes them in this
+order, so after a crash "committed" may be newer than "state", or older if the node had reverted on its own.
 """
 
 from collections.abc import Mapping
@@ -22,12 +22,12 @@ STATE_FILE: Final = "state"
 HISTORY_FILE: Final = "history"
 
 HISTORY_MAX: Final = 100
-"""Entries of the history, and of how many of them the texts are kept, up to so many bytes."""
+"""Maximum number of history entries. The next two constants limit the number and total size of their texts."""
 
 HISTORY_TEXTS_MAX: Final = 20
 HISTORY_TEXT_BYTES_MAX: Final = 1024 * 1024
 HANDED_OVER_MAX: Final = 50
-"""Entries that go with a record for who was away, without texts and reasons."""
+"""Number of history entries, without texts and reasons, that are sent to a node that catches up."""
 
 _FORMAT: Final = 1
 _U64_MAX: Final = 2**64 - 1
@@ -35,10 +35,10 @@ _U64_MAX: Final = 2**64 - 1
 
 @record
 class Accepted:
-    """What this node has made durable as the successor of the committed version: a change, or None (no change).
+    """The successor of the committed version that this node has durably accepted: a change, or None for no change.
 
-    `seq` and `number` order what was accepted: ring, and attempt in that ring; `members` are the ring's. `firm`: the
-    change may have been decided in an earlier ring already, so it can no longer be refused.
+    `seq` (the ring) and `number` (the attempt in that ring) order acceptances. `members` are the attempt's voters.
+    `firm` means that an earlier ring may already have decided the change, so it can no longer be rejected.
     """
 
     seq: int
@@ -50,8 +50,11 @@ class Accepted:
 
 @record
 class Ledger:
-    """The durable state. `previous` is what was in force before `current` (None: not known); `confirmed`: a quorate
-    ring has worked with `current`; `reverted`: this node has gone back from it to `previous`, until there is quorum."""
+    """The durable state.
+
+    `previous` was active before `current` (None if unknown). `confirmed` means that a quorate ring has worked with
+    `current`. `reverted` means that this node has gone back to `previous` until there is quorum.
+    """
 
     current: Change
     previous: Change | None = None
@@ -62,20 +65,20 @@ class Ledger:
 
     @property
     def active(self) -> Change:
-        """The change whose text is in force."""
+        """The change whose text is active."""
         return self.previous if self.reverted and self.previous is not None else self.current
 
     def committed(self, change: Change) -> "Ledger":
-        """After `change` was decided on."""
+        """Return the ledger after `change` has been committed."""
         previous = replace(self.active, boxes={})
         return Ledger(change, previous, confirmed=False, highest=max(self.highest, change.version))
 
     def handed_over(self) -> "Ledger":
-        """What another node needs of it."""
+        """Return the part of the ledger that another node needs."""
         return replace(self, accepted=None)
 
     def encode(self) -> bytes:
-        """The file "state"."""
+        """Return the content of the "state" file."""
         accepted = self.accepted
         fields = [
             _FORMAT,
@@ -99,7 +102,7 @@ class Ledger:
 
     @staticmethod
     def decode(data: bytes) -> "Ledger":
-        """The ledger in `data`; BadPacket if there is none."""
+        """Decode a ledger. Raise BadPacket if `data` is invalid."""
         if len(data) > 3 * CHANGE_SIZE_MAX + 64 * 1024:
             raise _bad("too long")
         match _unpacked(data):
@@ -132,7 +135,7 @@ def _accepted(fields: object) -> Accepted:
 
 
 def load(stored: Mapping[str, bytes]) -> Ledger | None:
-    """The ledger as the last life left it, None for a first life; BadPacket if a file is damaged."""
+    """Return the ledger that the previous incarnation stored; None on first start. Raise BadPacket if corrupt."""
     if COMMITTED_FILE not in stored:
         return None
     active = Change.decode(stored[COMMITTED_FILE])
@@ -141,7 +144,7 @@ def load(stored: Mapping[str, bytes]) -> Ledger | None:
     ledger = Ledger.decode(stored[STATE_FILE])
     if active.ident == ledger.active.ident:
         return ledger
-    # It ended between the two files. The daemon starts with the text of the first, so that one is to be active.
+    # The daemon stopped between the two writes. It starts with the text of "committed", so make that change active.
     if active.ident == ledger.current.ident:
         return replace(ledger, reverted=False)
     if active.version >= ledger.current.version:
@@ -150,30 +153,32 @@ def load(stored: Mapping[str, bytes]) -> Ledger | None:
 
 
 class WriteOrder:
-    """What a disk that fails must keep to: while what is in force cannot be written, no state that builds on it is.
-    Else a node that starts with it would seem to have gone back, and take the others with it."""
+    """Blocks writes of "state" while the write of "committed" is failing.
+
+    Otherwise a node that restarts from these files would appear to have reverted, and make the others revert too.
+    """
 
     def __init__(self) -> None:
         self._behind = False
 
     def objection(self, name: str) -> str:
-        """Why that file must not be written now; "" if it may."""
+        """Return why this file must not be written now; "" if it may be."""
         return "what is in force is not written yet" if self._behind and name == STATE_FILE else ""
 
     def written(self, name: str, *, stored: bool) -> None:
-        """A file was written, or could not be."""
+        """Record whether the write of a file succeeded."""
         if name == COMMITTED_FILE:
             self._behind = not stored
 
 
 @dataclass(slots=True)
 class History:
-    """The latest changes and what became of them, the oldest first."""
+    """The latest changes and their outcomes, oldest first."""
 
     entries: list[HistoryEntry] = field(default_factory=list)
 
     def add(self, entry: HistoryEntry) -> None:
-        """Keep `entry`, instead of what was known of this change before."""
+        """Add `entry`, replacing any earlier entry for the same change."""
         self.entries = [known for known in self.entries if known.ident != entry.ident]
         self.entries.append(entry)
         del self.entries[:-HISTORY_MAX]
@@ -187,18 +192,18 @@ class History:
                 self.entries[index] = replace(known, text=None)
 
     def outcome(self, ident: bytes) -> HistoryEntry | None:
-        """What became of a change, if it is known."""
+        """Return the entry for a change, if there is one."""
         return next((entry for entry in reversed(self.entries) if entry.ident == ident), None)
 
     def learn(self, entries: list[HistoryEntry]) -> None:
-        """Take entries that another node has and this one lacks; all in the order of versions then."""
+        """Merge in the missing entries from another node, and sort the history by version."""
         known = {entry.ident for entry in self.entries}
         lacking = [_without_texts(entry) for entry in entries if entry.ident not in known]
         if lacking:
             self.entries = sorted([*lacking, *self.entries], key=lambda entry: entry.version)[-HISTORY_MAX:]
 
     def latest(self) -> list[HistoryEntry]:
-        """What goes with a record for who was away."""
+        """Return the entries to send to a node that catches up."""
         return [_without_texts(entry) for entry in self.entries[-HANDED_OVER_MAX:]]
 
 
@@ -207,13 +212,13 @@ def _without_texts(entry: HistoryEntry) -> HistoryEntry:
 
 
 def encode_entries(entries: list[HistoryEntry]) -> bytes:
-    """The file "history"."""
+    """Return the content of the "history" file."""
     data: bytes = msgpack.packb([entry.encode() for entry in entries])
     return data
 
 
 def decode_entries(data: bytes) -> list[HistoryEntry]:
-    """The entries in `data`; BadPacket if they are none."""
+    """Decode history entries. Raise BadPacket if `data` is invalid."""
     fields = _unpacked(data)
     if not isinstance(fields, list) or not all(isinstance(entry, bytes) for entry in fields):
         raise _bad("no list of entries")
@@ -221,13 +226,13 @@ def decode_entries(data: bytes) -> list[HistoryEntry]:
 
 
 def encode_record(ledger: Ledger, history: History) -> bytes:
-    """What a node that was away needs to be of the present version."""
+    """Return the record that an outdated node needs to catch up to the current version."""
     data: bytes = msgpack.packb([ledger.handed_over().encode(), encode_entries(history.latest())])
     return data
 
 
 def decode_record(data: bytes) -> tuple[Ledger, list[HistoryEntry]]:
-    """What `encode_record` gave; BadPacket if it did not."""
+    """Decode the result of `encode_record`. Raise BadPacket if `data` is invalid."""
     match _unpacked(data):
         case [bytes(ledger), bytes(entries)]:
             return replace(Ledger.decode(ledger), accepted=None), decode_entries(entries)

@@ -1,11 +1,11 @@
-"""Whether a text has this node in its nodelist: one that a change takes out cannot load the text any more."""
+"""Checks whether a configuration text lists a node. A node that a change removes can no longer load the text."""
 
 from totemd.config.document import Document
 from totemd.ids import NodeId
 
 
 def lists_node(text: str, nodeid: NodeId) -> bool:
-    """Whether the nodelist has `nodeid`. ConfigError if the text is no configuration."""
+    """Return whether the nodelist contains `nodeid`. Raise ConfigError if the text cannot be parsed."""
     nodes = Document(text, "configuration").nodes
-    # Without a number a node's id comes from its address; nobody is known to be missing then.
+    # A node without an explicit id gets one from its address, so it could be `nodeid`.
     return not nodes or any(table.number("nodeid") in (nodeid, None) for table in nodes)

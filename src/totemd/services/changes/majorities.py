@@ -1,11 +1,12 @@
-"""Whether a change of votes is safe: no majority by the old votes may be apart from a majority by the new ones.
+"""Checks that a change of votes is safe: no old majority may be disjoint from a new majority.
 
-While a change is under way some nodes decide by the old configuration and some by the new one. If every old majority
-has a node in common with every new one, two components can never both have quorum (protocol/, chapter "Replicated
-configuration"). One vote more or less in all is always safe; larger steps mostly are not.
+During a change, some nodes count by the old configuration and some by the new one. If every old majority shares a node
+with every new one, two partitions can never both have quorum (protocol/, chapter "Replicated configuration"). Adding or
+removing one vote in total is always safe; larger steps usually are not.
 
-Halves that win by a tie breaker are no majorities, and are left out: no vote could change if they counted, so no node
-could come or go. With auto_tie_breaker a change of votes keeps two halves apart only if no split meets it.
+Halves that win by a tie breaker are not majorities and are ignored: if they counted, no vote could ever change, so no
+node could be added or removed. With auto_tie_breaker, a change of votes is therefore safe only if no network split
+coincides with it.
 """
 
 from collections.abc import Collection, Mapping
@@ -18,12 +19,12 @@ from totemd.record import record
 from totemd.wire.votequorum import DEVICE_NODEID
 
 EXACT_VOTES_MAX: Final = 10_000
-"""With more votes than so the question is answered by a simpler rule, which refuses more."""
+"""Above this many votes, a simpler and more conservative rule replaces the exact check."""
 
 
 @record
 class VotingRights:
-    """Who has how many votes, and how many make quorum."""
+    """The votes of each node, and the number needed for quorum."""
 
     votes: Mapping[NodeId, int]
     quorum: int
@@ -34,12 +35,12 @@ class VotingRights:
         return sum(self.votes.values())
 
     def present(self, members: Collection[NodeId]) -> int:
-        """The votes of `members`."""
+        """Return the total votes of `members`."""
         return sum(self.votes.get(nodeid, 0) for nodeid in members)
 
 
 def voting_rights(configuration: Configuration) -> VotingRights:
-    """The votes that a configuration gives; a quorum device's count as those of one more node."""
+    """Return a configuration's voting rights. A quorum device counts as one more node."""
     votes = configuration.votes
     quorum = configuration.quorum
     if quorum.device_model is not None:
@@ -48,7 +49,7 @@ def voting_rights(configuration: Configuration) -> VotingRights:
 
 
 def overlap(old: VotingRights, new: VotingRights) -> bool:
-    """Whether every majority of `old` has a node in common with every majority of `new`."""
+    """Return whether every majority of `old` shares a node with every majority of `new`."""
     left = old.total - old.quorum
     if left < 0:
         return True
@@ -59,7 +60,7 @@ def overlap(old: VotingRights, new: VotingRights) -> bool:
 
 
 def _most(old: Mapping[NodeId, int], new: Mapping[NodeId, int], left: int) -> int:
-    """The most new votes that nodes can have who have at most `left` old votes together."""
+    """Return the most new votes that a set of nodes with at most `left` old votes can have (a knapsack problem)."""
     free = 0
     best = [0] * (left + 1)
     for nodeid, votes in new.items():
@@ -73,7 +74,7 @@ def _most(old: Mapping[NodeId, int], new: Mapping[NodeId, int], left: int) -> in
 
 
 def problem(old: Configuration, new: Configuration, members: Collection[NodeId]) -> str | None:
-    """Why the votes of `new` must not follow those of `old` in a ring of `members`; None if they may."""
+    """Return why a ring of `members` must not change the votes from `old` to `new`; None if it may."""
     before, after = voting_rights(old), voting_rights(new)
     total = after.total + sum(_to_come(new, node) for node in new.nodes)
     if new.quorum.provider is not None and "quorum.expected_votes" in new.entries and new.quorum.expected_votes < total:
@@ -103,21 +104,24 @@ def problem(old: Configuration, new: Configuration, members: Collection[NodeId])
 
 
 def _to_come(configuration: Configuration, node: NodeEntry) -> int:
-    """How many votes more a node will have once it has been a member."""
+    """Return the additional votes that a joining node gets once it has been a member."""
     wanted = joining_votes(configuration, node)
     return 0 if wanted is None else max(0, wanted - node.quorum_votes)
 
 
 def _other_tie_breaker(old: QuorumSettings, new: QuorumSettings) -> bool:
-    """Whether nodes that run with `old` and nodes that start with `new` would let different halves win."""
+    """Return whether nodes running with `old` and nodes starting with `new` would let different halves win."""
     if TieBreaker.NONE in (old.tie_breaker, new.tie_breaker):
         return False
     return (old.tie_breaker, old.tie_breaker_nodes) != (new.tie_breaker, new.tie_breaker_nodes)
 
 
 def lacks_own_majority(configuration: Configuration, members: Collection[NodeId]) -> str:
-    """Why `members`, who have quorum, must not decide on changes: a quorum device votes for one component at a time but
-    remembers nothing, so two components one after the other might not know of each other's changes. "" if they may."""
+    """Return why the quorate `members` must not decide on changes; "" if they may.
+
+    A quorum device votes for one partition at a time but stores nothing, so two successive partitions might not know of
+    each other's changes.
+    """
     votes = configuration.votes
     total, present = sum(votes.values()), sum(votes.get(nodeid, 0) for nodeid in members)
     if 2 * present > total:
@@ -130,14 +134,14 @@ def lacks_own_majority(configuration: Configuration, members: Collection[NodeId]
 
 
 def can_decide_without_others(configuration: Configuration, nodes: Collection[NodeId]) -> bool:
-    """Whether `nodes` are enough to remember what is decided: every later ring that can decide has one of them."""
+    """Return whether `nodes` suffice to remember a decision: every later ring that can decide includes one of them."""
     votes = configuration.votes
     present = sum(votes.get(nodeid, 0) for nodeid in nodes)
     return present > 0 if configuration.quorum.two_node else 2 * present > sum(votes.values())
 
 
 def can_go_back(old: Configuration, new: Configuration) -> bool:
-    """Whether who goes back from `new` to `old` by himself still counts the same majorities."""
+    """Return whether a node that reverts from `new` to `old` on its own still counts the same majorities."""
     before, after = voting_rights(old), voting_rights(new)
     if before.quorum != after.quorum or _counting(old.quorum) != _counting(new.quorum):
         return False

@@ -1,4 +1,4 @@
-"""ReplicatedConfiguration that clients of this node have proposed and that are not decided yet."""
+"""The queue of undecided changes that this node's clients have proposed."""
 
 from collections import deque
 from dataclasses import dataclass, replace
@@ -9,18 +9,21 @@ from totemd.services.changes.api import Outcome, OutcomeDone
 
 PROPOSALS_MAX: Final = 16
 WAIT_S: Final = 10.0
-"""How long a proposal waits for its turn."""
+"""How long a proposal may wait in the queue."""
 
 DECIDE_S: Final = 40.0
-"""How long it waits, once sent, until its client is told that nobody knows."""
+"""How long to wait for a decision on a sent proposal before telling the client that the outcome is unknown."""
 
 NOBODY_WAITS: Final = "who asked for it is gone"
 
 
 @dataclass(slots=True, eq=False)
 class Proposal:
-    """`on_its_way`: sent, not delivered yet. `uncertain`: some node may have it, so it cannot be altered any more;
-    `elsewhere`: one that is not in this ring may."""
+    """A queued change.
+
+    `on_its_way`: sent but not yet delivered. `uncertain`: some node may have it, so it can no longer be modified.
+    `elsewhere`: a node outside this ring may have it.
+    """
 
     change: Change
     done: OutcomeDone
@@ -29,11 +32,11 @@ class Proposal:
     uncertain: bool = False
     elsewhere: bool = False
     abandoned: bool = False
-    """Nobody waits for it: it is not proposed again, and refused here if it comes back from the order."""
+    """Whether the client is gone. The change is then not proposed again, and is rejected here when delivered."""
 
 
 class Proposals:
-    """In the order of their coming; only the first is sent."""
+    """A FIFO queue of proposals, of which only the first is sent."""
 
     def __init__(self) -> None:
         self._queue: deque[Proposal] = deque()
@@ -43,11 +46,11 @@ class Proposals:
 
     @property
     def first(self) -> Proposal | None:
-        """The one whose turn it is."""
+        """The proposal at the head of the queue."""
         return self._queue[0] if self._queue else None
 
     def add(self, change: Change, done: OutcomeDone, now: float) -> None:
-        """Queue a proposal, or answer at once that there are too many."""
+        """Queue a proposal, or reject it immediately if it is a duplicate or the queue is full."""
         if len(self._queue) >= PROPOSALS_MAX:
             done(Outcome(False, why="too many changes are waiting; try again"))
         elif any(known.change.ident == change.ident for known in self._queue):
@@ -56,7 +59,7 @@ class Proposals:
             self._queue.append(Proposal(change, done, now + WAIT_S))
 
     def drop(self, ident: bytes) -> None:
-        """Nobody waits for a proposal any more: it ends, now or as soon as it can."""
+        """Abandon a proposal whose client is gone. It ends now, or as soon as possible."""
         for proposal in list(self._queue):
             if proposal.change.ident == ident:
                 proposal.abandoned = True
@@ -64,25 +67,28 @@ class Proposals:
                     self.finish(proposal, Outcome(False, why=NOBODY_WAITS))
 
     def ring_changed(self) -> None:
-        """What was on its way is lost, unless somebody has accepted it."""
+        """Mark sent proposals as uncertain: they are lost with the ring unless some node has accepted them."""
         for proposal in self._queue:
             proposal.uncertain |= proposal.on_its_way
             proposal.on_its_way = False
             proposal.elsewhere = proposal.uncertain
 
     def finish(self, proposal: Proposal, outcome: Outcome) -> None:
-        """Answer, and forget it."""
+        """Remove a proposal and report its outcome."""
         self._queue.remove(proposal)
         proposal.done(outcome)
 
     def settle(self, change: Change, outcome: Outcome, *, forgettable: bool = False, remembered: bool = False) -> None:
-        """A change was decided on: whoever proposed it is told. `forgettable`: few know that it was refused, so if
-        somebody may have the change (a disk that has `remembered` it, say) it may come back."""
+        """Report the outcome of a decided change to its proposer.
+
+        `forgettable` means that few nodes stored the rejection. The change may then return if some node still has it,
+        for example on a disk that has `remembered` it.
+        """
         for proposal in list(self._queue):
             if proposal.change.ident == change.ident:
                 undecided = forgettable and (remembered or proposal.elsewhere)
                 self.finish(proposal, replace(outcome, undecided=undecided))
 
     def all(self) -> list[Proposal]:
-        """Every one, in order."""
+        """Return all proposals, in order."""
         return list(self._queue)

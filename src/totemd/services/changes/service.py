@@ -1,11 +1,11 @@
-"""The service "changes" (32): the configuration as replicated data (protocol/, chapter "Replicated configuration").
+"""The "changes" service (32): the replicated configuration (protocol/, chapter "Replicated configuration").
 
     proposal -> PROPOSE -> every member checks it and makes it durable -> PREPARED or REJECTED
-             -> the lowest member: COMMIT, or WITHDRAW (nothing follows: prepared and committed in the same way)
-             -> at the delivery of COMMIT all have the new version in force; CONFIRM once a quorate ring works with it
+             -> the lowest member sends COMMIT, or WITHDRAW ("no change" is then prepared and committed likewise)
+             -> all activate the new version on delivery of COMMIT; CONFIRM follows once a quorate ring works with it
 
-Everything that decides happens at the delivery of messages, at one place of the order on every member. What a member
-has made durable outlives rings: the next quorate ring finds in synchronization what may have been decided already.
+All decisions are made on message delivery, at the same point in the total order on every member. Durable state outlives
+rings: during synchronization, the next quorate ring finds any change that may already have been decided.
 """
 
 from collections.abc import Callable, Mapping
@@ -51,7 +51,7 @@ from totemd.wire.changes import (
 
 TICK_S: Final = 0.5
 TELL_AFTER_S: Final = 3.0
-"""How long a client waits for a refusal of which it could be told why."""
+"""How long a client waits for a rejection to be committed once its reasons are known."""
 
 GONE: Final = "this node is not in the nodelist any more"
 _TICK: Final = "tick"
@@ -59,10 +59,10 @@ _SAFE: Final = (Propose, Commit, Withdraw, Confirm, Revert)
 
 
 class ReplicatedConfiguration:
-    """Service 32. The node calls `retry_pending` when the send queue has room again and when synchronization is over.
+    """Service 32. The node calls `retry_pending` when the send queue has room again and after synchronization.
 
-    `stored` has the files of the last life, at least "committed"; BadPacket if they are damaged. `configuration` is
-    what the text of "committed" means here.
+    `stored` holds the previous incarnation's files, at least "committed"; BadPacket is raised if they are corrupt.
+    `configuration` is the text of "committed" as parsed on this node.
     """
 
     service_id: ClassVar[int] = ServiceId.CHANGES
@@ -88,10 +88,10 @@ class ReplicatedConfiguration:
     # --- callers
 
     def propose(self, change: Change, done: OutcomeDone) -> None:
-        """Have `change` become the next version of the configuration in all the cluster.
+        """Propose `change` as the cluster's next configuration version.
 
         Its version, the version in its text and its proposer are filled in here; `base_version` must be the committed
-        version. `done` is called once it is in force here, or refused, perhaps before this returns.
+        version. `done` is called when the change is active here or rejected, possibly before this returns.
         """
         try:
             fixed = self._fixed(change)
@@ -103,28 +103,28 @@ class ReplicatedConfiguration:
         self._proceed()
 
     def drop(self, ident: bytes) -> None:
-        """Who proposed that change is gone: it is refused unless this node has said that it is prepared."""
+        """Abandon a change whose client is gone. It is rejected unless this node has already sent PREPARED."""
         self._proposals.drop(ident)
 
     def dry_run(self, text: str, done: OutcomeDone) -> None:
-        """Have every present node say whether `text` would do; nothing is stored or changed."""
+        """Ask every member whether it would accept `text`, without storing or changing anything."""
         self._checks.ask(text, done)
         self._proceed()
 
     def history(self) -> list[HistoryEntry]:
-        """The latest changes and what became of them, the oldest first."""
+        """Return the latest changes and their outcomes, oldest first."""
         return list(self._store.history.entries)
 
     def current(self) -> Change:
-        """The committed change."""
+        """Return the committed change."""
         return self._store.ledger.current
 
     def active(self) -> Change:
-        """The change whose text is in force: the committed one, or the one before while this node has gone back."""
+        """Return the active change: the committed one, or the previous one while this node has reverted."""
         return self._store.ledger.active
 
     def obstacle(self) -> str:
-        """Why no change can be decided on in this component now, for people; "" if one can."""
+        """Return a human-readable reason why this partition cannot decide on changes now; "" if it can."""
         return self._environment.obstacle()
 
     @property
@@ -134,22 +134,28 @@ class ReplicatedConfiguration:
 
     @property
     def settled(self) -> bool:
-        """Whether the committed version is confirmed and in force, and nothing else is to be decided."""
+        """Whether the committed version is confirmed and active, and no decision is pending."""
         return self._store.ledger.confirmed and not self._waits
 
     def pending(self) -> dict[str, object] | None:
-        """The change that is being decided on, with the progress of each member; None if there is none."""
+        """Return the change being decided, with each member's progress; None if there is none."""
         return self._attempts.pending()
 
     def record_for(self, nodeid: NodeId) -> bytes:
-        """What node `nodeid` needs to be of the committed version; `catch_up` of its service takes it. The boxes in
-        it are those of the committed change: who missed an earlier change of keys needs the keys besides."""
+        """Return the record that node `nodeid` passes to `catch_up` to reach the committed version.
+
+        It contains only the committed change's encrypted keys. A node that missed an earlier key change needs those
+        keys separately.
+        """
         return encode_record(self._store.ledger, self._store.history)
 
     def catch_up(self, data: bytes, key_ring: bytes | None, done: OutcomeDone) -> int:
-        """Adopt what a member handed over (`record_for`), with its keys if they are new. In force with the next ring,
-        which begins at once; a node that it does not list ends. Gives the version that is to be in force. BadPacket: it
-        is no record."""
+        """Adopt a record from a member's `record_for`, with its keys if they are new. Return the version to be
+        activated.
+
+        The version becomes active in the next ring, which starts forming immediately. If it does not list this node,
+        the daemon stops. Raise BadPacket if the record is invalid.
+        """
         record, entries = decode_record(data)
         own = self._store.ledger
         version = record.current.version
@@ -163,7 +169,7 @@ class ReplicatedConfiguration:
         return record.active.version
 
     def _brings_news(self, record: Ledger, key_ring: bytes | None) -> bool:
-        """Whether a record of this node's own version is worth a new ring."""
+        """Return whether a record of this node's own version has news that justifies a new ring."""
         own = self._store.ledger
         if own.active.ident != self._store.in_force or (
             key_ring is not None and not self._environment.has_keys(key_ring)
@@ -198,8 +204,10 @@ class ReplicatedConfiguration:
             self._store.end(record.active)
 
     def accept_keys(self) -> None:
-        """Understand the keys of the change that this node has accepted, if it has: others may seal with them already.
-        For the node, after a start and whenever it forgets keys."""
+        """Accept the keys of the change that this node has accepted, if any: others may already encrypt with them.
+
+        The node calls this after startup and whenever it drops keys.
+        """
         accepted = self._store.ledger.accepted
         if accepted is None or accepted.change is None:
             return
@@ -211,31 +219,31 @@ class ReplicatedConfiguration:
         if key_ring is not None:
             self._environment.accept_keys(key_ring)
 
-    # --- the node's answers
+    # --- callbacks from the node
 
     def configuration_checked(self, ident: bytes, configuration: Meaning) -> None:
-        """A text was looked at: what it means here, why it cannot be used, or None: this node is not listed."""
+        """Handle a parse result: the configuration, an error text, or None if this node is not listed."""
         self._store.configuration_checked(ident, configuration)
         self._proceed()
 
     def change_stored(self, ident: bytes, error: str | None) -> None:
-        """A file of the state is durable, or why not."""
+        """Handle the completion of a state file write. `error` is None if the data is durable."""
         self._store.change_stored(ident, error)
         self._proceed()
 
     def retry_pending(self) -> bool:
-        """Send what found no room, and go on with what waited for the end of synchronization."""
+        """Send pending messages, and resume work that waited for the end of synchronization."""
         self._proceed()
         return not self._outbox
 
     # --- the ring
 
     def configuration_changed(self, change: RingMembership) -> None:
-        """The first release's name for `membership_changed`."""
+        """Alias of `membership_changed`, kept for compatibility with the first release."""
         self.membership_changed(change)
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Nothing: synchronization brings the members."""
+        """Do nothing: the members are passed to `sync_init`."""
 
     def sync_init(self, transitional: tuple[NodeId, ...], members: tuple[NodeId, ...], ring: RingId) -> None:
         self._ring = ring
@@ -258,10 +266,10 @@ class ReplicatedConfiguration:
         self._settle()
 
     def sync_abort(self) -> None:
-        """The next round begins anew."""
+        """Do nothing: the next round starts from scratch."""
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
-        """Act on a message; BadPacket if it is not valid."""
+        """Handle a message. Raise BadPacket if it is invalid."""
         decoded = decode_changes(function, message)
         if sender not in self._members:
             raise BadPacket("changes sender is no member", f"node {sender}")
@@ -318,7 +326,7 @@ class ReplicatedConfiguration:
         )
 
     def _may_follow(self, change: Change) -> bool:
-        """Whether a proposal is heeded. All members answer alike: it depends on what they agree on only."""
+        """Return whether a proposal starts an attempt. Only agreed state is used, so all members answer alike."""
         ledger, in_doubt = self._store.ledger, self._synchronization.in_doubt
         if self._attempts.current is not None or change.base_version != ledger.current.version:
             return False
@@ -347,10 +355,10 @@ class ReplicatedConfiguration:
             )
         self._proposals.settle(change, Outcome(True, change.version, dict(attempt.unable)))
 
-    # --- going on
+    # --- making progress
 
     def _proceed(self) -> None:
-        """Do what can be done now. Callbacks of callers may come back here: once is enough."""
+        """Do all work that is possible now. Reentrant calls from callers' callbacks are ignored."""
         if self._proceeding or self._store.gone:
             return
         self._proceeding = True
@@ -375,7 +383,7 @@ class ReplicatedConfiguration:
         return not settled or bool(self._proposals) or self._checks.waiting or bool(self._outbox)
 
     def _next_proposal(self) -> None:
-        """What was in doubt first, then going back, then this node's own proposals."""
+        """Propose the next change: an in-doubt one first, then a rollback, then this node's own proposals."""
         if self._attempts.current is not None:
             self._give_up_waiting(self._attempts.current)
             return
@@ -392,10 +400,10 @@ class ReplicatedConfiguration:
             first = self._proposals.first
 
     def _give_up_waiting(self, attempt: Attempt) -> None:
-        """Nobody waits for ever behind a change that is not decided on, nor for its own."""
+        """Time out the proposals that are waiting for, or queued behind, an undecided attempt."""
         missing = sorted(set(attempt.voters) - attempt.prepared)
         waits = f"version {attempt.subject.version} waits for node {', '.join(map(str, missing))}"
-        # Why it is refused is known by then; that it is has not been stored by all.
+        # By then the reasons for the rejection are known, although not all members have stored it.
         late = attempt.change is None and self._host.now >= attempt.deadline - PATIENCE_S + TELL_AFTER_S
         for proposal in self._proposals.all():
             own = proposal.change.ident == attempt.subject.ident
@@ -408,7 +416,7 @@ class ReplicatedConfiguration:
         return self._host.nodeid == holders[0] and not self._environment.obstacle()
 
     def _turn_of(self, proposal: Proposal) -> bool:
-        """Send the proposal whose turn it is, or finish it: True if the next one may be looked at."""
+        """Send or finish the proposal at the head of the queue. Return True if it is finished."""
         now, ledger, change = self._host.now, self._store.ledger, proposal.change
         in_doubt = self._synchronization.in_doubt
         if proposal.on_its_way or (in_doubt is not None and in_doubt.ident == change.ident):
@@ -444,7 +452,7 @@ class ReplicatedConfiguration:
         return False
 
     def _fixed(self, change: Change) -> Change:
-        """The change as the next version. ConfigError, ValueError."""
+        """Return the change numbered as the next version. May raise ConfigError or ValueError."""
         version = self._synchronization.highest + 1
         return replace(change, version=version, text=with_version(change.text, version), proposer=self._host.nodeid)
 
@@ -455,7 +463,7 @@ class ReplicatedConfiguration:
         return True
 
     def _settle(self) -> None:
-        """After synchronization: proposals of which others know what became of them."""
+        """After synchronization, finish the proposals whose outcome is now in the history."""
         for proposal in self._proposals.all():
             entry = self._store.history.outcome(proposal.change.ident)
             if entry is not None:

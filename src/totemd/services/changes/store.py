@@ -1,7 +1,7 @@
-"""What one node has of the configuration's versions: in force, on the disk, and understood.
+"""One node's configuration versions: the active one, those on disk, and their parsed forms.
 
-Everything durable is written in order. What only has to be on the disk some day (a commit that others know, too) is
-tried again until it is; what must be there before a word is said of it (an accepted change) says how it went.
+Durable data is written in order. Writes that only have to succeed eventually (a commit that other nodes know too) are
+retried until they do. Writes that must complete before they are announced (an accepted change) report their result.
 """
 
 from collections.abc import Callable, Mapping
@@ -35,16 +35,16 @@ REASON_KEPT_MAX: Final = 256
 UNDER_WAY_MAX: Final = 64
 
 Meaning: TypeAlias = Configuration | str | None
-"""What a text means to this node, or why it means nothing; None: this node is not in its nodelist."""
+"""The result of parsing a text on this node: a configuration, an error text, or None if the node is not listed."""
 
 
 class ChangeStore:
-    """Ledger, history and what is in force. `configuration` is what the active change's text means here."""
+    """The ledger, the history and the active version. `configuration` is the active change's parsed text."""
 
     def __init__(
         self, host: Host, environment: Environment, stored: Mapping[str, bytes], configuration: Configuration
     ) -> None:
-        """BadPacket if what is stored is damaged, or there is nothing."""
+        """Load the stored state. Raise BadPacket if it is corrupt or missing."""
         ledger = load(stored)
         if ledger is None:
             raise BadPacket("bad configuration state", "there is no committed change")
@@ -54,28 +54,28 @@ class ChangeStore:
             self.history.add(entry_of(ledger.current, "committed"))
         self.in_force = ledger.active.ident
         self._on_disk = [ledger]
-        """What the disk has, and what is on its way there."""
+        """The ledger that is on disk, followed by those still being written."""
         self.gone = False
-        """Whether this node has been taken out of the cluster."""
+        """Whether this node has been removed from the cluster."""
         self._host = host
         self._environment = environment
         self._tickets = count(1)
         self._storing: dict[bytes, Callable[[str | None], None]] = {}
         self._unstored = ""
-        """Why the disk does not have what it must."""
+        """The last write error, while required state is not on disk."""
         self._meanings: dict[bytes, Configuration] = {ledger.active.ident: configuration}
         self._asked: dict[bytes, list[Callable[[Meaning], None]]] = {}
 
     def prepare(self) -> None:
-        """Know what the text before means here, in case it is needed."""
+        """Parse the previous version's text in advance, in case of a revert."""
         ledger = self.ledger
         if not ledger.confirmed and not ledger.reverted and ledger.previous is not None:
             self.understand(ledger.previous, lambda meaning: None)
 
-    # What texts mean
+    # Parsing
 
     def understand(self, change: Change, then: Callable[[Meaning], None]) -> None:
-        """Call `then` with what the change's text means here, perhaps before this returns."""
+        """Call `then` with the change's parsed text, possibly before this returns."""
         known = self._meanings.get(change.ident)
         if known is not None:
             then(known)
@@ -89,7 +89,7 @@ class ChangeStore:
         self.examine(change.ident, change.text, learnt)
 
     def examine(self, ident: bytes, text: str, then: Callable[[Meaning], None]) -> None:
-        """Call `then` with what a text means here. `ident` is the question's."""
+        """Parse a text and call `then` with the result. `ident` identifies the request."""
         waiting = self._asked.get(ident, [])
         if (not waiting and len(self._asked) >= UNDER_WAY_MAX) or len(waiting) >= UNDER_WAY_MAX:
             then("too many texts are being checked here; try again")
@@ -100,36 +100,36 @@ class ChangeStore:
             self._environment.check(ident, text)
 
     def configuration_checked(self, ident: bytes, meaning: Meaning) -> None:
-        """A text was looked at."""
+        """Pass a parse result to the waiting callbacks."""
         for then in self._asked.pop(ident, []):
             then(meaning)
 
     def meaning(self, change: Change | None) -> Configuration | None:
-        """What a change's text means, if that is known already."""
+        """Return a change's configuration if it has already been parsed."""
         return None if change is None else self._meanings.get(change.ident)
 
-    # What is durable
+    # Persistence
 
     def store(self, name: str, data: bytes, done: Callable[[str | None], None] | None = None) -> None:
-        """Write a file; without `done` it is tried again until it works."""
+        """Write a file. Without `done`, a failed write is retried until it succeeds."""
         ticket = next(self._tickets).to_bytes(8, "big")
         self._storing[ticket] = self._store_again if done is None else done
         self._environment.store(name, data, ticket)
 
     def change_stored(self, ticket: bytes, error: str | None) -> None:
-        """The disk has answered."""
+        """Handle the completion of a write."""
         done = self._storing.pop(ticket, None)
         if done is not None:
             done(error)
 
     def store_all(self) -> None:
-        """Write everything that has no other witness."""
+        """Write all three state files."""
         self.store(COMMITTED_FILE, self.ledger.active.encode())
         self._store_ledger(self._store_again)
         self.store_history()
 
     def store_history(self) -> None:
-        """Write what is for people."""
+        """Write the history file."""
         self.store(HISTORY_FILE, encode_entries(self.history.entries))
 
     def _store_again(self, error: str | None) -> None:
@@ -143,14 +143,14 @@ class ChangeStore:
             self._unstored = ""
 
     def accept(self, accepted: Accepted, done: Callable[[str | None], None]) -> None:
-        """Make durable what is accepted as the successor of the committed version; `done` tells how it went."""
+        """Durably record the accepted successor of the committed version, then call `done` with None or the error."""
         version = 0 if accepted.change is None else accepted.change.version
         before, highest = self.ledger.accepted, max(self.ledger.highest, version)
         self.ledger = replace(self.ledger, accepted=accepted, highest=highest)
 
         def stored(error: str | None) -> None:
             if error is not None and accepted.change is not None and self.ledger.accepted is accepted:
-                # Nobody is to believe that it may have been decided on with this node.
+                # Undo the acceptance, so that no node concludes that the change was decided with this one.
                 self.ledger = replace(self.ledger, accepted=before)
             done(error)
 
@@ -161,7 +161,7 @@ class ChangeStore:
         self._on_disk.append(ledger)
 
         def stored(error: str | None) -> None:
-            # Answers come in order: this is the first that was on its way.
+            # Writes complete in order, so this is the oldest pending one.
             del self._on_disk[0 if error is None else 1]
             done(error)
 
@@ -169,22 +169,21 @@ class ChangeStore:
 
     @property
     def remembers(self) -> bool:
-        """Whether the disk may have a change that was accepted as the successor of the committed version."""
+        """Whether the disk may hold a change that was accepted as the successor of the committed version."""
         current = self.ledger.current.ident
         known = [ledger.accepted for ledger in self._on_disk if ledger.current.ident == current]
         return any(accepted is not None and accepted.change is not None for accepted in known)
 
     @property
     def accepted(self) -> Accepted | None:
-        """What was accepted last, as far as the disk is known to have it: it may still refuse what is on its way, and
-        nobody was told that it was accepted."""
+        """The last acceptance known to be on disk. Pending writes may still fail, and have not been announced."""
         known = self._on_disk[0]
         return known.accepted if known.current.ident == self.ledger.current.ident else None
 
-    # What is in force
+    # Activation
 
     def commit(self, change: Change, configuration: Configuration | None, key_ring: bytes | None) -> None:
-        """`change` is decided on, and in force from here on; `configuration` None: this node is no longer listed."""
+        """Commit and activate `change`. `configuration` is None if this node is no longer listed."""
         before = self.ledger
         if before.reverted:
             self.history.add(entry_of(before.current, "rolled-back"))
@@ -199,7 +198,7 @@ class ChangeStore:
         self._forget_meanings()
 
     def refuse(self, change: Change, why: str, reasons: Mapping[NodeId, str]) -> HistoryEntry:
-        """`change` is decided not to follow; gives its entry."""
+        """Record that `change` was rejected, and return its history entry."""
         kept = dict(sorted(reasons.items())[:REASONS_KEPT_MAX])
         short = {nodeid: clipped(reason, REASON_KEPT_MAX) for nodeid, reason in kept.items()}
         entry = entry_of(change, "rejected" if reasons else "aborted", short)
@@ -209,7 +208,7 @@ class ChangeStore:
         return entry
 
     def adopt(self, ledger: Ledger, entries: list[HistoryEntry]) -> None:
-        """Others know more: have what they have. It is in force after `enforce`."""
+        """Adopt another node's newer ledger and history. Call `enforce` to activate it."""
         accepted = self.ledger.accepted if ledger.current.ident == self.ledger.current.ident else None
         highest = max(self.ledger.highest, ledger.highest)
         if ledger.current.ident == self.ledger.current.ident and self.ledger.confirmed:
@@ -221,14 +220,14 @@ class ChangeStore:
         self.store_all()
 
     def confirm(self) -> None:
-        """A quorate ring has worked with the current version."""
+        """Record that a quorate ring has worked with the current version."""
         self.ledger = replace(self.ledger, confirmed=True)
         self._store_ledger(self._store_again)
         self._forget_meanings()
 
     @property
     def can_revert(self) -> bool:
-        """Whether this node may go back by itself: nobody counts votes differently then, and the keys are the same."""
+        """Whether this node may revert on its own, which requires unchanged vote counting and unchanged keys."""
         ledger = self.ledger
         if ledger.confirmed or ledger.reverted or ledger.current.boxes:
             return False
@@ -236,14 +235,14 @@ class ChangeStore:
         return old is not None and new is not None and can_go_back(old, new)
 
     def revert(self) -> None:
-        """Go back to the version before, until there is quorum again."""
+        """Revert to the previous version until there is quorum again."""
         self.ledger = replace(self.ledger, reverted=True)
         self.history.add(entry_of(self.ledger.current, "reverted"))
         self.store_all()
         self.enforce(None)
 
     def enforce(self, key_ring: bytes | None) -> None:
-        """Have the active change in force, if another one is; its meaning must be known."""
+        """Apply the ledger's active change if it is not applied yet. Its text must already be parsed."""
         active = self.ledger.active
         if active.ident == self.in_force and key_ring is None:
             return
@@ -257,7 +256,7 @@ class ChangeStore:
             self._host.shut_down(f"configuration version {active.version} takes a new start: {error}", status=1)
 
     def end(self, change: Change) -> None:
-        """This node is not in the nodelist of `change`: it has no part in the cluster any more."""
+        """Stop this node, because `change` removes it from the nodelist."""
         self.gone = True
         self._environment.taken_out()
         verb = "has left" if change.kind == "leave" else "was taken out of"

@@ -1,7 +1,8 @@
-"""Synchronization of the configuration: all members of a ring have the same version in force when it is over.
+"""Synchronization of the replicated configuration: afterwards, all members have the same active version.
 
-Each says what it has (STATE). Who has the latest hands it over (RECORD) if anybody lacks it, and who lacks it holds the
-round until it knows what the text means here. What must be decided again is known then: the doubt.
+Each member multicasts its state (STATE). If any member lacks the latest version, a member that has it sends it
+(RECORD), and the receivers hold up the round until they have parsed the text. The round also identifies an in-doubt
+change, which must be decided again.
 """
 
 from collections.abc import Callable
@@ -32,7 +33,7 @@ from totemd.wire.changes import (
 
 @dataclass(slots=True, eq=False)
 class InDoubt:
-    """A change that may have been decided on: it is proposed again, by the lowest of those who have it."""
+    """A change that may have been decided. The lowest node that has it proposes it again."""
 
     ident: bytes
     firm: bool
@@ -48,7 +49,7 @@ class _Round:
     states: dict[NodeId, State] = field(default_factory=dict)
     state_sent: bool = False
     accepted: Accepted | None = None
-    """What this node has said that it has accepted."""
+    """The acceptance that this node reported in its STATE."""
     record_sent: bool = False
     conclusion: Conclusion | None = None
     target: Ledger | None = None
@@ -58,7 +59,7 @@ class _Round:
 
 
 class Synchronization:
-    """The current round, and what the last one has left to decide."""
+    """The current round, and the in-doubt change that the last round left."""
 
     def __init__(
         self,
@@ -71,7 +72,7 @@ class Synchronization:
         """The highest version that this ring has seen."""
         self.in_doubt: InDoubt | None = None
         self.spares = False
-        """Whether all members of this ring can go on without one that cannot store a change."""
+        """Whether all members of this ring support deciding without a member that cannot store a change."""
         self._host = host
         self._environment = environment
         self._store = store
@@ -81,11 +82,11 @@ class Synchronization:
         self._key_ring: bytes | None = None
 
     def hand(self, ledger: Ledger, entries: list[HistoryEntry], key_ring: bytes | None) -> None:
-        """Adopt this when the next ring forms: then all of it do, in the same place."""
+        """Queue a record for adoption when the next ring forms, so that all members adopt it at the same point."""
         self._handed = (ledger, entries, key_ring)
 
     def begin(self, ring: RingId, members: tuple[NodeId, ...]) -> None:
-        """A round begins."""
+        """Start a round."""
         self._round = _Round(ring, members)
         self.in_doubt = None
         self.spares = False
@@ -96,7 +97,7 @@ class Synchronization:
                 self._store.adopt(ledger, entries)
 
     def process(self) -> bool:
-        """Say what this node has and get what it lacks; True once that is done."""
+        """Send this node's state and obtain any missing version. Return True when done."""
         now = self._round
         if now is None:
             return True
@@ -115,12 +116,12 @@ class Synchronization:
         return now.ready
 
     def state_received(self, sender: NodeId, message: State) -> None:
-        """A member says what it has."""
+        """Record a member's state."""
         if self._round is not None:
             self._round.states[sender] = message
 
     def record_received(self, sender: NodeId, message: Record) -> None:
-        """What some lack."""
+        """Keep the holder's record if this node lacks its version."""
         now = self._round
         if now is None or len(now.states) < len(now.members):
             return
@@ -133,7 +134,7 @@ class Synchronization:
         now.target, now.entries = target, entries
 
     def finish(self) -> None:
-        """All members are ready: have in force what all have."""
+        """Activate the agreed version, now that all members are ready."""
         now, self._round = self._round, None
         if now is None or now.conclusion is None:
             return
@@ -150,7 +151,7 @@ class Synchronization:
         if now.target is not None:
             self._adopt(now.target, now.entries)
         if conclusion.doubtful is not None:
-            # Not what it has accepted since, which its disk may not have had yet: others go by what was said.
+            # Use the acceptance reported in STATE, which the others rely on; a later one may not have been on disk.
             mine = self._host.nodeid in conclusion.doubtful_holders and now.accepted is not None
             change = now.accepted.change if mine and now.accepted is not None else None
             self.in_doubt = InDoubt(conclusion.doubtful, conclusion.firm, conclusion.doubtful_holders, change)
@@ -170,7 +171,7 @@ class Synchronization:
             self._host.log("err", f"the keys of configuration version {target.current.version} cannot be read: {error}")
             return
         if key_ring is not None:
-            # Else the keys are those before, which this node may just have been handed.
+            # Otherwise keep the existing keys, which this node may just have received by catching up.
             self._key_ring = key_ring
 
     def _concluded(self, now: _Round) -> Conclusion:
@@ -179,7 +180,7 @@ class Synchronization:
         return now.conclusion
 
     def _understand(self, now: _Round, conclusion: Conclusion) -> None:
-        """Know what the text that will be in force means here."""
+        """Parse the text that will be activated."""
         if self._host.nodeid not in conclusion.lacking:
             ledger = self._store.ledger
         elif now.target is not None:

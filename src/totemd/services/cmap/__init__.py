@@ -1,4 +1,4 @@
-"""The configuration map: typed keys that clients and the daemon share on one node; and the map of statistics."""
+"""The configuration map, whose typed keys a node's clients and daemon share, and the statistics map."""
 
 from totemd.services.cmap.live import LiveKeys
 from totemd.services.cmap.service import Cmap

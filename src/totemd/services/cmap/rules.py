@@ -1,6 +1,6 @@
-"""Which keys and values the cmap takes, and which keys clients may not change (cmap_keys(7); chapter "Services").
+"""Validation of cmap keys and values, and the keys that clients may not change (cmap_keys(7); chapter "Services").
 
-Pure functions. All errors are ServiceError.
+These are pure functions. All errors are ServiceError.
 """
 
 import re
@@ -43,12 +43,12 @@ _READ_ONLY_KEYS: Final = frozenset(
 )
 
 _ADMINISTRATIVE_PREFIXES: Final = ("uidgid.", "quorum.device.")
-"""Who is let in; and what corosync-qdevice, which is root, connects to and runs (heuristics.exec_NAME)."""
+"""Keys that grant access, or tell corosync-qdevice (run as root) what to connect to and run (heuristics.exec_NAME)."""
 
 _VOTING_KEYS: Final = frozenset(("quorum.expected_votes", "quorum.two_node", "quorum.cancel_wait_for_all"))
 
 _DAEMONS_PREFIXES: Final = ("config.", "internal_configuration.", "nodelist.", "runtime.", "stats.")
-"""What the daemon itself says."""
+"""Prefixes of the keys that the daemon publishes itself."""
 
 _INTEGER_BITS: Final = {
     CmapType.I8: (8, True),
@@ -63,24 +63,25 @@ _INTEGER_BITS: Final = {
 
 
 def is_read_only(key: str) -> bool:
-    """Whether only the daemon itself may change the key."""
+    """Return whether only the daemon may change the key."""
     return key in _READ_ONLY_KEYS or key.startswith(_READ_ONLY_PREFIXES)
 
 
 def is_administrative(key: str) -> bool:
-    """Whether the key gives rights on the machine: it names a file that is written or a program that is run, or lets
-    somebody in."""
+    """Return whether the key confers privileges: it names a file to write or a program to run, or grants access."""
     return key.startswith(_ADMINISTRATIVE_PREFIXES) or names_log_file(key)
 
 
 def decides_quorum(key: str) -> bool:
-    """Whether a new value may give this node quorum."""
+    """Return whether changing the key may give this node quorum."""
     return key in _VOTING_KEYS
 
 
 def is_public(key: str) -> bool:
-    """Whether users who may only look see the key: the daemon says what it has, or what it means in the file is known.
-    Others may be secrets of other programs, or a slip of the pen in the name of one."""
+    """Return whether read-only users may see the key: the daemon publishes it, or it is a known directive.
+
+    Other keys may be secrets of other programs, or secrets under a misspelled name.
+    """
     if key.startswith(_DAEMONS_PREFIXES):
         return True
     directive = SCHEMA.of_key(key)
@@ -88,14 +89,14 @@ def is_public(key: str) -> bool:
 
 
 def check_key(key: str) -> None:
-    """NAME_TOO_LONG (corosync's code for any bad name) unless the key is 3 to 255 characters of A-Za-z0-9._-/:"""
+    """Raise NAME_TOO_LONG (corosync's code for any bad name) unless the key is 3 to 255 of `A-Za-z0-9._-/:`."""
     if not CMAP_KEY_MIN <= len(key) <= CMAP_KEY_MAX:
         raise ServiceError(Code.NAME_TOO_LONG, f"a key has {CMAP_KEY_MIN} to {CMAP_KEY_MAX} characters, not {len(key)}")
     check_prefix(key)
 
 
 def why_missing(key: str) -> str:
-    """What to say of a key that is not there: perhaps it cannot be."""
+    """Return the error text for a missing key, mentioning it if the name is invalid."""
     try:
         check_key(key)
     except ServiceError as error:
@@ -104,7 +105,7 @@ def why_missing(key: str) -> str:
 
 
 def check_prefix(prefix: str) -> None:
-    """NAME_TOO_LONG unless the prefix (it may be empty) could be the start of a key."""
+    """Raise NAME_TOO_LONG unless the prefix, which may be empty, could be the start of a key."""
     if len(prefix) > CMAP_KEY_MAX:
         raise ServiceError(Code.NAME_TOO_LONG, f"a key has at most {CMAP_KEY_MAX} characters, not {len(prefix)}")
     if not _KEY_CHARACTERS.match(prefix):
@@ -112,7 +113,7 @@ def check_prefix(prefix: str) -> None:
 
 
 def checked(entry: CmapEntry) -> CmapEntry:
-    """The entry, its value in the type's normal form. INVALID_PARAM if the value does not fit the type."""
+    """Return the entry with its value normalized. Raise INVALID_PARAM if the value does not fit the type."""
     value = entry.value
     if entry.type in _INTEGER_BITS:
         low, high = _range(entry.type)
@@ -163,7 +164,7 @@ def _range(kind: CmapType) -> tuple[int, int]:
 
 
 def adjusted(entry: CmapEntry, step: int) -> CmapEntry:
-    """The entry with `step` added, wrapped to the type's width. INVALID_PARAM if it is no whole number."""
+    """Return the entry plus `step`, wrapped to the type's width. Raise INVALID_PARAM if it is not an integer."""
     if entry.type not in _INTEGER_BITS or not isinstance(entry.value, int):
         raise ServiceError(Code.INVALID_PARAM, f"a {entry.type.name} cannot be adjusted")
     low, high = _range(entry.type)
@@ -171,7 +172,7 @@ def adjusted(entry: CmapEntry, step: int) -> CmapEntry:
 
 
 def entry_of(value: CmapValue) -> CmapEntry:
-    """The entry for a value whose type nobody named: the narrowest of U32, I32, U64, I64, or what the value is."""
+    """Return an entry with an inferred type. Integers get the first of U32, I32, U64 and I64 that fits."""
     if type(value) is int:
         for kind in (CmapType.U32, CmapType.I32, CmapType.U64, CmapType.I64):
             low, high = _range(kind)
@@ -186,12 +187,12 @@ def entry_of(value: CmapValue) -> CmapEntry:
 
 
 def size_of(key: str, entry: CmapEntry) -> int:
-    """Roughly the memory that a key and its value take, bytes."""
+    """Return the approximate memory use of a key and its value, in bytes."""
     return len(key) + (len(entry.value) if isinstance(entry.value, str | bytes) else 8)
 
 
 def change_of(key: str, old: CmapEntry | None, new: CmapEntry | None) -> CmapChanged | None:
-    """What has become of the key; None if nothing has."""
+    """Return the change event from `old` to `new`; None if they are equal."""
     if old == new:
         return None
     kind = TrackKind.ADD if old is None else TrackKind.DELETE if new is None else TrackKind.MODIFY

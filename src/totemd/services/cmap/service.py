@@ -1,10 +1,10 @@
-"""The cmap service: the map for clients and the daemon, and config_version between the nodes (chapter "Services").
+"""The cmap service: the map for clients and the daemon, and the exchange of config_version (chapter "Services").
 
-In each round of synchronization every node says its totem.config_version. A node whose configuration is older than
-another's does not belong: it may not know all members, and leaves. This is decided once, in its first round with
-other nodes. Corosync's nodes decide in their first round too, but leave whenever the versions differ, also when
-their own is the newer one; here only the older side goes, so a node with a newer configuration can join without harm.
-What is already running is never stopped by a newcomer, neither here nor there.
+In each synchronization round every node announces its totem.config_version. A node with an older configuration than
+another member may not know all members, so it leaves. It decides this once, in its first round with other nodes.
+corosync nodes also decide in their first round, but leave whenever the versions differ, even if theirs is newer; in
+totemd only the older side leaves, so a node with a newer configuration can join safely. In both, a joining node never
+stops nodes that are already running.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -25,10 +25,10 @@ from totemd.wire import cmap as wire
 from totemd.wire.cmap import CmapReason
 
 _CONFIGURATION_PREFIXES: Final = ("logging.", "totem.", "nodelist.", "quorum.", "uidgid.config.", "nozzle.")
-"""Keys that come from the configuration file: those that a new file does not have are deleted."""
+"""Prefixes of keys from the configuration file. A reload deletes those that the new file lacks."""
 
 _DAEMON_PREFIXES: Final = ("runtime.", "internal_configuration.", "config.")
-"""Keys that no file can set."""
+"""Prefixes of keys that the configuration file cannot set."""
 
 _STALE_STATUS: Final = 1
 
@@ -36,7 +36,7 @@ _LIVE_TIMER: Final = "live keys"
 
 
 class Cmap:
-    """Service 0. `addresses_of` gives a node's numeric addresses, one for each link, as far as they are known.
+    """Service 0. `addresses_of` returns a node's known numeric addresses, one per link.
 
     The node calls `retry_pending` whenever the send queue has room again and when synchronization has completed.
     """
@@ -52,21 +52,21 @@ class Cmap:
         self._trackers = Trackers()
         self._live: list[LiveKeys] = []
         self.statistics = Statistics(host)
-        """Map 1."""
+        """The statistics map (map 1)."""
         self._file_keys: frozenset[str] = frozenset()
         self._members: tuple[NodeId, ...] = ()
         self._versions: dict[NodeId, int] = {}
-        """config_version of the others, as heard in this round."""
+        """The config_version that each other member has announced in this round."""
         self._version_sent = False
         self._version_unsent = False
-        """Whether a new config_version has still to be multicast."""
+        """Whether a new config_version still has to be multicast."""
         self._checked = False
         """Whether the first round with other nodes is over."""
 
     # requests of clients
 
     def get(self, key: str) -> CmapEntry:
-        """The key's entry. ServiceError: NOT_EXIST."""
+        """Return the key's entry. ServiceError: NOT_EXIST."""
         self._look(key)
         entry = self._store.find(key)
         if entry is None:
@@ -74,9 +74,9 @@ class Cmap:
         return entry
 
     def set(self, key: str, entry: CmapEntry) -> None:
-        """Add or modify a key; its type may change. Nobody is told when nothing changes.
+        """Add or modify a key, possibly changing its type. Trackers are not notified if nothing changes.
 
-        ServiceError: ACCESS (read-only), NAME_TOO_LONG (no valid key), INVALID_PARAM (the value does not fit its type),
+        ServiceError: ACCESS (read-only), NAME_TOO_LONG (invalid key), INVALID_PARAM (the value does not fit its type),
         NO_MEMORY (the map is full).
         """
         self.check_writable(key)
@@ -86,7 +86,7 @@ class Cmap:
         self._put(key, entry)
 
     def set_value(self, key: str, value: CmapValue) -> None:
-        """As `set`, with the type that the key has, or else one that suits the value."""
+        """Like `set`, but keep the key's type, or infer one from the value if the key is new."""
         rules.check_key(key)
         old = self._store.find(key)
         self.set(key, rules.entry_of(value) if old is None else CmapEntry(old.type, value))
@@ -98,9 +98,9 @@ class Cmap:
         self.withdraw(key)
 
     def adjust(self, key: str, step: int) -> None:
-        """Add `step` (32 bits, signed) to a whole number, modulo its width.
+        """Add the signed 32-bit `step` to an integer, modulo its width.
 
-        ServiceError: ACCESS (read-only), NOT_EXIST, INVALID_PARAM (no whole number).
+        ServiceError: ACCESS (read-only), NOT_EXIST, INVALID_PARAM (not an integer).
         """
         if not -(1 << 31) <= step < 1 << 31:
             raise ServiceError(Code.INVALID_PARAM, "a step has 32 bits")
@@ -108,21 +108,21 @@ class Cmap:
         self._put(key, rules.adjusted(self.get(key), step))
 
     def iterate(self, prefix: str = "") -> list[tuple[str, CmapEntry]]:
-        """A snapshot of all keys that begin with `prefix`, in ASCII order. ServiceError: NAME_TOO_LONG."""
+        """Return a snapshot of all keys that start with `prefix`, in ASCII order. ServiceError: NAME_TOO_LONG."""
         rules.check_prefix(prefix)
         self._look(prefix)
         return self._store.with_prefix(prefix)
 
     def walk(self, prefix: str = "") -> Iterator[tuple[str, CmapEntry]]:
-        """All keys that begin with `prefix`, in ASCII order, as they are when their turn comes."""
+        """Iterate lazily over the keys that start with `prefix`, in ASCII order, reading each when it is reached."""
         self._look(prefix)
         return self._store.walk(prefix)
 
     def track(self, listener: Listener, key: str, kinds: TrackKind = ALL_KINDS, *, prefix: bool = False) -> int:
-        """Have `CmapChanged` pushed for a key, or for all keys that begin with it. Returns a handle for `untrack`.
+        """Push `CmapChanged` events for a key, or for all keys with that prefix. Return a handle for `untrack`.
 
-        A name that no key can have may be tracked, and so may no kind of change: nothing will come of it.
-        ServiceError: INVALID_PARAM (there is no such kind), NO_RESOURCES.
+        An invalid key name or an empty set of kinds is accepted, but never produces an event. ServiceError:
+        INVALID_PARAM (unknown kind), NO_RESOURCES.
         """
         self._look(key)
         handle = self._trackers.add(listener, key, kinds, prefix)
@@ -130,15 +130,15 @@ class Cmap:
         return handle
 
     def untrack(self, handle: int) -> None:
-        """End one tracking. ServiceError: NOT_EXIST."""
+        """Remove a tracker. ServiceError: NOT_EXIST."""
         self._trackers.remove(handle)
 
     def disconnect(self, listener: Listener) -> None:
-        """End all trackings of the listener."""
+        """Remove all of the listener's trackers."""
         self._trackers.forget(listener)
 
     def check_writable(self, key: str) -> None:
-        """ServiceError ACCESS if only the daemon may change the key."""
+        """Raise ServiceError (ACCESS) if only the daemon may change the key."""
         if rules.is_read_only(key):
             raise ServiceError(Code.ACCESS, f"{key} is read-only")
 
@@ -153,7 +153,7 @@ class Cmap:
     # for the daemon itself
 
     def add_live(self, keys: LiveKeys) -> None:
-        """Have keys written when somebody looks at them, and not before; trackers are told 1.5 s later at most."""
+        """Register keys that are updated only when read. Trackers are notified within 1.5 s."""
         self._live.append(keys)
         self._write(keys)
 
@@ -174,11 +174,11 @@ class Cmap:
             self._host.set_timer(_LIVE_TIMER, POLL_S, self._poll_live)
 
     def find(self, key: str) -> CmapEntry | None:
-        """The key's entry, if it has one."""
+        """Return the key's entry, or None."""
         return self._store.find(key)
 
     def publish(self, key: str, entry: CmapEntry) -> None:
-        """Set a key on behalf of the daemon, read-only or not. ServiceError if name or value are no good."""
+        """Set a key on behalf of the daemon, even a read-only one. Raise ServiceError for an invalid name or value."""
         rules.check_key(key)
         self._put(key, rules.checked(entry))
 
@@ -189,11 +189,11 @@ class Cmap:
             self._changed(change)
 
     def replace_configuration(self, entries: Mapping[str, CmapEntry]) -> None:
-        """Make the file's keys be these: all of them or, with a ServiceError, none.
+        """Atomically replace the configuration file's keys. On a ServiceError, nothing changes.
 
-        Keys of the file's sections that the new file does not have are deleted, also when a client had set them.
-        Keys that belong to the daemon (runtime ...) are left alone, also when the file has them.
-        Trackers are told when everything is in place: deletions, then the rest, each in the order of the keys.
+        Keys in the file's sections that the new file lacks are deleted, even if a client set them. Keys that belong to
+        the daemon (such as runtime.*) are left alone, even if the file has them. Trackers are notified once all changes
+        are applied: first of deletions, then of the rest, each in key order.
         """
         new = {}
         for key, entry in sorted(entries.items()):
@@ -217,7 +217,7 @@ class Cmap:
         ]
 
     def is_joined(self, nodeid: NodeId) -> bool:
-        """Whether the node is in the ring, as far as the map knows."""
+        """Return whether the map shows the node as a member of the ring."""
         status = self._store.find(f"runtime.members.{nodeid}.status")
         return status is not None and status.value == "joined"
 
@@ -241,7 +241,7 @@ class Cmap:
         return entry.value
 
     def retry_pending(self) -> bool:
-        """Send a new config_version that could not be queued; True if nothing is left to send."""
+        """Send a new config_version that could not be queued. Return True if nothing is left to send."""
         if not self._version_unsent:
             return True
         if self._host.sync_in_progress:
@@ -251,7 +251,7 @@ class Cmap:
         return not self._version_unsent
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
-        """Act on a message; BadPacket if it is not valid."""
+        """Handle a message. Raise BadPacket if it is invalid."""
         if function != wire.CMAP_MCAST:
             raise BadPacket("cmap unknown function", str(function))
         version = wire.config_version_of(wire.decode_cmap_values(message))
@@ -262,11 +262,11 @@ class Cmap:
         self.publish(f"runtime.members.{sender}.config_version", CmapEntry(CmapType.U64, version))
 
     def configuration_changed(self, change: RingMembership) -> None:
-        """The first release's name for `membership_changed`."""
+        """Alias of `membership_changed`, kept for compatibility with the first release."""
         self.membership_changed(change)
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Keep runtime.members up to date: who left, who joined, and how often."""
+        """Update each node's status and join count under runtime.members."""
         for nodeid in change.left:
             if self.is_joined(nodeid):
                 self.publish(f"runtime.members.{nodeid}.status", CmapEntry(CmapType.STRING, "left"))
@@ -280,7 +280,7 @@ class Cmap:
         found = self._addresses_of(nodeid)
         # The first release took a function that returns one address or None.
         addresses = (found,) if isinstance(found, str) else found or ()
-        # Counted, whatever the links' numbers; the blank that corosync writes between them is behind the last one too.
+        # As in corosync, addresses are numbered by position, not by link number, and each is followed by a space.
         text = "".join(f"r({count}) ip({address}) " for count, address in enumerate(addresses))
         if text:
             self.publish(f"{prefix}.ip", CmapEntry(CmapType.STRING, text))
@@ -291,13 +291,13 @@ class Cmap:
         self.publish(f"{prefix}.status", CmapEntry(CmapType.STRING, "joined"))
 
     def sync_init(self, transitional: tuple[NodeId, ...], members: tuple[NodeId, ...], ring: RingId) -> None:
-        """A round begins: what was heard in the last one is forgotten."""
+        """Start a round, discarding the versions announced in the previous one."""
         self._members = members
         self._versions = {}
         self._version_sent = False
 
     def sync_process(self) -> bool:
-        """Say this node's config_version, once."""
+        """Multicast this node's config_version, once per round."""
         if not self._version_sent:
             if not self._host.multicast(wire.encode_config_version(CmapReason.SYNC, self._own_version())):
                 return False
@@ -306,7 +306,7 @@ class Cmap:
         return True
 
     def sync_activate(self) -> None:
-        """In the first round with others: leave if this node's configuration is older than one of theirs."""
+        """In the first round with other nodes, leave if one of them has a newer configuration."""
         if self._checked or len(self._members) < 2:
             return
         self._checked = True
@@ -329,5 +329,5 @@ class Cmap:
             )
 
     def sync_abort(self) -> None:
-        """The configuration has changed again; the next round begins anew."""
+        """Abort the round after another membership change. The next round starts from scratch."""
         self._version_sent = False

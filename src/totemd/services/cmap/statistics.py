@@ -1,8 +1,8 @@
-"""The statistics map: read-only keys of which nothing is stored (cmap_keys(7), section stats).
+"""The statistics map: read-only keys that are computed on demand (cmap_keys(7), section stats).
 
-Every part of the daemon that counts is a `Source`; a key's value is what its source says when it is read. So the map
-costs nothing until somebody looks. Trackers of one key look every 1.5 s; trackers of a prefix are told of keys that
-appear and vanish as a whole (a client's connection), never of values.
+Each part of the daemon that keeps counters is a `Source`, which is asked for a value when its key is read, so the map
+costs nothing until then. Keys with their own tracker are polled every 1.5 s. Prefix trackers are notified only of keys
+that appear and disappear (such as those of a client's connection), never of value changes.
 """
 
 from collections.abc import Iterable, Iterator
@@ -16,27 +16,27 @@ from totemd.services.cmap import rules
 from totemd.services.cmap.tracking import ALL_KINDS, CmapChanged, Trackers, TrackKind
 
 POLL_S: Final = 1.5
-"""Between two looks at the keys that have trackers of their own."""
+"""Polling interval for keys that have their own trackers."""
 
 CLEAR_PREFIX: Final = "stats.clear."
 _TIMER: Final = "statistics"
 
 
 class Source(Protocol):
-    """Some of the keys, all with one prefix of its own."""
+    """A provider of the keys under one prefix."""
 
     def names(self) -> Iterable[str]:
-        """All keys there are, in ASCII order. Made one by one: many clients may be in the midst of them."""
+        """Return all keys in ASCII order. Generate them lazily: many clients may be iterating at once."""
 
     def find(self, key: str) -> CmapEntry | None:
-        """A key's value now; None if there is no such key."""
+        """Return a key's current value; None if there is no such key."""
 
     def clear(self) -> None:
-        """Begin to count from nothing, where that makes sense."""
+        """Reset the counters, where applicable."""
 
 
 class Statistics:
-    """Map 1 of the cmap service: the same requests as the configuration map, with rules of its own."""
+    """Map 1 of the cmap service: it has the same requests as the configuration map, with different rules."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
@@ -46,7 +46,7 @@ class Statistics:
         self._polled: dict[int, _Polled] = {}
 
     def add_source(self, prefix: str, source: Source, *, cleared_by: str) -> None:
-        """Have all keys under `prefix` answered by `source`. Setting stats.clear.`cleared_by` (or .all) clears it."""
+        """Register `source` for the keys under `prefix`. Setting stats.clear.`cleared_by` (or .all) clears it."""
         self._sources = dict(sorted([*self._sources.items(), (prefix, source)], key=itemgetter(0)))
         for word in (cleared_by, "all"):
             self._clears[word] = (*self._clears.get(word, ()), source)
@@ -54,22 +54,22 @@ class Statistics:
     # requests of clients
 
     def get(self, key: str) -> CmapEntry:
-        """The key's value now. ServiceError: NOT_EXIST."""
+        """Return the key's current value. ServiceError: NOT_EXIST."""
         entry = self._find(key)
         if entry is None:
             raise ServiceError(Code.NOT_EXIST, f"there is no key {key}")
         return entry
 
     def set(self, key: str, entry: CmapEntry) -> None:
-        """Set counters back: `stats.clear.` with totem, ipc, knet, schedmiss or all behind it; the value is any.
+        """Reset counters. The key is `stats.clear.` plus totem, ipc, knet, schedmiss or all; the value is ignored.
 
-        ServiceError: NOT_SUPPORTED (nothing of that name can be cleared), ACCESS (any other key).
+        ServiceError: NOT_SUPPORTED (unknown name after the prefix), ACCESS (any other key).
         """
         for source in self._clears.get(self._cleared_by(key), ()):
             source.clear()
 
     def check_writable(self, key: str) -> None:
-        """ServiceError as `set` raises it."""
+        """Raise the ServiceError that `set` would raise for this key, if any."""
         self._cleared_by(key)
 
     def _cleared_by(self, key: str) -> str:
@@ -82,17 +82,17 @@ class Statistics:
         return known
 
     def delete(self, key: str) -> None:
-        """Always a ServiceError: NOT_SUPPORTED for what can only be set, ACCESS."""
+        """Always raise ServiceError: NOT_SUPPORTED for stats.clear keys, otherwise ACCESS."""
         if key.startswith(CLEAR_PREFIX):
             raise ServiceError(Code.NOT_SUPPORTED, f"{key} is no key; setting it clears statistics")
         raise ServiceError(Code.ACCESS, f"{key} is read-only")
 
     def adjust(self, key: str, step: int) -> None:
-        """ServiceError ACCESS: statistics are read-only."""
+        """Always raise ServiceError (ACCESS): statistics are read-only."""
         raise ServiceError(Code.ACCESS, f"{key} is read-only")
 
     def walk(self, prefix: str = "") -> Iterator[tuple[str, CmapEntry]]:
-        """All keys with the prefix, in ASCII order; those that vanish before their turn comes are left out."""
+        """Iterate lazily over the keys with the prefix, in ASCII order, skipping those that disappear meanwhile."""
         for source in self._with(prefix):
             for key in source.names():
                 entry = source.find(key) if key.startswith(prefix) else None
@@ -100,14 +100,13 @@ class Statistics:
                     yield key, entry
 
     def iterate(self, prefix: str = "") -> list[tuple[str, CmapEntry]]:
-        """A snapshot of all keys with the prefix, in ASCII order."""
+        """Return a snapshot of all keys with the prefix, in ASCII order."""
         return list(self.walk(prefix))
 
     def track(self, listener: Listener, key: str, kinds: TrackKind = ALL_KINDS, *, prefix: bool = False) -> int:
-        """Have `CmapChanged` pushed: for a key's values, every 1.5 s at most; for a prefix, of keys that come and go.
+        """Push `CmapChanged` events: for a key's value at most every 1.5 s, for a prefix as keys come and go.
 
-        ServiceError: NOT_SUPPORTED (a prefix without both ADD and DELETE), INVALID_PARAM (there is no such kind),
-        NO_RESOURCES.
+        ServiceError: NOT_SUPPORTED (a prefix without both ADD and DELETE), INVALID_PARAM (unknown kind), NO_RESOURCES.
         """
         if prefix and (TrackKind.ADD not in kinds or TrackKind.DELETE not in kinds):
             raise ServiceError(Code.NOT_SUPPORTED, "a prefix of the statistics is tracked for ADD and DELETE")
@@ -119,19 +118,19 @@ class Statistics:
         return handle
 
     def untrack(self, handle: int) -> None:
-        """End one tracking. ServiceError: NOT_EXIST."""
+        """Remove a tracker. ServiceError: NOT_EXIST."""
         self._trackers.remove(handle)
         self._polled.pop(handle, None)
 
     def disconnect(self, listener: Listener) -> None:
-        """End all trackings of the listener."""
+        """Remove all of the listener's trackers."""
         for handle in self._trackers.handles_of(listener):
             self.untrack(handle)
 
     # for the daemon itself
 
     def came(self, keys: Iterable[str]) -> None:
-        """Tell the trackers of prefixes about keys that a source has now."""
+        """Notify prefix trackers of keys that a source has just added."""
         if self._trackers:
             for key in keys:
                 entry = self._find(key)
@@ -139,7 +138,7 @@ class Statistics:
                     self._trackers.tell_prefixes(CmapChanged(TrackKind.ADD, key, entry, None))
 
     def goes(self, keys: Iterable[str]) -> None:
-        """Tell the trackers of prefixes about keys that a source still has, but not for long."""
+        """Notify prefix trackers of keys that a source is about to remove."""
         if self._trackers:
             for key in keys:
                 entry = self._find(key)
@@ -175,7 +174,7 @@ _CLEARABLE: Final = ("knet", "ipc", "totem", "schedmiss", "all")
 
 
 class _Polled:
-    """A key with a tracker of its own, and its value at the last look."""
+    """A key with its own tracker, and its value at the last poll."""
 
     def __init__(self, key: str, entry: CmapEntry | None) -> None:
         self.key = key

@@ -1,4 +1,4 @@
-"""The key/value map itself: typed entries in the order of their keys, and the news of every change."""
+"""The key/value store behind the cmap: typed entries sorted by key. Each modification returns a change event."""
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator
@@ -9,7 +9,7 @@ from totemd.services.cmap.tracking import CmapChanged, TrackKind
 
 
 class Store:
-    """Knows no rules: names and values have been checked."""
+    """A sorted map without validation: callers check names and values."""
 
     def __init__(self) -> None:
         self._entries: dict[str, CmapEntry] = {}
@@ -20,11 +20,11 @@ class Store:
         return len(self._entries)
 
     def find(self, key: str) -> CmapEntry | None:
-        """The key's entry, if it has one."""
+        """Return the key's entry, or None."""
         return self._entries.get(key)
 
     def put(self, key: str, entry: CmapEntry) -> CmapChanged | None:
-        """Add or modify; None if nothing changes."""
+        """Add or modify a key and return the change; None if nothing changes."""
         old = self._entries.get(key)
         if old == entry:
             return None
@@ -37,7 +37,7 @@ class Store:
         return CmapChanged(TrackKind.ADD if old is None else TrackKind.MODIFY, key, entry, old)
 
     def drop(self, key: str) -> CmapChanged | None:
-        """Delete; None if there is no such key."""
+        """Delete a key and return the change; None if there is no such key."""
         old = self._entries.pop(key, None)
         if old is None:
             return None
@@ -46,7 +46,7 @@ class Store:
         return CmapChanged(TrackKind.DELETE, key, None, old)
 
     def with_prefix(self, prefix: str) -> list[tuple[str, CmapEntry]]:
-        """All entries whose keys begin with the prefix, in ASCII order of the keys."""
+        """Return all entries whose keys start with the prefix, in ASCII order."""
         found = []
         for index in range(bisect_left(self._keys, prefix), len(self._keys)):
             key = self._keys[index]
@@ -56,7 +56,7 @@ class Store:
         return found
 
     def walk(self, prefix: str) -> Iterator[tuple[str, CmapEntry]]:
-        """As `with_prefix`, one by one: it goes on after the last key, whatever has come and gone meanwhile."""
+        """Like `with_prefix`, but lazy: each step resumes after the previous key, even if the map has changed."""
         index = bisect_left(self._keys, prefix)
         while index < len(self._keys) and self._keys[index].startswith(prefix):
             key = self._keys[index]

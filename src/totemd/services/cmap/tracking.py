@@ -1,4 +1,4 @@
-"""Who wants to know of which key's changes."""
+"""Trackers: subscriptions to changes of cmap keys."""
 
 from collections.abc import Iterator
 from enum import IntFlag
@@ -45,12 +45,12 @@ class _Tracker:
         return change.key.startswith(self.key) if self.prefix else change.key == self.key
 
     def meets(self, prefix: str) -> bool:
-        """Whether it tracks a key that begins with the prefix."""
+        """Return whether this tracker covers any key that starts with the prefix."""
         return self.key.startswith(prefix) or (self.prefix and prefix.startswith(self.key))
 
 
 class Trackers:
-    """All trackers, by handle; they are told in the order in which they came."""
+    """All trackers, by handle. They are notified in order of registration."""
 
     def __init__(self) -> None:
         self._trackers: dict[int, _Tracker] = {}
@@ -60,7 +60,7 @@ class Trackers:
         return bool(self._trackers)
 
     def add(self, listener: Listener, key: str, kinds: TrackKind, prefix: bool) -> int:
-        """Returns the handle. NO_RESOURCES if there are too many, INVALID_PARAM for kinds that are none."""
+        """Add a tracker and return its handle. ServiceError: NO_RESOURCES (too many), INVALID_PARAM (unknown kind)."""
         if int(kinds) & ~int(ALL_KINDS):
             raise ServiceError(Code.INVALID_PARAM, "a change is an add, a modify or a delete")
         if len(self._trackers) >= CMAP_TRACKERS_MAX:
@@ -70,12 +70,12 @@ class Trackers:
         return handle
 
     def remove(self, handle: int) -> None:
-        """NOT_EXIST if there is none of that handle."""
+        """Remove a tracker. ServiceError: NOT_EXIST."""
         if self._trackers.pop(handle, None) is None:
             raise ServiceError(Code.NOT_EXIST, f"no tracker has the handle {handle}")
 
     def handles_of(self, listener: Listener) -> list[int]:
-        """The handles of all trackers of the listener."""
+        """Return the handles of the listener's trackers."""
         return [handle for handle, tracker in self._trackers.items() if tracker.listener is listener]
 
     def forget(self, listener: Listener) -> None:
@@ -84,23 +84,23 @@ class Trackers:
             del self._trackers[handle]
 
     def want_any_of(self, prefix: str) -> bool:
-        """Whether somebody tracks a key that begins with the prefix, or may."""
+        """Return whether any tracker may cover a key that starts with the prefix."""
         return any(tracker.meets(prefix) for tracker in self._trackers.values())
 
     def tell(self, change: CmapChanged) -> None:
-        """Push the change to everybody who wants it."""
+        """Push the change to all matching trackers."""
         for tracker in list(self._trackers.values()):
             if tracker.wants(change):
                 tracker.listener.push(change)
 
     def tell_prefixes(self, change: CmapChanged) -> None:
-        """Push the change to everybody who wants it because of a prefix."""
+        """Push the change to the matching prefix trackers."""
         for tracker in list(self._trackers.values()):
             if tracker.prefix and tracker.wants(change):
                 tracker.listener.push(change)
 
     def tell_one(self, handle: int, change: CmapChanged) -> None:
-        """Push the change to one tracker, if it is there and wants it."""
+        """Push the change to one tracker, if it exists and matches."""
         tracker = self._trackers.get(handle)
         if tracker is not None and tracker.wants(change):
             tracker.listener.push(change)

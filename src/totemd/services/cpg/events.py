@@ -1,4 +1,4 @@
-"""What the cpg service tells its clients (protocol/, chapter "Services", section cpg)."""
+"""The events that the cpg service pushes to its clients (protocol/, chapter "Services", section cpg)."""
 
 from totemd.ids import NodeId, RingId
 from totemd.record import record
@@ -15,7 +15,7 @@ class CpgMember:
 
 @record
 class CpgChange:
-    """A process that came or went, and why."""
+    """A process that joined or left a group, and the reason."""
 
     nodeid: NodeId
     pid: int
@@ -32,7 +32,7 @@ class CpgGroup:
 
 @record
 class CpgDelivered:
-    """A message to a group, at its place in the total order."""
+    """A message to a group, delivered in total order."""
 
     group: bytes
     nodeid: NodeId
@@ -42,7 +42,7 @@ class CpgDelivered:
 
 @record
 class CpgWhispered:
-    """A message for this node's processes in a group alone, at no place of the order."""
+    """An unordered unicast to a group's processes on this node."""
 
     group: bytes
     nodeid: NodeId
@@ -52,7 +52,7 @@ class CpgWhispered:
 
 @record
 class CpgPartialDelivered:
-    """A fragment of a message of `total` bytes; the client puts the fragments of one sender together."""
+    """A fragment of a message of `total` bytes. The client reassembles the fragments of each sender."""
 
     group: bytes
     nodeid: NodeId
@@ -64,7 +64,7 @@ class CpgPartialDelivered:
 
 @record
 class CpgMembershipChanged:
-    """A group's new members, ascending; those who left are in `left` only, also when it is the listener itself."""
+    """A group's new members, ascending. A process that left is only in `left`, even if it is the listener itself."""
 
     group: bytes
     members: tuple[CpgMember, ...]

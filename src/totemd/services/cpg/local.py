@@ -1,9 +1,9 @@
-"""The processes of this node: which client's listener stands for which (group, pid), and how far its joining is.
+"""This node's group processes: the (group, pid) that each listener represents, and its join state.
 
     UNJOINED -> JOIN_STARTED -> JOIN_COMPLETED -> LEAVE_STARTED -> UNJOINED
              join()      own join delivered  leave()    own leave delivered
 
-A client that is gone has no listener any more, but its process stays here until its leave has been delivered.
+A disconnected client has no listener, but its process stays here until its leave has been delivered.
 """
 
 from enum import Enum
@@ -14,7 +14,7 @@ from totemd.wire.cpg import CpgReason
 
 
 class EndpointState(Enum):
-    """How far a local process's joining of its group is."""
+    """The join state of a local process."""
 
     UNJOINED = "unjoined"
     JOIN_STARTED = "join started"
@@ -41,9 +41,9 @@ class LocalProcess:
 
     def __init__(self, endpoint: Listener, group: bytes, pid: int, initial_configuration: bool) -> None:
         self.endpoint: Listener | None = endpoint
-        """None once the client is gone."""
+        """The client's listener; None after it has disconnected."""
         self.push_run: TakeRun | None = getattr(endpoint, "push_run", None)
-        """How the client is given many messages at once, if it takes them so."""
+        """The listener's method for batch delivery, if it has one."""
         self.group = group
         self.pid = pid
         self.state = EndpointState.JOIN_STARTED
@@ -53,9 +53,9 @@ class LocalProcess:
         self.interrupted = False
         """Whether the group's membership has changed since the first fragment of a partial message."""
         self.unsent_leave: CpgReason | None = None
-        """The reason of a leave that could not be queued yet."""
+        """The reason code of a leave that could not be queued yet."""
         self.head = b""
-        """What precedes a message with data of `head_size` bytes."""
+        """The cached message header for a payload of `head_size` bytes."""
         self.head_size = -1
 
     @property
@@ -64,11 +64,12 @@ class LocalProcess:
 
 
 class LocalProcesses:
-    """All local processes, by listener (by identity), by (group, pid), and those that hear a group."""
+    """All local processes, indexed by listener identity, by (group, pid), and by the group they receive from."""
 
     def __init__(self) -> None:
         self.by_endpoint: dict[int, LocalProcess] = {}
-        """By the listener's identity, and the hearers by group: to be read only; for the way of every message."""
+        """Processes by listener identity. This and `hearing` are public for the per-message path: do not modify
+        them."""
         self._by_key: dict[tuple[bytes, int], LocalProcess] = {}
         self.hearing: dict[bytes, tuple[LocalProcess, ...]] = {}
 
@@ -76,33 +77,33 @@ class LocalProcesses:
         return len(self._by_key)
 
     def of(self, endpoint: Listener) -> LocalProcess | None:
-        """The process that the listener stands for; None if it is unjoined."""
+        """Return the listener's process; None if it is unjoined."""
         return self.by_endpoint.get(id(endpoint))
 
     def find(self, group: bytes, pid: int) -> LocalProcess | None:
-        """The process, also when its client is gone."""
+        """Return the process, even if its client has disconnected."""
         return self._by_key.get((group, pid))
 
     def hearers(self, group: bytes) -> tuple[LocalProcess, ...]:
-        """Those whose own join has been delivered and whose client is there."""
+        """Return the group's local receivers: connected processes whose join has been delivered."""
         return self.hearing.get(group, ())
 
     def listeners(self) -> list[Listener]:
-        """Everybody who has begun to join and is still there, in the order of joining."""
+        """Return the connected listeners that have started to join, in join order."""
         return [process.endpoint for process in self._by_key.values() if process.endpoint is not None]
 
     def joined(self) -> list[LocalProcess]:
-        """Those whose own join has been delivered, in the order of joining."""
+        """Return the processes whose join has been delivered, in join order."""
         return [process for process in self._by_key.values() if process.joined]
 
     def add(self, process: LocalProcess) -> None:
-        """A process begins to join."""
+        """Add a process that is starting to join."""
         assert process.endpoint is not None
         self.by_endpoint[id(process.endpoint)] = process
         self._by_key[process.key] = process
 
     def complete_join(self, process: LocalProcess) -> None:
-        """The own join has been delivered; a client that left meanwhile stays on its way out."""
+        """Mark the process's join as delivered. If it has started to leave meanwhile, it keeps leaving."""
         process.joined = True
         if process.state is EndpointState.JOIN_STARTED:
             process.state = EndpointState.JOIN_COMPLETED
@@ -110,7 +111,7 @@ class LocalProcesses:
             self.hearing[process.group] = (*self.hearers(process.group), process)
 
     def detach(self, endpoint: Listener) -> LocalProcess | None:
-        """The client is gone: it hears nothing more. Its process, if it stood for one."""
+        """Stop delivering to a disconnected client. Return its process, if it had one."""
         process = self.by_endpoint.pop(id(endpoint), None)
         if process is not None:
             process.endpoint = None
@@ -118,7 +119,7 @@ class LocalProcesses:
         return process
 
     def retire(self, process: LocalProcess) -> None:
-        """The process is out of its group; its listener may join again."""
+        """Remove a process that has left its group, so that its listener may join again."""
         self._silence(process)
         del self._by_key[process.key]
         process.state = EndpointState.UNJOINED

@@ -1,6 +1,6 @@
-"""The replicated table of processes: who is in which group, the same on every member of the ring.
+"""The replicated table of group memberships, identical on every member of the ring.
 
-It changes only when something is delivered in the total order, so its bounds drop the same entries everywhere.
+It changes only on delivery in total order, so its size limits drop the same entries on every node.
 """
 
 from bisect import bisect_left, insort
@@ -28,7 +28,7 @@ class _Group:
 
 
 class ProcessTable:
-    """(group, nodeid, pid) triples, in the orders that the service needs."""
+    """A set of (group, nodeid, pid) triples, with the orderings that the service needs."""
 
     def __init__(self) -> None:
         self._groups: dict[bytes, _Group] = {}
@@ -43,33 +43,33 @@ class ProcessTable:
         return group is not None and triple[1:] in group.known
 
     def __iter__(self) -> Iterator[tuple[NodeId, int, bytes]]:
-        """All (nodeid, pid, group), ascending."""
+        """Iterate over all (nodeid, pid, group), ascending."""
         return iter(sorted((*process, name) for name, group in self._groups.items() for process in group.known))
 
     def node_in_group(self, name: bytes, nodeid: NodeId) -> bool:
-        """Whether any process of the node is in the group."""
+        """Return whether any process of the node is in the group."""
         group = self._groups.get(name)
         return group is not None and nodeid in group.counts
 
     def count_of(self, nodeid: NodeId) -> int:
-        """How many entries the node has."""
+        """Return the node's number of entries."""
         return self._per_node.get(nodeid, 0)
 
     def groups(self) -> list[bytes]:
-        """The names of all groups that have members, ascending bytewise."""
+        """Return the names of all non-empty groups, sorted bytewise."""
         return sorted(self._groups)
 
     def groups_by_age(self) -> list[bytes]:
-        """The same names, the group that has had members for longest first."""
+        """Return the names of all non-empty groups, oldest first."""
         return list(self._groups)
 
     def members(self, name: bytes) -> tuple[CpgMember, ...]:
-        """The group's members ascending by (nodeid, pid); empty for an unknown group."""
+        """Return the group's members, ascending by (nodeid, pid); empty for an unknown group."""
         group = self._groups.get(name)
         return tuple(group.members) if group is not None else ()
 
     def add(self, name: bytes, nodeid: NodeId, pid: int) -> bool:
-        """Add a process; False if it is there already. BadPacket when a bound is reached."""
+        """Add a process. Return False if it is already there; raise BadPacket if a limit is reached."""
         if (name, nodeid, pid) in self:
             return False
         if self.count_of(nodeid) >= CPG_PROCESSES_PER_NODE_MAX:
@@ -85,7 +85,7 @@ class ProcessTable:
         return True
 
     def remove(self, name: bytes, nodeid: NodeId, pid: int) -> bool:
-        """Remove a process; False if it is not there."""
+        """Remove a process. Return False if it is not there."""
         group = self._groups.get(name)
         if group is None or (nodeid, pid) not in group.known:
             return False

@@ -1,4 +1,4 @@
-"""One round of synchronization as the cpg service sees it: what has been sent, and what has been announced."""
+"""The cpg state of one synchronization round: the join lists sent and received."""
 
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
@@ -8,7 +8,7 @@ from totemd.wire.cpg import JoinList, JoinListEntry
 
 
 class Round:
-    """Made by sync_init, thrown away by sync_activate and sync_abort: nothing leaks into the next round."""
+    """Created by sync_init and discarded by sync_activate or sync_abort, so nothing leaks into the next round."""
 
     def __init__(self, members: tuple[NodeId, ...]) -> None:
         self._members = members
@@ -17,21 +17,21 @@ class Round:
         self._announced: dict[NodeId, set[tuple[bytes, int]]] = {}
 
     def next_join_list(self, local: LocalProcesses) -> JoinList | None:
-        """What is still to announce, as much as one message takes; None at the end. Repeats itself until `sent`."""
-        # Who is gone is not announced; looked at for every message, since a client may die between two of them. Who
-        # only leaves is: what it multicast before its leave still waits in the queue, and all would drop it.
+        """Return the next join list to send, or None when done. The list repeats until `sent` is called."""
+        # Skip disconnected clients; check before every message, since a client may die between two. Still announce
+        # processes that are merely leaving: their earlier messages are still queued, and all nodes would drop them.
         unsent = local.joined() if self._unsent is None else self._unsent
         self._unsent = [p for p in unsent if p.unsent_leave is None or p.endpoint is not None]
         chunk = self._unsent[:CPG_JOIN_LIST_ENTRIES_MAX]
         return JoinList(tuple(JoinListEntry(process.pid, process.group) for process in chunk)) if chunk else None
 
     def sent(self, joins: JoinList) -> None:
-        """The last `next_join_list` has been queued."""
+        """Record that the list from the last `next_join_list` has been queued."""
         assert self._unsent is not None
         del self._unsent[: len(joins.entries)]
 
     def announce(self, sender: NodeId, joins: JoinList) -> None:
-        """A member says that it has these processes. BadPacket if they become too many; nodes outside are ignored."""
+        """Record a member's processes, ignoring non-members. Raise BadPacket if there are too many."""
         if sender not in self._members:
             return
         announced = self._announced.setdefault(sender, set())
@@ -41,9 +41,9 @@ class Round:
             announced.add((entry.group, entry.pid))
 
     def announcers(self) -> list[NodeId]:
-        """Nodes that have announced something, ascending."""
+        """Return the nodes that have announced processes, ascending."""
         return sorted(self._announced)
 
     def announced_by(self, nodeid: NodeId) -> set[tuple[bytes, int]]:
-        """The (group, pid) pairs that the node has announced."""
+        """Return the (group, pid) pairs that the node has announced."""
         return self._announced.get(nodeid, set())

@@ -1,7 +1,7 @@
-"""Many messages at once: what makes the way of small messages short.
+"""Batch delivery: the fast path for small messages.
 
-A process's messages of one size begin with the same bytes, so what those say is found out once and remembered; and
-messages of one node to one group that come in one packet are given to local clients together, as a run.
+A process's messages of one size start with the same header, which is therefore decoded once and cached. Messages from
+one node to one group that arrive in one packet are passed to local clients together, as a run.
 """
 
 from collections.abc import Callable
@@ -13,11 +13,11 @@ from totemd.services.cpg.events import CpgDelivered
 from totemd.wire.cpg import MCAST_OVERHEAD, is_mcast, read_mcast_head
 
 HEADS_MAX: Final = 1024
-"""Heads that are remembered; there is one for each sending process and size."""
+"""Size of the header cache, which needs one entry per sending process and message size."""
 
 
 class McastHead:
-    """What the bytes in front of a message's data say."""
+    """The decoded header of a client's message."""
 
     __slots__ = ("encoded", "group", "mapped", "pid", "size")
 
@@ -25,14 +25,14 @@ class McastHead:
         self.group = group
         self.pid = pid
         self.size = size
-        """Of the data, bytes."""
+        """The payload size in bytes."""
         self.encoded = b""
         self.mapped = b""
-        """Whatever the front for libcpg, and that of the native socket, make of it, to be remembered beside it."""
+        """Cache slots for the header's encoding: `encoded` for the libcpg front end, `mapped` for the native socket."""
 
 
 class McastHeads:
-    """Heads by sender and bytes."""
+    """A cache of decoded headers, keyed by sender and raw header."""
 
     def __init__(self) -> None:
         self._heads: dict[tuple[NodeId, bytes], McastHead] = {}
@@ -41,7 +41,7 @@ class McastHeads:
         self._last_bytes = b""
 
     def read(self, sender: NodeId, bodies: list[bytes]) -> list[McastHead] | None:
-        """The heads of messages that are nothing but a head and its data; None if any is anything else."""
+        """Return the messages' headers; None unless every message is a plain client message."""
         head, head_bytes = self._last, self._last_bytes
         if sender != self._last_sender:
             head = None
@@ -72,27 +72,27 @@ class McastHeads:
 
 
 class CpgRun:
-    """Messages of one node to one group that came together, in their order."""
+    """Consecutive messages from one node to one group that arrived together."""
 
     __slots__ = ("_data", "bodies", "encoded", "heads", "nodeid")
 
     def __init__(self, nodeid: NodeId, heads: list[McastHead], bodies: list[bytes]) -> None:
-        """At least one of each; `bodies` are whole cpg messages."""
+        """Create a run of at least one message. `bodies` are whole cpg messages."""
         self.nodeid = nodeid
         self.heads = heads
         self.bodies = bodies
         self.encoded: list[bytes] = []
-        """Whatever the front for libcpg makes of it, once for all its clients."""
+        """Cache for the libcpg front end's encoding of the run, shared by all its clients."""
         self._data: list[bytes] = []
 
     def data(self) -> list[bytes]:
-        """What the messages carry; the same objects for all who ask."""
+        """Return the payloads. All callers get the same objects."""
         if not self._data:
             self._data = [body[MCAST_OVERHEAD:] for body in self.bodies]
         return self._data
 
     def events(self) -> list[CpgDelivered]:
-        """The same messages, one by one."""
+        """Return the messages as individual events."""
         return [
             CpgDelivered(head.group, self.nodeid, head.pid, data)
             for head, data in zip(self.heads, self.data(), strict=True)
@@ -100,5 +100,5 @@ class CpgRun:
 
 
 TakeRun: TypeAlias = Callable[[CpgRun], None]
-"""The method `push_run` of a listener that takes runs, too; others are pushed the events of a run. It must not call
+"""The optional `push_run` method of a listener. Listeners without it get a run's events one at a time. It must not call
 back into the service."""

@@ -1,16 +1,16 @@
-"""The cpg service: requests of local clients, messages of all nodes, and synchronization of the process table.
+"""The cpg service: local clients' requests, messages from all nodes, and synchronization of the process table.
 
-Nothing changes when a client asks; everything changes when a message comes back in the total order, so that every
-node goes through the same memberships (protocol/, chapter "Services", section cpg). The exception is
-synchronization, where every member of the new ring says which processes it has:
+A client's request changes nothing by itself. State changes when the message is delivered in total order, so every node
+goes through the same memberships (protocol/, chapter "Services", section cpg). The exception is synchronization, in
+which every member of the new ring announces its processes:
 
-    sync_init      drop the last round's announcements; note which nodes have been with us without a break
+    sync_init      drop the last round's announcements; note which nodes have been members throughout
     sync_process   multicast a down list (for corosync's logs), then join lists, unless there is nothing to announce
-    sync_activate  processes of lost nodes go (nodedown), announced ones come (nodeup), unannounced ones go (procdown)
+    sync_activate  remove lost nodes' processes (nodedown), add announced ones (nodeup), remove the rest (procdown)
 
-Two things differ from corosync, where no peer can tell. A node counts as lost if it was missing from any transitional
-configuration since the last completed round, not just from the last one: a process id that a restarted node uses
-again is a new process. And a client that dies while its leave cannot be queued is left out of the join lists.
+Two things differ from corosync, invisibly to peers. A node counts as lost if it was missing from any transitional
+configuration since the last completed round, not just from the last one: a process id that a restarted node reuses is a
+new process. And a client that dies while its leave cannot be queued is left out of the join lists.
 """
 
 from collections.abc import Callable, Sequence
@@ -51,7 +51,7 @@ _SPEAKING: Final = (EndpointState.JOIN_STARTED, EndpointState.JOIN_COMPLETED)
 
 
 class Cpg:
-    """Service 2. A listener stands for one process in one group; a client has as many as it has groups.
+    """Service 2. A listener represents one process in one group, so a client has one listener per group.
 
     The node calls `retry_pending` whenever the send queue has room again and when synchronization has completed.
     """
@@ -78,13 +78,13 @@ class Cpg:
         self._activated: frozenset[NodeId] = frozenset()
         """Members of the ring of the last completed round."""
         self._survivors: frozenset[NodeId] = frozenset()
-        """Those of them that have been with this node in every configuration since."""
+        """The nodes of `_activated` that have been in every configuration since."""
         self._ring = NO_RING
         self._members: tuple[NodeId, ...] = ()
         self._round: Round | None = None
         self._heads = McastHeads()
         self._dismissed: Callable[[], None] | None = None
-        """Called when no process of this node is left; set once the node stops."""
+        """Callback for when no local process is left; set when the node starts to shut down."""
         self._observers: dict[bytes, Callable[[set[NodeId]], None]] = {}
 
     def observe(self, group: bytes, observer: Callable[[set[NodeId]], None]) -> None:
@@ -94,16 +94,15 @@ class Cpg:
     # requests
 
     def connect(self, endpoint: Listener) -> None:
-        """Have `TotemMembershipChanged` pushed to the listener also while it is unjoined, until `disconnect`."""
+        """Push `TotemMembershipChanged` to the listener until `disconnect`, even while it is unjoined."""
         self._connected[id(endpoint)] = endpoint
 
     def join(self, endpoint: Listener, group: bytes, pid: int, *, initial_configuration: bool = False) -> None:
-        """Begin to join; a `CpgMembershipChanged` with the process in `joined` tells that it is done.
+        """Start joining a group. A `CpgMembershipChanged` with the process in `joined` signals completion.
 
-        With `initial_configuration` a `TotemMembershipChanged` follows it.
-        ServiceError: NAME_TOO_LONG; INVALID_PARAM (pid); EXIST (the process is in the group, or the listener in a
-        group); BUSY (the listener's leave is under way); TRY_AGAIN (the process's former leave is under way, no room,
-        synchronizing); NO_RESOURCES (too many processes).
+        With `initial_configuration`, a `TotemMembershipChanged` follows it. ServiceError: NAME_TOO_LONG; INVALID_PARAM
+        (pid); EXIST (the process is in the group, or the listener is in a group); BUSY (the listener is still leaving);
+        TRY_AGAIN (the process is still leaving, queue full, synchronizing); NO_RESOURCES (too many processes).
         """
         if len(group) > CPG_NAME_MAX:
             raise ServiceError(Code.NAME_TOO_LONG, f"a group's name has at most {CPG_NAME_MAX} bytes, not {len(group)}")
@@ -127,10 +126,10 @@ class Cpg:
         self._local.add(LocalProcess(endpoint, group, pid, initial_configuration))
 
     def leave(self, endpoint: Listener, *, while_joining: bool = False) -> None:
-        """Begin to leave; a last `CpgMembershipChanged` with the process in `left` tells that it is done.
+        """Start leaving the group. A final `CpgMembershipChanged` with the process in `left` signals completion.
 
-        Never lost: a leave that cannot be queued now is sent later. ServiceError: NOT_EXIST (not joined, or leaving
-        already); BUSY (the join is still under way, unless `while_joining` allows that: the leave follows it).
+        A leave that cannot be queued now is sent later. ServiceError: NOT_EXIST (not joined, or already leaving); BUSY
+        (the join is still in progress and `while_joining`, which queues the leave after it, is not set).
         """
         process = self._local.of(endpoint)
         if process is None or process.state is EndpointState.LEAVE_STARTED:
@@ -140,24 +139,24 @@ class Cpg:
         self._begin_leave(process, CpgReason.LEAVE)
 
     def disconnect(self, endpoint: Listener) -> None:
-        """The client is gone: it hears nothing more, and its process leaves its group. Never refused, never lost."""
+        """Stop delivering to a disconnected client and make its process leave its group. This never fails."""
         self._connected.pop(id(endpoint), None)
         process = self._local.detach(endpoint)
         if process is not None and process.state is not EndpointState.LEAVE_STARTED:
             self._begin_leave(process, CpgReason.PROC_DOWN)
 
     def dismiss(self, gone: Callable[[], None]) -> bool:
-        """The node stops: as if all its clients were gone. True: `gone` will be called when their processes have left
-        their groups; False: there are none."""
+        """Disconnect all clients for shutdown. Return False if there are no local processes; otherwise return True and
+        call `gone` when they have left their groups."""
         for endpoint in (*self._connected.values(), *self._local.listeners()):
             self.disconnect(endpoint)
         self._dismissed = gone
         return len(self._local) > 0
 
     def multicast(self, endpoint: Listener, data: bytes, *, safe: bool = False) -> None:
-        """Send `data` to the listener's group, in agreed order, or with `safe` once every member node has it.
+        """Send `data` to the listener's group in agreed order; with `safe`, delivery waits until every node has it.
 
-        ServiceError: NOT_EXIST (in no group, or leaving); TOO_BIG; TRY_AGAIN (no room, or synchronizing).
+        ServiceError: NOT_EXIST (not in a group, or leaving); TOO_BIG; TRY_AGAIN (queue full, or synchronizing).
         """
         process = self._speaker(endpoint)
         if len(data) > CPG_DATA_MAX:
@@ -166,16 +165,20 @@ class Cpg:
         self._multicast(wire.encode_mcast(message), safe=safe)
 
     def whisper(self, endpoint: Listener, nodeid: NodeId, data: bytes) -> None:
-        """Send `data` to the processes in the listener's group on that node, outside of the order: it comes soon, or
-        never. Where that cannot be it is multicast. ServiceError as for `multicast`."""
+        """Send `data` as an unordered, unreliable unicast to the processes of the listener's group on one node.
+
+        Fall back to `multicast` if a unicast is not possible. ServiceError: as for `multicast`.
+        """
         process = self._speaker(endpoint)
         if not self._host.whisper(nodeid, process.group, process.pid, data):
             self.multicast(endpoint, data)
 
     def multicast_all(self, endpoint: Listener, data: Sequence[Buffer], *, fill: bool = True) -> int:
-        """Send messages in agreed order, each of at most CPG_DATA_MAX bytes; gives how many of them, from the first on,
-        are queued. Without `fill` it stops when the queue is nearly full. `multicast` says what is the matter with the
-        next."""
+        """Send messages of at most CPG_DATA_MAX bytes each, in agreed order. Return how many were queued.
+
+        Messages are queued from the first on. Without `fill`, stop when the queue is nearly full. To learn why a
+        message was not queued, pass it to `multicast`.
+        """
         process = self._local.by_endpoint.get(id(endpoint))
         if process is None or process.state not in _SPEAKING:
             return 0
@@ -191,10 +194,10 @@ class Cpg:
     def partial_multicast(
         self, endpoint: Listener, fragment: bytes, kind: CpgFragment, total: int, *, safe: bool = False
     ) -> None:
-        """Send a fragment of a message of `total` bytes to the listener's group; `safe` as for `multicast`.
+        """Send a fragment of a message of `total` bytes to the listener's group; `safe` is as for `multicast`.
 
         ServiceError: as for `multicast`; INVALID_PARAM (total); INTERRUPT (the membership has changed since the first
-        fragment: begin again).
+        fragment, so start again).
         """
         process = self._speaker(endpoint)
         if len(fragment) > CPG_DATA_MAX:
@@ -209,21 +212,21 @@ class Cpg:
             process.interrupted = False
 
     def state(self, endpoint: Listener) -> EndpointState:
-        """How far the listener's joining is."""
+        """Return the listener's join state."""
         process = self._local.of(endpoint)
         return EndpointState.UNJOINED if process is None else process.state
 
     def members(self, group: bytes) -> tuple[CpgMember, ...]:
-        """The group's members as of now, ascending; empty for an unknown group."""
+        """Return the group's current members, ascending; empty for an unknown group."""
         return self._table.members(group)
 
     def groups(self, *, by_age: bool = False) -> tuple[CpgGroup, ...]:
-        """All groups that have members, ascending by name, or the oldest first."""
+        """Return all non-empty groups, sorted by name or, with `by_age`, oldest first."""
         names = self._table.groups_by_age() if by_age else self._table.groups()
         return tuple(CpgGroup(name, self._table.members(name)) for name in names)
 
     def retry_pending(self) -> bool:
-        """Send the leaves that could not be queued; True if none is left."""
+        """Send the leaves that could not be queued. Return True if none is left."""
         for key, process in list(self._unsent_leaves.items()):
             if not self._send_leave(process):
                 return False
@@ -261,15 +264,17 @@ class Cpg:
     # messages in the total order
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
-        """Act on a message; BadPacket if it is not valid."""
+        """Handle a message. Raise BadPacket if it is invalid."""
         handler = self._handlers.get(function)
         if handler is None:
             raise BadPacket("cpg unknown function", str(function))
         handler(sender, message)
 
     def receive_mcasts(self, sender: NodeId, messages: list[bytes]) -> bool:
-        """Deliver messages that came together if all of them are clients' messages, and plain. False: nothing has been
-        done, and each must be given to `receive`."""
+        """Fast path: deliver a batch of messages if all of them are plain client messages.
+
+        Otherwise return False without delivering any; the caller must then pass each to `receive`.
+        """
         heads = self._heads.read(sender, messages)
         if not heads:
             return False
@@ -285,16 +290,16 @@ class Cpg:
         return True
 
     def head_of(self, sender: NodeId, message: bytes) -> McastHead | None:
-        """What precedes the data of a client's message, if it is a plain one."""
+        """Return the header of a plain client message; None for any other message."""
         heads = self._heads.read(sender, [message])
         return heads[0] if heads else None
 
     def receive_known(self, sender: NodeId, head: McastHead, message: bytes) -> None:
-        """Deliver a client's message that begins with `head`, by `head_of`."""
+        """Deliver a client message whose header `head` came from `head_of`."""
         self._deliver_run(sender, head.group, [head], [message])
 
     def who_hears(self, sender: NodeId, group: bytes) -> list[Listener] | None:
-        """To whom messages of that node to the group are delivered here; None: they are refused."""
+        """Return the local listeners for that node's messages to the group; None if the messages are to be dropped."""
         hearers = self._local.hearers(group)
         if hearers and not self._table.node_in_group(group, sender):
             return None
@@ -340,7 +345,7 @@ class Cpg:
             process.endpoint.push(TotemMembershipChanged(self._ring, self._members))
 
     def _refuse_own_join(self, process: LocalProcess) -> None:
-        """The cluster filled up while the join was under way: the client is told that it is out again."""
+        """Tell the client that it has left again: the process table filled up while its join was in progress."""
         if process.endpoint is not None:
             left = (CpgChange(self._host.nodeid, process.pid, CpgReason.PROC_DOWN),)
             process.endpoint.push(CpgMembershipChanged(process.group, self._table.members(process.group), (), left))
@@ -352,7 +357,7 @@ class Cpg:
         self._remove(leave.group, sender, leave.pid, reason)
         process = self._local.find(leave.group, leave.pid) if sender == self._host.nodeid else None
         if process is not None and process.state is EndpointState.LEAVE_STARTED and not process.joined:
-            # Its join would have come before: somebody has changed it on its way.
+            # The join should have been delivered first, so it must have been corrupted in transit.
             self._retire(process)
 
     def _receive_mcast(self, sender: NodeId, message: bytes) -> None:
@@ -366,7 +371,7 @@ class Cpg:
                 process.endpoint.push(event)
 
     def whispered(self, sender: NodeId, pid: int, group: bytes, data: bytes) -> None:
-        """A message for this node's processes alone has come."""
+        """Deliver an unordered unicast to the group's local processes."""
         hearers = self._local.hearers(group)
         if hearers and self._may_speak(sender, group):
             event = CpgWhispered(group, sender, pid, data)
@@ -386,7 +391,7 @@ class Cpg:
                 process.endpoint.push(event)
 
     def _may_speak(self, sender: NodeId, group: bytes) -> bool:
-        # after a merge a message of a process that nobody here knows yet may still come out of a peer's queue
+        # After a merge, a peer's queue may still hold a message from a process that is unknown here.
         if self._table.node_in_group(group, sender):
             return True
         self._host.log("debug", f"dropped a message of node {sender} to group {group!r}, which it is not in")
@@ -433,21 +438,21 @@ class Cpg:
     # synchronization
 
     def configuration_changed(self, change: RingMembership) -> None:
-        """The first release's name for `membership_changed`."""
+        """Alias of `membership_changed`, kept for compatibility with the first release."""
         self.membership_changed(change)
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Nothing yet: memberships follow when synchronization has completed."""
+        """Do nothing: group memberships change when synchronization completes."""
 
     def sync_init(self, transitional: tuple[NodeId, ...], members: tuple[NodeId, ...], ring: RingId) -> None:
-        """A round begins; what an aborted one left is dropped."""
+        """Start a round, discarding the state of an aborted one."""
         self._survivors &= frozenset(transitional)
         self._members = members
         self._ring = ring
         self._round = Round(members)
 
     def sync_process(self) -> bool:
-        """Multicast what is not multicast yet of the down list and the join lists; True when all is."""
+        """Multicast the rest of the down list and the join lists. Return True when all are queued."""
         if self._round is None:
             return True
         if not self._round.down_list_sent and not self._host.sync_at_once:
@@ -462,7 +467,7 @@ class Cpg:
         return True
 
     def sync_activate(self) -> None:
-        """Bring the table to what the members have announced, and tell every client what has changed."""
+        """Update the table to the members' announcements, and notify all clients of the changes."""
         if self._round is None:
             return
         self._remove_lost_nodes(self._activated - self._survivors)
@@ -476,7 +481,7 @@ class Cpg:
             endpoint.push(event)
 
     def sync_abort(self) -> None:
-        """The configuration has changed again; announcements of this round count for nothing."""
+        """Discard this round's announcements after another membership change."""
         self._round = None
 
     def _remove_lost_nodes(self, lost: frozenset[NodeId]) -> None:
@@ -504,7 +509,7 @@ class Cpg:
             self._notify(group, joined=tuple(arrivals[group]))
 
     def _remove_unannounced(self, ended: Round) -> None:
-        # own processes too: what this node has not announced is removed by everybody else at this same place
+        # This includes local processes: the other members remove those that we did not announce at this same point.
         for nodeid, pid, group in list(self._table):
             if (group, pid) not in ended.announced_by(nodeid):
                 self._remove(group, nodeid, pid, CpgReason.PROC_DOWN)

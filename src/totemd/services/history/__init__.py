@@ -1,1 +1,1 @@
-"""What has happened in the cluster, as all its nodes have noted it (protocol/, chapter "History")."""
+"""The cluster history: the events that all nodes have recorded (protocol/, chapter "History")."""

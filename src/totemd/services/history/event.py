@@ -1,4 +1,4 @@
-"""An event of the history, and its bytes."""
+"""History events and their encoding."""
 
 import re
 from collections.abc import Mapping
@@ -14,19 +14,22 @@ from totemd.limits import HISTORY_EVENT_BYTES_MAX, PROCESSOR_COUNT_MAX
 from totemd.record import record
 
 TEXT_MAX: Final = 1000
-"""Characters of the sentence for people."""
+"""Maximum length of an event's text, in characters."""
 
 TIME_MAX: Final = 2**36
-"""Seconds since 1970: no clock shows that, and programs that print it must not stumble."""
+"""Maximum timestamp, in seconds since 1970: beyond any real clock, yet safe for clients to format."""
 
 DEPTH_MAX: Final = 6
-"""Of details within details."""
+"""Maximum nesting depth of an event's details."""
 
 _KIND: Final = re.compile(r"[a-z][a-z_]{0,39}")
 
 
 class EventKind(StrEnum):
-    """What this version notes. Clients and other nodes are given the values: they stay, and more may come."""
+    """The event kinds that this version records. Clients and other nodes see the values: never change them.
+
+    Later versions may add kinds.
+    """
 
     STARTED = "started"
     STOPPED = "stopped"
@@ -49,30 +52,29 @@ class EventKind(StrEnum):
 
 @record
 class HistoryEvent:
-    """What `node` has noted as its `number`-th event."""
+    """The `number`-th event that `node` has recorded."""
 
     node: NodeId
     number: int
     time: float
-    """Seconds since 1970 by the clock of that node."""
+    """Seconds since 1970, by the recording node's clock."""
     kind: str
     nodes: tuple[NodeId, ...]
-    """Whom it is about; empty: the whole ring."""
+    """The nodes that the event concerns; empty for the whole ring."""
     text: str
     details: Mapping[str, object]
-    """The cause as data: what JSON can say."""
+    """Structured, JSON-compatible data about the cause."""
 
 
 def encode_event(event: HistoryEvent) -> bytes:
-    """All but node and number, which stand beside it wherever it is. Details that would make it too long are left
-    out."""
+    """Encode an event without its node and number, which are stored separately. Omit details that are too large."""
     head = [round(event.time, 3), event.kind, event.nodes, event.text[:TEXT_MAX]]
     data: bytes = msgpack.packb([*head, event.details])
     return data if len(data) <= HISTORY_EVENT_BYTES_MAX else msgpack.packb([*head, {}])
 
 
 def decode_event(node: NodeId, number: int, data: object) -> HistoryEvent:
-    """What `encode_event` has made. BadPacket if it is not valid."""
+    """Decode the result of `encode_event`. Raise BadPacket if it is invalid."""
     if type(data) is not bytes or len(data) > HISTORY_EVENT_BYTES_MAX:
         raise BadPacket("bad event of the history", "no bytes, or too many")
     try:
@@ -82,7 +84,7 @@ def decode_event(node: NodeId, number: int, data: object) -> HistoryEvent:
     except BadPacket:
         raise
     except Exception as error:
-        # msgpack raises half a dozen kinds, and reading the usual ones for what is missing or of another type.
+        # msgpack raises many exception types, and missing or mistyped fields raise the usual built-in ones.
         raise BadPacket("bad event of the history", f"{type(error).__name__}: {error}"[:200]) from None
     return HistoryEvent(node, number, float(time), kind, tuple(nodes), text, details)
 
@@ -106,7 +108,7 @@ def _check(time: Any, kind: Any, nodes: Any, text: Any, details: Any) -> None:
 
 
 def _is_plain(value: Any, depth: int) -> bool:
-    """Whether JSON can say it, and people's programs can read it without falling down."""
+    """Return whether the value is JSON-compatible and shallow enough for clients to parse safely."""
     if type(value) is dict:
         return depth > 0 and all(type(key) is str and _is_plain(item, depth - 1) for key, item in value.items())
     if type(value) is list:

@@ -1,9 +1,9 @@
-"""How members give each other what they lack of the history (protocol/, chapter "History").
+"""Replication of the history between members (protocol/, chapter "History").
 
-After a ring has formed with new members each part of it says once what it has, of each node up to which event. So all
-know who lacks what, and who has it: one member for each node's events sends the rest, in pieces, one after the other.
-From then on every node multicasts what it notes. All that is known of the others' state follows from messages in their
-order, and so is the same everywhere.
+When a ring forms with new members, each merging partition announces once the latest event that it has from each node.
+All members then know who lacks what, and one member per originating node sends the missing events in sequential chunks.
+Afterwards every node multicasts its new events. Knowledge of the other members' state is derived only from totally
+ordered messages, so it is the same everywhere.
 """
 
 from collections.abc import Callable, Iterable
@@ -22,15 +22,15 @@ from totemd.totem.api import MembershipKind, RingMembership
 from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 
 PIECE_BYTES: Final = 8 * 1024
-"""Of events in one message, if there is more than one event."""
+"""Maximum total size of the events in one message, unless it has only one."""
 
 PATIENCE_S: Final = 5.0
-"""How long members are waited for that should say what they have."""
+"""How long to wait for the members' STATE messages."""
 
 _PATIENCE: Final = "patience"
 
 Lasts: TypeAlias = dict[NodeId, int]
-"""Of each node the number of its latest event that somebody has."""
+"""The number of the latest event that a member has, per originating node."""
 
 
 class Function(IntEnum):
@@ -39,46 +39,45 @@ class Function(IntEnum):
 
 
 class Store(Protocol):
-    """What this needs of the history."""
+    """The exchange's interface to the history."""
 
     def lasts(self) -> Lasts:
-        """What is here."""
+        """Return the number of the latest local event from each node."""
 
     def after(self, node: NodeId, number: int) -> Iterable[Entry]:
-        """The events of a node after that one; of this node also those that are on the disk, and have been told
-        nobody."""
+        """Return a node's events after `number`; for this node, also those that are on disk but not yet sent."""
 
     def take(self, node: NodeId, entries: Iterable[Entry]) -> None:
-        """Events that follow those that are here."""
+        """Append events that follow the local ones."""
 
     def settle(self) -> None:
-        """There is nobody to tell what this node has noted."""
+        """Mark this node's stored events as shared, because there is no member to send them to."""
 
 
 class Exchange:
-    """One member's part in it."""
+    """One member's side of the exchange."""
 
     def __init__(self, host: Host, store: Store, takes_part: Callable[[NodeId], bool]) -> None:
-        """`takes_part`: whether a node has announced that it knows these messages."""
+        """Set up the state. `takes_part` returns whether a node has announced support for the history."""
         self._host = host
         self._store = store
         self._takes_part = takes_part
         self._ring = NO_RING
         self._members: tuple[NodeId, ...] = ()
         self._together: tuple[NodeId, ...] = ()
-        """Those who come from the same ring as this node."""
+        """The members that come from the same ring as this node."""
         self._positions: dict[NodeId, Lasts] = {}
-        """What each member has, as far as all know; equal ones are one object."""
+        """Each member's position, as known to all. Equal positions share one object."""
         self._speaks_for: tuple[NodeId, ...] = ()
-        """For whom this node has yet to say what they have."""
+        """The members whose position this node still has to announce."""
         self._common: Lasts = {}
-        """What all those have for whom this node speaks, if they are several."""
+        """The common position of the members in `_speaks_for`, if there are several."""
         self._sending = False
-        """Whether events are on their way."""
+        """Whether an EVENTS message from this node is waiting for delivery."""
         self._patient = False
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Find out who has to say something in the new ring."""
+        """Determine which positions this node must announce in the new ring."""
         if change.kind is MembershipKind.TRANSITIONAL:
             self._together = change.members
             return
@@ -88,7 +87,7 @@ class Exchange:
         self._positions = {}
         self._speaks_for = (me,)
         if set(self._members) <= set(self._together):
-            # All have heard the same.
+            # No node has joined, so all members have seen the same messages.
             self._positions = known
             self._speaks_for = () if me in known else (me,)
         elif me in known and all(lasts is known[me] for lasts in known.values()):
@@ -96,7 +95,7 @@ class Exchange:
             self._common = known[me]
 
     def synchronized(self) -> None:
-        """Messages flow again."""
+        """Start the exchange after synchronization."""
         self._patient = True
         self._host.set_timer(_PATIENCE, PATIENCE_S, self._lose_patience)
         self.go_on()
@@ -106,7 +105,7 @@ class Exchange:
         self.go_on()
 
     def go_on(self) -> bool:
-        """Send what is next, if there is something and there is room; False: there was no room."""
+        """Send the next pending message, if any. Return False if the send queue is full."""
         if self._host.sync_in_progress or self._sending:
             return True
         if not any(self._knows(member) for member in self._members if member != self._host.nodeid):
@@ -127,13 +126,13 @@ class Exchange:
         return True
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
-        """A message at its place in the order. BadPacket if it is not valid."""
+        """Handle a message, in total order. Raise BadPacket if it is invalid."""
         if function == Function.EVENTS and sender == self._host.nodeid:
             self._sending = False
         fields = unpacked(message[SERVICE_HEADER_SIZE:])
         if type(fields) is not list or len(fields) < 4:
             raise BadPacket("bad message about the history", "too few fields")
-        # What was said in an earlier ring is said again, if it matters.
+        # Ignore messages from an earlier ring. They are sent again if needed.
         if RingId(*map(_number, fields[:2])) == self._ring and sender in self._members:
             if function == Function.STATE:
                 self._take_state(*fields[2:4])
@@ -149,7 +148,7 @@ class Exchange:
         header = encode_service_header(ServiceId.HISTORY, function, SERVICE_HEADER_SIZE + len(body))
         return self._host.multicast(header + body)
 
-    # Who has what
+    # Tracking the members' positions
 
     def _take_state(self, members: Any, lasts: Any) -> None:
         if type(members) is not list or type(lasts) is not dict or len(lasts) > PROCESSOR_COUNT_MAX:
@@ -180,7 +179,7 @@ class Exchange:
         return list({id(lasts): lasts for lasts in self._positions.values()}.values())
 
     def _unite(self) -> None:
-        """Have equal positions be one object: comparing those of many nodes takes long."""
+        """Make equal positions share one object, because comparing them is slow with many nodes."""
         distinct: list[Lasts] = []
         for member, lasts in self._positions.items():
             same = next((other for other in distinct if other is lasts or other == lasts), None)
@@ -189,10 +188,10 @@ class Exchange:
             else:
                 self._positions[member] = same
 
-    # What is to be sent
+    # Choosing what to send
 
     def _next(self) -> tuple[NodeId, int, list[Entry]] | None:
-        """Events that this member has to send now: whose, after which, and a piece of them."""
+        """Return the next chunk that this member must send: its originating node, the preceding number, the events."""
         me, positions = self._host.nodeid, self._positions
         if me not in positions or (self._patient and not all(map(self._has_spoken, self._members))):
             return None
@@ -204,7 +203,7 @@ class Exchange:
                 return node, min(has), _piece(self._store.after(node, min(has)))
         shared = positions[me].get(me, 0)
         if shared < max(lasts.get(me, 0) for lasts in distinct):
-            # Others know more of this node than itself, as it has lost its disk: its new events get later numbers.
+            # This node has lost its disk and others have more of its events. New events must be numbered after those.
             return None
         new = _piece(self._store.after(me, shared))
         return (me, shared, new) if new else None
@@ -213,13 +212,13 @@ class Exchange:
         return member in self._positions or not self._takes_part(member)
 
     def _sender_of(self, node: NodeId, last: int) -> NodeId:
-        """Who gives the others a node's events: itself if it has all of them."""
+        """Return the member that sends a node's events: that node itself, if it has all of them."""
         having = [member for member, lasts in self._positions.items() if lasts.get(node, 0) == last]
         return node if node in having else min(having)
 
 
 def _piece(entries: Iterable[Entry]) -> list[Entry]:
-    """As many of them as fit into a message, one at least."""
+    """Return as many leading entries as fit in one message, and at least one."""
     size = 0
 
     def fits(entry: Entry) -> bool:

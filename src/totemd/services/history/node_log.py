@@ -1,4 +1,4 @@
-"""The latest events of one node, the same on all nodes that have heard all of them."""
+"""The bounded log of one node's events. It is identical on all nodes that have received all of them."""
 
 from collections import deque
 from collections.abc import Iterable, Iterator
@@ -13,12 +13,12 @@ from totemd.record import record
 from totemd.services.history.event import HistoryEvent, decode_event
 
 ENTRY_OVERHEAD: Final = 16
-"""What an event takes on a disk besides its own bytes, at most."""
+"""Maximum per-event overhead on disk, in bytes."""
 
 
 @record
 class Entry:
-    """An event, encoded, with what is often asked for."""
+    """An encoded event, with the fields that queries filter on."""
 
     number: int
     time: float
@@ -27,12 +27,12 @@ class Entry:
 
     @property
     def size_bytes(self) -> int:
-        """What it counts for."""
+        """The size that counts towards the log's limit."""
         return len(self.data) + ENTRY_OVERHEAD
 
 
 class NodeLog:
-    """Of `node`. What is too much is forgotten from the oldest on, so that equal logs stay equal."""
+    """The events of `node`. The oldest are evicted first, so that equal logs stay equal."""
 
     def __init__(self, node: NodeId) -> None:
         self.node = node
@@ -42,7 +42,7 @@ class NodeLog:
         self._bytes = 0
 
     def append(self, entry: Entry) -> None:
-        """An event that follows all others."""
+        """Append an event whose number is higher than all others."""
         assert entry.number > self.last
         self.last = entry.number
         self._entries.append(entry)
@@ -51,19 +51,19 @@ class NodeLog:
             self._bytes -= self._entries.popleft().size_bytes
 
     def after(self, number: int) -> Iterator[Entry]:
-        """What is kept of the events after that one."""
+        """Return the retained events after `number`."""
         return (entry for entry in self._entries if entry.number > number)
 
     def events(self) -> Iterator[HistoryEvent]:
-        """All that is kept."""
+        """Return all retained events, decoded."""
         return (decode_event(self.node, entry.number, entry.data) for entry in self._entries)
 
     def to_bytes(self) -> bytes:
-        """What `read` takes."""
+        """Serialize the log for `read`."""
         return pack(self._entries)
 
     def read(self, data: object) -> None:
-        """Take what `pack` gave. BadPacket if it is damaged; what came before the damage is there."""
+        """Load the result of `pack`. Raise BadPacket if it is corrupt, keeping the entries read so far."""
         fields: Any = unpacked(data)
         if type(fields) is not list:
             raise BadPacket("bad history", "no events")
@@ -75,29 +75,29 @@ class NodeLog:
 
 
 def pack(entries: Iterable[Entry]) -> bytes:
-    """Events as a file has them."""
+    """Serialize events for a state file."""
     data: bytes = msgpack.packb([[entry.number, entry.data] for entry in entries])
     return data
 
 
 def make_entry(event: HistoryEvent, data: bytes) -> Entry:
-    """`data` is the encoded event."""
+    """Return the entry for `event`, whose encoding is `data`."""
     return Entry(event.number, event.time, event.kind, data)
 
 
 def entry_of(node: NodeId, item: Any) -> Entry:
-    """An event as it travels, [number, bytes], and lies on disks. BadPacket if it is not valid."""
+    """Decode a [number, bytes] item from a message or a file. Raise BadPacket if it is invalid."""
     if type(item) is not list or len(item) != 2 or type(item[0]) is not int or not 0 < item[0] < 2**63:
         raise BadPacket("bad event of the history", "expected a number and bytes")
     return make_entry(decode_event(node, *item), item[1])
 
 
 def unpacked(data: object) -> Any:
-    """BadPacket if it is no msgpack."""
+    """Decode msgpack data. Raise BadPacket if it is invalid."""
     if type(data) is not bytes:
         raise BadPacket("bad history", "no bytes")
     try:
         return msgpack.unpackb(data, max_ext_len=0, strict_map_key=False)
     except Exception as error:
-        # It raises half a dozen kinds.
+        # msgpack raises many exception types.
         raise BadPacket("bad history", f"{type(error).__name__}: {error}"[:200]) from None

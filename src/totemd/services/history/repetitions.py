@@ -1,5 +1,7 @@
-"""What happens again and again is noted the first times, and then now and then, the latest of it: one link that comes
-and goes all night would push everything else out of the history."""
+"""Rate limiting for repeated events: the first ones are recorded at once, then only the latest, periodically.
+
+Otherwise one link that flaps all night would evict everything else from the history.
+"""
 
 from collections.abc import Callable
 from typing import Final, TypeAlias
@@ -7,21 +9,21 @@ from typing import Final, TypeAlias
 from totemd.services.base import Host
 
 FIRST: Final = 20
-"""So often it is noted at once."""
+"""Number of occurrences that are recorded immediately."""
 
 AGAIN_S: Final = 300.0
-"""Then once in that time; after as long without it all begins anew."""
+"""Interval between later records. The count resets after a quiet period of the same length."""
 
 KNOWN_MAX: Final = 256
 
 _TIMER: Final = "repetitions"
 
 Note: TypeAlias = Callable[[int], None]
-"""Notes an event, with how often it has happened since the one before."""
+"""Callback that records an event, given the number of occurrences since the last record."""
 
 
 class _Repeated:
-    """One thing that happens."""
+    """The rate-limiting state of one subject."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -31,14 +33,14 @@ class _Repeated:
 
 
 class Repetitions:
-    """Of one node."""
+    """One node's rate limiter for history events."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
         self._known: dict[object, _Repeated] = {}
 
     def happens(self, what: object, note: Note) -> None:
-        """Call `note` now or, if `what` has happened often of late, later: then that of the latest time."""
+        """Call `note` now or, if `what` has occurred often recently, call only its latest `note` later."""
         now = self._host.now
         repeated = self._known.get(what)
         if repeated is None or (repeated.latest is None and now - repeated.noted_at > AGAIN_S):
@@ -59,7 +61,7 @@ class Repetitions:
             self._host.set_timer(_TIMER, max(0.0, min(due) + AGAIN_S - self._host.now), self._tell)
 
     def _tell(self) -> None:
-        """Note what has waited long enough."""
+        """Record the deferred events that are due."""
         now = self._host.now
         for repeated in self._known.values():
             if repeated.latest is not None and now >= repeated.noted_at + AGAIN_S:

@@ -1,8 +1,8 @@
-"""The service "history" (35): each node notes what happens to it, keeps that over restarts, and tells the others.
+"""The "history" service (35): each node records its events, keeps them across restarts, and replicates them.
 
-    note -> own file -> exchange -> the logs of all members -> clients that ask or watch
+    note -> own file -> exchange -> the logs of all members -> clients that query or watch
 
-An event is told to others only when it is on the disk: else the node's next life could use its number for another one.
+An event is sent to other nodes only once it is on disk, or the next incarnation could reuse its number.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -23,49 +23,49 @@ OTHERS_S: Final = 30.0
 _OTHERS: Final = "others"
 
 UNSHARED_MAX: Final = 1000
-"""Events that wait for a disk that does not answer."""
+"""Maximum number of events queued while the disk hangs."""
 
 FOUND_BYTES_MAX: Final = 512 * 1024
-"""Of events in one answer."""
+"""Maximum total size of the events in one reply."""
 
 
 def own_file(nodeid: NodeId) -> str:
-    """The state file with what a node has noted itself: written whenever it notes something."""
+    """Return the name of the state file with a node's own events, which is written after each event."""
     return f"history_{nodeid}"
 
 
 def others_file(nodeid: NodeId) -> str:
-    """The one with what others have: written now and then, for they would tell it again."""
+    """Return the name of the file with other nodes' events. It is written lazily, as they can be resent."""
     return f"history_{nodeid}_others"
 
 
 class History:
-    """One node's. `note` adds to it, `find` and `watch` read it."""
+    """One node's replica of the history. `note` adds to it; `find` and `watch` read it."""
 
     service_id: ClassVar[int] = ServiceId.HISTORY
 
     def __init__(self, host: Host, unix_time: Callable[[], float], takes_part: Callable[[NodeId], bool]) -> None:
-        """`takes_part`: whether a node has announced that it knows this service."""
+        """Load the history. `takes_part` returns whether a node has announced support for this service."""
         self._host = host
         self.unix_time = unix_time
         self.logs: dict[NodeId, NodeLog] = {}
         self._unshared: list[Entry] = []
-        """What this node has noted and others do not have yet, in its order; the numbers may still rise."""
+        """This node's events that are not yet replicated, in order. Their numbers may still increase."""
         self._noted = 0
-        """How many events this life has noted, and how many of them are on the disk, or never will be."""
+        """Number of events recorded in this incarnation. `_stored` counts those whose write has completed or failed."""
         self._stored = 0
         self._settled = 0
-        """How many of them have left `_unshared`."""
+        """Number of this incarnation's events that have been removed from `_unshared`."""
         self._others_wait = False
-        """Whether others have told something that is not on this disk."""
+        """Whether some events from other nodes are not on this disk yet."""
         self._listeners: list[Listener] = []
         self.on_stored: Callable[[str | None], None] = lambda error: None
-        """Called when the disk has taken this node's events, or with why it has not."""
+        """Callback for each write of this node's events, with None or the error."""
         self.own = self.logs[host.nodeid] = NodeLog(host.nodeid)
         self._read()
         self.exchange = Exchange(host, self, takes_part)
 
-    # Clients, and the node itself
+    # Interface for clients and local events
 
     def note(
         self,
@@ -76,7 +76,7 @@ class History:
         *,
         at: float | None = None,
     ) -> None:
-        """Something has happened, now or `at` that time. `nodes`: whom it is about, if not the whole ring."""
+        """Record an event that occurred now, or at time `at`. `nodes` are those concerned; empty for the whole ring."""
         me, number = self._host.nodeid, self.own.last + len(self._unshared) + 1
         time = max(0.0, self.unix_time() if at is None else at)
         about, data = tuple(sorted(nodes)), _plain_map(details or {})
@@ -92,7 +92,7 @@ class History:
         self._tell(event)
 
     def last_own(self, kind: str | None = None) -> HistoryEvent | None:
-        """What this node has noted last, of that kind."""
+        """Return this node's latest event, optionally of a given kind."""
         last = None
         for entry in self._entries(self.own):
             if kind is None or entry.kind == kind:
@@ -108,7 +108,7 @@ class History:
         kinds: Collection[str] = (),
         limit: int,
     ) -> list[HistoryEvent]:
-        """The latest events, at most `limit`, in the order of their times: of these kinds, and about these nodes."""
+        """Return up to `limit` of the latest events that match the filters, in chronological order."""
         found = [
             (entry.time, log.node, entry.number, entry.data)
             for log in self.logs.values()
@@ -129,30 +129,30 @@ class History:
         return events[::-1]
 
     def watch(self, listener: Listener) -> None:
-        """Push each event that becomes known here from now on."""
+        """Push every event that this node records or receives from now on to the listener."""
         self._listeners.append(listener)
 
     def forget(self, listener: Listener) -> None:
-        """Push nothing more to it."""
+        """Stop pushing events to the listener."""
         self._listeners = [known for known in self._listeners if known is not listener]
 
-    # The node
+    # Callbacks from the node
 
     def membership_changed(self, change: RingMembership) -> None:
         self.exchange.membership_changed(change)
 
     def synchronized(self) -> None:
-        """The ring's messages flow."""
+        """Start the exchange after synchronization."""
         self.exchange.synchronized()
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
-        """A message at its place in the order. BadPacket if it is not valid."""
+        """Handle a message, in total order. Raise BadPacket if it is invalid."""
         self.exchange.receive(function, sender, message)
 
     def retry_pending(self) -> bool:
         return self.exchange.go_on()
 
-    # What the exchange needs
+    # Interface for the exchange
 
     def lasts(self) -> Lasts:
         return {node: log.last for node, log in self.logs.items() if log.last}
@@ -174,7 +174,7 @@ class History:
                 del self._unshared[0]
                 self._settled += 1
                 continue
-            # Of its own events this node may get back what its disk has lost.
+            # This may include this node's own events that its disk has lost.
             self._tell(decode_event(node, entry.number, entry.data))
             if not self._others_wait:
                 self._others_wait = True
@@ -183,7 +183,7 @@ class History:
     def settle(self) -> None:
         self.take(self._host.nodeid, list(self.after(self._host.nodeid, self.own.last)))
 
-    # Inside
+    # Internals
 
     def _tell(self, event: HistoryEvent) -> None:
         for listener in self._listeners:
@@ -193,26 +193,26 @@ class History:
         return [*log.after(0), *self._numbered(self._unshared)] if log is self.own else log.after(0)
 
     def _numbered(self, entries: Iterable[Entry]) -> Iterable[Entry]:
-        """Events of this node that follow those that others have."""
+        """Renumber this node's unshared events to follow the replicated ones."""
         return (
             Entry(number, entry.time, entry.kind, entry.data) for number, entry in enumerate(entries, self.own.last + 1)
         )
 
     def _new_log(self, node: NodeId) -> NodeLog:
         if len(self.logs) >= PROCESSOR_COUNT_MAX:
-            # There have been more nodes than a ring can have.
+            # The cluster has seen more nodes than a ring can hold, so evict the least recently active log.
             del self.logs[min((log for log in self.logs.values() if log is not self.own), key=_latest).node]
         log = self.logs[node] = NodeLog(node)
         return log
 
-    # The disk
+    # Persistence
 
     def store_own(self) -> None:
-        """Have what this node has noted on its disk. To be called again if the disk did not take it, and may now."""
+        """Write this node's events to disk. After a failure, call this again when the disk may have recovered."""
         noted = self._noted
 
         def stored(error: str | None) -> None:
-            # What the disk does not take the others may have all the more.
+            # Replicate the events even if the write failed: the other copies matter all the more then.
             self._stored = max(self._stored, noted)
             self.on_stored(error)
             self.exchange.go_on()
@@ -220,14 +220,14 @@ class History:
         self._host.persist(own_file(self._host.nodeid), pack(self._entries(self.own)), stored)
 
     def store_others(self) -> None:
-        """Have what others have told on this disk as well; to be called at the end."""
+        """Write the other nodes' events to disk. Call this at shutdown."""
         if self._others_wait:
             self._others_wait = False
             logs = {node: log.to_bytes() for node, log in self.logs.items() if log is not self.own}
             self._host.persist(others_file(self._host.nodeid), msgpack.packb(logs))
 
     def _read(self) -> None:
-        """What former lives have stored. History is no reason not to start."""
+        """Load the stored history. Errors are only logged, because they must not prevent startup."""
         for name in (own_file(self._host.nodeid), others_file(self._host.nodeid)):
             try:
                 data = self._host.load(name)
@@ -253,7 +253,7 @@ def _latest(log: NodeLog) -> float:
 
 
 def _plain_text(text: str) -> str:
-    """What can be encoded: some of it may come from files whose names are no text."""
+    """Escape characters that cannot be encoded, such as those from non-UTF-8 file names."""
     return text.encode(errors="backslashreplace").decode()
 
 
@@ -262,7 +262,7 @@ def _plain_map(details: Mapping[str, object]) -> dict[str, object]:
 
 
 def _plain(value: object) -> object:
-    """What JSON can say."""
+    """Convert a value to JSON-compatible types."""
     if isinstance(value, Mapping):
         return {str(key): _plain(item) for key, item in value.items()}
     if isinstance(value, (list, tuple, set, frozenset)):

@@ -1,4 +1,4 @@
-"""Events in a sentence, for people."""
+"""Human-readable texts for history events."""
 
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final
@@ -7,7 +7,7 @@ from totemd.ids import NodeId
 from totemd.totem.causes import Departure
 
 SHOWN_MAX: Final = 40
-"""Of the nodes in a list."""
+"""Maximum number of nodes named in a list."""
 
 _WAYS: Final = {
     Departure.LEFT: ("left in order", "left in order"),
@@ -31,7 +31,7 @@ _WAYS: Final = {
 
 
 def listed(nodes: Collection[NodeId]) -> str:
-    """`node 3`, `nodes 1, 2`."""
+    """Format node ids as `node 3` or `nodes 1, 2`."""
     ordered = sorted(nodes)
     shown = ", ".join(map(str, ordered[:SHOWN_MAX]))
     more = f" and {len(ordered) - SHOWN_MAX} more" if len(ordered) > SHOWN_MAX else ""
@@ -45,10 +45,12 @@ def membership_text(
     cuts: Collection[tuple[NodeId, NodeId]],
     cause: str,
 ) -> str:
-    """Who went, and how, who came, and who is there now; if nobody came or went, why there is another ring. `cuts` are
-    speakers with who does not hear them."""
+    """Describe who left and how, who joined, and the current members; if none changed, why a new ring formed.
+
+    `cuts` are the broken links, as (sender, receiver) pairs.
+    """
     back = set(joined) & left.keys()
-    # Who is back is not silent any more.
+    # Do not describe a node that has already returned as unreachable.
     silent = {nodeid for nodeid in back if left[nodeid] not in (Departure.LEFT, Departure.CRASHED)}
     parts = list(_departures({nodeid: way for nodeid, way in left.items() if nodeid not in silent}, cuts))
     if came := set(joined) - left.keys():
@@ -74,7 +76,7 @@ def _departures(left: Mapping[NodeId, Departure], cuts: Collection[tuple[NodeId,
 
 
 def _cut_off(nodeid: NodeId, cuts: Collection[tuple[NodeId, NodeId]]) -> str:
-    """From whom, and in which direction."""
+    """Describe from which nodes a node is cut off, and in which direction."""
     unheard = {speaker for speaker, listener in cuts if listener == nodeid}
     deaf = {listener for speaker, listener in cuts if speaker == nodeid}
     ways = []
@@ -90,6 +92,6 @@ def _cut_off(nodeid: NodeId, cuts: Collection[tuple[NodeId, NodeId]]) -> str:
 
 
 def quorum_text(quorate: bool, present: int, expected: int, needed: int) -> str:
-    """Quorum is there, or lost."""
+    """Describe a gain or loss of quorum."""
     state = "there is quorum" if quorate else "quorum is lost"
     return f"{state}: {present} of {expected} votes are here, {needed} are needed"

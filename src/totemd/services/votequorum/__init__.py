@@ -1,1 +1,1 @@
-"""Votes and quorum: arithmetic (pure), rules (pure), and the service around them."""
+"""The votequorum service, built on pure functions for the quorum arithmetic and the message rules."""

@@ -1,46 +1,47 @@
-"""The arithmetic of quorum: an electorate in, the next electorate out; votequorum(5) and protocol/, chapter "Services".
+"""Quorum arithmetic: pure functions from one electorate to the next; votequorum(5) and protocol/, chapter "Services".
 
-Let E be the expected votes and S the sum of all nodes' votes. Quorum is E/2 + 1 (integer division), or the majority
-of the votes present if that is more. Without options, with the same E >= S on every node, two components can never be
-quorate at once, whatever splits, merges, crashes and restarts happen. What each departure from that gives up:
+Let E be the expected votes and S the sum of all nodes' votes. Quorum is E/2 + 1 (integer division), or a majority of
+the votes present if that is more. Without options, and with the same E >= S on every node, two partitions can never be
+quorate at once, whatever splits, merges, crashes and restarts occur. Each deviation risks split brain as follows:
 
-    what                     two components may both be quorate when
-    E < S                    nodes that have not met since their start (total votes raise E in memory only; with
-                             expected_votes_tracking the raised E survives the restart) form components of E/2 + 1
-    expected votes or        the operator lowers E, or changes a node's votes, in one component while another one
-    votes set at run time    exists: the others never hear of it until they merge
-    two_node                 two components of one or two nodes each exist: each is quorate with a single vote. Fencing
-                             must decide. wait_for_all (the default with it) demands that all votes were present once
-                             since the start, so that nodes that start apart stay inquorate
-    auto_tie_breaker         wait_for_all is off, and membership changed more than once: a node that was cut off earlier
-                             remembers an older breaker (restarted, it has none, and with a list of nodes each half may
-                             believe in its own), and may find stragglers to make up a half. One split of a quorate
-                             component is safe: of two equal halves one has the breaker, and a half that is short of
-                             E/2 (odd E) stays inquorate if the absent could be quorate. With wait_for_all it is safe
-                             in any history in which no votes change, because who lost quorum waits for all
-    last_man_standing        nodes that were cut off before E was lowered (they still believe in the old E) merge
-                             with later losers, which makes an old majority, also with wait_for_all. Safe as long as
-                             components only shrink, and whoever was cut off returns to the quorate component
-    allow_downscale          as last_man_standing; who was cut off when somebody else left cleanly is no longer
-                             expected, nor is who left and comes back elsewhere. E is lowered by clean exits, by
-                             the number of nodes, and never below the configured value
-    expected_votes_tracking  gives up nothing
-    wait_for_all             gives up nothing, unless cancelled by the operator
-    quorum device            the device, which votes for one component at a time, is trusted; likewise master_wins
+    deviation                two partitions may both be quorate when
+    E < S                    nodes that have not met since they started form partitions of E/2 + 1 (total votes raise
+                             E only in memory; with expected_votes_tracking the raised E survives a restart)
+    expected votes or        the operator lowers E, or changes a node's votes, in one partition while another one
+    votes set at run time    exists: the other does not learn of it until they merge
+    two_node                 there are two partitions of one or two nodes each: each is quorate with a single vote, and
+                             fencing must decide. wait_for_all (the default with two_node) requires all votes to have
+                             been present once since the start, so nodes that start separately stay inquorate
+    auto_tie_breaker         wait_for_all is off and the membership has changed more than once: a node that was cut off
+                             earlier remembers an older tie breaker (after a restart it has none, and with a list of
+                             nodes each half may rely on its own), and may find stragglers to make up a half. A single
+                             split of a quorate partition is safe: only one of two equal halves has the tie breaker,
+                             and a half short of E/2 (odd E) stays inquorate if the absent nodes could be quorate. With
+                             wait_for_all it is safe as long as no votes change: a node that lost quorum waits for all
+    last_man_standing        nodes that were cut off before E was lowered (and still use the old E) merge with nodes
+                             lost later to form an old majority, even with wait_for_all. It is safe as long as
+                             partitions only shrink and cut-off nodes return to the quorate partition
+    allow_downscale          as for last_man_standing; a node that was cut off while another left cleanly is no longer
+                             expected, nor is one that left and returns in another partition. Clean exits lower E,
+                             based on the number of nodes, and never below the configured value
+    expected_votes_tracking  never
+    wait_for_all             never, unless the operator cancels it
+    quorum device            the device, which is trusted to vote for one partition at a time, does not; likewise for
+                             master_wins
 
-Eight things are stricter than in corosync 3.1; a peer notices at most a node that stays inquorate longer:
+Eight rules are stricter than in corosync 3.1. At most, a peer notices that a node stays inquorate for longer:
 
-- two_node is not obeyed when more than two nodes with votes are listed; corosync goes by how many are present.
-- A clean exit lowers E only in a component that is quorate; else two minorities could both shrink themselves quorate.
-- The tie breaker counts the votes of the absent, not only the nodes.
-- The tie breaker remembers who was present when this node was last quorate, not only the previous configuration.
-- The verdict is made anew when a configuration begins, before NODEINFO is sent (see `rules.enter_configuration`).
-- wait_for_all ends by the word of a quorate node only when a round is complete (see `rules.activate_configuration`).
-- The quorum device has votes for as long as a member's file gives it some, not those that were heard last.
-- While nodelists differ the tie breaker is off, and a ring without quorum needs so many votes that nobody can have won
-  a tie by the list of before (`Electorate.half_may_win_elsewhere`).
+- two_node is ignored if more than two nodes with votes are listed; corosync counts the nodes present.
+- A clean exit lowers E only in a quorate partition; otherwise two minorities could both shrink until they are quorate.
+- The tie breaker counts the absent nodes' votes, not only their number.
+- The tie breaker remembers the members when this node was last quorate, not only the previous configuration.
+- Quorum is recalculated when a configuration begins, before NODEINFO is sent (see `rules.enter_configuration`).
+- A quorate peer ends wait_for_all only once the round is complete (see `rules.activate_configuration`).
+- The quorum device has votes for as long as any member's file gives it some; the last announcement does not decide.
+- While nodelists differ the tie breaker is off, and an inquorate ring needs enough votes to rule out that another
+  partition has won a tie under the previous list (`Electorate.half_may_win_elsewhere`).
 
-Quorum is not cut to eight bits.
+Quorum is not truncated to eight bits.
 """
 
 from totemd.config.model import TieBreaker
@@ -58,7 +59,7 @@ from totemd.wire.votequorum import (
 
 @record
 class Tally:
-    """What is present: votes (with the quorum device's if it cast its vote), nodes, and the highest expected votes."""
+    """The votes and nodes present, including a quorum device that has cast its vote, and the highest expected votes."""
 
     votes: int
     nodes: int
@@ -76,15 +77,15 @@ def tally(electorate: Electorate) -> Tally:
 
 
 def calculate_quorum(electorate: Electorate, *, allow_decrease: bool, max_expected: int = 0) -> int:
-    """Votes needed for quorum. `max_expected` > 0 replaces the expected votes of the members.
+    """Return the votes needed for quorum. A positive `max_expected` replaces the members' expected votes.
 
-    Quorum never falls unless `allow_decrease`: a node must not become quorate by forgetting others.
+    Quorum decreases only with `allow_decrease`: a node must not become quorate by forgetting others.
     """
     count = tally(electorate)
     expected = max_expected or count.highest_expected
     quorum = max((expected + 2) // 2, (count.votes + 2) // 2)
     if electorate.half_may_win_elsewhere:
-        # The others must not even be half of a nodelist with one node more or less.
+        # The absent nodes must be fewer than half of a nodelist that differs by one node.
         quorum = max(quorum, (expected + 3) // 2)
     if not allow_decrease:
         quorum = max(quorum, electorate.quorum)
@@ -94,12 +95,12 @@ def calculate_quorum(electorate: Electorate, *, allow_decrease: bool, max_expect
 
 
 def _without_vote(electorate: Electorate) -> int:
-    """Nodes that join a managed cluster are among the members before they have a vote."""
+    """Count the members without a vote. Nodes that join a managed cluster become members before they get one."""
     return sum(voter.votes == 0 for voter in electorate.present())
 
 
 def recalculate(electorate: Electorate, *, allow_decrease: bool = False, by_current_nodes: bool = False) -> Electorate:
-    """Expected votes, quorum and the verdict anew. `by_current_nodes`: expect no more than the nodes present."""
+    """Recompute expected votes, quorum and quorate state. `by_current_nodes`: expect only the nodes present."""
     present = electorate.present()
     votes = electorate.voters.votes + electorate.device_votes
     if votes > electorate.own.expected_votes:
@@ -109,11 +110,11 @@ def recalculate(electorate: Electorate, *, allow_decrease: bool = False, by_curr
         electorate = replace(electorate, tracked_expected=tracked)
     max_expected = 0
     if by_current_nodes:
-        # Who has no vote would only make quorum harder.
+        # Counting nodes without a vote would only raise the quorum.
         max_expected = max(1, sum(voter.votes > 0 for voter in present) + (electorate.device_votes > 0))
     least = max_expected
     if by_current_nodes and electorate.settings.allow_downscale and allow_decrease:
-        # Quorum stays above the barrier; what peers are told to expect does not, as with corosync.
+        # As in corosync, the barrier bounds the quorum but not the expected votes that are announced to peers.
         least = max(max_expected, electorate.expected_barrier)
     quorum = calculate_quorum(electorate, allow_decrease=allow_decrease, max_expected=least)
     if max_expected:
@@ -122,7 +123,7 @@ def recalculate(electorate: Electorate, *, allow_decrease: bool = False, by_curr
 
 
 def expect(electorate: Electorate, expected_votes: int) -> Electorate:
-    """Let every member, this node included, expect this many votes."""
+    """Set the expected votes of every member, including this node."""
     members = {present.nodeid for present in electorate.present()} | {electorate.own_nodeid}
     voters = Voters(
         replace(voter, expected_votes=expected_votes) if voter.nodeid in members else voter
@@ -132,7 +133,7 @@ def expect(electorate: Electorate, expected_votes: int) -> Electorate:
 
 
 def are_we_quorate(electorate: Electorate) -> Electorate:
-    """The verdict, and what follows from it for wait_for_all and for the next tie."""
+    """Decide whether this node is quorate, and update the wait_for_all and tie breaker state."""
     count = tally(electorate)
     settings = electorate.settings
     if settings.wait_for_all and electorate.waiting_for_all and count.votes != electorate.own.expected_votes:
@@ -155,7 +156,7 @@ def _with_verdict(electorate: Electorate, quorate: bool) -> Electorate:
 
 
 def with_own_verdict_flags(electorate: Electorate) -> Electorate:
-    """The same with the flags that this node announces made true to `quorate` and `waiting_for_all`."""
+    """Return the electorate with this node's announced flags matching `quorate` and `waiting_for_all`."""
     flags = (NODE_QUORATE if electorate.quorate else 0) | (NODE_WAITING_FOR_ALL if electorate.waiting_for_all else 0)
     if electorate.own.flags & (NODE_QUORATE | NODE_WAITING_FOR_ALL) == flags:
         return electorate
@@ -163,19 +164,19 @@ def with_own_verdict_flags(electorate: Electorate) -> Electorate:
 
 
 def _wins_tie(electorate: Electorate, count: Tally) -> bool:
-    """Whether this is the half that auto_tie_breaker keeps alive."""
+    """Return whether this partition is the half that wins under auto_tie_breaker."""
     if electorate.tie_breaker is TieBreaker.NONE or count.votes != electorate.own.expected_votes // 2:
         return False
     absent = _absent(electorate)
     votes_by_id = {voter.nodeid: voter.votes for voter in electorate.voters}
     absent_votes = sum(votes_by_id.get(nodeid, 1) for nodeid in absent)
     if max(len(absent), absent_votes) >= electorate.quorum:
-        return False  # they may be quorate without any tie breaker
+        return False  # the absent nodes may be quorate without a tie breaker
     return has_tie_breaker(electorate)
 
 
 def _has_won_tie(electorate: Electorate, count: Tally) -> bool:
-    """Whether this half has had quorum since before a nodelist or option was changed: it does not lose it by that."""
+    """Return whether this half was quorate before a nodelist or option changed. It then keeps its quorum."""
     if not (electorate.quorate and electorate.unsure_of_ties) or 2 * count.votes < electorate.own.expected_votes:
         return False
     return {voter.nodeid for voter in electorate.present()}.issuperset(electorate.last_quorate)
@@ -187,7 +188,7 @@ def _absent(electorate: Electorate) -> set[NodeId]:
 
 
 def has_tie_breaker(electorate: Electorate) -> bool:
-    """Whether the node that decides ties is here; for a list, the first that was present before the split decides."""
+    """Return whether the tie-breaking node is present; in a list, that is the first one present before the split."""
     match electorate.tie_breaker:
         case TieBreaker.NONE:
             return False
@@ -221,8 +222,8 @@ def _has(voter: Voter, flags: int) -> bool:
 
 
 def may_expect(electorate: Electorate, expected_votes: int) -> bool:
-    """Whether the operator may set the expected votes to this: not below the votes present, nor so high that a
-    quorate cluster would lose quorum by it."""
+    """Return whether the operator may set these expected votes: no fewer than the votes present, and not so many that a
+    quorate cluster would lose quorum."""
     votes = tally(electorate).votes
     if expected_votes < max(votes, 1):
         return False
@@ -231,14 +232,14 @@ def may_expect(electorate: Electorate, expected_votes: int) -> bool:
 
 
 def may_give_device(electorate: Electorate, votes: int) -> bool:
-    """Whether the operator may give the quorum device so many votes: not if a quorate cluster would lose quorum."""
+    """Return whether the quorum device may get these votes: not if a quorate cluster would lose quorum."""
     then = recalculate(electorate.with_device_votes(votes), allow_decrease=True)
     return then.own.expected_votes <= U32_MAX and (then.quorate or not electorate.quorate)
 
 
 def may_have_votes(electorate: Electorate, changed: Voter) -> bool:
-    """Whether the operator may give a node the votes of `changed`: quorum must stay within reach of those present, and
-    all votes in the 32 bits in which peers add them up."""
+    """Return whether the operator may give a node the votes of `changed`: the members must still be able to reach
+    quorum, and the total must fit in the 32 bits that peers use."""
     then = electorate.with_voter(changed)
     quorum = calculate_quorum(then, allow_decrease=True)
     return tally(then).votes // 2 <= quorum <= tally(then).votes <= U32_MAX

@@ -1,6 +1,6 @@
-"""The quorum device: a local program that registers, then polls in time with its vote (votequorum(5)).
+"""The quorum device: a local client that registers and then periodically polls with its vote (votequorum(5)).
 
-The rules for its requests. The device's flags are bits of this node's own flags and travel in NODEINFO.
+This module handles its requests. The device's flags are part of this node's own flags and are sent in NODEINFO.
 """
 
 from collections.abc import Callable
@@ -29,40 +29,40 @@ TIMER: Final = "votequorum.device"
 _ALL_FLAGS: Final = NODE_QDEVICE_REGISTERED | NODE_QDEVICE_ALIVE | NODE_QDEVICE_CAST_VOTE | NODE_QDEVICE_MASTER_WINS
 
 Answer = Callable[[ServiceError | None], None]
-"""Called once when a registration has come back in the total order: with None, or with the refusal."""
+"""Called once when a registration has been delivered: with None, or with the error."""
 
 
 class Owner(Protocol):
-    """What the device needs of the service."""
+    """The device's interface to the votequorum service."""
 
     @property
     def electorate(self) -> Electorate: ...
 
     def change_own_flags(self, *, set_: int = 0, clear: int = 0) -> bool:
-        """Change this node's flags; True if they differ now."""
+        """Change this node's flags. Return True if they changed."""
 
     def announce(self, *, device: bool = False) -> None:
-        """Multicast this node's NODEINFO (after the device's, if asked), again and again until it is queued."""
+        """Multicast this node's NODEINFO, after the device's if `device` is set. Retry until it is queued."""
 
 
 class QuorumDevice:
-    """Registration, name and pulse of the device."""
+    """The quorum device's registration, name and liveness."""
 
     def __init__(self, host: Host, owner: Owner) -> None:
         self._host = host
         self._owner = owner
         self.name = b""
-        """Known to all nodes once one has registered it; empty before."""
+        """The device's name, known to all nodes once one has registered it; empty before that."""
         self.ring = NO_RING
-        """The device must poll for this ring."""
+        """The ring id that the device's polls must carry."""
         self.holds_sync = False
-        """Synchronization waits for the device's opinion on the new ring."""
+        """Whether synchronization is waiting for the device's vote on the new ring."""
         self._pending: tuple[bytes, Answer] | None = None
 
     @property
     def can_operate(self) -> bool:
-        """Whether the configuration allows a device. One that has none of it allows one without votes, as corosync's
-        does, unless an option is on with which a device cannot go together."""
+        """Whether the configuration allows a device. As in corosync, an unconfigured device may register without votes,
+        unless an incompatible option is set."""
         settings = self._owner.electorate.settings
         if settings.device_model is not None:
             return True
@@ -83,10 +83,10 @@ class QuorumDevice:
         return self._owner.electorate.own.flags
 
     def register(self, name: bytes, answer: Answer) -> None:
-        """Ask all nodes to know the device; `answer` follows, at once if it is registered here under that name.
+        """Register the device on all nodes and call `answer`, immediately if it is already registered here.
 
-        ACCESS: the configuration does not allow it; EXIST: registered under another name; TRY_AGAIN: a registration is
-        on its way; INVALID_PARAM: no valid name; NO_RESOURCES: the send queue is full.
+        ServiceError: ACCESS (the configuration forbids a device), EXIST (registered under another name), TRY_AGAIN (a
+        registration is in progress), INVALID_PARAM (invalid name), NO_RESOURCES (the send queue is full).
         """
         self._demand_allowed()
         self._check_name(name)
@@ -101,7 +101,7 @@ class QuorumDevice:
         self._pending = (name, answer)
 
     def unregister(self, name: bytes) -> None:
-        """NOT_EXIST: none is registered; INVALID_PARAM: another name."""
+        """Unregister the device. ServiceError: NOT_EXIST (none is registered), INVALID_PARAM (wrong name)."""
         self._demand_registered()
         self._demand_name(name)
         self._host.cancel_timer(TIMER)
@@ -111,16 +111,17 @@ class QuorumDevice:
         self._multicast(encode_qdevice_reg(QdeviceReg(QDEVICE_UNREGISTER, name)))
 
     def update(self, old_name: bytes, new_name: bytes) -> None:
-        """Rename the device on all nodes. Errors as `unregister`."""
+        """Rename the device on all nodes. ServiceError: as for `unregister`."""
         self._demand_registered()
         self._demand_name(old_name)
         self._check_name(new_name)
         self._multicast(encode_qdevice_reconfigure(QdeviceReconfigure(old_name, new_name)))
 
     def poll(self, name: bytes, cast_vote: bool, ring: RingId) -> None:
-        """The device lives, and votes for this node or not.
+        """Record that the device is alive, and whether it votes for this node.
 
-        ACCESS, NOT_EXIST, INVALID_PARAM as above; MESSAGE_ERROR if it speaks of another ring than the last one.
+        ServiceError: ACCESS (the configuration forbids a device), NOT_EXIST (none is registered), INVALID_PARAM (wrong
+        name), MESSAGE_ERROR (`ring` is not the latest ring).
         """
         self._demand_allowed()
         self._demand_registered()
@@ -136,7 +137,7 @@ class QuorumDevice:
         self._host.set_timer(TIMER, self._owner.electorate.settings.device_timeout_s, self._timed_out)
 
     def master_wins(self, name: bytes, allow: bool) -> None:
-        """Whether a component that the device votes for is quorate by that alone. Errors as `poll`."""
+        """Set whether the device's vote alone makes a partition quorate. ServiceError: as for `poll`."""
         self._demand_allowed()
         self._demand_registered()
         self._demand_name(name)
@@ -145,7 +146,7 @@ class QuorumDevice:
         self._owner.announce()
 
     def registration_delivered(self, sender: NodeId, request: QdeviceReg) -> None:
-        """QDEVICE_REG at its place in the total order."""
+        """Handle QDEVICE_REG, in total order."""
         if request.operation == QDEVICE_UNREGISTER:
             if not any(voter.flags & NODE_QDEVICE_REGISTERED for voter in self._owner.electorate.present()):
                 self.name = b""
@@ -157,12 +158,12 @@ class QuorumDevice:
             self._own_registration_delivered(request.name)
 
     def renamed(self, change: QdeviceReconfigure) -> None:
-        """QDEVICE_RECONFIGURE at its place in the total order."""
+        """Handle QDEVICE_RECONFIGURE, in total order."""
         if self.name and self.name == change.old_name:
             self.name = change.new_name
 
     def enter_configuration(self, ring: RingId) -> None:
-        """A new ring: a living device must say anew whom it votes for, within device_sync_timeout_s."""
+        """Enter a new ring. A live device must poll again within device_sync_timeout_s."""
         self.ring = ring
         both = NODE_QDEVICE_REGISTERED | NODE_QDEVICE_ALIVE
         self.holds_sync = self._flags & both == both
@@ -172,7 +173,7 @@ class QuorumDevice:
             self._host.set_timer(TIMER, patience_s, self._timed_out)
 
     def _own_registration_delivered(self, name: bytes) -> None:
-        # Every synchronization repeats the registration; nobody waits for that.
+        # Every synchronization repeats the registration, with no client waiting for it.
         if self.registered or self._pending is None or self._pending[0] != name:
             return
         answer = self._pending[1]

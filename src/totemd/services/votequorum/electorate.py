@@ -1,7 +1,7 @@
-"""The values the quorum arithmetic works on: one immutable picture of everything that decides about quorum.
+"""The immutable state that the quorum arithmetic works on.
 
-`Electorate` is what one node knows: who votes with how much, in which configuration, and what it remembers of
-earlier ones. The functions of `arithmetic` and `rules` take one and return the next; they never change it.
+An `Electorate` is one node's view: each node's votes, the current configuration, and what it remembers of earlier ones.
+The functions in `arithmetic` and `rules` take one and return the next, without modifying it.
 """
 
 from enum import IntEnum
@@ -15,7 +15,7 @@ from totemd.wire.votequorum import NODE_FIRST, NODE_QUORATE, NODE_WAITING_FOR_AL
 
 
 class VoterState(IntEnum):
-    """What a node is to the quorum, numbered as in corosync's client protocol."""
+    """A node's quorum state, numbered as in corosync's client protocol."""
 
     MEMBER = 1
     DEAD = 2
@@ -24,7 +24,7 @@ class VoterState(IntEnum):
 
 @record
 class Voter:
-    """A node that was ever seen. Its votes count while it is MEMBER."""
+    """A node that has been seen at some point. Its votes count while its state is MEMBER."""
 
     nodeid: NodeId
     state: VoterState
@@ -32,104 +32,104 @@ class Voter:
     expected_votes: int
     flags: int
     device_votes: int = 0
-    """What it gives the quorum device. Fewer than before only when all listed nodes have confirmed that."""
+    """The votes that this node gives the quorum device. They decrease only after all listed nodes have confirmed."""
 
 
 class Voters(tuple[Voter, ...]):
-    """Nodes, ascending by id. What each message asks of them is found once: with 32 nodes that is most of the work."""
+    """Voters, ascending by id. Aggregates are cached, because with 32 nodes they are most of the per-message work."""
 
     @cached_property
     def by_id(self) -> dict[NodeId, Voter]:
-        """All of them."""
+        """The voters by node id."""
         return {voter.nodeid: voter for voter in self}
 
     @cached_property
     def present(self) -> list[Voter]:
-        """Those that count now."""
+        """The voters in state MEMBER."""
         return [voter for voter in self if voter.state is VoterState.MEMBER]
 
     @cached_property
     def votes(self) -> int:
-        """Of those present."""
+        """The total votes of the members."""
         return sum(voter.votes for voter in self.present)
 
     @cached_property
     def highest_expected(self) -> int:
-        """The most votes that anybody present expects."""
+        """The highest expected votes of any member."""
         return max((voter.expected_votes for voter in self.present), default=0)
 
     @cached_property
     def device_votes(self) -> int:
-        """The most votes that anybody present gives the quorum device."""
+        """The most votes that any member gives the quorum device."""
         return max((voter.device_votes for voter in self.present), default=0)
 
 
 @record
 class Electorate:
-    """All that one node knows about votes. Build the first with `first_electorate`."""
+    """One node's complete quorum state. Create the initial one with `first_electorate`."""
 
     settings: QuorumSettings
     own_nodeid: NodeId
     voters: Voters
     """Every node ever seen (at most PROCESSOR_COUNT_MAX), ascending by id; this node is always among them."""
     members: tuple[NodeId, ...]
-    """The configuration that is in force, or being synchronized."""
+    """The configuration that is active or being synchronized."""
     activated: tuple[NodeId, ...]
-    """The configuration that was synchronized last."""
+    """The last synchronized configuration."""
     previous: tuple[NodeId, ...]
-    """The one that was activated before `members`."""
+    """The configuration that was active before `members`."""
     synchronizing: bool = False
-    """Not all members' NODEINFO of this configuration may be known."""
+    """Whether some members' NODEINFO for this configuration may still be missing."""
     quorum: int = 0
-    """Votes that are needed. Not cut to 8 bits as in corosync 3.1.7, where 256 needed votes become none."""
+    """The votes needed for quorum. Not truncated to 8 bits as in corosync 3.1.7, where 256 becomes 0."""
     quorate: bool = False
     waiting_for_all: bool = False
-    """wait_for_all, and not all were seen at once since the start or since quorum was lost."""
+    """Whether wait_for_all is set and not all nodes have been present at once since startup or loss of quorum."""
     expected_barrier: int = 0
-    """allow_downscale never goes below: expected_votes as configured, or as set by the operator later."""
+    """The lower bound for allow_downscale: expected_votes as configured, or as later set by the operator."""
     tracked_expected: int = 0
     """expected_votes_tracking: the highest expected_votes ever seen, kept on disk; 0 without tracking."""
     passing: int = 0
-    """So many votes are expected for a while only, by force or since nodelists differ: that is not kept."""
+    """A temporary expected votes value (forced, or due to differing nodelists), which tracking must not store."""
     last_quorate: tuple[NodeId, ...] = ()
-    """Who was there when this node was quorate last: the tie breaker must not forget them."""
+    """The members when this node was last quorate, which the tie breaker must remember."""
     lowest: NodeId = 0
     highest: NodeId = 0
     """Lowest and highest member when this node last saw a majority; 0: never."""
     last_man_standing: bool = False
-    """The option, until a node with more than one vote is seen."""
+    """Whether last_man_standing is in effect. It is disabled once a node with more than one vote is seen."""
     device_vote: int = 0
-    """What the vote of the quorum device is worth if it votes for this node: by its own file, or as set at run time."""
+    """The votes that the quorum device casts for this node: from this node's file, or as set at run time."""
     agreed: bool = True
-    """Whether all listed nodes have this nodelist and these options. What makes quorum easier is off until then."""
+    """Whether all listed nodes have this nodelist and these options. Options that relax quorum are off otherwise."""
     broke_ties: bool = False
-    """auto_tie_breaker was set when they last did."""
+    """Whether auto_tie_breaker was set when the nodes last agreed."""
 
     @property
     def two_node(self) -> bool:
-        """Whether one vote of two is enough now."""
+        """Whether two_node is in effect."""
         return self.settings.two_node and self.agreed
 
     @property
     def tie_breaker(self) -> TieBreaker:
-        """Which half of the votes is enough now."""
+        """The tie breaker in effect."""
         return self.settings.tie_breaker if self.agreed else TieBreaker.NONE
 
     @property
     def unsure_of_ties(self) -> bool:
-        """Whether listed nodes may break ties by other votes or options than this one."""
+        """Whether listed nodes may break ties with different votes or options from this node's."""
         return not self.agreed and (self.settings.breaks_ties or self.broke_ties)
 
     @property
     def half_may_win_elsewhere(self) -> bool:
-        """Whether nodes that are not here may have quorum as half of the nodelist that was in force before."""
+        """Whether absent nodes may have quorum as half of the previous nodelist."""
         if self.settings.wait_for_all or not self.unsure_of_ties:
             return False
         return not any(voter.flags & NODE_QUORATE for voter in self.present())
 
     @property
     def ends_waiting(self) -> bool:
-        """Whether this node is quorate while a member still waits for all: their files may list other nodes."""
+        """Whether this node is quorate while a member, whose file may list other nodes, still waits for all."""
         return self.quorate and any(voter.flags & NODE_WAITING_FOR_ALL for voter in self.present())
 
     @property
@@ -138,26 +138,26 @@ class Electorate:
         return self.voters.by_id[self.own_nodeid]
 
     def voter(self, nodeid: NodeId) -> Voter | None:
-        """The entry of `nodeid`, if it was ever seen."""
+        """Return the entry of `nodeid`; None if it has never been seen."""
         return self.voters.by_id.get(nodeid)
 
     @property
     def device_votes(self) -> int:
-        """Votes that are expected of the quorum device: the most that a member gives it, as it may vote for that one
-        alone."""
+        """The votes expected of the quorum device: the most that any member gives it, as it may vote for only that
+        one."""
         return max(self.own.device_votes, self.voters.device_votes)
 
     def with_device_votes(self, votes: int) -> "Electorate":
-        """The same with a device to which every node gives so many votes."""
+        """Return a copy in which every node gives the quorum device `votes`."""
         voters = Voters(replace(voter, device_votes=votes) for voter in self.voters)
         return replace(self, voters=voters, device_vote=votes)
 
     def present(self) -> list[Voter]:
-        """The voters that count now, ascending."""
+        """Return the voters in state MEMBER, ascending."""
         return self.voters.present
 
     def with_voter(self, changed: Voter) -> "Electorate":
-        """The same with `changed` in its place, new or not. A full table forgets its first dead node, or stays."""
+        """Return a copy with `changed` added or replaced. A full table evicts its first dead node, or is unchanged."""
         others = [voter for voter in self.voters if voter.nodeid != changed.nodeid]
         if len(others) >= PROCESSOR_COUNT_MAX:
             dead = next((voter for voter in others if voter.state is VoterState.DEAD), None)
@@ -168,7 +168,7 @@ class Electorate:
         return replace(self, voters=Voters(voters))
 
     def with_own(self, *, votes: int | None = None, expected_votes: int | None = None) -> "Electorate":
-        """The same with this node's own votes or expected votes changed."""
+        """Return a copy with this node's votes or expected votes changed."""
         own = self.own
         if votes is not None:
             own = replace(own, votes=votes)
@@ -177,13 +177,13 @@ class Electorate:
         return self.with_voter(own)
 
     def with_own_flags(self, *, set_: int = 0, clear: int = 0) -> "Electorate":
-        """The same with bits of this node's own flags set and cleared."""
+        """Return a copy with bits of this node's flags set and cleared."""
         own = self.own
         return self.with_voter(replace(own, flags=own.flags & ~clear | set_))
 
 
 def first_electorate(settings: QuorumSettings, own_nodeid: NodeId, tracked_expected: int = 0) -> Electorate:
-    """A node that has just started and knows only itself; `tracked_expected` is what ev_tracking held (0: nothing)."""
+    """Return the electorate of a node that has just started. `tracked_expected` is from ev_tracking (0: none)."""
     expected = max(settings.expected_votes, tracked_expected) if settings.expected_votes_tracking else 0
     own = Voter(
         nodeid=own_nodeid,
@@ -209,5 +209,5 @@ def first_electorate(settings: QuorumSettings, own_nodeid: NodeId, tracked_expec
 
 
 def configured_device_votes(settings: QuorumSettings) -> int:
-    """Votes of the quorum device; 0 without one."""
+    """Return the quorum device's configured votes; 0 if there is no device."""
     return settings.device_votes if settings.device_model is not None else 0

@@ -1,4 +1,4 @@
-"""What votequorum tells its callers: events pushed to listeners, and replies."""
+"""The events and replies of the votequorum service."""
 
 from enum import IntFlag
 
@@ -8,8 +8,8 @@ from totemd.services.votequorum.electorate import VoterState
 
 
 class InfoFlag(IntFlag):
-    """Flags of `NodeInfoReply`, numbered as in corosync's client protocol. The first six are this node's options and
-    verdict, the last four the asked node's quorum device."""
+    """Flags of `NodeInfoReply`, numbered as in corosync's client protocol. The first six describe this node's options
+    and quorate state, the last four the queried node's quorum device."""
 
     TWO_NODE = 1
     QUORATE = 2
@@ -32,12 +32,12 @@ FLAG_WORDS: tuple[tuple[InfoFlag, str], ...] = (
     (InfoFlag.ALLOW_DOWNSCALE, "AllowDownscale"),
     (InfoFlag.QDEVICE_REGISTERED, "Qdevice"),
 )
-"""The words that status prints, in its order."""
+"""The flag names that status prints, in order."""
 
 
 @record
 class NodeStanding:
-    """A node that was ever seen; node 0 is the quorum device registered on this node."""
+    """A known node's state and votes. Node 0 is the quorum device registered on this node."""
 
     nodeid: NodeId
     state: VoterState
@@ -46,7 +46,8 @@ class NodeStanding:
 
 @record
 class QuorumChanged:
-    """Event: the verdict, after every synchronization and whenever it flips; all nodes ever seen, ascending."""
+    """Event: the quorate state, sent after every synchronization and on every change, with all known nodes
+    ascending."""
 
     quorate: bool
     nodes: tuple[NodeStanding, ...]
@@ -54,14 +55,14 @@ class QuorumChanged:
 
 @record
 class ExpectedVotesChanged:
-    """Event: this node now expects so many votes."""
+    """Event: this node's expected votes have changed."""
 
     expected_votes: int
 
 
 @record
 class NodelistChanged:
-    """Event: the members of a new ring, ascending, before the verdict on it."""
+    """Event: the members of a new ring, ascending. Sent before that ring's `QuorumChanged`."""
 
     ring: RingId
     nodes: tuple[NodeId, ...]
@@ -69,7 +70,7 @@ class NodelistChanged:
 
 @record
 class NodeInfoReply:
-    """Votes and quorum as this node sees them, with the standing of one node."""
+    """Votes and quorum as this node sees them, with the state of one queried node."""
 
     nodeid: NodeId
     state: VoterState

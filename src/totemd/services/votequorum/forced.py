@@ -1,8 +1,8 @@
-"""Expected votes that the operator forces for a while, so that the nodes that are left have quorum.
+"""Temporarily forced expected votes, with which an operator gives the remaining nodes quorum.
 
-All present members know of it and tell those who come, so that whoever is left goes back to the configured number: when
-the time is over, or when a node that was away has come back and those present have quorum without force (protocol/,
-chapter "Services").
+All members know of the override and pass it on to joining nodes, so that any survivor can restore the configured value.
+That happens when the time is up, or when an absent node has returned and the members have quorum without the override
+(protocol/, chapter "Services").
 """
 
 from collections.abc import Callable
@@ -20,44 +20,44 @@ from totemd.wire.votequorum import (
 )
 
 FORCED_S_MAX: Final = 86_400
-"""A day; what must hold for longer belongs into the configuration."""
+"""One day. A longer override belongs in the configuration."""
 
 TIMER: Final = "votequorum.forced"
 _AGAIN_S: Final = 2.0
-"""After so long the end is announced again, should its message be lost in a change of the ring."""
+"""Interval at which the end is announced again, in case the message is lost in a membership change."""
 _TURN_S: Final = 0.2
-"""Members announce the end one after the other: mostly the first one's message is the only one."""
+"""Offset between the members' announcements of the end, so that usually only the first is sent."""
 
 
 @record
 class Forced:
-    """For status: the votes that are expected now and those of the configuration, and for how long."""
+    """An override as status shows it: the forced and the configured expected votes, and the remaining time."""
 
     votes: int
     configured: int
     seconds_left: float
     timed: bool = True
-    """False: the votes were set until further notice, and `seconds_left` is 0."""
+    """False if the override has no time limit; `seconds_left` is then 0."""
 
 
 class Owner(Protocol):
-    """What this needs of the service."""
+    """This module's interface to the votequorum service."""
 
     @property
     def electorate(self) -> Electorate: ...
 
     def state_expected(self) -> bytes:
-        """The message that has all members expect what is configured."""
+        """Return the message that resets all members to the configured expected votes."""
 
     def expects_as_configured(self) -> None:
-        """No votes are forced any more, though no message has said so: quorum may be lower again."""
+        """Note that the override has ended without a message, so that quorum may decrease again."""
 
     def send(self, kind: str, build: Callable[[], bytes]) -> None:
-        """Multicast what `build` gives as soon as there is room; the newest of a kind only."""
+        """Multicast the result of `build` when the queue has room, replacing any unsent message of this kind."""
 
 
 class ForcedExpectation:
-    """Whether expected votes are forced, since which membership and until when."""
+    """Tracks whether expected votes are forced, in which membership that began, and until when."""
 
     def __init__(self, host: Host, owner: Owner) -> None:
         self._host = host
@@ -65,15 +65,15 @@ class ForcedExpectation:
         self._until: float | None = None
         self._lowered = True
         self._companions: frozenset[NodeId] = frozenset()
-        """The members when the votes were forced; another one is a node that has come back."""
+        """The members when the votes were forced. Any other member is a node that has returned."""
         self._echoes: dict[NodeId, int] = {}
-        """Who has forced how many votes, and says so once more for members that are corosync."""
+        """The votes that each node has forced and will repeat in a plain RECONFIGURE for corosync members."""
         self._heard_s: int | None = None
-        """What members that come from elsewhere say in this synchronization: the least."""
+        """The shortest remaining time that members have announced during this synchronization."""
 
     @property
     def now(self) -> Forced | None:
-        """None: what is expected is not forced."""
+        """The current timed override; None if there is none."""
         if self._until is None:
             return None
         electorate = self._owner.electorate
@@ -82,14 +82,16 @@ class ForcedExpectation:
 
     @property
     def reported(self) -> Forced | None:
-        """What status shows as forced: `now`, or else fewer votes than configured that an operator has set."""
+        """The override that status shows: `now`, or else expected votes that an operator set below the configured
+        ones."""
         if self._until is not None:
             return self.now
         electorate = self._owner.electorate
         expected, configured = electorate.own.expected_votes, electorate.settings.expected_votes
         if expected >= configured or expected == electorate.passing:
             return None
-        # A node that came later has only adopted the lower number, as it may from other files or last_man_standing.
+        # A node that joined later has only adopted the lower value, which other files or last_man_standing can also
+        # cause.
         adopted = electorate.agreed and not electorate.settings.last_man_standing
         return (
             Forced(expected, configured, 0.0, timed=False)
@@ -98,18 +100,21 @@ class ForcedExpectation:
         )
 
     def repeats(self, sender: NodeId, votes: int) -> bool:
-        """Whether RECONFIGURE only says again, for members that are corosync, what its sender has forced."""
+        """Return whether this RECONFIGURE only repeats its sender's override for corosync members."""
         return self._echoes.pop(sender, None) == votes
 
     def expected_votes_set(self, votes: int) -> None:
-        """RECONFIGURE has set the expected votes until further notice."""
+        """End a timed override, because a RECONFIGURE has set the expected votes without a time limit."""
         self._end(f"{votes} votes were set")
         if (forced := self.reported) is not None:
             text = f"{forced.votes} votes are expected instead of {forced.configured}, by force, without a time limit"
             self._host.log("warning", f"{text}; nodes that are elsewhere may have quorum as well")
 
     def forced(self, sender: NodeId, votes: int, seconds: int) -> None:
-        """RECONFIGURE forced, once its votes are in force; 0 votes: the sender's are forced for so much longer."""
+        """Handle a forced RECONFIGURE after its votes were applied.
+
+        If `votes` is 0, the sender only announces the remaining time of its override.
+        """
         seconds = min(seconds, FORCED_S_MAX)
         electorate = self._owner.electorate
         if votes == 0:
@@ -122,7 +127,7 @@ class ForcedExpectation:
             self._begin(seconds, electorate)
 
     def announcement(self) -> bytes | None:
-        """What the other members must know when a configuration begins."""
+        """Return the message that announces the override to a new configuration; None if there is no override."""
         self._heard_s = None
         if self._until is None:
             return None
@@ -130,23 +135,23 @@ class ForcedExpectation:
         return encode_reconfigure(Reconfigure(0, left_s, RECONFIGURE_FORCED))
 
     def activated(self) -> None:
-        """Synchronization is complete."""
+        """End or adopt an override after synchronization."""
         electorate, heard_s, self._heard_s = self._owner.electorate, self._heard_s, None
         if self._until is not None and self._lowered and set(electorate.members) - self._companions:
             self._somebody_came(electorate)
         self.check()
-        # Also if other votes were forced here until now.
+        # This also applies if a different override has just ended here.
         if self._until is None and heard_s is not None and not _agrees(electorate, lowered=True):
             self._begin(heard_s, electorate)
 
     def check(self) -> None:
-        """To be called when the expected votes, or the configured ones, may have changed."""
+        """End the override if it has become redundant. Call this when expected or configured votes may have changed."""
         if self._until is not None and _agrees(self._owner.electorate, lowered=self._lowered):
             self._end("no fewer votes are expected than configured")
             self._owner.expects_as_configured()
 
     def outlives(self, configured: int) -> bool:
-        """Whether what is forced stays so when so many votes are configured."""
+        """Return whether the override would still apply with `configured` expected votes."""
         if self._until is None:
             return False
         expected = self._owner.electorate.own.expected_votes

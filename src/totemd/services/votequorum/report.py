@@ -1,4 +1,4 @@
-"""What an electorate looks like from outside: the reply to GETINFO and the cmap's runtime keys."""
+"""External views of an electorate: the reply to GETINFO and the cmap's runtime keys."""
 
 from totemd.config.model import CmapEntry, CmapType, TieBreaker
 from totemd.errors import Code, ServiceError
@@ -22,7 +22,7 @@ _DEVICE_FLAGS = (
 
 
 def node_info(electorate: Electorate, nodeid: NodeId, device_name: bytes, *, quorate: bool) -> NodeInfoReply:
-    """The reply for `nodeid` (0: this node). NOT_EXIST: never seen."""
+    """Return the reply for `nodeid` (0: this node). ServiceError: NOT_EXIST (never seen)."""
     voter = electorate.voter(nodeid or electorate.own_nodeid)
     if voter is None:
         raise ServiceError(Code.NOT_EXIST, f"node {nodeid} was never seen")
@@ -65,8 +65,8 @@ def _info_flags(electorate: Electorate, voter: Voter, *, quorate: bool) -> InfoF
 
 
 def runtime_keys(electorate: Electorate, *, reconfigured: bool = False) -> dict[str, CmapEntry]:
-    """runtime.votequorum.*: some keys exist only once their feature was used, as in corosync, or once the options have
-    been read again (`reconfigured`)."""
+    """Return the runtime.votequorum keys. As in corosync, some exist only once their feature has been used, or after a
+    reload (`reconfigured`)."""
     settings = electorate.settings
     keys = {
         "this_node_id": _u32(electorate.own_nodeid),

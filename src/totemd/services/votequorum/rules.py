@@ -1,6 +1,6 @@
-"""What the messages and events of votequorum do to an electorate (protocol/, chapter "Services"); pure functions.
+"""Pure functions that apply votequorum's messages and events to an electorate (protocol/, chapter "Services").
 
-Every node applies the same messages in the same order, so that members of one configuration decide alike.
+Every node applies the same messages in the same order, so the members of one configuration decide alike.
 """
 
 from collections.abc import Mapping
@@ -31,21 +31,21 @@ from totemd.wire.votequorum import (
 )
 
 BY_FILES: Final = 0
-"""Who has so many votes expected: no operator, but what the files say now."""
+"""The node id in a RECONFIGURE whose expected votes come from the configuration files, not from an operator."""
 
 
 def enter_configuration(
     electorate: Electorate, members: tuple[NodeId, ...], stayed: tuple[NodeId, ...] | None = None
 ) -> Electorate:
-    """A configuration begins: who is not in it is dead. `stayed`: who has come with this node from the last ring; None:
-    all of them.
+    """Enter a configuration and mark all non-members dead.
 
-    The verdict is made anew at once. So the NODEINFO that is sent next says what is true of the nodes that stayed, and
-    a node that comes from a lost majority cannot pass its stale quorum on to those that it meets.
+    `stayed` are the members that come from this node's previous ring (None: all). Quorum is recalculated immediately,
+    so the next NODEINFO reflects only the nodes that stayed, and a node from a lost majority cannot pass its stale
+    quorum on to the nodes it meets.
     """
     here = {electorate.own_nodeid, *members}
     if stayed is not None and electorate.settings.tie_breaker is not TieBreaker.NONE:
-        # The others may have been in a ring that broke in halves meanwhile, of which the one that is not here won.
+        # The other members may come from a ring that has split meanwhile, with the absent half winning the tie.
         here.intersection_update((electorate.own_nodeid, *stayed))
     voters = Voters(
         voter if voter.nodeid in here or voter.state is VoterState.DEAD else replace(voter, state=VoterState.DEAD)
@@ -58,10 +58,10 @@ def enter_configuration(
 
 
 def activate_configuration(electorate: Electorate) -> Electorate:
-    """Every member's NODEINFO has been applied.
+    """Complete a configuration after every member's NODEINFO has been applied.
 
-    Only now may the quorate end this node's waiting: what they said earlier in the round may be left over from a round
-    that was aborted, when they still were in a larger component.
+    Only now may quorate members end this node's wait_for_all: their earlier messages may be left over from an aborted
+    round, when they were still in a larger partition.
     """
     electorate = replace(electorate, activated=electorate.members, synchronizing=False)
     others = (voter for voter in electorate.present() if voter.nodeid != electorate.own_nodeid)
@@ -71,7 +71,7 @@ def activate_configuration(electorate: Electorate) -> Electorate:
 
 
 def opens_window(electorate: Electorate) -> bool:
-    """Whether the change to the current members starts last_man_standing_window anew."""
+    """Return whether the change to the current members restarts last_man_standing_window."""
     if not electorate.last_man_standing:
         return False
     somebody_left = bool(set(electorate.previous) - set(electorate.members))
@@ -83,28 +83,28 @@ def opens_window(electorate: Electorate) -> bool:
 
 
 def window_expired(electorate: Electorate) -> Electorate:
-    """last_man_standing_window is over: a quorate component now expects only the nodes it has."""
+    """Apply the end of last_man_standing_window: a quorate partition now expects only its own nodes."""
     if not (electorate.last_man_standing and electorate.quorate):
         return electorate
     return recalculate(electorate, allow_decrease=True, by_current_nodes=True)
 
 
 def apply_nodeinfo(electorate: Electorate, sender: NodeId, info: NodeInfo) -> Electorate:
-    """NODEINFO at its place in the total order."""
+    """Apply a NODEINFO, in total order."""
     if info.nodeid == DEVICE_NODEID:
         return _apply_device_info(electorate, sender, info)
     before = electorate.voter(info.nodeid)
     own = info.nodeid == electorate.own_nodeid
     says_quorate = bool(info.flags & NODE_QUORATE)
-    # A node's view of itself is newer than what it sent; only others can lead it to quorum.
-    # In a ring that is synchronized all have applied the same, and what was queued before a change is no news.
+    # A node's own state is newer than its own message, so only other nodes can lead it to quorum. After synchronization
+    # all members have applied the same messages, so one queued before a change adds nothing.
     follow = says_quorate and not own and not electorate.quorate and electorate.synchronizing
     if follow:
         electorate = _follow(electorate, info.expected_votes)
     heeded = electorate.synchronizing and (says_quorate or electorate.settings.expected_votes_tracking)
     expected_votes = info.expected_votes if heeded and not own else electorate.own.expected_votes
     if says_quorate and not own and not heeded and before is not None and before.state is VoterState.MEMBER:
-        # What all have applied since it said so is in this.
+        # The stored value already includes all changes applied since the message was sent.
         expected_votes = before.expected_votes
     leaving = bool(info.flags & NODE_LEAVING)
     now = Voter(
@@ -113,7 +113,7 @@ def apply_nodeinfo(electorate: Electorate, sender: NodeId, info: NodeInfo) -> El
         votes=electorate.own.votes if own else info.votes,
         expected_votes=expected_votes,
         flags=electorate.own.flags if own else info.flags,
-        # Who comes back says next what it gives the device now.
+        # A returning node announces its current device votes in its next message.
         device_votes=before.device_votes if before is not None and before.state is VoterState.MEMBER else 0,
     )
     electorate = electorate.with_voter(now)
@@ -122,7 +122,7 @@ def apply_nodeinfo(electorate: Electorate, sender: NodeId, info: NodeInfo) -> El
     if own or now != before or info.flags & NODE_FIRST:
         downscale = leaving and electorate.settings.allow_downscale and electorate.quorate
         electorate = recalculate(electorate, allow_decrease=follow or downscale, by_current_nodes=downscale)
-    # Its sender too, if that has lost quorum since in this ring: else it would be the only one to go on waiting.
+    # This includes the sender if it has since lost quorum in this ring, or it alone would keep waiting.
     ends_waiting = _needs_no_waiting(info.flags) and (not own or info.ring_seq != 0)
     if electorate.waiting_for_all and ends_waiting and not electorate.synchronizing:
         electorate = recalculate(_stop_waiting(electorate))
@@ -130,8 +130,10 @@ def apply_nodeinfo(electorate: Electorate, sender: NodeId, info: NodeInfo) -> El
 
 
 def _follow(electorate: Electorate, expected_votes: int) -> Electorate:
-    """Expect as many votes as a quorate member. So do those for which this node's number holds: else it would count
-    which of them was heard first."""
+    """Adopt a quorate member's expected votes, also for the inquorate members that use this node's value.
+
+    Otherwise the result would depend on the order of the members' messages.
+    """
     if not electorate.settings.expected_votes_tracking:
         for voter in electorate.present():
             if not voter.flags & NODE_QUORATE and voter.expected_votes != expected_votes:
@@ -147,7 +149,7 @@ def _apply_device_info(electorate: Electorate, sender: NodeId, info: NodeInfo) -
 
 
 def apply_reconfigure(electorate: Electorate, change: Reconfigure) -> Electorate:
-    """RECONFIGURE at its place in the total order; unknown nodes and parameters change nothing."""
+    """Apply a RECONFIGURE, in total order. Unknown nodes and parameters are ignored."""
     match change.param:
         case p if p == RECONFIGURE_EXPECTED_VOTES:
             return _expect(electorate, change.value, passing=change.nodeid == BY_FILES)
@@ -174,7 +176,7 @@ def _expect(electorate: Electorate, votes: int, *, passing: bool = False) -> Ele
 
 
 def tracks_more(electorate: Electorate, votes: int) -> bool:
-    """Whether this node goes on to expect more than these votes, which all were to expect, and more than it sees."""
+    """Return whether this node's expected votes still exceed both the requested `votes` and the votes present."""
     present = sum(voter.votes for voter in electorate.present()) + electorate.device_votes
     return electorate.own.expected_votes > max(votes, present)
 
@@ -190,9 +192,12 @@ def _stop_waiting(electorate: Electorate) -> Electorate:
 def apply_listed(
     electorate: Electorate, settings: QuorumSettings, votes: Mapping[NodeId, int], *, keeps_expected: bool
 ) -> Electorate:
-    """A replicated configuration, which all nodes put in force at one place in the total order: the options as
-    `apply_settings` does it, and `votes` of all listed nodes and the expected votes at once, so that nobody's quorum
-    depends on whose votes are heard of first. `keeps_expected`: those of before go on, as they are forced, say."""
+    """Apply a replicated configuration, which all nodes activate at the same point in the total order.
+
+    Options are applied as in `apply_settings`. All listed nodes' `votes` and the expected votes change in one step, so
+    that quorum does not depend on the order of announcements. `keeps_expected` retains the current expected votes, for
+    example while they are forced.
+    """
     electorate = apply_settings(electorate, settings).with_device_votes(configured_device_votes(settings))
     for voter in electorate.voters:
         electorate = electorate.with_voter(replace(voter, votes=votes.get(voter.nodeid, 0)))
@@ -202,10 +207,10 @@ def apply_listed(
 
 
 def apply_settings(electorate: Electorate, settings: QuorumSettings) -> Electorate:
-    """A reload: of the options two_node, wait_for_all (which may follow from it) and the device may change, and whether
-    ties are broken, which depends on the votes of the nodelist.
+    """Apply a reload. It may change two_node, wait_for_all (which two_node may imply), the device, and whether ties are
+    broken, which depends on the nodelist's votes.
 
-    Votes and expected votes change by RECONFIGURE, at one place in the total order.
+    Votes and expected votes change through RECONFIGURE instead, at one point in the total order.
     """
     old = electorate.settings
     merged = replace(
@@ -223,18 +228,18 @@ def apply_settings(electorate: Electorate, settings: QuorumSettings) -> Electora
         device_timeout_s=settings.device_timeout_s,
         device_sync_timeout_s=settings.device_sync_timeout_s,
     )
-    # A quorate cluster must not begin to wait because an option was switched on.
+    # A quorate cluster must not start waiting because an option was enabled.
     waiting = merged.wait_for_all and (electorate.waiting_for_all or not electorate.quorate)
     device_votes = configured_device_votes(merged)
     if not electorate.agreed:
-        # Somebody who is elsewhere may have quorum with them.
+        # Keep the old device votes: nodes outside this ring may have quorum through them.
         device_votes = max(device_votes, electorate.own.device_votes)
     electorate = electorate.with_voter(replace(electorate.own, device_votes=device_votes))
     barrier = electorate.expected_barrier
     electorate = replace(
         electorate,
         settings=merged,
-        # Unless an operator has set another one.
+        # The barrier follows the file unless an operator has set it.
         expected_barrier=settings.expected_votes if barrier == old.expected_votes else barrier,
         waiting_for_all=waiting,
         device_vote=configured_device_votes(merged),

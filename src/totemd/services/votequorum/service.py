@@ -1,4 +1,4 @@
-"""Votequorum: the service (5) around the rules. Messages, synchronization and timers in; verdicts and events out."""
+"""The votequorum service (5): applies messages, synchronization and timers to the rules, and publishes the results."""
 
 from collections.abc import Callable, Collection, Mapping
 from struct import Struct
@@ -83,12 +83,12 @@ _EXPECTED: Final = "expected"
 
 
 def encode_ev_tracking(expected_votes: int) -> bytes:
-    """The content of the ev_tracking file."""
+    """Return the content of the ev_tracking file."""
     return _EV_TRACKING.pack(min(expected_votes, U32_MAX))
 
 
 def decode_ev_tracking(data: bytes) -> int:
-    """Expected votes from the ev_tracking file; 0 if it holds nothing that can be read."""
+    """Return the expected votes from the ev_tracking file; 0 if it is too short."""
     return int(_EV_TRACKING.unpack_from(data)[0]) if len(data) >= _EV_TRACKING.size else 0
 
 
@@ -98,7 +98,7 @@ def _cannot_expect(votes: int, present: int) -> ServiceError:
 
 
 class VoteQuorum:
-    """Service 5. Construct, then `start` once the ring takes messages; `quorum_changed` is the quorum service's.
+    """Service 5. Call `start` once the ring accepts messages. `quorum_changed` is the quorum service's callback.
 
     The node may call `retry_pending` when the send queue has room again, so that nothing waits for the timer.
     """
@@ -117,46 +117,49 @@ class VoteQuorum:
         listed: Mapping[NodeId, int] | None = None,
         unlisted_votes: Callable[[tuple[NodeId, ...]], int] = lambda members: 0,
     ) -> None:
-        """`keys_changed` is called when `runtime_keys` may have. `listed` has the votes of all nodes if the
-        configuration is replicated: then they come from nowhere else. `unlisted_votes` tells what has to be expected
-        of nodes that this node's file lacks, for the sake of the given members' files."""
+        """Create the service.
+
+        `keys_changed` is called when `runtime_keys` may have changed. With a replicated configuration, `listed` has all
+        nodes' votes and is their only source. `unlisted_votes` returns the additional votes to expect for nodes that
+        the given members' files list and this node's file lacks.
+        """
         self._host = host
         self._keys_changed = keys_changed
         self._reconfigured = False
         self._listed = listed
         self._unlisted_votes = unlisted_votes
         self._unlisted = 0
-        """The votes that are expected beside those of the settings."""
+        """The votes expected in addition to those in the settings."""
         self._stated_expected: tuple[NodeId, int] | None = None
-        """This node and the expected votes of its configuration, as long as it has not heard itself say them."""
+        """This node's id and the configured expected votes that it has multicast, until that message is delivered."""
         self._quorum_changed = quorum_changed
         stored = host.load(EV_TRACKING_FILE)
         tracked_expected = None if stored is None else decode_ev_tracking(stored)
         self._electorate = recalculate(first_electorate(settings, host.nodeid, tracked_expected or 0))
         self._most_device_votes = self._electorate.device_votes
-        """That were heard of since the configuration was read."""
+        """The most device votes seen since the configuration was last read."""
         self._listeners: list[Listener] = []
         self._ring = NO_RING
         self._to_synchronize: list[bytes] = []
         self._nodelist_told = False
         self._told_expected = 0
-        """The expected votes that the others were told of in this ring."""
+        """The expected votes that this node announced in this ring."""
         self._told_quorate = False
-        """Whether they were told that these make quorum: then those that had none expect as many."""
+        """Whether this node announced itself as quorate, which makes inquorate members adopt its expected votes."""
         self._most_heard = 0
-        """The most that a member has said to expect in this ring."""
+        """The highest expected votes that any member has announced in this ring."""
         self._window_is_over = False
         self._doubtful = False
-        """Whether the votes that the lease lets this node count are too few."""
+        """Whether the votes with valid lease grants are too few for quorum."""
         self._granted: Collection[NodeId] | None = None
         self._withheld: Collection[NodeId] = ()
         """See `count_only`."""
         self._formed: tuple[RingId, tuple[NodeId, ...]] = NO_RING, ()
-        """The ring that may still synchronize."""
+        """The latest ring and its members. It may still be synchronizing."""
         self._verdict = QuorumView(False, *self._formed)
-        """What was told last."""
+        """The last published quorum state."""
         self._unsent: dict[str, Callable[[], bytes]] = {}
-        """What must still be multicast, newest wish by kind: built when there is room."""
+        """Builders of the unsent messages, the latest per kind. Each is called when the queue has room."""
         self.device = QuorumDevice(host, self)
         self.forced = ForcedExpectation(host, self)
         if settings.expected_votes_tracking and self._electorate.tracked_expected != tracked_expected:
@@ -164,16 +167,16 @@ class VoteQuorum:
 
     @property
     def quorate(self) -> bool:
-        """The verdict that others are told."""
+        """Whether this node is quorate, taking the quorum lease into account."""
         return self._electorate.quorate and not self._doubtful
 
     @property
     def claims_quorum(self) -> bool:
-        """The verdict that clients were told last."""
+        """The quorate state last published to clients."""
         return self._verdict.quorate
 
     def would_be_quorate(self, members: Collection[NodeId]) -> bool:
-        """Whether these members would have quorum by themselves."""
+        """Return whether these members would have quorum by themselves."""
         electorate, me = self._electorate, self._host.nodeid
         alone = enter_configuration(electorate, tuple(sorted({me, *members})))
         if me in members:
@@ -191,7 +194,7 @@ class VoteQuorum:
                 self._retract()
 
     def _weigh_lease(self) -> bool:
-        """Decide whether the lease is too short of votes; return whether that has changed."""
+        """Recompute whether the lease has too few votes for quorum. Return whether that has changed."""
         granted, doubtful = self._granted, False
         if granted is not None and (self._electorate.quorate or self._host.sync_in_progress):
             if 2 * self._electorate.quorum <= self._expected:
@@ -206,11 +209,11 @@ class VoteQuorum:
         return True
 
     def _retract(self) -> None:
-        """Quorum is lost while services synchronize."""
+        """Publish a loss of quorum during synchronization."""
         if self._verdict.quorate:
             self._verdict = QuorumView(False, *self._formed)
             self._quorum_changed(self._verdict)
-            # Not all members may have said their votes.
+            # Some members may not have announced their votes yet.
             here, known = self._verdict.members, {node.nodeid: node for node in self.nodes()}
             found = (known.get(each, NodeStanding(each, VoterState.DEAD, 0)) for each in sorted({*here, *known}))
             states = (VoterState.DEAD, VoterState.MEMBER)
@@ -218,43 +221,43 @@ class VoteQuorum:
 
     @property
     def electorate(self) -> Electorate:
-        """All that decides about quorum, as of now; during synchronization it is in flux."""
+        """The current quorum state. It is inconsistent during synchronization."""
         return self._electorate
 
     # --- callers
 
     def start(self) -> None:
-        """Tell the ring of this node."""
+        """Announce this node to the ring."""
         self.announce()
 
     def get_info(self, nodeid: NodeId = 0) -> NodeInfoReply:
-        """Votes and quorum, and the standing of `nodeid` (0: this node). NOT_EXIST: never seen."""
+        """Return votes and quorum, and the state of `nodeid` (0: this node). ServiceError: NOT_EXIST (never seen)."""
         return node_info(self._electorate, nodeid, self.device.name, quorate=self.quorate)
 
     def nodes(self) -> tuple[NodeStanding, ...]:
-        """All nodes ever seen, ascending, with what they bring; without the quorum device."""
+        """Return the state and votes of all nodes ever seen, ascending, without the quorum device."""
         return tuple(NodeStanding(voter.nodeid, voter.state, voter.votes) for voter in self._electorate.voters)
 
     def flags(self) -> tuple[str, ...]:
-        """The words that status prints: 2Node Quorate WaitForAll ... in this order."""
+        """Return the flag names that status prints, in order: 2Node Quorate WaitForAll and so on."""
         flags = self.get_info().flags
         return tuple(word for flag, word in FLAG_WORDS if flags & flag)
 
     def set_expected(self, votes: int) -> None:
-        """Have all members expect so many votes. Done when it comes back in the total order.
+        """Set the expected votes on all members. This takes effect when the message is delivered.
 
-        INVALID_PARAM: fewer than are present, or a quorate cluster would lose quorum. NO_RESOURCES: queue full.
+        ServiceError: INVALID_PARAM (fewer than the votes present, or a quorate cluster would lose quorum), NO_RESOURCES
+        (queue full).
         """
         if votes > U32_MAX or not may_expect(self._electorate, votes):
             raise _cannot_expect(votes, self.get_info().total_votes)
         self._request(Reconfigure(self._host.nodeid, votes, RECONFIGURE_EXPECTED_VOTES))
 
     def force_expected(self, votes: int, seconds: int, *, yes: bool) -> None:
-        """Have all present members expect so many votes for a while; then, or when those that are away have come back,
-        they expect the configured number again.
+        """Force the expected votes on all members for `seconds`, or until the absent nodes return.
 
-        INVALID_PARAM: as `set_expected`, or no time. ACCESS: fewer than configured, so that two components might be
-        quorate, and nobody has said `yes` to that. NO_RESOURCES: queue full.
+        ServiceError: INVALID_PARAM (as for `set_expected`, or `seconds` out of range), ACCESS (fewer than configured,
+        which risks split brain, without `yes`), NO_RESOURCES (queue full).
         """
         if not 1 <= seconds <= FORCED_S_MAX:
             raise ServiceError(Code.INVALID_PARAM, f"{seconds} s: from 1 to {FORCED_S_MAX} are possible")
@@ -266,13 +269,16 @@ class VoteQuorum:
                 Code.ACCESS, f"{votes} expected votes are fewer than the {configured} configured: that needs a yes"
             )
         self._request(Reconfigure(votes, seconds, RECONFIGURE_FORCED))
-        # For members that are corosync; ours know it already when it comes.
+        # Repeat the value for corosync members. totemd members already have it by then.
         again = Reconfigure(self._host.nodeid, votes, RECONFIGURE_EXPECTED_VOTES)
         self.send(_EXPECTED, lambda: encode_reconfigure(again))
 
     def set_votes(self, nodeid: NodeId, votes: int) -> None:
-        """Give a node (0: the quorum device) so many votes. NAME_NOT_FOUND: never seen. NOT_SUPPORTED: the
-        configuration is replicated, and gives the nodes their votes. Otherwise as `set_expected`."""
+        """Set the votes of a node (0: the quorum device).
+
+        ServiceError: NAME_NOT_FOUND (never seen), NOT_SUPPORTED (the replicated configuration determines the votes),
+        otherwise as for `set_expected`.
+        """
         if nodeid == DEVICE_NODEID:
             self._set_device_votes(votes)
             return
@@ -292,12 +298,15 @@ class VoteQuorum:
         self._request(Reconfigure(DEVICE_NODEID, votes, RECONFIGURE_NODE_VOTES))
 
     def cancel_wait_for_all(self) -> None:
-        """Let all members stop waiting (wait_for_all) until quorum is lost again. NO_RESOURCES: queue full."""
+        """End wait_for_all on all members until quorum is lost again. ServiceError: NO_RESOURCES (queue full)."""
         self._request(Reconfigure(self._host.nodeid, 0, RECONFIGURE_CANCEL_WAIT_FOR_ALL))
 
     def track_start(self, listener: Listener, *, current: bool, changes: bool) -> None:
-        """Push the present state (`current`) and register for changes. EXIST: registered already, whatever is wanted
-        now (the present state has been pushed all the same)."""
+        """Push the current state (`current`) and register for changes (`changes`).
+
+        ServiceError: EXIST if the listener is already registered, whatever the flags (the current state is still
+        pushed).
+        """
         if current:
             listener.push(self._nodelist_event())
             listener.push(self._quorum_event())
@@ -307,15 +316,18 @@ class VoteQuorum:
             self._listeners.append(listener)
 
     def track_stop(self, listener: Listener) -> None:
-        """NOT_EXIST: not registered."""
+        """Unregister the listener. ServiceError: NOT_EXIST (not registered)."""
         kept = [known for known in self._listeners if known is not listener]
         if len(kept) == len(self._listeners):
             raise ServiceError(Code.NOT_EXIST, "votequorum is not tracked")
         self._listeners = kept
 
     def reconfigure(self, settings: QuorumSettings, listed: Mapping[NodeId, int] | None = None) -> None:
-        """The configuration was read again. What may change at run time does, the votes by way of the total order; or,
-        with the votes of all `listed` nodes, at once: this is the same place in the order on all nodes."""
+        """Apply the run-time settings of a reloaded configuration.
+
+        Votes change through the total order. With `listed`, the votes of all nodes, they change immediately, because
+        all nodes make this call at the same point in the order.
+        """
         before, expected = self._electorate.settings, self._expected
         self._reconfigured = True
         if listed is not None:
@@ -324,18 +336,18 @@ class VoteQuorum:
         self._unlisted = self._unlisted_votes(self._electorate.members)
         after = apply_settings(self._electorate, settings)
         expects = self._expects(after)
-        # The device may have had more votes on other nodes, and so here; what was expected because of them is over.
-        # What is expected now may be of neither: by force, say, which ends when the file agrees with it.
+        # Other nodes may have given the device more votes, which raised the expected votes here; that ends now. The
+        # current value may also match neither file, for example an override, which ends when the file agrees with it.
         changed = expects != expected or settings.expected_votes != before.expected_votes
         changed = changed or after.own.device_votes != self._most_device_votes
         self._most_device_votes = after.device_votes
         alone = self._electorate.members == (self._host.nodeid,) and self.forced.now is None
         if changed and alone:
-            # There is nobody to wait for. With the new options and the old votes there may be no quorum for a moment.
+            # A lone node need not wait for delivery. New options with old votes could briefly lose quorum.
             after = after.with_own(votes=settings.votes)
             after = apply_reconfigure(after, Reconfigure(BY_FILES, expects, RECONFIGURE_EXPECTED_VOTES))
         elif changed and after.own.expected_votes == expected:
-            # No operator has set that: it holds until all are told what the files say now.
+            # No operator set this value, so it is temporary until the files' new value has been delivered.
             after = replace(after, passing=expected)
         self._adopt(after)
         self._keys_changed()
@@ -343,19 +355,19 @@ class VoteQuorum:
         if settings.votes != before.votes:
             self.send("votes", self._state_votes)
         if self.forced.now is not None:
-            # What is forced stays so until its time is over: a node may be taken out of the list meanwhile.
+            # An override lasts until it expires, even if a node is removed from the nodelist meanwhile.
             self.forced.check()
         if changed and not alone:
             self._expect_as_configured()
 
     @property
     def _expected(self) -> int:
-        """By the files of this node and of the other members."""
+        """The expected votes according to the files of this node and the other members."""
         return self._expects(self._electorate)
 
     @property
     def keeps_device_votes(self) -> bool:
-        """Whether the quorum device has more votes than this node's file gives it, as others may count on them."""
+        """Whether the quorum device keeps more votes than this node's file gives it, as others may rely on them."""
         return self._electorate.own.device_votes > configured_device_votes(self._electorate.settings)
 
     def _expects(self, electorate: Electorate) -> int:
@@ -364,22 +376,24 @@ class VoteQuorum:
         return settings.expected_votes + self._unlisted + max(0, electorate.device_votes - counted)
 
     def _expect_as_configured(self) -> None:
-        """Say what is configured to all, unless votes are forced: that is done when their time is over."""
+        """Multicast the configured expected votes. During an override, that happens when it expires instead."""
         if self.forced.now is None:
             self.send(_EXPECTED, self.state_expected)
 
     def nodelists_changed(self) -> None:
-        """Members have said what their files list. Fewer votes are expected only when nobody counts on them."""
+        """Update the expected votes after members announced their nodelists. Lower them only if nobody relies on
+        them."""
         before = self._unlisted
         self._unlisted = self._unlisted_votes(self._electorate.members)
-        # Whoever had files say more may have left before it took that back.
+        # The node whose file raised the expected votes may have left before lowering them again.
         passed = self._electorate.passing and self._electorate.own.expected_votes > self._expected
         if (self._unlisted != before or passed) and self.forced.now is None:
             self._expect_unlisted()
             self._expect_as_configured()
 
     def _expect_unlisted(self) -> None:
-        """Two halves of which one has a node that the other's files lack must not both find a majority."""
+        """Raise the expected votes for unlisted nodes, so that two halves with different files cannot both be
+        quorate."""
         if self._electorate.own.expected_votes < self._expected:
             raised = replace(self._electorate, passing=self._expected).with_own(expected_votes=self._expected)
             self._adopt(recalculate(raised))
@@ -391,14 +405,17 @@ class VoteQuorum:
         self._adopt(apply_listed(self._electorate, settings, listed, keeps_expected=keeps_expected))
         self.forced.check()
         if self._to_synchronize:
-            # In force before the others are told: by the votes of before they would count something of both.
+            # Rebuild the unsent messages: with the old votes in them, the others would mix both configurations.
             self._to_synchronize = self._state()
         self._keys_changed()
         self.announce(device=True)
 
     def set_agreed(self, agreed: bool) -> None:
-        """Whether all listed nodes have the same nodelist and quorum options: what makes quorum easier is off at once
-        when they differ, and on again only when all have said that they are the same."""
+        """Record whether all listed nodes have the same nodelist and quorum options.
+
+        Options that relax quorum are disabled as soon as the nodes differ, and enabled again only when all have
+        confirmed.
+        """
         before = self._electorate
         if agreed == before.agreed:
             return
@@ -421,10 +438,10 @@ class VoteQuorum:
                 self._host.log("notice" if agreed else "warning", f"{option} {text} nodelist and quorum options")
 
     def retry_pending(self) -> bool:
-        """Send the announcements that could not be queued; False: there is no room, and a timer tries again."""
+        """Send the messages that could not be queued. Return False if the queue is full; a timer then retries."""
         for kind, build in list(self._unsent.items()):
             if kind == _EXPECTED and self._host.between_rings:
-                # It depends on who the members are, and is sent when that is known.
+                # The value depends on the membership, so wait until that is known.
                 continue
             if not self._host.multicast(build()):
                 self._host.set_timer(_RETRY_TIMER, _RETRY_DELAY_S, self._retry)
@@ -433,13 +450,13 @@ class VoteQuorum:
         return True
 
     def leaving(self) -> None:
-        """This node is about to leave cleanly: under allow_downscale the others need not expect it."""
+        """Announce a clean leave, so that with allow_downscale the others stop expecting this node."""
         if self._electorate.settings.allow_downscale:
             self.change_own_flags(set_=NODE_LEAVING)
             self.announce()
 
     def runtime_keys(self) -> dict[str, CmapEntry]:
-        """The cmap's runtime.votequorum keys as of now."""
+        """Return the current runtime.votequorum keys of the cmap."""
         keys = runtime_keys(self._electorate, reconfigured=self._reconfigured)
         if self._electorate.settings.device_model is not None:
             keys["runtime.votequorum.qdevice_can_operate"] = CmapEntry(CmapType.U8, 1)
@@ -463,7 +480,7 @@ class VoteQuorum:
                 raise BadPacket("votequorum function unknown", f"{function} from node {sender}")
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Synchronization brings the members; until then only a loss of quorum is told of them."""
+        """Remember the new ring, which is needed only to report a loss of quorum before synchronization ends."""
         if change.kind is MembershipKind.REGULAR:
             self._formed = change.ring, change.members
 
@@ -472,7 +489,7 @@ class VoteQuorum:
         self._adopt(enter_configuration(self._electorate, tuple(sorted(members)), transitional))
         unlisted = self._unlisted_votes(self._electorate.members)
         if self.forced.now is None and (unlisted > self._unlisted or self._electorate.passing):
-            # Files may also have said more since, and the ring broke before all were told.
+            # The files' votes may also have increased, with the ring breaking before all members learned of it.
             self._unlisted = max(unlisted, self._unlisted)
             self._expect_unlisted()
         if opens_window(self._electorate):
@@ -480,7 +497,7 @@ class VoteQuorum:
             delay_s = self._electorate.settings.last_man_standing_window_s
             self._host.set_timer(_WINDOW_TIMER, delay_s, self._window_expired)
         self.device.enter_configuration(ring)
-        # NODEINFO is the state at this place of the total order, not at the time when the queue has room.
+        # NODEINFO must carry the state at this point in the total order, not when the queue has room.
         self._to_synchronize = self._state()
         self._told_expected = self._electorate.own.expected_votes
         self._told_quorate = self._electorate.quorate
@@ -513,7 +530,7 @@ class VoteQuorum:
             self.announce()
 
     def _counts_too_much(self) -> bool:
-        """Whether members were told more votes in this ring than anybody wants now: forced ones that have ended."""
+        """Return whether members were given too many expected votes in this ring, from an override that has ended."""
         electorate = self._electorate
         if electorate.settings.expected_votes_tracking and electorate.own.expected_votes < self._told_expected:
             return True
@@ -523,8 +540,10 @@ class VoteQuorum:
         return apply_reconfigure(electorate, stated).quorum < electorate.quorum
 
     def _counts_otherwise(self) -> bool:
-        """Whether an operator has set the expected votes where there was no quorum, and members have come that were not
-        told: nobody follows whom."""
+        """Return whether an operator set the expected votes in an inquorate partition that new members have now joined.
+
+        Without a quorate member, no node adopts another's value.
+        """
         electorate = self._electorate
         if self._told_quorate or self.forced.now is not None or electorate.passing:
             return False
@@ -532,8 +551,10 @@ class VoteQuorum:
         return its_own and not set(electorate.members) <= set(electorate.previous)
 
     def _stood_last_in_vain(self) -> bool:
-        """Whether last_man_standing has lowered what this node needs, and a member needs more: none of them came with
-        quorum, so nobody follows whom."""
+        """Return whether last_man_standing has lowered this node's quorum below another member's.
+
+        If no member arrived with quorum, no node adopts another's value.
+        """
         electorate = self._electorate
         if not electorate.last_man_standing or self._told_quorate or self.forced.now is not None:
             return False
@@ -545,10 +566,10 @@ class VoteQuorum:
     def sync_abort(self) -> None:
         self._to_synchronize = []
 
-    # --- what the device needs of us
+    # --- interface for the quorum device and forced votes
 
     def change_own_flags(self, *, set_: int = 0, clear: int = 0) -> bool:
-        """Change this node's flags; True if they differ now."""
+        """Change this node's flags. Return True if they changed."""
         before = self._electorate.own.flags
         self._electorate = self._electorate.with_own_flags(set_=set_, clear=clear)
         if self._electorate.own.flags == before:
@@ -559,43 +580,43 @@ class VoteQuorum:
         return True
 
     def _lost_device_vote(self) -> None:
-        """The device may have given it to others. This counts at once, and not when the others have been told."""
+        """Drop the device's vote without waiting for delivery, because it may now vote for another partition."""
         if not self._host.sync_in_progress:
             self._adopt(recalculate(self._electorate))
         elif not recalculate(self._electorate).quorate or (self._weigh_lease() and self._doubtful):
             self._retract()
 
     def announce(self, *, device: bool = False) -> None:
-        """Multicast this node's NODEINFO, after the device's if asked; later if the queue is full now."""
+        """Multicast this node's NODEINFO, after the device's if `device` is set. Retry later if the queue is full."""
         if device:
             self.send("device nodeinfo", self._device_nodeinfo)
         self.send("nodeinfo", lambda: self._own_nodeinfo(self._ring))
 
     def expects_as_configured(self) -> None:
-        """What was forced here has ended."""
+        """Restore the configured barrier after an override has ended here."""
         barrier = self._electorate.settings.expected_votes
         self._adopt(recalculate(replace(self._electorate, expected_barrier=barrier), allow_decrease=True))
 
     def state_expected(self) -> bytes:
-        """The message that has all members expect what is configured."""
+        """Return the message that resets all members to the configured expected votes."""
         self._stated_expected = self._host.nodeid, self._expected
         return encode_reconfigure(Reconfigure(BY_FILES, self._expected, RECONFIGURE_EXPECTED_VOTES))
 
     def send(self, kind: str, build: Callable[[], bytes]) -> None:
-        """Multicast what `build` gives as soon as there is room; the newest of a kind only."""
+        """Multicast the result of `build` when the queue has room, replacing any unsent message of this kind."""
         self._unsent[kind] = build
         self.retry_pending()
 
-    # --- inside
+    # --- internals
 
     def _nodeinfo_delivered(self, sender: NodeId, info: NodeInfo) -> None:
         if info.nodeid not in (sender, DEVICE_NODEID):
             raise BadPacket("votequorum nodeinfo for another node", f"{info.nodeid} from node {sender}")
         if self._listed is not None and info.nodeid != DEVICE_NODEID:
-            # It may have been queued before a configuration came into force: its votes would be those of before.
+            # The message may have been queued before the configuration was activated, and so carry the old votes.
             info = replace(info, votes=self._listed.get(info.nodeid, 0))
         device_votes = self._electorate.device_votes
-        # One of an earlier ring has waited in a queue, and synchronization has told what is true since.
+        # Ignore a NODEINFO that was queued in an earlier ring: synchronization has superseded it.
         if info.ring_seq in (NO_RING.seq, self._ring.seq):
             self._most_heard = max(self._most_heard, info.expected_votes)
             self._adopt(apply_nodeinfo(self._electorate, sender, info))
@@ -603,17 +624,17 @@ class VoteQuorum:
             self._expect_as_configured()
         own = self._electorate.own
         if info.nodeid == own.nodeid and (info.votes, info.expected_votes) != (own.votes, own.expected_votes):
-            # It was queued before a change that has overtaken it: the others believe what was true then.
+            # A change overtook this message in the queue, so the others now have stale values.
             self.announce()
 
     def _reconfigure_delivered(self, sender: NodeId, change: Reconfigure) -> None:
         if change.param == RECONFIGURE_EXPECTED_VOTES and change.value == 0:
             raise BadPacket("votequorum expects no votes", f"from node {sender}")
         if change.param == RECONFIGURE_EXPECTED_VOTES and self.forced.repeats(sender, change.value):
-            # Others may have been set in between, and hold.
+            # Ignore the repeat: another value may have been set in between, and must stay.
             return
         if change.param == RECONFIGURE_WINDOW_OVER:
-            # Of an earlier ring it says nothing of those who have left since.
+            # A message from an earlier ring does not account for nodes that have left since.
             if change.value == self._ring.seq & U32_MAX and not self._electorate.synchronizing:
                 self._adopt(window_expired(self._electorate))
             return
@@ -622,7 +643,7 @@ class VoteQuorum:
         if change.param == RECONFIGURE_EXPECTED_VOTES and self._electorate.own.expected_votes == expected:
             self._push(ExpectedVotesChanged(expected))
         if change.param == RECONFIGURE_EXPECTED_VOTES and tracks_more(self._electorate, change.value):
-            # All have to count alike.
+            # All members must use the same expected votes.
             self.send(_EXPECTED, self._tracked)
         if change.param == RECONFIGURE_EXPECTED_VOTES:
             self.forced.expected_votes_set(change.value)
@@ -631,7 +652,7 @@ class VoteQuorum:
         if change.param == RECONFIGURE_EXPECTED_VOTES and (sender, change.value) == self._stated_expected:
             self._stated_expected = None
             if change.value != self._expected:
-                # It was queued before a change that has overtaken it, and set back what others said since.
+                # A change overtook this message in the queue, so it has overwritten newer values.
                 self._expect_as_configured()
 
     def _adopt(self, after: Electorate) -> None:
@@ -640,7 +661,7 @@ class VoteQuorum:
             return
         self._most_device_votes = max(self._most_device_votes, after.device_votes)
         if after != before and not self._host.sync_in_progress:
-            # Else once for all that is said there.
+            # During synchronization the keys are published once, at the end.
             self._keys_changed()
         if after.tracked_expected != before.tracked_expected:
             self._persist()
@@ -665,12 +686,12 @@ class VoteQuorum:
 
     def _window_expired(self) -> None:
         if self._host.sync_in_progress:
-            self._window_is_over = True  # the electorate is complete again at activation
+            self._window_is_over = True  # applied at activation, when the electorate is complete again
         else:
             self._end_window()
 
     def _end_window(self) -> None:
-        """Members that have not seen anybody leave have no window of their own, and are told."""
+        """End the last_man_standing window and tell the others: members that saw nobody leave have no timer."""
         expected = self._electorate.own.expected_votes
         self._adopt(window_expired(self._electorate))
         if self._electorate.own.expected_votes < expected and len(self._electorate.members) > 1:
@@ -696,7 +717,7 @@ class VoteQuorum:
         return QuorumChanged(self.quorate, nodes)
 
     def _state(self) -> list[bytes]:
-        """What the others are told in synchronization."""
+        """Return the messages that this node sends during synchronization."""
         messages = [self._own_nodeinfo(), self._device_nodeinfo()]
         forced = self.forced.announcement()
         if forced is not None:
