@@ -1,14 +1,14 @@
-"""Who may use the daemon's sockets, and for what, by what the kernel says about the peer.
+"""Access control for the daemon's sockets, based on the peer credentials that the kernel reports.
 
-Whether somebody is let in is decided once per connection: root and the daemon's own user, the users and groups that the
-configuration's `uidgid` sections list (corosync.conf(5)), and those whom an administrator's program has let in at run
-time, by setting the cmap's key uidgid.uid.NUMBER or uidgid.gid.NUMBER to 1 (u8). Everybody else is refused with a text
-that says what the operator has to write.
+Access is decided once per connection. It is granted to root, the daemon's own user, the users and groups in the
+configuration's `uidgid` sections (corosync.conf(5)), and those that an administrator's client has allowed at run time
+by setting the cmap key uidgid.uid.NUMBER or uidgid.gid.NUMBER to 1 (u8). Everybody else is rejected with a message that
+tells the operator what to configure.
 
-Whoever is in may use all that the ring does, and so can disturb it, unless only the section `readers` lists him: such
-readers may look, and no more (`Request.for_readers`, `QbService.for_readers`). Only root and the daemon's own user, its
-*administrators*, decide what outlasts that: who belongs to the cluster, who has quorum, who else is let in, and which
-files are written. And only they hear and say something in the groups of totemd's own programs.
+An admitted client may use all of the ring's features, and so can disrupt it. The exception is a user listed only in the
+`readers` section, who has read-only access (`Request.for_readers`, `QbService.for_readers`). Only root and the
+daemon's own user, the *administrators*, may make lasting changes: to cluster membership, quorum, access rights, and the
+files that are written. Only they may send or receive in the groups of totemd's own programs.
 """
 
 from collections.abc import Callable
@@ -22,20 +22,20 @@ from totemd.services.cmap.rules import decides_quorum, is_administrative
 ROOT_UID = 0
 
 RESERVED: Final = b"totemd."
-"""How the names of process groups begin that totemd's own programs use."""
+"""Name prefix of the process groups that totemd's own programs use."""
 
 FILES: Final = RESERVED + b"files"
-"""The group of the copies of the cluster's files."""
+"""The group of the shared files' replicas."""
 
 LOCKS: Final = RESERVED + b"locks"
-"""The group of the stores that extend their own clients' locks, and leave those of its other members alone."""
+"""The group of file stores that extend their own clients' locks and leave those of its other members alone."""
 
 ALERTS: Final = b"totemd.alerts"
-"""The group by which those who tell alerts know which of them does. One may be in it who else may only look."""
+"""The group in which alert senders agree on who sends. The alerts user may join it even if otherwise read-only."""
 
 
 class AccessPolicy:
-    """The decision; `settings` may be replaced at any time and holds for connections made from then on."""
+    """Decides what a peer may do. `settings` may be replaced at any time, and applies to new connections."""
 
     def __init__(
         self,
@@ -45,14 +45,15 @@ class AccessPolicy:
         *,
         managed: bool = False,
     ) -> None:
-        """`granted`: whether a program has set such a key. `managed`: the cluster's configuration is replicated."""
+        """Create a policy. `granted` returns whether a client has set a given uidgid key, and `managed` is true if the
+        cluster's configuration is replicated."""
         self.own_uid = own_uid
         self.settings = settings
         self._granted = granted
         self._managed = managed
 
     def refusal(self, peer: Credentials) -> str | None:
-        """None: the peer is let in. Otherwise why not, and what to do about it."""
+        """Return None if the peer may connect; otherwise the reason and the remedy."""
         settings = self.settings
         if not self.reads_only(peer) or peer.uid in settings.reader_uids or peer.gid in settings.reader_gids:
             return None
@@ -64,7 +65,7 @@ class AccessPolicy:
         )
 
     def reads_only(self, peer: Credentials) -> bool:
-        """Whether the peer, if it is let in, may only look. For a connection that is made now: ask once."""
+        """Return whether the peer, if admitted, has read-only access. Call this once, when it connects."""
         return not (
             self.administers(peer)
             or peer.uid in self.settings.uids
@@ -74,16 +75,16 @@ class AccessPolicy:
         )
 
     def administers(self, peer: Credentials) -> bool:
-        """Whether the peer is root or the daemon's own user."""
+        """Return whether the peer is root or the daemon's own user."""
         return peer.uid in (ROOT_UID, self.own_uid)
 
     def check_administers(self, peer: Credentials) -> None:
-        """ServiceError ACCESS unless the peer is root or the daemon's own user."""
+        """Raise ServiceError (ACCESS) unless the peer is root or the daemon's own user."""
         if not self.administers(peer):
             raise ServiceError(Code.ACCESS, "only root and the daemon's own user may do this")
 
     def check_group(self, peer: Credentials, group: bytes, *, reads_only: bool = False) -> None:
-        """ServiceError ACCESS if the group is none that the peer may be in; `reads_only`: that may only look."""
+        """Raise ServiceError (ACCESS) unless the peer may join the group. `reads_only` marks a read-only peer."""
         if group == ALERTS and peer.uid == self.settings.alerts_uid:
             return
         if reads_only:
@@ -96,18 +97,21 @@ class AccessPolicy:
             )
 
     def check_key(self, peer: Credentials, key: str) -> None:
-        """ServiceError ACCESS if the key of the cmap is none that the peer may change."""
+        """Raise ServiceError (ACCESS) unless the peer may change this cmap key."""
         if (is_administrative(key) or decides_quorum(key)) and not self.administers(peer):
             raise ServiceError(Code.ACCESS, f"only root and the daemon's own user may change {key}")
 
     def check_library_votes(self, peer: Credentials) -> None:
-        """ServiceError ACCESS if the peer may not change votes by corosync's libraries. Corosync lets everybody do it
-        who is let in; there is none in the ring of a managed cluster, whose votes are its administrators' matter."""
+        """Raise ServiceError (ACCESS) unless the peer may change votes through corosync's libraries.
+
+        As in corosync, any admitted client may. A managed cluster has no corosync nodes and restricts this to
+        administrators.
+        """
         if self._managed:
             self.check_administers(peer)
 
     def check_library_key(self, peer: Credentials, key: str) -> None:
-        """As `check_key`, for corosync's libraries."""
+        """Like `check_key`, for clients of corosync's libraries."""
         if is_administrative(key):
             self.check_key(peer, key)
         elif decides_quorum(key):

@@ -1,7 +1,7 @@
-"""Typed arguments of requests: what a client may write, and what it is told when it wrote something else.
+"""Typed request arguments: validation, conversion and error messages.
 
-Every error names the request, the argument, what was found and what is allowed, because the reader of that text is a
-person who typed a command or wrote a client.
+Every error names the request, the argument, the value found and the values allowed, because it is read by a person who
+typed a command or wrote a client.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -12,22 +12,22 @@ from totemd.errors import CallerError
 from totemd.record import record
 
 Arguments: TypeAlias = dict[str, Any]
-"""Checked and converted values by name; optional arguments that were not given have their default."""
+"""Validated and converted values by name. Omitted optional arguments have their default."""
 
 SHOWN_CHARACTERS_MAX: Final = 80
-"""Of a wrong value, in an error text."""
+"""Maximum number of characters of an invalid value that an error message shows."""
 
 U32_MAX: Final = 2**32 - 1
 U64_MAX: Final = 2**64 - 1
 
 
 class BadRequest(CallerError):
-    """The request is not one of ours, or its arguments are not what it takes: code "bad_request"."""
+    """An unknown request or invalid arguments, reported with the code `bad_request`."""
 
 
 @record
 class Kind:
-    """A type of argument. `convert` returns the value to use, or raises ValueError."""
+    """An argument type. `convert` returns the value to use, or raises ValueError."""
 
     allowed: str
     convert: Callable[[object], Any]
@@ -35,7 +35,7 @@ class Kind:
 
 @record
 class Argument:
-    """One argument. Not required means: `default` when it is absent or None."""
+    """An argument's specification. If it is not required, `default` is used when it is absent or None."""
 
     name: str
     kind: Kind
@@ -44,7 +44,7 @@ class Argument:
 
 
 def integer(low: int, high: int) -> Kind:
-    """A whole number within bounds, both included; booleans are none."""
+    """Return the type of integers from `low` to `high` inclusive. Booleans are rejected."""
 
     def convert(value: object) -> int:
         if type(value) is not int or not low <= value <= high:
@@ -55,7 +55,7 @@ def integer(low: int, high: int) -> Kind:
 
 
 def choice(*words: str) -> Kind:
-    """One of these words."""
+    """Return the type that accepts exactly these words."""
 
     def convert(value: object) -> str:
         if type(value) is not str or value not in words:
@@ -66,7 +66,7 @@ def choice(*words: str) -> Kind:
 
 
 def text(characters_max: int, *, empty: bool = False) -> Kind:
-    """A string of bounded length."""
+    """Return the type of strings with a bounded length."""
 
     def convert(value: object) -> str:
         if type(value) is not str or len(value) > characters_max or not (value or empty):
@@ -101,11 +101,11 @@ BOOLEAN: Final = Kind("true or false", _boolean)
 SCALAR: Final = Kind("a number, a string or bytes", _scalar)
 NODE_ID: Final = integer(1, U32_MAX)
 IDENT: Final = integer(0, U64_MAX)
-"""A request's id."""
+"""The type of a request id."""
 
 
 def check_arguments(request: str, specification: Iterable[Argument], given: Mapping[Any, object]) -> Arguments:
-    """Check and convert `given`; BadRequest names the first argument that is wrong, unknown or missing."""
+    """Validate and convert `given`. Raise BadRequest for the first invalid, unknown or missing argument."""
     checked: Arguments = {}
     known = 0
     for argument in specification:
@@ -136,7 +136,7 @@ def _refuse_unknown(request: str, names: list[str], given: Mapping[Any, object])
 
 
 def suggestion(word: object, known: Collection[str]) -> str:
-    """A question in brackets if one of `known` is near `word`, else nothing."""
+    """Return a "did you mean" hint if one of `known` is close to `word`; otherwise an empty string."""
     if type(word) is not str:
         return ""
     near = get_close_matches(word[:SHOWN_CHARACTERS_MAX], known, n=1)
@@ -144,7 +144,7 @@ def suggestion(word: object, known: Collection[str]) -> str:
 
 
 def shown(value: object) -> str:
-    """A client's value for an error text: its type and the beginning of it."""
+    """Format a client's value for an error message, with its type and truncated if long."""
     if value is None:
         return "null"
     if type(value) is str:

@@ -1,9 +1,9 @@
-"""What waits for clients that read slowly, of both fronts together, and the bounds on it.
+"""Limits on the output queued for slow clients, across the native and the libqb front end.
 
-A client that goes on reading may have much waiting. One that has read nothing for CLIENT_SILENCE_MAX_S is cut off if
-more than CLIENT_BACKLOG_BYTES_MAX wait for it. And if more than CLIENTS_BACKLOG_BYTES_MAX wait for all clients after
-everything was written that could be, then clients are cut off until it is less: of the user for whom most waits, the
-one with the most, and those who read last. So no user can have others cut off.
+A client that keeps reading may have a large backlog. One that has read nothing for CLIENT_SILENCE_MAX_S is disconnected
+if its backlog exceeds CLIENT_BACKLOG_BYTES_MAX. If the total still exceeds CLIENTS_BACKLOG_BYTES_MAX after all possible
+writes, clients are disconnected until it does not. Each victim belongs to the user with the largest total, so no user
+can get another's clients disconnected. That user's stalled clients go first, the largest backlog first.
 """
 
 from collections import Counter
@@ -13,26 +13,26 @@ from typing import Final
 from totemd.limits import CLIENT_BACKLOG_BYTES_MAX, CLIENT_SILENCE_MAX_S, CLIENTS_BACKLOG_BYTES_MAX
 
 PAUSE_S: Final = 1.0
-"""Who has read something in this time is cut off after those who have not."""
+"""A client that has read within this time is disconnected only after those that have not."""
 
 
 class Backlog:
-    """One per node."""
+    """The total backlog of one node's clients."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
-        """`clock`: seconds, never going back."""
+        """Create an empty backlog. `clock` returns monotonic seconds."""
         self.clock = clock
         self.total_bytes = 0
-        """Of clients that have not been cut off."""
+        """The total backlog of the clients that have not been disconnected."""
         self._waiting: dict[Account, None] = {}
 
     @property
     def too_much(self) -> bool:
-        """Whether `enforce` will cut somebody off."""
+        """Whether `enforce` would disconnect a client."""
         return self.total_bytes > CLIENTS_BACKLOG_BYTES_MAX
 
     def enforce(self) -> None:
-        """Cut off whom the bound demands; what could be written has been."""
+        """Disconnect clients until the total is within the limit. Call this after writing all that can be written."""
         while self.too_much:
             by_user: Counter[int] = Counter()
             for account in self._waiting:
@@ -45,44 +45,44 @@ class Backlog:
             )
 
     def add(self, account: "Account", size_bytes: int) -> None:
-        """More waits for a client; called by its account."""
+        """Count newly queued bytes. Called by the client's account."""
         self._waiting[account] = None
         self.total_bytes += size_bytes
 
     def remove(self, account: "Account", size_bytes: int) -> None:
-        """Less waits for a client; called by its account."""
+        """Count written bytes. Called by the client's account."""
         self.total_bytes -= size_bytes
         if not account.queued_bytes:
             self._waiting.pop(account, None)
 
     def forget(self, account: "Account") -> None:
-        """A client is gone, or will be soon; called by its account."""
+        """Stop counting a client that is disconnecting. Called by its account."""
         self._waiting.pop(account, None)
         self.total_bytes -= account.queued_bytes
 
 
 class Account:
-    """What waits for one client of user `uid`."""
+    """The backlog of one client of user `uid`."""
 
     __slots__ = ("_backlog", "_closed", "_cut", "_silent_since", "queued_bytes", "uid")
 
     def __init__(self, backlog: Backlog, uid: int, cut: Callable[[str], None]) -> None:
-        """`cut` ends the connection, and must be safe at any time; it may add a farewell."""
+        """Create an account. `cut` closes the connection, may queue a final message, and must be safe at any time."""
         self._backlog = backlog
         self._cut = cut
         self._closed = False
         self._silent_since: float | None = None
-        """When more was queued than a client may leave unread for long; None: it has read since, or less is queued."""
+        """When the backlog exceeded the per-client limit; None if it is below, or the client has read since."""
         self.uid = uid
         self.queued_bytes = 0
 
     @property
     def silent_s(self) -> float:
-        """For how long the client has read nothing, as far as that matters."""
+        """How long the client has read nothing while its backlog is over the limit."""
         return 0.0 if self._silent_since is None else self._backlog.clock() - self._silent_since
 
     def add(self, size_bytes: int) -> None:
-        """So many bytes more are queued; too many for a client that does not read end its connection."""
+        """Count newly queued bytes, and disconnect the client if it is over the limit and not reading."""
         self.queued_bytes += size_bytes
         if self._closed:
             return
@@ -95,21 +95,21 @@ class Account:
         self._backlog.add(self, size_bytes)
 
     def remove(self, size_bytes: int) -> None:
-        """So many bytes have left the daemon."""
+        """Count bytes that have been written."""
         self.queued_bytes -= size_bytes
         self._silent_since = None
         if not self._closed:
             self._backlog.remove(self, size_bytes)
 
     def cut_off(self, reason: str, *, added_bytes: int = 0) -> None:
-        """End the connection; `added_bytes` of what is queued are not counted yet."""
+        """Disconnect the client. `added_bytes` of its backlog are not yet included in the total."""
         self.queued_bytes -= added_bytes
         self.close()
         self.queued_bytes += added_bytes
         self._cut(reason)
 
     def close(self) -> None:
-        """What is still queued will leave the daemon's memory soon. Calling it again is fine."""
+        """Remove this backlog from the total, as it will be freed soon. Safe to call twice."""
         if not self._closed:
             self._closed = True
             self._backlog.forget(self)

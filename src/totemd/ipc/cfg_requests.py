@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 _SHUTDOWN_KINDS: Final = {kind.name.lower(): kind for kind in ShutdownKind}
 _REASON_CHARACTERS_MAX: Final = 4096
-"""The service allows less, in bytes, and says so."""
+"""A loose bound: the service enforces a lower one, in bytes, with its own error message."""
 
 
 def _kill(session: "Session", ident: int, given: Arguments) -> object:

@@ -1,4 +1,4 @@
-"""Requests about who belongs to the cluster: tickets, remove, leave. The node's shell carries them out."""
+"""Requests that change cluster membership: tickets, remove, leave and links. The node's shell carries them out."""
 
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
@@ -14,36 +14,39 @@ if TYPE_CHECKING:
 NAME_CHARACTERS_MAX: Final = 255
 
 Done: TypeAlias = Callable[[Mapping[str, object] | ServiceError], None]
-"""Called once with the reply's value, or with why it was refused."""
+"""Called once with the reply's value or the error."""
 
 
 class ClusterPort(Protocol):
-    """Who carries them out. `who` says for the history who asks. ServiceError, or `done` with one: refused."""
+    """The shell's implementation of these requests. `who` identifies the caller in the history.
+
+    A request is rejected by raising ServiceError or passing one to `done`.
+    """
 
     def invite(self, ttl_s: int, node_name: str | None, votes: int, done: Done) -> None:
-        """Make a ticket for a node with so many votes at most: {ticket, id, expires, contacts}."""
+        """Create a ticket for a node with at most `votes` votes. Reply: {ticket, id, expires, contacts}."""
 
     def tickets(self, done: Done) -> None:
-        """The tickets that this node gave, and who came with them: {tickets}."""
+        """List the tickets that this node has issued, and who used them. Reply: {tickets}."""
 
     def revoke(self, ticket: str, done: Done) -> None:
-        """Let nobody come with the ticket of that id any more, or with all that are open: {tickets}."""
+        """Revoke the ticket with this id, or all open tickets. Reply: {tickets}."""
 
     def remove(self, node: str, force: bool, who: str, done: Done) -> None:
-        """Take another node out: {nodeid, name, version}."""
+        """Remove another node from the cluster. Reply: {nodeid, name, version}."""
 
     def leave(self, who: str, done: Done) -> None:
-        """Take this node out and end it: {nodeid, name, version}."""
+        """Remove this node from the cluster and stop it. Reply: {nodeid, name, version}."""
 
     def add_link(self, addresses: Mapping[str, str], force: bool, who: str, done: Done) -> None:
-        """Have the nodes, by name or id, use these addresses as well: {number, version, problems}."""
+        """Add a network, given each node's address by name or id. Reply: {number, version, problems}."""
 
     def remove_link(self, number: int, force: bool, who: str, done: Done) -> None:
-        """Have nobody use that network any more: {number, version}."""
+        """Remove a network from all nodes. Reply: {number, version}."""
 
 
 def not_managed(then: str) -> ServiceError:
-    """What becomes of requests for which a cluster must be managed; `then` ends the advice."""
+    """Return the error for a request that needs a managed cluster. `then` is appended to the advice."""
     return ServiceError(
         Code.NOT_SUPPORTED,
         "this cluster's configuration is kept by hand: it has no totem.cluster_id (totemctl cluster create makes a "
@@ -52,12 +55,12 @@ def not_managed(then: str) -> ServiceError:
 
 
 def who_asks(session: "Session") -> str:
-    """The client, for the history."""
+    """Describe the client for the history."""
     return f"uid {session.credentials.uid} on node {session.services.node.nodeid}"
 
 
 class Answer:
-    """What answers the request `ident` when its work is done; a `Done` that knows whether anybody still waits."""
+    """A `Done` callback that replies to the request `ident` and can report that the client has disconnected."""
 
     def __init__(self, session: "Session", ident: int) -> None:
         self._session = session
@@ -70,18 +73,18 @@ class Answer:
             self._session.answer_later(self._ident, result)
 
     def when_gone(self, end: Callable[[], None]) -> None:
-        """Have `end` called if the client goes before it is answered."""
+        """Call `end` if the client disconnects before the reply."""
         self._session.when_gone(self._ident, end)
 
 
 def answer_by(session: "Session", ident: int) -> Answer:
-    """Begin the work of the request `ident`."""
+    """Defer the reply to the request `ident`, and return the callback that sends it."""
     session.begin_later(ident)
     return Answer(session, ident)
 
 
 def _cluster(session: "Session") -> ClusterPort:
-    """ServiceError NOT_SUPPORTED."""
+    """Return the cluster port. ServiceError: NOT_SUPPORTED (the cluster is not managed)."""
     if session.services.cluster is None:
         raise not_managed(" instead")
     return session.services.cluster

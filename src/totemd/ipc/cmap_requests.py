@@ -13,7 +13,7 @@ from totemd.services.cmap import Cmap, Statistics
 if TYPE_CHECKING:
     from totemd.ipc.session import Session
 
-# one more than allowed, so that the service says what is wrong with a key
+# Allow one extra character, so that the service reports an overlong key in its own words.
 _KEY = Argument("key", text(CMAP_KEY_MAX + 1))
 
 _STATISTICS: Final = "stats"

@@ -1,5 +1,7 @@
-"""Requests about the replicated configuration: show, validate, propose, history, rollback, rotate_key. The node's shell
-carries them out."""
+"""Requests about the replicated configuration: show, validate, propose, history, rollback, rotate_key.
+
+The node's shell carries them out.
+"""
 
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final, Protocol
@@ -14,32 +16,35 @@ if TYPE_CHECKING:
 
 
 class ConfigurationPort(Protocol):
-    """Who carries them out. `who` says for the history who asks. ServiceError, or `done` with one: refused before
-    anybody was asked; what becomes of a change is in the value."""
+    """The shell's implementation of these requests. `who` identifies the caller in the history.
+
+    A ServiceError, raised or passed to `done`, means that the request was rejected before any node was asked. The
+    outcome of a change is in the reply's value.
+    """
 
     def show(self, version: int | None) -> Mapping[str, object]:
-        """The version in force, or an earlier one that is still kept."""
+        """Return the active version, or an earlier one that is still kept."""
 
     def history(self) -> Mapping[str, object]:
-        """The latest changes, the oldest first."""
+        """Return the latest changes, oldest first."""
 
     def validate(self, text: str, done: Done) -> None:
-        """Would this text do, on every node that is present?"""
+        """Check whether every member would accept this text."""
 
     def propose(
         self, text: str, base_version: int | None, rollback_after_s: int, who: str, what: str, done: Done
     ) -> None:
-        """Have it become the next version; `base_version` is what it was made from."""
+        """Propose the text as the next version. `base_version` is the version that it was derived from."""
 
     def roll_back(self, version: int | None, who: str, done: Done) -> None:
-        """Have the text of an earlier version (None: of the one before) become the next version."""
+        """Propose the text of an earlier version (None: the previous one) as the next version."""
 
     def rotate_key(self, who: str, done: Done) -> None:
-        """Have the ring sealed with a new key."""
+        """Switch the ring's encryption to a new key."""
 
 
 def _replicated(session: "Session") -> ConfigurationPort:
-    """ServiceError NOT_SUPPORTED."""
+    """Return the configuration port. ServiceError: NOT_SUPPORTED (the cluster is not managed)."""
     if session.services.replicated is None:
         raise not_managed(", then: totemctl reload")
     return session.services.replicated

@@ -1,4 +1,4 @@
-"""Records of the ring and the services in the shapes of protocol/, chapter "Native socket"."""
+"""Converts ring and service records to the maps of protocol/, chapter "Native socket"."""
 
 from typing import Final
 
@@ -38,7 +38,7 @@ CMAP_TYPE_WORDS: Final = {
     CmapType.STRING: "str",
     CmapType.BINARY: "bin",
 }
-"""The words of corosync-cmapctl(8)."""
+"""The type names of corosync-cmapctl(8)."""
 
 CMAP_TYPES: Final = {word: kind for kind, word in CMAP_TYPE_WORDS.items()}
 
@@ -58,17 +58,17 @@ _FRAGMENT_WORDS: Final = {CpgFragment.FIRST: "first", CpgFragment.CONTINUED: "co
 
 
 def ring_map(ring: RingId) -> dict[str, object]:
-    """A ring id: its two numbers, and the form that people know from corosync's tools."""
+    """Return a ring id's two numbers, and its string form as corosync's tools print it."""
     return {"rep": ring.rep, "seq": ring.seq, "id": str(ring)}
 
 
 def cause_map(cause: Cause) -> dict[str, object]:
-    """What is behind the reason of a membership, for programs."""
+    """Return the machine-readable cause of a membership change."""
     return {"kind": cause.kind.value, "nodes": list(cause.nodes)}
 
 
 def membership_map(change: RingMembership) -> dict[str, object]:
-    """Event "membership", and part of the reply to `track`."""
+    """Return the data of a "membership" event, which is also part of the reply to `track`."""
     return {
         "kind": change.kind.value,
         "ring": ring_map(change.ring),
@@ -81,12 +81,12 @@ def membership_map(change: RingMembership) -> dict[str, object]:
 
 
 def entry_map(entry: CmapEntry) -> dict[str, object]:
-    """A typed value of the cmap."""
+    """Return a cmap value with its type."""
     return {"type": CMAP_TYPE_WORDS[entry.type], "value": entry.value}
 
 
 def cmap_map(event: CmapChanged) -> dict[str, object]:
-    """Event "cmap"."""
+    """Return the data of a "cmap" event."""
     return {
         "event": _CMAP_EVENT_WORDS[event.kind],
         "key": event.key,
@@ -96,7 +96,7 @@ def cmap_map(event: CmapChanged) -> dict[str, object]:
 
 
 def history_map(event: HistoryEvent) -> dict[str, object]:
-    """Event "history", and one of those in the reply to `history`."""
+    """Return the data of a "history" event, which is also an item in the reply to `history`."""
     return {
         "node": event.node,
         "number": event.number,
@@ -109,12 +109,12 @@ def history_map(event: HistoryEvent) -> dict[str, object]:
 
 
 def member_map(member: CpgMember) -> dict[str, object]:
-    """A process in a group."""
+    """Return a group member's node id and process id."""
     return {"nodeid": member.nodeid, "pid": member.pid}
 
 
 def members_map(event: CpgMembershipChanged) -> dict[str, object]:
-    """Event "members"."""
+    """Return the data of a "members" event."""
     return {
         "group": event.group,
         "members": [member_map(member) for member in event.members],
@@ -128,12 +128,12 @@ def _change_map(change: CpgChange) -> dict[str, object]:
 
 
 def whisper_map(event: CpgWhispered) -> dict[str, object]:
-    """Event "whisper"."""
+    """Return the data of a "whisper" event (an unordered unicast)."""
     return {"group": event.group, "nodeid": event.nodeid, "pid": event.pid, "data": event.data}
 
 
 def fragment_map(event: CpgPartialDelivered) -> dict[str, object]:
-    """Event "fragment": a part of a message that its sender (a client of libcpg) found too big for one."""
+    """Return the data of a "fragment" event: part of a large message that a libcpg client has split."""
     return {
         "group": event.group,
         "nodeid": event.nodeid,
@@ -145,9 +145,9 @@ def fragment_map(event: CpgPartialDelivered) -> dict[str, object]:
 
 
 class GroupEventEncoder:
-    """Events "deliver" and "members", whose data is encoded once however many local processes are in the group.
+    """Encodes the data of "deliver" and "members" events once for all local processes in a group.
 
-    A service pushes one and the same record to all of them one after the other, so remembering the last one is enough.
+    The service pushes the same record to each of them in turn, so caching the last one is enough.
     """
 
     def __init__(self) -> None:
@@ -155,7 +155,7 @@ class GroupEventEncoder:
         self._encoded = b""
 
     def encode(self, event: CpgDelivered | CpgMembershipChanged) -> bytes:
-        """The encoded value of "data"."""
+        """Return the encoded value of the event's "data" field."""
         if event is not self._last:
             if type(event) is CpgDelivered:
                 data = {"group": event.group, "nodeid": event.nodeid, "pid": event.pid, "data": event.data}
@@ -168,11 +168,11 @@ class GroupEventEncoder:
 
 
 def deliver_head(group: bytes, nodeid: NodeId, pid: int, size_bytes: int) -> bytes:
-    """The same value up to its data's bytes, of which there are so many."""
+    """Return the encoded data of a "deliver" event, up to its payload of `size_bytes` bytes."""
     return packed_up_to_bytes({"group": group, "nodeid": nodeid, "pid": pid, "data": b""}, size_bytes)
 
 
 def event_prefix(name: str, ident: int) -> bytes:
-    """The encoded map of an event of the subscription `ident`, up to the value of "data"."""
+    """Return the encoded map of an event for the subscription `ident`, up to the value of its "data" field."""
     whole: bytes = _pack({"event": name, "of": ident, "data": None})
     return whole[:-1]

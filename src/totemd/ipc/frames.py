@@ -1,8 +1,8 @@
 """Frames of the native socket: a u32 big-endian length, then one msgpack map (protocol/, chapter "Native socket").
 
-Both ends use this module. `FrameDecoder` takes bytes as they come, in any pieces, and holds at most one unfinished
-frame plus what was fed last; containers are bounded and extension types are refused, so that a frame cannot make it
-build much more than its size. A peer whose bytes are no frame cannot be followed any further: `BadFrame` is final.
+Both ends use this module. `FrameDecoder` accepts bytes in arbitrary pieces, and buffers at most one incomplete frame
+plus the last input. Container sizes are bounded and extension types are rejected, so a frame cannot make it allocate
+much more than the frame's size. The stream cannot be resynchronized after invalid data, so `BadFrame` is fatal.
 """
 
 from collections.abc import Mapping
@@ -28,26 +28,26 @@ _unpack: Final = msgpack.unpackb
 
 @record
 class FrameBounds:
-    """What one frame may hold, besides its size in bytes. Entries are counted per array or map."""
+    """Limits on a frame's contents, in entries per array or map."""
 
     array_entries_max: int
     map_entries_max: int
 
 
 REQUEST_BOUNDS: Final = FrameBounds(array_entries_max=0, map_entries_max=16)
-"""No request has a list. msgpack reserves memory for every announced entry, at up to 1024 levels of nesting."""
+"""Requests have no arrays, because msgpack allocates memory for every announced entry, at up to 1024 nesting levels."""
 
 REPLY_BOUNDS: Final = FrameBounds(array_entries_max=FRAME_SIZE_MAX, map_entries_max=FRAME_SIZE_MAX)
-"""For the client, which trusts its daemon."""
+"""The limits for the client, which trusts its daemon."""
 
 
 class FrameDecoder:
-    """Bytes in, frames out. After a `BadFrame` every further call raises it again."""
+    """An incremental frame decoder. After a `BadFrame`, every further call raises it again."""
 
     def __init__(self, bounds: FrameBounds = REQUEST_BOUNDS) -> None:
         self._bounds = bounds
         self._buffer: bytes | bytearray = b""
-        """As it came, unless it had to be put together: most frames come whole."""
+        """The input, copied only if pieces had to be joined: most frames arrive whole."""
         self._start = 0
         self._broken: str | None = None
 
@@ -68,7 +68,7 @@ class FrameDecoder:
         return not 0 < length <= FRAME_SIZE_MAX or available >= length
 
     def feed(self, data: bytes) -> list[Frame]:
-        """Add `data` and return all frames that are complete; BadFrame for the first that is none."""
+        """Add `data` and return all complete frames. Raise BadFrame at the first invalid one."""
         self.append(data)
         frames = []
         while (frame := self.take()) is not None:
@@ -88,7 +88,7 @@ class FrameDecoder:
         self._start = 0
 
     def take(self) -> Frame | None:
-        """Decode the next frame, or None if it is not complete; BadFrame if it is none."""
+        """Decode the next frame. Return None if it is incomplete; raise BadFrame if it is invalid."""
         if self._broken is not None:
             raise BadFrame(self._broken)
         available = self.buffered_bytes - LENGTH_SIZE
@@ -136,7 +136,7 @@ class FrameDecoder:
 
 
 def encode_frame(frame: Mapping[str, object]) -> bytes:
-    """Length and map as bytes; BadFrame if that is more than FRAME_SIZE_MAX."""
+    """Encode a frame with its length prefix. Raise BadFrame if it exceeds FRAME_SIZE_MAX."""
     body: bytes = _pack(frame)
     if len(body) > FRAME_SIZE_MAX:
         raise BadFrame(f"the frame would have {len(body)} bytes; at most {FRAME_SIZE_MAX} are allowed")
@@ -144,5 +144,5 @@ def encode_frame(frame: Mapping[str, object]) -> bytes:
 
 
 def frame_head(size_bytes: int) -> bytes:
-    """What precedes an encoded map of `size_bytes`, at most FRAME_SIZE_MAX."""
+    """Return the length prefix for an encoded map of `size_bytes`, at most FRAME_SIZE_MAX."""
     return _LENGTH.pack(size_bytes)

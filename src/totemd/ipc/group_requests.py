@@ -31,7 +31,7 @@ def _join(session: "Session", ident: int, given: Arguments) -> object:
     cpg.join(endpoint, group, pid)
     session.subscriptions[ident] = endpoint
     if not session.reads_only:
-        # Who may only look hears who is there, and has nothing to say.
+        # A read-only client sees the group's membership but cannot send.
         session.groups[group] = endpoint
     return {}
 
@@ -51,7 +51,8 @@ def _multicast(session: "Session", ident: int, given: Arguments) -> object:
 
 
 def multicast_at_once(session: "Session", frame: Frame) -> bool:
-    """The hot path of cpg_multicast. False: something is unusual, nothing has been done, go the way that explains."""
+    """Fast path for cpg_multicast. If the request is unusual, do nothing and return False; the normal path then
+    validates it and reports any error."""
     given = frame.get("with")
     if type(given) is not dict or len(frame) != 3:
         return False
@@ -79,14 +80,16 @@ def multicast_at_once(session: "Session", frame: Frame) -> bool:
 
 
 def is_quiet(frame: Frame) -> bool:
-    """Whether a request is a multicast that has no reply when it is queued, and waits when it cannot be."""
+    """Return whether a request is a quiet multicast: it gets no reply when queued, and waits if the queue is full."""
     given = frame.get("with")
     return type(given) is dict and given.get("quiet") is True and frame.get("do") == "cpg_multicast"
 
 
 def multicast_together(session: "Session", frames: Sequence[Frame]) -> int:
-    """Queue quiet multicasts that stand at the beginning, as far as they are for one group, in agreed order, all right
-    and have room; how many. The next one goes the way that explains."""
+    """Queue the leading run of valid, quiet, agreed-order multicasts to one group while there is room.
+
+    Return how many were queued. The next frame must take the normal path, which reports errors.
+    """
     group = frames[0]["with"].get("group")
     endpoint = session.groups.get(group) if type(group) is bytes else None
     if endpoint is None:
@@ -101,7 +104,7 @@ def multicast_together(session: "Session", frames: Sequence[Frame]) -> int:
 
 
 def _is_plain(frame: Frame, given: Frame) -> bool:
-    """Whether a request is a quiet multicast without anything to explain."""
+    """Return whether a request is a valid quiet multicast in agreed order."""
     ident, data = frame.get("id"), given.get("data")
     return (
         len(frame) == 3

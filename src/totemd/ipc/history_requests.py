@@ -14,13 +14,13 @@ if TYPE_CHECKING:
     from totemd.ipc.session import Session
 
 EVENTS_MAX: Final = 1000
-"""In one answer."""
+"""Maximum number of events in one reply."""
 
 _LIST_CHARACTERS_MAX: Final = 11 * PROCESSOR_COUNT_MAX
 
 
 def _history(session: "Session") -> History:
-    """ServiceError NOT_SUPPORTED."""
+    """Return the history. ServiceError: NOT_SUPPORTED (this node keeps none)."""
     if session.services.history is None:
         raise ServiceError(Code.NOT_SUPPORTED, "this node keeps no history")
     return session.services.history
@@ -34,7 +34,7 @@ def _find(session: "Session", ident: int, given: Arguments) -> object:
 
 
 class HistorySubscription:
-    """A client that is told of new events."""
+    """A client's subscription to new history events."""
 
     def __init__(self, session: "Session", ident: int, history: History) -> None:
         self._session = session
@@ -43,12 +43,12 @@ class HistorySubscription:
         history.watch(self)
 
     def push(self, event: object) -> None:
-        """Queue one."""
+        """Queue an event for the client."""
         if isinstance(event, HistoryEvent):
             self._session.event(self._ident, "history", history_map(event))
 
     def disconnect(self) -> None:
-        """Watch no more."""
+        """End the subscription."""
         self._history.forget(self)
 
 
@@ -65,7 +65,7 @@ def _note(session: "Session", ident: int, given: Arguments) -> object:
 
 
 def _noted_kind(value: object) -> str:
-    """Clients must not forge the events that the daemon's diagnosis rests on."""
+    """Accept only the kind that clients may record, so that they cannot forge events that diagnosis relies on."""
     if value != EventKind.FILE_RESCUED:
         raise ValueError
     return str(value)
@@ -81,7 +81,7 @@ def _time(value: object) -> float:
 
 
 def _words(value: object) -> tuple[str, ...]:
-    """A request has no lists ([NAT-1])."""
+    """Split a comma-separated string, because requests cannot contain lists ([NAT-1])."""
     return tuple(text(_LIST_CHARACTERS_MAX, empty=True).convert(value).replace(",", " ").split())
 
 

@@ -1,5 +1,4 @@
-"""Requests that the node itself answers: ping, status, nodes, stats, metrics, renew_session; and track and
-untrack."""
+"""Requests that the node answers itself, such as ping, status, nodes, stats, metrics, track and untrack."""
 
 from typing import TYPE_CHECKING
 

@@ -1,33 +1,33 @@
-"""Bytes on their way to one client.
+"""The output buffer of one client.
 
-The shell takes chunks, writes them as the socket allows and reports what was written. A client that does not read makes
-the sum grow, until it is cut off (`ipc.backlog`) rather than that the daemon's memory grows with it.
+The shell takes chunks, writes them as the socket allows, and reports what it wrote. If the client does not read, the
+backlog grows until the client is disconnected (`ipc.backlog`), which bounds the daemon's memory.
 """
 
 from totemd.ipc.backlog import Account
 
 
 class Outbox:
-    """Queued chunks, in order. A chunk is no frame: a frame may be spread over two chunks."""
+    """Queued chunks, in order. Chunks are not frames: a frame may span two chunks."""
 
     __slots__ = ("_account", "_chunks")
 
     def __init__(self, account: Account) -> None:
         self._chunks: list[bytes] = []
         self._account = account
-        """Counts the bytes put and not yet reported as written, whether taken or not."""
+        """Counts the queued bytes not yet reported as written, whether or not they have been taken."""
 
     def put(self, *chunks: bytes) -> None:
-        """Queue a whole frame. Counted as one: the farewell of who is cut off for it comes after it."""
+        """Queue a whole frame. It is counted in one step, so a "closing" event that it triggers comes after it."""
         self._chunks += chunks
         self._account.add(sum(map(len, chunks)))
 
     def take(self) -> list[bytes]:
-        """All chunks that were not taken yet."""
+        """Remove and return all queued chunks."""
         chunks = self._chunks
         self._chunks = []
         return chunks
 
     def written(self, count_bytes: int) -> None:
-        """The operating system has taken so many bytes."""
+        """Record that `count_bytes` bytes have been written to the socket."""
         self._account.remove(count_bytes)

@@ -1,7 +1,7 @@
-"""What a session of the native socket needs from the node, and who is at its other end.
+"""The interfaces that a session of the native socket needs from the node, and the peer's credentials.
 
 The node implements `NodePort`; sessions call it synchronously while the node handles their input. Everything it returns
-is plain data (dict, list, str, int, float, bool, bytes, None) in the shapes of protocol/, chapter "Native socket".
+is plain data (dict, list, str, int, float, bool, bytes, None) in the formats of protocol/, chapter "Native socket".
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -15,7 +15,7 @@ from totemd.totem.api import RingMembership
 
 @record
 class Credentials:
-    """The process at the other end of a connection, as the kernel tells it (SO_PEERCRED, unix(7))."""
+    """The peer process of a connection, as the kernel reports it (SO_PEERCRED, unix(7))."""
 
     pid: int
     uid: int
@@ -24,31 +24,31 @@ class Credentials:
 
 @record
 class Synchronized:
-    """Event: the services of all members of `ring` agree; requests that got try_again may be retried."""
+    """Event: `ring` has completed synchronization, so requests that got try_again may be retried."""
 
     ring: RingId
 
 
 class SharedBuffer(Protocol):
-    """A file in memory that a client has made, and still can change and truncate."""
+    """A shared-memory file that a client has created and can still modify or truncate."""
 
     def read(self, offset: int, size_bytes: int) -> bytes:
-        """What is there now; shorter, if the file is. Never more than the size it was opened with."""
+        """Read the current content. The result is short at the end of the file or of the size it was opened with."""
 
     def write(self, offset: int, data: bytes) -> None:
-        """Change the file. ServiceError NO_RESOURCES: there is no memory."""
+        """Write to the file. ServiceError: NO_RESOURCES (out of memory)."""
 
     def close(self) -> None:
-        """Give it up; calling it again is fine."""
+        """Close the file. Safe to call twice."""
 
 
 class SharedBuffers(Protocol):
-    """Where clients leave such files."""
+    """Access to the shared-memory files that clients create."""
 
     def open(self, path: bytes, size_bytes: int, owner: Credentials) -> SharedBuffer:
-        """Open a client's file of at least `size_bytes`, and remove its name.
+        """Open a client's file of at least `size_bytes`, and unlink it.
 
-        ServiceError: INVALID_PARAM (no such file, not there, too short); ACCESS (not a file of the owner's);
+        ServiceError: INVALID_PARAM (missing, in the wrong place, or too short); ACCESS (not owned by `owner`);
         NO_RESOURCES (too many are open).
         """
 
@@ -64,7 +64,7 @@ class PresencePort(Protocol):
 
 
 class NodePort(Protocol):
-    """What the node itself answers."""
+    """The node's interface for sessions."""
 
     @property
     def nodeid(self) -> NodeId: ...
@@ -78,35 +78,35 @@ class NodePort(Protocol):
 
     @property
     def incarnation(self) -> str:
-        """A random hexadecimal word, drawn once per start of the daemon: a client sees a restart by it."""
+        """A random hexadecimal string, new at each daemon start, by which clients detect restarts."""
 
     @property
     def now(self) -> float:
-        """Time of the input being handled: seconds of a clock that never goes back."""
+        """The time of the input being handled, in seconds on a monotonic clock."""
 
     def log(self, level: str, subsystem: str, text: str) -> None:
-        """Write a log line; of lines that are the same, most are only counted."""
+        """Write a log line. Most repeats of an identical line are only counted."""
 
     def status(self) -> Mapping[str, object]:
-        """The reply to `status`."""
+        """Return the reply to `status`."""
 
     def nodes(self) -> Sequence[Mapping[str, object]]:
-        """Every node of the nodelist and every node ever seen, ascending by node id."""
+        """Return all listed nodes and all nodes ever seen, ascending by node id."""
 
     def stats(self) -> Mapping[str, object]:
-        """The reply to `stats`."""
+        """Return the reply to `stats`."""
 
     def metrics(self) -> Sequence[Mapping[str, object]]:
-        """The same, each with what it means."""
+        """Return the values of `stats`, each with its description."""
 
     def flight_record(self) -> Sequence[Mapping[str, object]]:
-        """The visits of the token, second by second."""
+        """Return the token visits, second by second."""
 
     def current_membership(self) -> RingMembership | None:
-        """The last regular membership; None before the first."""
+        """Return the latest regular configuration; None before the first."""
 
     def subscribe_membership(self, listener: Listener) -> None:
         """From now on push every `RingMembership` and `Synchronized` to `listener`."""
 
     def unsubscribe_membership(self, listener: Listener) -> None:
-        """Push nothing more to `listener`; no error if it is unknown."""
+        """Stop pushing events to `listener`, if it is subscribed."""

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def _provider(session: "Session") -> VoteQuorum:
-    """Who counts the votes. ServiceError."""
+    """Return the quorum provider. ServiceError: NOT_SUPPORTED (none is configured)."""
     provider = session.services.votequorum
     if provider is None:
         raise ServiceError(

@@ -31,7 +31,7 @@ REQUESTS: Final = {
 
 
 def find_request(name: object) -> Request:
-    """The request of that name; BadRequest, with the nearest known name, if there is none."""
+    """Look up a request by name. Raise BadRequest, suggesting the closest name, if it is unknown."""
     request = REQUESTS.get(name) if type(name) is str else None
     if request is None:
         if name is None:

@@ -1,4 +1,4 @@
-"""What all sessions of one node share: the services they call and who waits for room in the send queue."""
+"""State shared by all of a node's sessions: the services, and the sessions that wait for the send queue."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class NoSharedBuffers:
-    """Where there are no files."""
+    """A `SharedBuffers` that rejects every file, for nodes without a file system."""
 
     def open(self, path: bytes, size_bytes: int, owner: Credentials) -> SharedBuffer:
         raise ServiceError(Code.NOT_SUPPORTED, "this node reads no files of clients")
@@ -36,7 +36,7 @@ def _not_sealed() -> None:
 
 
 class Services:
-    """One per node; `votequorum` is None without a quorum provider, `history` where nobody keeps one."""
+    """One node's services. `votequorum` is None without a quorum provider, and `history` if none is kept."""
 
     def __init__(
         self,
@@ -65,34 +65,34 @@ class Services:
         self.presence = presence
         self.history = history
         self.shared_buffers: SharedBuffers = NoSharedBuffers()
-        """The shell puts its own here."""
+        """Access to clients' shared-memory files; replaced by the shell."""
         self.cluster: ClusterPort | None = None
-        """In a managed cluster the shell puts its own here."""
+        """Handler of cluster membership requests; set by the shell in a managed cluster."""
         self.replicated: ConfigurationPort | None = None
-        """The same for the configuration."""
+        """Handler of replicated configuration requests; set by the shell in a managed cluster."""
         self.renew_session: Callable[[], None] = _not_sealed
-        """In a sealed ring the shell puts its own here."""
+        """Starts a new encryption session; replaced by the shell in an encrypted ring."""
         self.backlog = Backlog(lambda: node.now)
         self.group_events = GroupEventEncoder()
         self.readers: dict[object, None] = {}
-        """Sessions of both fronts whose users may only look."""
+        """The read-only sessions of both front ends."""
         self.waiting: dict[Session, None] = {}
-        """Sessions that got try_again and no "ready" since, in the order of asking."""
+        """Sessions that got try_again and no "ready" event since, in request order."""
         self.resumable: dict[Session, None] = {}
-        """Sessions that were blocked, and are to be resumed: the shell takes them out of here."""
+        """Blocked sessions that can be resumed. The shell removes them from here."""
         self.with_output: dict[Session, None] = {}
-        """Sessions that have had something to write since the shell looked: it takes them out of here."""
+        """Sessions with new output. The shell removes them from here."""
 
     def has_room_for(self, *, reader: bool) -> bool:
-        """Whether one more may be let in, as far as it depends on how many readers there are."""
+        """Return whether the limit on read-only connections allows another client."""
         return not reader or len(self.readers) < READERS_MAX
 
     def queue_became_ready(self) -> None:
-        """Tell every waiting session, once.
+        """Notify every waiting session, once.
 
-        The node calls this after each visit of the token that finds room in the send queue and no synchronization in
-        progress, and when synchronization has completed; not only when that changes, since a request may have got
-        try_again for another reason (a leave that is still under way). It costs nothing while nobody waits.
+        The node calls this after each token visit that finds room in the send queue and no synchronization in progress,
+        and when synchronization has completed. It does so even if nothing has changed, because a request may have got
+        try_again for another reason, such as a leave in progress. The call costs nothing while no session waits.
         """
         waiting, self.waiting = self.waiting, {}
         for session in waiting:

@@ -1,20 +1,23 @@
-"""One client of the native socket, from its first byte to its last, without a socket.
+"""The whole life cycle of one native socket client, without IO.
 
     shell: bytes read --> receive() --> frames --> request table --> services
                                                                         |
     shell: bytes to write <-- take_output() <-- outbox <-- replies, subscriptions' events
 
-A quiet multicast that finds no room waits here, and everything after it: the session is `blocked`, and stands in
-`Services.resumable` when it is worth another try.
+If the send queue is full, a quiet multicast and all later requests wait here. The session is then `blocked`, and
+appears in `Services.resumable` when it should retry.
 
-The shell's duties: give it every byte read, in order; write what `take_output` returns, in order, and report it with
-`written`; while `has_pending_input`, read nothing more from this client but call `resume` on its next turn; while it is
-`blocked`, read nothing either, and call `resume` when it is resumable; once
-`closing` is set, write what the socket takes without waiting for it, close, and call `closed` exactly as after the peer
-went away (not from within a service's push).
+The shell must:
 
-Whatever a client sends, nothing is raised here: a request that is wrong gets an error reply, and bytes that are no
-frame end the connection, each with a text that says why (protocol/, chapter "Native socket").
+- Pass every byte that it reads to `receive`, in order.
+- Write what `take_output` returns, in order, and report it with `written`.
+- While `has_pending_input`, stop reading from this client and call `resume` on its next turn.
+- While the session is `blocked`, stop reading too, and call `resume` when it is resumable.
+- Once `closing` is set, write what the socket takes without blocking, close it, and call `closed` as it would after a
+  disconnect (never from within a service's push).
+
+No client input raises an exception here. An invalid request gets an error reply and an invalid frame closes the
+connection, each with a message that says why (protocol/, chapter "Native socket").
 """
 
 from collections import deque
@@ -37,16 +40,16 @@ from totemd.limits import READER_SUBSCRIPTIONS_MAX, READERS_MAX, SUBSCRIPTIONS_M
 PROTOCOL_VERSION: Final = 1
 
 FEATURES: Final = ("quiet", "whisper", "presence")
-"""What a client may use that older servers of this version do not know."""
+"""Optional features that older servers with the same protocol version lack."""
 
 FRAMES_PER_TURN_MAX: Final = 256
 """Frames handled before other clients and the ring get their turn."""
 
 READERS_FRAMES_PER_TURN_MAX: Final = 8
-"""The same of a client that may only look, and so ask for nothing but what takes long."""
+"""The same limit for a read-only client, whose requests are all expensive."""
 
 LATER_MAX: Final = 16
-"""Requests of one client that wait for their answer (reload, shutdown) at once."""
+"""Maximum number of one client's requests with a deferred reply (such as reload or shutdown)."""
 
 _REQUEST_KEYS: Final = frozenset(("id", "do", "with"))
 _CODE_WORDS: Final = {code: code.name.lower() for code in Code}
@@ -59,18 +62,18 @@ class Session:
         self.credentials = credentials
         self.services = services
         self.closing: str | None = None
-        """Set: why this connection is to be closed as soon as the output is written (or cannot be)."""
+        """If set, the reason for closing this connection once its output has been written or cannot be."""
         self.client_name = ""
         self.subscriptions: dict[int, Subscription] = {}
-        """By the id of the request that subscribed; those in `groups` too."""
+        """Subscriptions by the id of the request that created them, including those in `groups`."""
         self.groups: dict[bytes, GroupSubscription] = {}
         self.shutdown_caller = ShutdownCaller()
         self._held: deque[Frame] = deque()
-        """A quiet multicast that waits for room, and the requests after it."""
+        """A quiet multicast that waits for queue space, and the requests after it."""
         self._owes_ready = False
-        """Whether a request was refused with try_again since the last "ready"."""
+        """Whether a request has got try_again since the last "ready" event."""
         self._later: dict[int, Callable[[], None]] = {}
-        """Requests that will be answered later, and what ends their work if nobody waits for it any more."""
+        """Requests with a deferred reply, each with the callback that cancels it if the client disconnects."""
         self._decoder = FrameDecoder()
         self._account = Account(services.backlog, credentials.uid, self.close)
         self._outbox = Outbox(self._account)
@@ -91,33 +94,33 @@ class Session:
 
     @property
     def has_pending_input(self) -> bool:
-        """True: whole frames are waiting for `resume`."""
+        """Whether complete frames are waiting for `resume`."""
         return self.closing is None and not self._held and self._decoder.has_frame
 
     @property
     def blocked(self) -> bool:
-        """True: nothing is handled until there is room for a quiet multicast."""
+        """Whether input is suspended until the send queue has room for a quiet multicast."""
         return bool(self._held)
 
     @property
     def greeted(self) -> bool:
-        """True once the client has said a hello that was accepted."""
+        """Whether the client's hello has been accepted."""
         return self._greeted
 
     @property
     def backlog_bytes(self) -> int:
-        """Bytes for this client that are not reported as written yet."""
+        """The number of output bytes not yet reported as written."""
         return self._account.queued_bytes
 
     def receive(self, data: bytes) -> None:
-        """Take bytes that the client sent, and handle as many requests as its turn allows."""
+        """Buffer bytes from the client, and handle as many requests as one turn allows."""
         if self.closing is None:
             self._decoder.append(data)
             if not self._held:
                 self.resume()
 
     def resume(self) -> None:
-        """Handle more of what has been received already."""
+        """Handle more of the buffered input."""
         frames, self._held = self._held, deque()
         error: BadFrame | None = None
         most = READERS_FRAMES_PER_TURN_MAX if self.reads_only else FRAMES_PER_TURN_MAX
@@ -130,22 +133,22 @@ class Session:
             if not self._greeted:
                 self._greet(frames.popleft())
             elif not self._take_some(frames):
-                # The decoder remembers what is wrong behind it.
+                # The decoder raises any later error again on the next call.
                 self._held = frames
                 return
         if error is not None and self.closing is None:
             self._fail("bad_frame", str(error))
 
     def take_output(self) -> list[bytes]:
-        """Chunks to write, in order; report them with `written`."""
+        """Return the chunks to write, in order. Report the writes with `written`."""
         return self._outbox.take()
 
     def written(self, count_bytes: int) -> None:
-        """So many bytes of the output have left the daemon."""
+        """Record that `count_bytes` bytes of output have been written."""
         self._outbox.written(count_bytes)
 
     def closed(self) -> None:
-        """The connection is gone: its processes leave their groups, its subscriptions end. Calling it again is fine."""
+        """Clean up after a disconnect: leave all groups and end all subscriptions. Safe to call twice."""
         if self._gone:
             return
         self._gone = True
@@ -167,25 +170,25 @@ class Session:
             end()
 
     def close(self, reason: str) -> None:
-        """End this connection from the daemon's side; the client is told why."""
+        """Close the connection from the daemon's side, and tell the client why."""
         if self.closing is None:
             self._put(encode_frame({"event": "closing", "of": 0, "data": {"reason": reason}}))
             self.closing = reason
 
     def queue_became_ready(self) -> None:
-        """What got try_again, or waits here, may be tried again."""
+        """Send "ready" if a request got try_again, and mark a blocked session as resumable."""
         if self._owes_ready:
             self._owes_ready = False
             self.event(0, "ready", {})
         if self._held:
             self.services.resumable[self] = None
-            # So that somebody looks.
+            # Wake the shell, so that it checks `resumable`.
             self.services.with_output[self] = None
 
     # -- the handlers' and subscriptions' side -----------------------------------------------------------------------
 
     def event(self, ident: int, name: str, data: object) -> None:
-        """Queue an event of the subscription `ident` (0: of the connection)."""
+        """Queue an event for the subscription `ident` (0: for the connection itself)."""
         self._send({"event": name, "of": ident, "data": data})
 
     def send_chunks(self, *chunks: bytes) -> None:
@@ -205,7 +208,7 @@ class Session:
         self._send({"id": ident, "error": {"code": code, "message": message}})
 
     def begin_later(self, ident: int) -> None:
-        """The request `ident` will be answered later, or refused now; ServiceError BUSY if too many wait already."""
+        """Defer the reply to the request `ident`. ServiceError: BUSY (too many replies are pending)."""
         if ident in self._later:
             raise BadRequest(f"request id {ident} is still waiting for its answer; use another id")
         if len(self._later) >= LATER_MAX:
@@ -213,19 +216,19 @@ class Session:
         self._later[ident] = lambda: None
 
     def when_gone(self, ident: int, end: Callable[[], None]) -> None:
-        """Call `end` if the client is gone before the request `ident` is answered: at once, if it is."""
+        """Call `end` if the client disconnects before the reply to `ident`; immediately if it already has."""
         if self._gone:
             end()
         elif ident in self._later:
             self._later[ident] = end
 
     def answer_later(self, ident: int, value: object) -> None:
-        """The reply that `begin_later` has promised."""
+        """Send a reply that `begin_later` deferred."""
         self._later.pop(ident, None)
         self.answer(ident, value)
 
     def refuse_later(self, ident: int, code: Code, message: str) -> None:
-        """The error that becomes of what `begin_later` has promised."""
+        """Send an error as the reply that `begin_later` deferred."""
         self._later.pop(ident, None)
         self.refuse(ident, _CODE_WORDS[code], message)
 
@@ -242,12 +245,12 @@ class Session:
             )
 
     def end_group(self, ident: int, endpoint: GroupSubscription) -> None:
-        """The group has been left; its id is free again."""
+        """Remove a group's subscription after the leave, which frees its id."""
         self.subscriptions.pop(ident, None)
         if self.groups.get(endpoint.group) is endpoint:
             del self.groups[endpoint.group]
 
-    # -- within ------------------------------------------------------------------------------------------------------
+    # -- internals ---------------------------------------------------------------------------------------------------
 
     def _greet(self, frame: Frame) -> None:
         hello = frame.get("hello")
@@ -277,7 +280,7 @@ class Session:
         self._fail("protocol", message, supported=[PROTOCOL_VERSION])
 
     def _take_some(self, frames: deque[Frame]) -> bool:
-        """Handle one request, or quiet multicasts that stand together; False: the first must wait for room."""
+        """Handle one request or a run of quiet multicasts. Return False if the next must wait for queue space."""
         if not is_quiet(frames[0]):
             self._handle(frames.popleft())
             return True
@@ -291,7 +294,7 @@ class Session:
         return False
 
     def _handle(self, frame: Frame) -> bool:
-        """False: this one must wait for room, and nothing has been done."""
+        """Handle one request. Return False, without any effect, if it must wait for queue space."""
         ident = frame.get("id")
         try:
             IDENT.convert(ident)

@@ -1,7 +1,7 @@
-"""What a request leaves behind on a session: a listener whose events carry the request's id.
+"""Subscriptions: listeners that a request creates on a session, whose events carry that request's id.
 
-A service pushes records to it synchronously, and it queues them in the chapter's shapes at once. It never calls a
-service from within `push`.
+A service pushes records to a subscription synchronously, and the subscription immediately queues them in the native
+socket's format. It never calls a service from within `push`.
 """
 
 from typing import TYPE_CHECKING, Final, Protocol
@@ -25,21 +25,21 @@ if TYPE_CHECKING:
     from totemd.ipc.session import Session
 
 JOINED_BYTES_MAX: Final = 16384
-"""Up to here it is cheaper to copy an encoded message once more than to write two chunks."""
+"""Up to this size, copying an encoded message once more is cheaper than writing two chunks."""
 
 SHARED_BYTES_MIN: Final = 256
-"""From here on a membership, which everybody in the group is told, is a chunk that all have in common."""
+"""Above this size, a membership event is queued as a chunk that all local group members share."""
 
 
 class Subscription(Protocol):
-    """Something that `untrack`, `cpg_leave` or the end of the connection ends."""
+    """A subscription, which `untrack`, `cpg_leave` or a disconnect ends."""
 
     def disconnect(self) -> None:
-        """Stop hearing; the client is gone, or wants no more of it."""
+        """Stop receiving events, because the client has disconnected or unsubscribed."""
 
 
 class GroupSubscription:
-    """A process in a group: what the cpg service calls an endpoint."""
+    """A client's membership in one group; the cpg service calls it an endpoint."""
 
     def __init__(self, session: "Session", ident: int, group: bytes, pid: int) -> None:
         self._session = session
@@ -50,7 +50,7 @@ class GroupSubscription:
         self._members_prefix = event_prefix("members", ident)
 
     def push(self, event: object) -> None:
-        """Queue a service event; after the own departure there are no more of them."""
+        """Queue a cpg event. The process's own leave is the last one."""
         if type(event) is CpgDelivered:
             self._deliver(event)
         elif type(event) is CpgMembershipChanged:
@@ -64,7 +64,7 @@ class GroupSubscription:
             self._session.event(self._ident, "fragment", fragment_map(event))
 
     def push_run(self, run: CpgRun) -> None:
-        """Queue the events of messages that came together."""
+        """Queue the events for a batch of messages."""
         if run.heads[0].size > JOINED_BYTES_MAX:
             for head, data in zip(run.heads, run.data(), strict=True):
                 self._put(self._deliver_prefix + _mapped(head, run.nodeid), data, joined_max=0)
@@ -79,19 +79,19 @@ class GroupSubscription:
         self._session.send_chunks(b"".join(parts))
 
     def _beginning(self, head: McastHead, nodeid: NodeId) -> bytes:
-        """What precedes the data in a frame."""
+        """Return the bytes that precede the payload in a frame."""
         prefix = self._deliver_prefix + _mapped(head, nodeid)
         return frame_head(len(prefix) + head.size) + prefix
 
     def disconnect(self) -> None:
-        """The process is gone: it leaves its group."""
+        """Make the process leave its group after a disconnect."""
         self._session.services.cpg.disconnect(self)
 
     def _deliver(self, event: CpgDelivered) -> None:
         self._put(self._deliver_prefix, self._session.services.group_events.encode(event), joined_max=JOINED_BYTES_MAX)
 
     def _put(self, prefix: bytes, encoded: bytes, *, joined_max: int) -> None:
-        """Queue an event whose encoded data others may have, too."""
+        """Queue an event whose encoded data may be shared with other sessions."""
         size_bytes = len(prefix) + len(encoded)
         if size_bytes > FRAME_SIZE_MAX:
             self._session.close(f"an event of {size_bytes} bytes does not fit into a frame")
@@ -110,7 +110,7 @@ def _mapped(head: McastHead, nodeid: NodeId) -> bytes:
 
 
 class CmapSubscription:
-    """A tracker of keys."""
+    """A client's subscription to cmap keys."""
 
     def __init__(self, session: "Session", ident: int, tracked: Cmap | Statistics) -> None:
         self._session = session
@@ -118,17 +118,17 @@ class CmapSubscription:
         self._tracked = tracked
 
     def push(self, event: object) -> None:
-        """Queue a change of a key."""
+        """Queue a key's change event."""
         if type(event) is CmapChanged:
             self._session.event(self._ident, "cmap", cmap_map(event))
 
     def disconnect(self) -> None:
-        """Track no more."""
+        """End the subscription."""
         self._tracked.disconnect(self)
 
 
 class ShutdownCaller:
-    """What the cfg service knows a session as when it asks for a shutdown."""
+    """A session's identity when it requests a shutdown from the cfg service."""
 
     def push(self, event: object) -> None:
-        """Take no notice: only clients that track are asked about shutdowns."""
+        """Ignore the event: only trackers are asked about shutdowns."""

@@ -1,4 +1,4 @@
-"""The type of the request table's rows; the rows stand with their handlers, the table in `requests`."""
+"""The row type of the request table. Rows are defined next to their handlers and collected in `requests`."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, TypeAlias
@@ -10,9 +10,9 @@ if TYPE_CHECKING:
     from totemd.ipc.session import Session
 
 Handler: TypeAlias = "Callable[[Session, int, Arguments], object]"
-"""Called with the request's id and its checked arguments; returns the reply's value, or LATER.
+"""Called with the request's id and its validated arguments; returns the reply's value, or LATER.
 
-May raise ServiceError and BadRequest, which become the error reply.
+May raise ServiceError or BadRequest, which become the error reply.
 """
 
 
@@ -24,9 +24,9 @@ class Request:
     arguments: tuple[Argument, ...]
     handle: Handler
     administrative: bool = False
-    """Whether it is for root and the daemon's own user alone."""
+    """Whether only root and the daemon's own user may send it."""
     for_readers: bool = False
-    """Whether it is also for users who may only look: it changes nothing, and its answer has no secrets."""
+    """Whether read-only users may send it: it changes nothing, and its reply has no secrets."""
 
 
 class _Later:
@@ -34,4 +34,4 @@ class _Later:
 
 
 LATER: Final = _Later()
-"""Returned by a handler that has arranged for its reply: `Session.answer_later` or `refuse_later` will send it."""
+"""Returned by a handler that defers its reply to `Session.answer_later` or `refuse_later`."""

@@ -1,4 +1,4 @@
-"""Tracking of membership and quorum: what `track` replies, and the events that follow."""
+"""Tracking of membership and quorum: the reply to `track`, and the events that follow."""
 
 from typing import TYPE_CHECKING, Final
 
@@ -16,28 +16,28 @@ _STATE_WORDS: Final = {VoterState.MEMBER: "member", VoterState.DEAD: "dead", Vot
 
 
 class TrackSubscription:
-    """Hears the node's configurations and, if there is a quorum provider, its verdicts."""
+    """A subscription to membership changes and, if there is a quorum provider, to quorum changes."""
 
     def __init__(self, session: "Session", ident: int) -> None:
         self._session = session
         self._ident = ident
 
     def start(self) -> None:
-        """Register for everything that changes from now on."""
+        """Subscribe to all future changes."""
         services = self._session.services
         services.node.subscribe_membership(self)
         if services.votequorum is not None:
             services.votequorum.track_start(self, current=False, changes=True)
 
     def disconnect(self) -> None:
-        """Hear no more."""
+        """End the subscription."""
         services = self._session.services
         services.node.unsubscribe_membership(self)
         if services.votequorum is not None:
             services.votequorum.track_stop(self)
 
     def push(self, event: object) -> None:
-        """Queue what the node or the provider says; the provider's node lists say nothing new."""
+        """Queue a membership or quorum event. votequorum's nodelist events are redundant and ignored."""
         if type(event) is RingMembership:
             self._session.event(self._ident, "membership", membership_map(event))
         elif type(event) is Synchronized:
@@ -50,7 +50,7 @@ class TrackSubscription:
 
 
 def quorum_now(services: Services) -> dict[str, object]:
-    """The present verdict, in the shape of event "quorum"; without a provider there are no votes."""
+    """Return the current quorum state in the format of a "quorum" event. Without a provider, votes are 0."""
     if services.votequorum is not None:
         return _quorum_map(services, services.quorum.get_quorate(), services.votequorum.nodes())
     membership = services.quorum.membership
