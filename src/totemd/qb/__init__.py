@@ -1,5 +1,5 @@
-"""The second front of the services: corosync's own client libraries, which speak libqb's IPC.
+"""The libqb front end, which serves corosync's own client libraries.
 
-Everything here is an encoding of the same services that the native socket serves (`totemd.ipc`); only files, sockets,
-memory maps and semaphores are the shell's (protocol/, chapter "libqb sockets").
+It encodes the same services as the native socket (`totemd.ipc`). Files, sockets, memory maps and semaphores are left to
+the shell (protocol/, chapter "libqb sockets").
 """

@@ -1,8 +1,8 @@
-"""What a service's front and the connection that it serves are to each other.
+"""The interface between a libqb connection and the front end of its service.
 
-A connection belongs to one service and one client. It checks what every request has in common, hands the rest to the
-front, and carries responses and events to the client; the front knows the service's messages and nothing of rings,
-sockets or flow control.
+A connection belongs to one service and one client. It validates the common request header, passes the request to the
+front end, and carries responses and events to the client. The front end knows the service's messages, and nothing of
+ring buffers, sockets or flow control.
 """
 
 from collections.abc import Callable, Sequence
@@ -14,58 +14,59 @@ from totemd.record import record
 
 
 class Port(Protocol):
-    """A connection, as its front sees it."""
+    """A connection, as its front end sees it."""
 
     @property
     def credentials(self) -> Credentials:
-        """Who the client is, as the kernel says."""
+        """The client's credentials, as the kernel reports them."""
 
     @property
     def reads_only(self) -> bool:
-        """Whether it may only look."""
+        """Whether the client has read-only access."""
 
     def respond(self, message: bytes) -> None:
-        """Answer a request that `handle` has left open. Nothing happens if the client is gone by now."""
+        """Send a response that `handle` deferred. Do nothing if the client has disconnected."""
 
     def send_event(self, message: bytes) -> None:
-        """Queue an event after all that was queued before. A client that leaves too much unread is cut off."""
+        """Queue an event, in order. A client that leaves too much unread is disconnected."""
 
     def send_events(self, messages: Sequence[bytes]) -> None:
-        """The same for many events."""
+        """Queue several events, as `send_event` does."""
 
 
 class Front(Protocol):
-    """One connection's state of one service. Also the `services.base.Listener` of that service, where it has events."""
+    """A service's front end for one connection. If the service has events, it is also a `services.base.Listener`."""
 
     def handle(self, function: int, message: bytes) -> bytes | None:
-        """Serve a whole request, header included; its id, `function`, is one of the service's and its header's size is
-        the message's. Returns the response, or None if there is none (yet: `Port.respond`). A request that is too short
-        for its fields is answered with INVALID_PARAM. ServiceError: the connection makes a bare response of it."""
+        """Serve a request and return the response; None if there is none, or it is deferred to `Port.respond`.
+
+        `message` includes the header, whose size field and id (`function`) are already validated. A request that is too
+        short for its fields gets INVALID_PARAM. The connection turns a ServiceError into a header-only response.
+        """
 
     def close(self) -> None:
-        """The client is gone, or cut off: forget it everywhere. Called once."""
+        """Release all of a disconnected client's state. Called once."""
 
 
 HandleBatch: TypeAlias = Callable[[Sequence[bytes], int], int]
-"""The method `handle_batch` of a front that can serve some requests many at a time: from the one with the given index
-on, whole but unchecked; gives how many. It stops before the first that it does not serve so, or that is not all right:
-that one goes the usual way. None of them has a response. They are under flow control: none is served while those are
-refused."""
+"""The optional `handle_batch` method of a front end. It serves complete but unvalidated requests from the given index
+on, and returns how many. It stops at the first request that is invalid or cannot be batched, which then takes the
+normal path. Batched requests have no response, and none is served while flow control rejects them."""
 
 
 @record
 class QbService:
-    """One of the services that have a socket of their own."""
+    """A service with its own libqb socket."""
 
     name: str
-    """Of the abstract socket."""
+    """The name of the abstract socket."""
     service_id: int
     functions: int
-    """Request ids are less than this."""
+    """The number of request ids, which start at 0."""
     flow_controlled: frozenset[int]
-    """Requests that are refused with TRY_AGAIN while the ring synchronizes or its queue is full."""
+    """Requests that are rejected with TRY_AGAIN while the ring synchronizes or its queue is full."""
     unanswered: frozenset[int]
     """Requests that never have a response."""
     make: Callable[[Services, Port], Front]
     for_readers: frozenset[int] = frozenset()
-    """Requests that users who may only look may send as well."""
+    """Requests that read-only users may send."""

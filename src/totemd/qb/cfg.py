@@ -1,4 +1,4 @@
-"""Service "cfg": links, kills, shutdown with the clients' consent, reload (protocol/, "Library messages")."""
+"""The libcfg front end: links, kills, shutdown with the clients' consent, reload (protocol/, "Library messages")."""
 
 from collections.abc import Callable
 from enum import IntEnum
@@ -51,14 +51,14 @@ class Reply(IntEnum):
 
 
 LINKS_MAX: Final = 16
-"""Links in the response to RINGSTATUSGET."""
+"""Number of link slots in the response to RINGSTATUSGET."""
 
 STATUS_LINKS: Final = 8
-"""Links in a node's status."""
+"""Number of link slots in a node's status."""
 
 NODE_STATUS_VERSION: Final = 1
 LINK_OK: Final = "OK"
-"""All that is said of a link that the transport does not look after."""
+"""The status of a link that the transport does not monitor."""
 
 SHUTDOWN_AGREED: Final = 1
 
@@ -82,7 +82,7 @@ _TESTSHUTDOWN: Final = Struct("=I4x")
 
 
 class CfgFront:
-    """One connection."""
+    """The cfg front end for one connection."""
 
     def __init__(self, services: Services, port: Port) -> None:
         self._cfg = services.cfg
@@ -107,13 +107,13 @@ class CfgFront:
         return self._handlers[function](message)
 
     def close(self) -> None:
-        """As a voter the client agrees; a shutdown that it has asked for is off."""
+        """Cancel a shutdown that the client requested, and count the client as agreeing to any other."""
         self._cfg.disconnect(self)
 
     def push(self, event: object) -> None:
-        """Queue a question about a shutdown, or that its time is over.
+        """Queue a shutdown vote request, or its timeout.
 
-        libcfg makes a question of both, so a client is not told when nobody wants the shutdown any more.
+        libcfg presents both as a request, so a vote that is cancelled because its caller disconnected is not sent.
         """
         if isinstance(event, ShutdownTested) and not event.caller_gone:
             code = Code.TIMEOUT if event.cancelled else Code.OK
@@ -130,7 +130,7 @@ class CfgFront:
         return response(Reply.RINGSTATUSGET, body=body)
 
     def _link_state(self, link: LinkStatus) -> str:
-        """A character for each listed node: "n" this one, "3" connected, "1" not."""
+        """Return one character per listed node: "n" for this node, "3" if connected, "1" if not."""
         if link.connected is None:
             return LINK_OK
         own = self._cfg.local_nodeid
@@ -162,7 +162,7 @@ class CfgFront:
             return response(Reply.NODESTATUSGET, error.code, bytes(_NO_STATUS_SIZE))
         return response(Reply.NODESTATUSGET, body=_node_status_body(status))
 
-    # what takes nodes down
+    # kill and shutdown
 
     def _kill_node(self, message: bytes) -> bytes:
         nodeid, length, value = fields(_KILLNODE, message)
@@ -212,7 +212,7 @@ class CfgFront:
 
 
 def _node_status_body(status: NodeStatus) -> bytes:
-    """Version 1 of a node's status: each link at its number, zeros for all that are not there."""
+    """Encode version 1 of a node's status: each link in the slot of its number, and zeros in unused slots."""
     body = bytearray(_NODE_STATUS.size + STATUS_LINKS * _STATUS_LINK.size)
     _NODE_STATUS.pack_into(body, 0, NODE_STATUS_VERSION, status.nodeid, status.reachable, 0, 0, 0, 0, 0)
     for way in status.ways:
@@ -240,7 +240,7 @@ SERVICE: Final[QbService] = QbService(
     ),
     unanswered=frozenset(),
     make=CfgFront,
-    # Not those that track: they are asked whether this node may go down.
+    # Tracking is excluded, because trackers vote on shutdowns.
     for_readers=frozenset(
         (Request.RINGSTATUSGET, Request.GET_NODE_ADDRS, Request.LOCAL_GET, Request.NODESTATUSGET),
     ),

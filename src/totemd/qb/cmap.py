@@ -1,8 +1,7 @@
-"""The library cmap: the configuration map and the statistics, for corosync's own clients (chapter "Library messages").
+"""The libcmap front end: the configuration map and the statistics map (chapter "Library messages").
 
-A connection looks at one of the two maps at a time. Its iterators and trackers are of the map that it looked at when
-it made them, and it may look at the other one only while it has none of either. Who may only look sees no keys of other
-programs, which may be secrets.
+A connection uses one of the two maps at a time, and can switch only while it has no iterators or trackers. Read-only
+users cannot see other programs' keys, which may be secrets.
 """
 
 from collections.abc import Callable, Iterator
@@ -23,10 +22,10 @@ from totemd.services.cmap import CmapChanged, TrackKind
 from totemd.services.cmap.rules import is_public
 
 TRACK_PREFIX: Final = 8
-"""The bit of a track request that makes its key a prefix; the others are those of `TrackKind`."""
+"""The flag in a track request that makes its key a prefix. The other bits are those of `TrackKind`."""
 
 NOTIFY: Final = 9
-"""The id of the one event."""
+"""The id of cmap's only event."""
 
 _NAME_AT: Final = REQUEST_HEADER.size
 _FIELDS_AT: Final = _NAME_AT + NAME.size
@@ -41,7 +40,7 @@ _NOTIFIED: Final = Struct("=i4xB7xB7xQQ")
 
 
 class Map(Protocol):
-    """What both maps can do; see `services.cmap.Cmap` and `services.cmap.Statistics`."""
+    """The interface common to `services.cmap.Cmap` and `services.cmap.Statistics`."""
 
     def get(self, key: str) -> CmapEntry: ...
 
@@ -61,25 +60,25 @@ class Map(Protocol):
 
 
 class _Tracker:
-    """One tracking of a client: it tells the client its own handle with every change."""
+    """A client's tracker. Each notification carries the handle that the client chose."""
 
     def __init__(self, port: Port, client_handle: int) -> None:
         self._port = port
         self.client_handle = client_handle
 
     def push(self, event: object) -> None:
-        """Send a change of a key."""
+        """Send a key's change to the client, if it may see the key."""
         if type(event) is CmapChanged and _is_shown(self._port, event.key):
             self._port.send_event(encode_notification(self.client_handle, event))
 
 
 def _is_shown(port: Port, key: str) -> bool:
-    """Whether the client may know what a key says."""
+    """Return whether the client may read the key."""
     return not port.reads_only or is_public(key)
 
 
 def encode_notification(client_handle: int, change: CmapChanged) -> bytes:
-    """The event of a changed key; a side that there is not has type 0 and length 0."""
+    """Encode a change event. A missing old or new value has type 0 and length 0."""
     new = b"" if change.new is None else encode_value(change.new)
     old = b"" if change.old is None else encode_value(change.old)
     new_type = 0 if change.new is None else change.new.type.value
@@ -89,7 +88,7 @@ def encode_notification(client_handle: int, change: CmapChanged) -> bytes:
 
 
 class CmapFront:
-    """One connection to the service cmap."""
+    """The cmap front end for one connection."""
 
     def __init__(self, services: Services, port: Port) -> None:
         self._port = port
@@ -99,10 +98,10 @@ class CmapFront:
         self._handles = 0
         self._iterators: dict[int, Iterator[tuple[str, CmapEntry]]] = {}
         self._trackers: dict[int, tuple[int, _Tracker]] = {}
-        """The map's handle of each, by the client's."""
+        """The map's handle and the tracker, keyed by the handle given to the client."""
 
     def handle(self, function: int, message: bytes) -> bytes | None:
-        """Serve a request; every one has exactly one response, of its full size also when it is refused."""
+        """Serve a request. Each has exactly one response, which has its full size even on error."""
         request = _REQUESTS[function]
         try:
             demand_size(message, request.size_min)
@@ -112,7 +111,7 @@ class CmapFront:
         return response(request.response_id, Code.OK, body)
 
     def close(self) -> None:
-        """Forget the client's iterators and trackers."""
+        """Release the client's iterators and trackers."""
         self._iterators.clear()
         for there, _ in self._trackers.values():
             self._map.untrack(there)
@@ -124,7 +123,7 @@ class CmapFront:
         if size > len(message) - start:
             raise ServiceError(Code.INVALID_PARAM, "the request ends before its value")
         key = self._permitted(message)
-        self._map.check_writable(key)  # before the value is looked at: this is what a client is told first
+        self._map.check_writable(key)  # a read-only key must be reported before an invalid value
         self._map.set(key, decode_value(kind, message[start : start + size]))
         return b""
 
@@ -133,7 +132,7 @@ class CmapFront:
         return b""
 
     def _permitted(self, message: bytes) -> str:
-        """The request's key. ServiceError ACCESS if only others may change it."""
+        """Return the request's key. ServiceError: ACCESS (the client may not change it)."""
         key = decode_name(message, _NAME_AT)
         self._access.check_library_key(self._port.credentials, key)
         return key
@@ -145,7 +144,7 @@ class CmapFront:
             raise ServiceError(Code.ACCESS, f"who may only look does not see {key}")
         entry = self._map.get(key)
         value = encode_value(entry)
-        if room == 0:  # only type and length are wanted
+        if room == 0:  # the client wants only the type and length
             return _GOT.pack(len(value), entry.type.value)
         if room < len(value):
             raise ServiceError(Code.INVALID_PARAM, f"the value has {len(value)} bytes")
@@ -161,7 +160,7 @@ class CmapFront:
             raise ServiceError(Code.NO_SECTIONS, f"there are {QB_ITERATORS_MAX} iterators already")
         iterator = self._map.walk(decode_name(message, _NAME_AT))
         if self._port.reads_only:
-            # Not a comprehension: compiled, that would look at all keys at once.
+            # Not a generator expression: when compiled, that would read all keys eagerly.
             iterator = filter(lambda pair: is_public(pair[0]), iterator)
         handle = self._new_handle()
         self._iterators[handle] = iterator
@@ -231,7 +230,7 @@ class _Request:
     size_min: int
     response_id: int
     body_size: int
-    """Of the response, header aside, when the request is refused."""
+    """The size of an error response, without its header."""
     serve: Callable[[CmapFront, bytes], bytes]
     for_readers: bool = False
 

@@ -1,7 +1,7 @@
-"""Values of the configuration map as the library cmap has them: bytes in the machine's order, strings with a NUL.
+"""libcmap's encoding of values: numbers in host byte order, strings NUL-terminated.
 
-A client sends a string without its NUL, and its length without it; it is told the string with it, and with a length
-that counts it.
+A client sends a string without the NUL, and the length excludes it. In responses the string has the NUL, and the length
+includes it.
 """
 
 from struct import Struct
@@ -12,7 +12,7 @@ from totemd.errors import Code, ServiceError
 from totemd.limits import CMAP_KEY_MAX
 
 NAME: Final = Struct("=H6x256s")
-"""A key or a prefix: its length, and room for it."""
+"""A key or prefix field: its length and a fixed-size buffer."""
 
 _NUMBERS: Final = {
     CmapType.I8: Struct("=b"),
@@ -30,7 +30,7 @@ _TYPES: Final = {kind.value: kind for kind in CmapType}
 
 
 def encode_value(entry: CmapEntry) -> bytes:
-    """The value's bytes. The entry is one that a map holds, so it fits its type."""
+    """Encode a value. The entry must come from a map, so that it fits its type."""
     value = entry.value
     if isinstance(value, str):
         return value.encode() + b"\0"
@@ -40,14 +40,14 @@ def encode_value(entry: CmapEntry) -> bytes:
 
 
 def value_size(entry: CmapEntry) -> int:
-    """How many bytes `encode_value` gives."""
+    """Return the length of the encoded value."""
     return len(encode_value(entry))
 
 
 def decode_value(kind: int, data: bytes) -> CmapEntry:
-    """What a client wants to set. INVALID_PARAM: no such type, or the bytes are none of its values.
+    """Decode a client's value. ServiceError: INVALID_PARAM (unknown type, or invalid bytes for the type).
 
-    Text that is no UTF-8 is refused: this daemon's keys are text to everybody who reads them.
+    Strings must be UTF-8, because every reader of the map treats them as text.
     """
     known = _TYPES.get(kind)
     if known is None:
@@ -73,15 +73,15 @@ def _text(data: bytes) -> str:
 
 
 def encode_name(key: str) -> bytes:
-    """A key as a field of 264 bytes."""
+    """Encode a key as a field of 264 bytes."""
     raw = key.encode()
     return NAME.pack(len(raw), raw)
 
 
 def decode_name(message: bytes, offset: int) -> str:
-    """The field at `offset`: up to its length or the first NUL. NAME_TOO_LONG: longer than any key.
+    """Decode the key at `offset`, up to its length or the first NUL. ServiceError: NAME_TOO_LONG.
 
-    Bytes that no key may have become characters that no key may have; the map refuses them.
+    Invalid bytes decode to invalid characters, which the map rejects.
     """
     length, room = NAME.unpack_from(message, offset)
     if length > CMAP_KEY_MAX:

@@ -1,6 +1,6 @@
-"""Headers of libqb's messages, and what all services' messages share (protocol/, chapter "Library messages").
+"""libqb message headers, and fields common to all services (protocol/, chapter "Library messages").
 
-Integers are those of the machine: the messages never leave it.
+Integers are in host byte order, because the messages never leave the host.
 """
 
 from struct import Struct
@@ -10,18 +10,18 @@ from totemd.errors import Code
 from totemd.ids import RingId
 
 REQUEST_HEADER: Final = Struct("=i4xi4x")
-"""id, size of the whole message."""
+"""The request id and the size of the whole message."""
 RESPONSE_HEADER: Final = Struct("=i4xi4xi4x")
-"""id, size of the whole message, a `Code`; events have this header too."""
+"""The id, the size of the whole message, and a `Code`. Events use this header too."""
 RING_ID: Final = Struct("=I4xQ")
 """The representative's node id and the ring's number."""
 
 
 def response(ident: int, code: Code = Code.OK, body: bytes = b"") -> bytes:
-    """A response or an event with its fields after the header."""
+    """Encode a response or an event: the header followed by `body`."""
     return RESPONSE_HEADER.pack(ident, RESPONSE_HEADER.size + len(body), code) + body
 
 
 def ring_id(ring: RingId) -> bytes:
-    """A ring id as a field of 16 bytes."""
+    """Encode a ring id as a field of 16 bytes."""
     return RING_ID.pack(ring.rep, ring.seq)

@@ -1,7 +1,7 @@
-"""The front of cpg for libcpg: one connection is one process in at most one group [LIB-301].
+"""The libcpg front end: each connection is one process in at most one group [LIB-301].
 
-Two things are better than in corosync: a connection whose leave has been delivered may join again, and a multicast with
-the guarantee "safe" is delivered only once every member has it.
+It improves on corosync in two ways: a connection may join again after its leave has been delivered, and a multicast
+with the guarantee "safe" is delivered only once every member has it.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -26,7 +26,7 @@ from totemd.wire.groups import Buffer
 _Entries = Iterator[tuple[bytes, NodeId, int]]
 
 _ENCODER: Final = EventEncoder()
-"""Shared by all connections; it remembers an event, so that more than one node in a program does no harm."""
+"""Shared by all connections. It caches by event identity, so several nodes in one process can share it too."""
 _MULTICAST: Final = int(CpgRequest.MULTICAST)
 _MULTICAST_SIZE: Final = messages.MULTICAST.size
 _WHOLE_MULTICAST: Final = messages.WHOLE_MULTICAST
@@ -36,7 +36,7 @@ _FRAGMENTS: Final = {int(kind): kind for kind in CpgFragment}
 
 
 class CpgFront:
-    """One connection."""
+    """The cpg front end for one connection."""
 
     def __init__(self, services: Services, port: Port) -> None:
         self._cpg = services.cpg
@@ -47,7 +47,7 @@ class CpgFront:
         self._send = port.send_event
         self._send_all = port.send_events
         self._process: tuple[bytes, int] | None = None
-        """Group and process id of the last join."""
+        """The group and process id of the last join."""
         self._iterations: dict[int, _Entries] = {}
         self._last_handle = 0
         shared: SharedBuffers = services.shared_buffers
@@ -70,7 +70,7 @@ class CpgFront:
             return response(request.answer, error.code)
 
     def handle_batch(self, messages: Sequence[bytes], first: int) -> int:
-        """Queue plain multicasts: not safe, and right in every respect."""
+        """Queue the leading run of valid multicasts that are not "safe", and return how many were queued."""
         found: list[Buffer] = []
         unpack = _WHOLE_MULTICAST.unpack_from
         for index in range(first, len(messages)):
@@ -95,13 +95,13 @@ class CpgFront:
         self._cpg.disconnect(self)
 
     def push(self, event: object) -> None:
-        """Queue an event of the service."""
+        """Queue a cpg event."""
         message = _ENCODER.encode(event)
         if message is not None:
             self._send(message)
 
     def push_run(self, run: CpgRun) -> None:
-        """Queue the events of messages that came together."""
+        """Queue the events for a batch of messages."""
         self._send_all(delivered_run(run))
 
     # membership
@@ -144,7 +144,7 @@ class CpgFront:
         self._cpg.multicast(self, data, safe=guarantee == _SAFE)
 
     def _report(self, error: ServiceError) -> None:
-        """Nobody but the log can be told of a multicast that is dropped. Always in the same words: so it is bounded."""
+        """Log a dropped multicast, as it has no response. The text is constant, so the log's rate limit applies."""
         if error.code is not Code.TRY_AGAIN:
             text = f"dropped a multicast of process {self._credentials.pid}: {error.code.name}"
             self._node.log("warning", "CPG", text)
@@ -180,7 +180,7 @@ class CpgFront:
 
     def _iteration_initialize(self, answer: int, message: bytes) -> bytes:
         length, name, kind = messages.ITERATION_INITIALIZE.unpack_from(message)
-        # of the other types libcpg leaves the name as it happens to be
+        # For the other iteration types, libcpg leaves the name uninitialized.
         group = messages.group_name(length, name) if kind == IterationType.ONE_GROUP else b""
         if len(self._iterations) >= ITERATIONS_MAX:
             raise ServiceError(Code.NO_RESOURCES, f"this connection has {ITERATIONS_MAX} iterations, the most allowed")
@@ -219,12 +219,12 @@ class CpgFront:
 
 
 def _in_order(groups: tuple[CpgGroup, ...]) -> list[CpgGroup]:
-    """As corosync shows them [LIB-303]: descending by their first process, and those of one process youngest first."""
+    """Sort groups as corosync does [LIB-303]: descending by their first process, and newest first on a tie."""
     return sorted(groups, key=lambda known: (known.members[0].nodeid, known.members[0].pid))[::-1]
 
 
 def _processes(groups: Sequence[CpgGroup]) -> _Entries:
-    """Each group's first process, and then the others descending, as corosync shows them."""
+    """Return each group's first process and then the others in descending order, as corosync does."""
     return (
         (known.group, member.nodeid, member.pid)
         for known in groups
@@ -234,7 +234,7 @@ def _processes(groups: Sequence[CpgGroup]) -> _Entries:
 
 @record
 class _Request:
-    """How a request is served: the least size, bytes; by what; the response's id."""
+    """A request's minimum size in bytes, its handler, and the id of its response."""
 
     size: int
     serve: Callable[[CpgFront, int, bytes], bytes]

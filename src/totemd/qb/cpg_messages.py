@@ -1,7 +1,7 @@
-"""Layouts of cpg's library messages (protocol/, chapter "Library messages", section cpg).
+"""Layouts of libcpg's messages (protocol/, chapter "Library messages", section cpg).
 
-Sizes, counts and offsets are in bytes. Everything that a client sends is checked by the front; what is encoded here
-comes from the service.
+Sizes, counts and offsets are in bytes. The front end validates all client input; the data encoded here comes from the
+service.
 """
 
 from collections.abc import Callable, Sequence
@@ -54,7 +54,7 @@ class CpgEvent(IntEnum):
 
 
 class IterationType(IntEnum):
-    """What an iteration goes over."""
+    """The kinds of iteration over groups."""
 
     NAMES = 1
     ONE_GROUP = 2
@@ -62,17 +62,17 @@ class IterationType(IntEnum):
 
 
 FLAG_INITIAL_CONFIGURATION: Final = 1
-"""Of a join: have the ring's members sent after it."""
+"""Join flag: send the ring's membership after the join."""
 GUARANTEE_SAFE: Final = 3
-"""Of a multicast; 0 (none), 1 (fifo) and 2 (agreed) are all served in agreed order."""
+"""The safe guarantee of a multicast. 0 (none), 1 (fifo) and 2 (agreed) are all served in agreed order."""
 
 SMALL: Final = 2048
-"""Up to so many bytes it is cheaper to copy data once more than to speak of a part of it."""
+"""Up to this size, copying data is cheaper than creating a memoryview."""
 
 LIST_MAX: Final = 128
-"""Entries of every list that a client is sent: libcpg copies them into arrays of this size without looking."""
+"""Maximum length of any list sent to a client: libcpg copies lists into arrays of this size without checking."""
 
-# Requests, headers skipped. A group's name is its length and 128 bytes.
+# Request layouts, skipping the header. A group name is a length followed by 128 bytes.
 JOIN: Final = Struct("=16xI4x128sI4xI4x")
 LEAVE: Final = Struct("=16xI4x128sI4x")
 MEMBERSHIP: Final = Struct("=16xI4x128s")
@@ -80,10 +80,10 @@ ITERATION_INITIALIZE: Final = Struct("=16xI4x128sI4x")
 HANDLE: Final = Struct("=16xQ")
 ZERO_COPY_ALLOCATE: Final = Struct("=16xQ128s")
 ZERO_COPY_FREE: Final = Struct("=16xQQ")
-# These two have a response's header.
+# The two multicast requests use the response header's layout.
 MULTICAST: Final = Struct("=24xI4xI4x")
 WHOLE_MULTICAST: Final = Struct("=i4xi12xI4xI4x")
-"""A multicast with its header: id, size of the message, guarantee, bytes of data."""
+"""A multicast including its header: id, message size, guarantee, payload size."""
 PARTIAL_MULTICAST: Final = Struct("=24xI4xI4xI4xI4x")
 
 _ADDRESS: Final = Struct("=I4xI4xI4x")
@@ -100,36 +100,36 @@ _DELIVERED_ID: Final = int(CpgEvent.DELIVERED)
 
 
 def group_name(length: int, padded: bytes) -> bytes:
-    """A group's name out of its field. ServiceError NAME_TOO_LONG."""
+    """Extract a group name from its field. ServiceError: NAME_TOO_LONG."""
     if length > CPG_NAME_MAX:
         raise ServiceError(Code.NAME_TOO_LONG, f"a group's name has at most {CPG_NAME_MAX} bytes, not {length}")
     return padded[:length]
 
 
 def membership_response(ident: int, members: Sequence[CpgMember]) -> bytes:
-    """The reply to MEMBERSHIP, always of the same size; the reasons in it are not set."""
+    """Encode the fixed-size reply to MEMBERSHIP. Its reason fields are left 0."""
     shown = members[:LIST_MAX]
     body = _U32.pack(len(shown)) + bytes(4) + b"".join(_ADDRESS.pack(m.nodeid, m.pid, 0) for m in shown)
     return response(ident, body=body.ljust(_MEMBERSHIP_SIZE - RESPONSE_HEADER.size, b"\0"))
 
 
 def local_response(ident: int, nodeid: NodeId) -> bytes:
-    """The reply to LOCAL_GET."""
+    """Encode the reply to LOCAL_GET."""
     return response(ident, body=_U32.pack(nodeid) + bytes(4))
 
 
 def handle_response(ident: int, handle: int) -> bytes:
-    """The reply to ITERATION_INITIALIZE."""
+    """Encode the reply to ITERATION_INITIALIZE."""
     return response(ident, body=_U64.pack(handle))
 
 
 def entry_response(ident: int, group: bytes, nodeid: NodeId, pid: int) -> bytes:
-    """The reply to ITERATION_NEXT. Its last two fields are not on 8-byte boundaries."""
+    """Encode the reply to ITERATION_NEXT. Its last two fields are not aligned to 8 bytes."""
     return response(ident, body=_ITERATION_ENTRY.pack(len(group), group, nodeid, pid))
 
 
 def membership_changed(event: CpgMembershipChanged) -> bytes:
-    """Who is in the group now, who has left it and who has joined it."""
+    """Encode a group's membership event: the members, those that left, and those that joined."""
     members, left, joined = event.members[:LIST_MAX], event.left[:LIST_MAX], event.joined[:LIST_MAX]
     size = _MEMBERSHIP_CHANGED.size + _ADDRESS.size * (len(members) + len(left) + len(joined))
     head = _MEMBERSHIP_CHANGED.pack(
@@ -144,7 +144,7 @@ def _change(change: CpgChange) -> bytes:
 
 
 def delivered(event: CpgDelivered) -> bytes:
-    """A message."""
+    """Encode a message delivery event."""
     group, data = event.group, event.data
     count = len(data)
     return (
@@ -154,7 +154,7 @@ def delivered(event: CpgDelivered) -> bytes:
 
 
 def delivered_run(run: CpgRun) -> list[bytes]:
-    """Messages that came together: an event for each. They are encoded once, however many clients are told of them."""
+    """Encode one delivery event per message of a run. The result is cached for all clients."""
     if not run.encoded:
         last, start = None, b""
         bodies = run.bodies
@@ -168,7 +168,7 @@ def delivered_run(run: CpgRun) -> list[bytes]:
 
 
 def _delivered_head(head: McastHead, nodeid: NodeId) -> bytes:
-    """What precedes the data in an event, to be remembered. A head is of messages of one node."""
+    """Encode and cache the bytes before an event's payload. A `head` always belongs to one sending node."""
     group, size = head.group, head.size
     head.encoded = _DELIVERED.pack(
         _DELIVERED_ID, _DELIVERED.size + size, _OK, len(group), group, size, nodeid, head.pid
@@ -177,7 +177,7 @@ def _delivered_head(head: McastHead, nodeid: NodeId) -> bytes:
 
 
 def partial_delivered(event: CpgPartialDelivered) -> bytes:
-    """A fragment of a message."""
+    """Encode a fragment delivery event."""
     group, data = event.group, event.data
     return (
         _PARTIAL_DELIVERED.pack(
@@ -197,7 +197,7 @@ def partial_delivered(event: CpgPartialDelivered) -> bytes:
 
 
 def totem_membership_changed(event: TotemMembershipChanged) -> bytes:
-    """The ring's members. The list begins in the header's last four bytes, so that four bytes trail it."""
+    """Encode the ring's membership. The list starts in the header's last four bytes, so four bytes trail it."""
     members = event.members[:LIST_MAX]
     body = ring_id(event.ring) + Struct(f"={len(members) + 1}I4x").pack(len(members), *members)
     return response(CpgEvent.CONFIGURATION_CHANGED, body=body)
@@ -212,9 +212,9 @@ _ENCODINGS: Final[dict[type, Callable[[Any], bytes]]] = {
 
 
 class EventEncoder:
-    """Encodes each event once, however many local connections are told of it.
+    """Encodes each event once for all local connections.
 
-    The service pushes one and the same record to all of them one after the other: remembering the last one is enough.
+    The service pushes the same record to each of them in turn, so caching the last one is enough.
     """
 
     def __init__(self) -> None:
@@ -222,7 +222,7 @@ class EventEncoder:
         self._encoded: bytes | None = None
 
     def encode(self, event: object) -> bytes | None:
-        """The event's bytes; None if it is not for clients of libcpg."""
+        """Return the encoded event; None if libcpg has no such event."""
         if event is not self._last:
             encoding = _ENCODINGS.get(type(event))
             self._encoded = None if encoding is None else encoding(event)

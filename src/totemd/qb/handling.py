@@ -1,4 +1,4 @@
-"""What fronts share in handling requests: reading their fields, and answers that come later."""
+"""Helpers shared by the libqb front ends: reading request fields, and deferred responses."""
 
 from struct import Struct
 from typing import Any
@@ -8,19 +8,19 @@ from totemd.qb.api import Port
 
 
 def demand_size(message: bytes, size: int) -> None:
-    """INVALID_PARAM: the request is too short for its fields, which end at `size` bytes."""
+    """Raise ServiceError (INVALID_PARAM) if the request is shorter than `size` bytes."""
     if len(message) < size:
         raise ServiceError(Code.INVALID_PARAM, f"the request has {len(message)} bytes; its fields need {size}")
 
 
 def fields(layout: Struct, message: bytes) -> tuple[Any, ...]:
-    """The fields of a request, whose header `layout` skips. INVALID_PARAM: the request is too short for them."""
+    """Unpack a request with a `layout` that skips the header. ServiceError: INVALID_PARAM (too short)."""
     demand_size(message, layout.size)
     return layout.unpack_from(message)
 
 
 def c_string(field: bytes) -> bytes:
-    """What stands before the first NUL of a field. INVALID_PARAM: it has none."""
+    """Return a field's bytes up to the first NUL. ServiceError: INVALID_PARAM (there is no NUL)."""
     text, end, _ = field.partition(b"\0")
     if not end:
         raise ServiceError(Code.INVALID_PARAM, "a name has no end within its field")
@@ -28,7 +28,7 @@ def c_string(field: bytes) -> bytes:
 
 
 class Later:
-    """The answer to one request, which may come while the request is being handled, or long after."""
+    """A response that may be produced while its request is being handled, or at any later time."""
 
     def __init__(self, port: Port) -> None:
         self._port = port
@@ -36,13 +36,13 @@ class Later:
         self._answer: bytes | None = None
 
     def give(self, message: bytes) -> None:
-        """Answer. To be called once."""
+        """Supply the response. Call this once."""
         if self._open:
             self._port.respond(message)
         else:
             self._answer = message
 
     def leave_open(self) -> bytes | None:
-        """What `Front.handle` returns: the answer, if it is there already."""
+        """Return the value for `Front.handle`: the response if it is ready, otherwise None."""
         self._open = True
         return self._answer

@@ -1,6 +1,6 @@
-"""The front of the quorum service for libquorum, models 0 and 1 [LIB-401].
+"""The libquorum front end, for models 0 and 1 [LIB-401].
 
-The models are the service's: a connection of model 0 hears of verdicts only, one of model 1 also who joined and left.
+As in the service, a model 0 connection gets only the quorum state, and a model 1 connection also who joined and left.
 """
 
 from collections.abc import Callable, Sequence
@@ -38,7 +38,7 @@ _U64: Final = Struct("=Q")
 
 
 class QuorumFront:
-    """One connection."""
+    """The quorum front end for one connection."""
 
     def __init__(self, services: Services, port: Port) -> None:
         self._quorum = services.quorum
@@ -57,7 +57,7 @@ class QuorumFront:
         self._quorum.track_stop(self)
 
     def push(self, event: object) -> None:
-        """Queue an event of the service."""
+        """Queue a quorum or membership event."""
         if type(event) is QuorumNotification:
             self._send(notification(event) if self._model == MODEL_NOTIFICATION else quorum(event))
         elif type(event) is MembershipChanged and self._model == MODEL_MEMBERSHIP:
@@ -89,32 +89,32 @@ class QuorumFront:
 
 
 def notification(event: QuorumNotification) -> bytes:
-    """The verdict for model 0."""
+    """Encode the quorum state for model 0."""
     body = _I32.pack(event.quorate) + _U64.pack(event.ring.seq) + _list((len(event.members),), event.members)
     return response(EVENT_NOTIFICATION, body=body)
 
 
 def quorum(event: QuorumNotification) -> bytes:
-    """The verdict for model 1."""
+    """Encode the quorum state for model 1."""
     body = _I32.pack(event.quorate) + ring_id(event.ring) + _list((len(event.members),), event.members)
     return response(EVENT_QUORUM, body=body)
 
 
 def nodelist(event: MembershipChanged) -> bytes:
-    """The members, who joined and who left; for model 1."""
+    """Encode the members and the nodes that joined and left, for model 1."""
     lists = (event.members, event.joined, event.left)
     nodes = [nodeid for nodeids in lists for nodeid in nodeids]
     return response(EVENT_NODELIST, body=ring_id(event.ring) + _list([len(nodeids) for nodeids in lists], nodes))
 
 
 def _list(counts: Sequence[int], nodes: Sequence[NodeId]) -> bytes:
-    """Counts on 8-byte boundaries, and nodes right after the last one; so four bytes trail the nodes."""
+    """Encode 8-byte aligned counts, with the nodes directly after the last one, so four bytes trail the nodes."""
     return Struct("=" + "4x".join("I" * len(counts)) + f"{len(nodes)}I4x").pack(*counts, *nodes)
 
 
 @record
 class _Request:
-    """How a request is served: the least size, bytes; by what, returning the fields; the response's id."""
+    """A request's minimum size in bytes, its handler (which returns the response body), and the response's id."""
 
     size: int
     serve: Callable[[QuorumFront, bytes], bytes]
@@ -128,7 +128,7 @@ _REQUESTS: Final = (
     _Request(16, QuorumFront._get_type, 4),
     _Request(_VALUE.size, QuorumFront._choose_model, 5),
 )
-"""By request id."""
+"""The requests, indexed by id."""
 
 SERVICE: Final[QbService] = QbService(
     name="quorum",
@@ -137,6 +137,6 @@ SERVICE: Final[QbService] = QbService(
     flow_controlled=frozenset(),
     unanswered=frozenset(),
     make=QuorumFront,
-    # All five: none changes anything.
+    # All five requests are read-only.
     for_readers=frozenset(range(5)),
 )

@@ -1,9 +1,9 @@
-"""One direction of a connection by shared memory: chunks in a ring (protocol/, chapter "libqb sockets").
+"""libqb's shared-memory ring buffer, for one direction of a connection (protocol/, chapter "libqb sockets").
 
-The client has the same memory and may write anything there at any time, or cut the files off. Therefore nothing that
-decides what we do is read back from it: the reader's place in a ring that we read, and the writer's place in one that
-we write, are kept here. What must be read (the chunk, the other side's place) is checked, and everything is moved by
-reads and writes of files, which end with an error where the file ends; access to mapped memory would end the process.
+The client shares the memory, and may overwrite it or truncate the files at any time. Our own state is therefore never
+read back from it: our read position and our write position are kept here. Whatever must be read (a chunk, the client's
+position) is validated. All access uses file reads and writes, which fail with an error on a truncated file, whereas
+access to mapped memory would kill the process.
 """
 
 from collections.abc import Sequence
@@ -13,23 +13,23 @@ from typing import Final, Protocol
 from totemd.errors import BadRing
 
 WORD: Final = 4
-"""Bytes of the unit in which places are counted."""
+"""Size in bytes of the unit in which positions are counted."""
 CHUNK_COMMITTED: Final = 0xA1A1A1A1
 CHUNK_HEADER: Final = Struct("=II")
-"""A chunk's length, bytes, and its mark; its payload follows."""
+"""A chunk's length in bytes and its commit mark. The payload follows."""
 CHUNK_HEADER_SIZE: Final = CHUNK_HEADER.size
 CHUNK_SPARE: Final = 12
-"""Bytes that must be free besides a chunk's payload."""
+"""Bytes that must be free in addition to a chunk's payload."""
 
 READ_PLACE: Final = 4
-"""Offset in the header: where the reader is, in words."""
+"""Header offset of the read position, in words."""
 REFERENCES: Final = 8204
-"""Offset in the header: how many have the ring open. A client that is not one of two sends no requests."""
+"""Header offset of the reference count. A client sends requests only while it is 2."""
 SEMAPHORE: Final = 8208
-"""Offset in the header: a process-shared semaphore that counts the chunks to be read."""
+"""Header offset of a process-shared semaphore that counts the unread chunks."""
 SEMAPHORE_SIZE: Final = 32
 FLOW: Final = 8240
-"""Offset in the header of the ring of requests: what may be sent now."""
+"""Offset of the flow control word in the request ring's header."""
 HEADER_SIZE: Final = 8252
 
 _HEADER_START: Final = Struct("=III4096s4096si")
@@ -37,87 +37,86 @@ _PLACE: Final = Struct("=I")
 _read_chunk_header: Final = CHUNK_HEADER.unpack_from
 
 READ_AT_ONCE: Final = 65536
-"""Bytes read for many requests, or for a few, at first: nearly every request is smaller."""
+"""Maximum bytes read for a batch. `GUESS` is the initial read size per request; nearly all requests are smaller."""
 GUESS: Final = 256
 LARGE: Final = 65536
-"""A message of so many bytes is taken alone."""
+"""A message of at least this size is returned alone."""
 READ_AHEAD: Final = 65536
-"""Bytes: who writes in our place is not to be kept from it by what the client has read long ago."""
+"""If less space than this seems free, `place` rereads the client's position, which may be long out of date."""
 WRITE_AT_ONCE: Final = 65536
-"""Bytes of messages that are collected before they are written."""
+"""Number of bytes of messages that are buffered before a write."""
 
 _PADDING: Final = tuple(bytes(-size % WORD) for size in range(WORD))
 
 
 ABANDONED: Final[tuple[tuple[int, bytes], ...]] = ((REFERENCES, _PLACE.pack(1)), (FLOW, _PLACE.pack(0)))
-"""What is written to the header of a ring of requests, and where, when nobody serves its client any more. The client
-looks there before it sends: told to hold, it would wait for ever."""
+"""The (offset, bytes) writes that mark a request ring as no longer served. The client checks the header before sending,
+and would wait forever if flow control still told it to hold."""
 
 
 class File(Protocol):
     """A file that is shared with the client."""
 
     def read(self, offset: int, size: int) -> bytes:
-        """Fewer bytes if the file ends before. BadRing if it cannot be read."""
+        """Read from the file; the result is short at its end. Raise BadRing on failure."""
 
     def write(self, offset: int, data: bytes) -> None:
-        """BadRing if not all can be written."""
+        """Write all of `data`, or raise BadRing."""
 
 
 class Semaphore(Protocol):
-    """The semaphore in a ring's header. BadRing if its memory is gone."""
+    """The semaphore in a ring's header. Its methods raise BadRing if the memory is gone."""
 
     def post(self, count: int) -> None:
-        """Count so many more, and wake who waits."""
+        """Add `count` and wake any waiters."""
 
     def take(self, count: int) -> None:
-        """Count so many less, without looking."""
+        """Subtract `count` without checking the value."""
 
     def value(self) -> int: ...
 
 
 def data_size(message_max: int, page_size: int) -> int:
-    """Bytes of a ring's data for messages of up to `message_max` bytes: whole pages, for the client maps it twice in a
-    row."""
+    """Return a ring's data size for messages of up to `message_max` bytes. It is a whole number of pages, because the
+    client maps it twice in a row."""
     return -(-(message_max + CHUNK_SPARE + 1) // page_size) * page_size
 
 
 def new_header(size: int, header_path: bytes, data_path: bytes, semaphore: bytes) -> bytes:
-    """The header of an empty ring of `size` bytes. `semaphore` is a new one as the C library makes it."""
+    """Return the header of an empty ring of `size` bytes. `semaphore` is a new one from the C library."""
     start = _HEADER_START.pack(0, 0, size // WORD, header_path, data_path, 1)
     return (start + semaphore.ljust(SEMAPHORE_SIZE, b"\0")).ljust(HEADER_SIZE, b"\0")
 
 
 class RingReader:
-    """Takes what the client has put into a ring."""
+    """Reads the client's messages from a ring buffer."""
 
     def __init__(self, header: File, data: File, semaphore: Semaphore, size: int, message_max: int) -> None:
-        """`size`: bytes of the data; `message_max`: a longer message is an error."""
+        """Create a reader for `size` bytes of data. A message longer than `message_max` is an error."""
         self._header = header
         self._data = data
         self._semaphore = semaphore
         self._size = size
         self._message_max = message_max
         self._at = 0
-        """Offset of the next chunk, bytes."""
+        """Byte offset of the next chunk."""
         self._taken = 0
-        """Since the last `release`."""
+        """Number of chunks taken since the last `release`."""
         self._available = 0
-        """How many more there are, by the last look."""
+        """Number of further chunks, according to the last semaphore check."""
         self._guess = GUESS
-        """Bytes of a chunk, by the last one, but not too few."""
+        """Estimated chunk size: that of the last chunk, but at least GUESS."""
 
     def take(self) -> bytes | None:
-        """The next message, None if there is none. Tell the client by `release` soon. BadRing: nothing to make sense
-        of."""
+        """Return the next message, or None. Call `release` soon afterwards. Raise BadRing if the ring is corrupt."""
         messages = self.take_many(1)
         return messages[0] if messages else None
 
     def take_many(self, count: int) -> list[bytes]:
-        """The next messages, up to so many and hardly more than READ_AT_ONCE bytes; a LARGE one comes alone. Else as
-        `take`."""
+        """Like `take`, but return up to `count` messages of about READ_AT_ONCE bytes at most. A LARGE one comes
+        alone."""
         if not self._available:
-            # Memory that has been used before may look like a message: only the count tells.
+            # Stale memory can look like a message, so only the semaphore is reliable.
             self._available = max(0, self._semaphore.value() - self._taken)
         messages: list[bytes] = []
         left = count if count < self._available else self._available
@@ -125,7 +124,7 @@ class RingReader:
             try:
                 self._take_into(messages, left)
             except BadRing:
-                # What is before it is all right.
+                # The messages before the corrupt one are valid.
                 if not messages:
                     raise
             self._taken += len(messages)
@@ -137,7 +136,7 @@ class RingReader:
         while left and taken < READ_AT_ONCE:
             begin = at + CHUNK_HEADER_SIZE
             if begin > len(data):
-                # About as many bytes as so many chunks have.
+                # Read enough for about `left` chunks.
                 room = self._size - self._at
                 ahead = self._guess
                 if left > 1:
@@ -167,14 +166,14 @@ class RingReader:
             left -= 1
 
     def put_back(self, messages: Sequence[bytes]) -> None:
-        """Take the last of the messages again next time: they are still in the ring. Not behind a `release`."""
+        """Undo the taking of the last `messages`, which are still in the ring. Not allowed after `release`."""
         back = sum(CHUNK_HEADER.size + -(-len(message) // WORD) * WORD for message in messages)
         self._at = (self._at - back) % self._size
         self._taken -= len(messages)
         self._available += len(messages)
 
     def _read(self, at: int, size: int) -> bytes:
-        """So many bytes from the offset `at` on, which go on at the beginning where the ring ends."""
+        """Read `size` bytes from offset `at`, wrapping around at the end of the ring."""
         room = self._size - at
         found = self._data.read(at, min(size, room))
         if size > room:
@@ -184,8 +183,10 @@ class RingReader:
         return found
 
     def release(self) -> None:
-        """Give the room of what has been taken back. The count goes first: a ring whose places are the same while it
-        counts chunks looks full to the client."""
+        """Free the space of the messages taken.
+
+        The semaphore is updated first: with equal positions and a non-zero count, the ring looks full to the client.
+        """
         if self._taken:
             self._semaphore.take(self._taken)
             self._taken = 0
@@ -193,7 +194,7 @@ class RingReader:
 
 
 class RingWriter:
-    """Puts messages into a ring for the client: what has been written is there for it once it is announced."""
+    """Writes messages to a ring buffer. The client sees them only after `announce`."""
 
     def __init__(self, header: File, data: File, semaphore: Semaphore, size: int) -> None:
         self._header = header
@@ -201,24 +202,24 @@ class RingWriter:
         self._semaphore = semaphore
         self._size = size
         self._at = 0
-        """Offset of the next chunk, bytes."""
+        """Byte offset of the next chunk."""
         self._read_at = 0
-        """Where the client was reading when we last had to know."""
+        """The client's read position when it was last checked."""
         self._parts: list[bytes] = []
-        """What is to be written, from the offset `_parts_at` on, and how many bytes that are."""
+        """Buffered data, to be written at offset `_parts_at`; `_parts_size` bytes in total."""
         self._parts_at = 0
         self._parts_size = 0
         self._last_length = -1
         self._last_header = b""
         self.unannounced = 0
-        """Messages that have been written only."""
+        """Number of messages written but not yet announced."""
 
     def write(self, message: bytes) -> bool:
-        """Write a message; False: there is no room now. BadRing: nothing to make sense of."""
+        """Write a message. Return False if there is no room; raise BadRing if the ring is corrupt."""
         return self.write_all((message,)) > 0
 
     def write_all(self, messages: Sequence[bytes]) -> int:
-        """Write messages as long as there is room; how many. BadRing: nothing to make sense of."""
+        """Write messages while there is room, and return how many. Raise BadRing if the ring is corrupt."""
         parts = self._parts
         count = 0
         free = self._free()
@@ -261,8 +262,10 @@ class RingWriter:
             self._data.write(0, data[room:])
 
     def place(self, least: int) -> tuple[int, int, int] | None:
-        """For who writes messages in this one's place: the ring's size, the offset of the next chunk, and how many
-        bytes may be written. None: less than `least`, or something waits to be announced. BadRing."""
+        """Return the ring's size, write offset and free bytes, for a caller that writes to the ring directly.
+
+        Return None if fewer than `least` bytes are free or messages are unannounced. May raise BadRing.
+        """
         if self.unannounced:
             return None
         if self._free() < READ_AHEAD:
@@ -273,33 +276,34 @@ class RingWriter:
         return None if free < least else (self._size, self._at, free)
 
     def has_unread(self) -> bool:
-        """Whether the client has yet to read something. BadRing."""
+        """Return whether the client has unread messages. May raise BadRing."""
         self._look()
         return self._read_at != self._at
 
     def went_on(self, at: int, unannounced: int) -> None:
-        """Messages were written from that `place` on up to the offset `at`; the last `unannounced` are just that."""
+        """Account for direct writes after `place`, up to offset `at`, of which `unannounced` are not announced."""
         self._at = self._parts_at = at
         self.unannounced = unannounced
 
     def announce(self) -> None:
-        """Have the client read what has been written. BadRing: nothing to make sense of.
+        """Flush the written messages and notify the client. Raise BadRing if the ring is corrupt.
 
-        By the count alone: readers do not look at the writer's place, and telling it would be one more call."""
+        Only the semaphore is updated: readers ignore the write position, and storing it would cost another system call.
+        """
         count, self.unannounced = self.unannounced, 0
         if self._parts:
             self._write_parts()
         self._semaphore.post(count)
 
     def put(self, message: bytes) -> bool:
-        """Write a message and announce it; False: there is no room now. BadRing: nothing to make sense of."""
+        """Write and announce a message. Return False if there is no room; raise BadRing if the ring is corrupt."""
         if not self.write(message):
             return False
         self.announce()
         return True
 
     def _free(self) -> int:
-        """Bytes that may be used; less than there are, so that an empty ring and a full one differ."""
+        """Return the usable bytes. One word is reserved, so that a full ring differs from an empty one."""
         if self._at == self._read_at:
             return self._size
         return (self._read_at - self._at) % self._size - WORD

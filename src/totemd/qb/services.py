@@ -1,4 +1,4 @@
-"""The services that have a socket of their own, by its name."""
+"""The services with their own libqb socket, by socket name."""
 
 from typing import Final
 

@@ -1,12 +1,12 @@
-"""One client of corosync's libraries, from handshake to end, without a socket and without shared memory.
+"""The whole life cycle of one client of corosync's libraries, without sockets or shared memory.
 
     shell: whole request --> receive() --> admission --> front --> services
                                                            |
     shell: Channel.put_response, Channel.put_event <-- queues <--+
 
-Responses and events are written at once as long as nothing is queued; what finds no room waits here, up to a bound.
-A session that cannot go on has `closing` set and stands in `QbSessions.with_work`; the shell then closes the connection
-and calls `closed`, never from within a service's push (protocol/, chapter "libqb sockets").
+Responses and events are written immediately while nothing is queued. Those that do not fit are queued here, up to a
+limit. A session that cannot continue sets `closing` and appears in `QbSessions.with_work`; the shell then closes the
+connection and calls `closed`, never from within a service's push (protocol/, chapter "libqb sockets").
 """
 
 from collections import deque
@@ -25,41 +25,41 @@ from totemd.services.base import ServiceId
 
 RUN: Final = 0
 HOLD: Final = 2
-"""Flow words: requests may be sent; multicasts may not, and others will wait. (1 would stop all requests: unused.)"""
+"""Flow control words. RUN allows requests; HOLD blocks multicasts and delays the others. (1, unused, blocks all.)"""
 
 FLUSH_MAX: Final = 64
-"""Messages written by one `flush`: a ring that was emptied has room for tens of thousands."""
+"""Maximum messages written by one `flush`. An emptied ring has room for tens of thousands."""
 
 PATIENCE_S: Final = 0.1
-"""How long a client that sends faster than it reads is kept from sending if it reads nothing meanwhile: some programs
-read nothing until they have sent."""
+"""How long to throttle a client that sends faster than it reads, if it reads nothing meanwhile. The limit is needed
+because some clients read only after they have sent."""
 
 _REFUSED: Final = 0
-"""Id of a response that refuses a request before its service sees it."""
+"""The response id used when a request is rejected before it reaches its service."""
 
 
 class Channel(Protocol):
-    """How messages get to the client. BadRing: it cannot go on."""
+    """The transport to the client. Its methods raise BadRing if the connection is broken."""
 
     @property
     def message_max(self) -> int:
-        """Longest message that the client takes, bytes."""
+        """The maximum message size that the client accepts, in bytes."""
 
     def put_response(self, message: bytes) -> bool:
-        """False: there is no room now."""
+        """Write a response. Return False if there is no room."""
 
     def put_event(self, message: bytes) -> bool:
-        """False: there is no room now."""
+        """Write an event. Return False if there is no room."""
 
     def put_events(self, messages: Sequence[bytes]) -> int:
-        """How many of them, from the first on, there was room for."""
+        """Write events, from the first on, while there is room. Return how many were written."""
 
     def set_flow(self, word: int) -> None:
-        """Tell the client what it may send."""
+        """Set the flow control word, which tells the client what it may send."""
 
 
 class Counters:
-    """Of one connection, for the statistics that are published."""
+    """One connection's counters for stats.ipcs."""
 
     __slots__ = ("dispatched", "flow_control_count", "invalid", "overload", "requests", "responses", "retries", "sent")
 
@@ -67,7 +67,7 @@ class Counters:
         self.clear()
 
     def clear(self) -> None:
-        """Count from nothing."""
+        """Reset all counters."""
         self.requests = 0
         self.responses = 0
         self.dispatched = 0
@@ -75,28 +75,28 @@ class Counters:
         self.sent = 0
         """Events written."""
         self.retries = 0
-        """Events that found no room at first."""
+        """Events that had to be queued for lack of room."""
         self.overload = 0
-        """Requests refused, or kept waiting, because the ring takes no messages now."""
+        """Requests rejected or delayed because the ring was not accepting messages."""
         self.invalid = 0
         self.flow_control_count = 0
         """How often the client was told to hold."""
 
 
 class Room(Protocol):
-    """What a session must know of the node."""
+    """The node state that a session needs."""
 
     @property
     def now(self) -> float:
-        """Time of the input being handled: seconds."""
+        """The time of the input being handled, in seconds."""
 
     @property
     def queue_ready(self) -> bool:
-        """False while multicasts are refused: the ring synchronizes, or its queue is nearly full."""
+        """False while multicasts are rejected: the ring is synchronizing, or its queue is nearly full."""
 
 
 class QbSession:
-    """The daemon's side of one connection; the `Port` of its front."""
+    """The daemon's side of one connection, and the `Port` of its front end."""
 
     def __init__(
         self,
@@ -109,20 +109,20 @@ class QbSession:
         *,
         reads_only: bool = False,
     ) -> None:
-        """`with_work`: where sessions put themselves that have something queued, held or to be closed.
-        `reads_only`: the client may only look."""
+        """Create a session. It adds itself to `with_work` when it has queued output, holds a request, or must be
+        closed. `reads_only` marks a read-only client."""
         self.service = service
         self.counters = Counters()
         self.flow = RUN
         self.closing: str | None = None
-        """Why the connection is to be closed; "" if the client wants it so."""
+        """The reason for closing the connection; "" if the client requested it, None while it is open."""
         self._backlog = services.backlog
         self._account = Account(services.backlog, credentials.uid, self.cut)
         self._unread_bytes = 0
-        """What the client has to read before its next request is accepted, or `_patience_until` has come."""
+        """Bytes that the client must read before its next request is accepted, unless `_patience_until` passes."""
         self._patience_until = 0.0
         self.goes_on = False
-        """Whether the last `flush` stopped at its bound, and not for want of room."""
+        """Whether the last `flush` stopped at FLUSH_MAX rather than for lack of room."""
         self._credentials = credentials
         self._reads_only = reads_only
         self.channel = channel
@@ -144,12 +144,12 @@ class QbSession:
 
     @property
     def accepts(self) -> bool:
-        """Whether the next request may be given to `receive`."""
+        """Whether the next request may be passed to `receive`."""
         return self.flow == RUN and self._held is None and self.closing is None and not self._unread_bytes
 
     @property
     def holds(self) -> bool:
-        """Whether a multicast waits until the ring takes it."""
+        """Whether a multicast is being held until the ring accepts it."""
         return self._held is not None
 
     @property
@@ -159,16 +159,16 @@ class QbSession:
 
     @property
     def queued_bytes(self) -> int:
-        """Bytes that wait for room."""
+        """The number of bytes queued for lack of room."""
         return self._account.queued_bytes
 
     @property
     def queued_events(self) -> int:
-        """Events that wait for room."""
+        """The number of events queued for lack of room."""
         return len(self._events)
 
     def receive(self, message: bytes) -> None:
-        """Handle a request; while `accepts`."""
+        """Handle a request. Call this only while `accepts` is true."""
         counters = self.counters
         counters.requests += 1
         if len(message) < REQUEST_HEADER.size:
@@ -183,7 +183,7 @@ class QbSession:
         return self._serve(ident, message)
 
     def receive_all(self, messages: Sequence[bytes]) -> int:
-        """Handle requests as far as they are accepted; how many that were. To be called while `accepts`."""
+        """Handle requests while the session accepts them, and return how many. Call this only while `accepts`."""
         handle_batch = self._handle_batch
         done, end = 0, len(messages)
         while done < end:
@@ -202,8 +202,7 @@ class QbSession:
         return done
 
     def flush(self) -> bool:
-        """Write some of what is queued, and retry what was held. False: there is more to do, be it to close the
-        connection."""
+        """Write some queued output and retry a held request. Return False if work remains, including closing."""
         self.goes_on = False
         if self.closing is not None:
             return False
@@ -229,7 +228,7 @@ class QbSession:
         return self._held is None and not self.has_queued and self.closing is None and not self._unread_bytes
 
     def set_flow(self, *, synchronizing: bool, critical: bool) -> None:
-        """Let the client know whether it may send."""
+        """Update the client's flow control word."""
         waits_for_sync = synchronizing and self.service.service_id != ServiceId.VOTEQUORUM
         word = HOLD if critical or waits_for_sync else RUN
         if word == self.flow or self.closing is not None:
@@ -242,13 +241,13 @@ class QbSession:
             self.cut(str(error))
 
     def cut(self, reason: str) -> None:
-        """The connection has to be closed."""
+        """Mark the connection for closing."""
         if self.closing is None:
             self.closing = reason
             self._with_work[self] = None
 
     def closed(self) -> None:
-        """The connection is gone."""
+        """Clean up after the connection has closed."""
         if self.closing is None:
             self.closing = ""
         self._with_work.pop(self, None)
@@ -259,7 +258,7 @@ class QbSession:
         self._account.queued_bytes = 0
         self._front.close()
 
-    # -- the front's side --------------------------------------------------------------------------------------------
+    # -- the front end's side ----------------------------------------------------------------------------------------
 
     @property
     def credentials(self) -> Credentials:
@@ -309,21 +308,24 @@ class QbSession:
         return None
 
     def events_written(self, count: int) -> None:
-        """So many events have reached the client without passing by here, while none was queued."""
+        """Count events that were written directly to the client while this session's queue was empty."""
         self.counters.dispatched += count
         self.counters.sent += count
 
-    # -- within ------------------------------------------------------------------------------------------------------
+    # -- internals ---------------------------------------------------------------------------------------------------
 
     def _handle_reader(self, function: int, message: bytes) -> bytes | None:
-        """The front's `handle`, for a client that may only look."""
+        """Call the front end's `handle` if a read-only client may send this request."""
         if function not in self.service.for_readers:
             raise ServiceError(Code.ACCESS, "this user may only look")
         return self._front.handle(function, message)
 
     def _slow_down(self, sent_bytes: int) -> None:
-        """The client has sent so much, and much waits for it, or for others: the more waits, the more it has to read
-        before it goes on. So what waits finds its level, however many send."""
+        """Apply backpressure to a client that has sent `sent_bytes` while the backlog is large.
+
+        The larger its own or the total backlog, the more it must read before it may continue. The backlog thus levels
+        off, however many clients send.
+        """
         times = self._account.queued_bytes // QB_UNREAD_BYTES + self._backlog.total_bytes // QB_UNREAD_TOGETHER_BYTES
         if times:
             self._unread_bytes = sent_bytes * times
@@ -346,7 +348,7 @@ class QbSession:
         return None
 
     def _try_later(self, ident: int, message: bytes) -> None:
-        """The client can try again where there is a response; where there is none it believes the message sent."""
+        """Reply TRY_AGAIN, or hold a request that has no response, because its client considers it sent."""
         self.counters.overload += 1
         if ident in self.service.unanswered:
             self._held = message

@@ -1,4 +1,4 @@
-"""All connections of corosync's libraries to one node: who is let in, and what all are told about the ring."""
+"""All libqb connections of one node: admission and flow control."""
 
 from errno import EACCES, EAGAIN, EMFILE
 from typing import Protocol
@@ -12,7 +12,7 @@ from totemd.qb.statistics import ConnectionsSource
 
 
 class NodeState(Protocol):
-    """What the sessions must know of the node."""
+    """The node state that the sessions need."""
 
     synchronizing: bool
     served: bool
@@ -20,7 +20,7 @@ class NodeState(Protocol):
 
     @property
     def now(self) -> float:
-        """Time of the input being handled: seconds."""
+        """The time of the input being handled, in seconds."""
 
     @property
     def queue_critical(self) -> bool:
@@ -28,11 +28,11 @@ class NodeState(Protocol):
 
     @property
     def queue_ready(self) -> bool:
-        """Neither of both: multicasts are accepted."""
+        """Whether multicasts are accepted: the ring is not synchronizing, and the queue is not nearly full."""
 
 
 class QbSessions:
-    """One per node."""
+    """The registry of one node's libqb sessions."""
 
     def __init__(self, services: Services, node: NodeState) -> None:
         self._services = services
@@ -41,16 +41,16 @@ class QbSessions:
         self.sessions: dict[QbSession, None] = {}
         self._statistics = ConnectionsSource(services.cmap.statistics)
         self.with_work: dict[QbSession, None] = {}
-        """Sessions that wait for room, or are to be closed."""
+        """Sessions that are waiting for room or must be closed."""
 
     @property
     def offered(self) -> tuple[QbService, ...]:
-        """The services that this node has."""
+        """The services that this node offers."""
         without = () if self._services.votequorum is not None else ("votequorum",)
         return tuple(service for service in QB_SERVICES.values() if service.name not in without)
 
     def refusal(self, credentials: Credentials) -> int:
-        """The errno(3) that a client is refused with, or 0."""
+        """Return the errno(3) with which to reject a client, or 0 to accept it."""
         if not self._node.served:
             return EAGAIN
         access = self._services.access
@@ -61,10 +61,11 @@ class QbSessions:
     def open(
         self, service: QbService, credentials: Credentials, channel: Channel, *, process_name: str = ""
     ) -> QbSession:
-        """A client was let in; its program's name is for the statistics.
+        """Create a session for an accepted client. `process_name` is used in the statistics.
 
-        Who comes while the ring synchronizes need not wait for its end, as in corosync: that may take as long as a
-        quorum device takes, and meanwhile an operator wants to look at the node. What needs the ring gets TRY_AGAIN.
+        Unlike in corosync, a client that connects during synchronization does not wait for its end. That can take as
+        long as a quorum device does, and an operator may want to inspect the node meanwhile. Requests that need the
+        ring get TRY_AGAIN.
         """
         reads_only = self._services.access.reads_only(credentials)
         session = QbSession(
@@ -78,14 +79,14 @@ class QbSessions:
         return session
 
     def close(self, session: QbSession) -> None:
-        """A connection is gone."""
+        """Remove a session whose connection has closed."""
         if self.sessions.pop(session, self) is not self:
             self._services.readers.pop(session, None)
             session.closed()
             self._statistics.closing(session)
 
     def tell_flow(self) -> bool:
-        """After each input of the node: whether all may send. True if anything has changed."""
+        """Update all sessions' flow control, and return whether it changed. Call this after each input to the node."""
         state = (self._node.synchronizing, self._node.queue_critical)
         if state == self._told:
             return False

@@ -1,7 +1,7 @@
-"""stats.ipcs: how many clients there are, and a block of keys for each connection of a library (cmap_keys(7)).
+"""stats.ipcs: the number of clients, and a block of keys for each libqb connection (cmap_keys(7)).
 
-A block's name has the service's number, the client's process id and a number of the connection's own; corosync-notifyd
-takes them apart. Blocks that come and go are told to who tracks the prefix.
+A block's name contains the service id, the client's process id and a connection number; corosync-notifyd parses it.
+Prefix trackers are notified when blocks appear and disappear.
 """
 
 from collections.abc import Callable, Iterable
@@ -35,7 +35,7 @@ _NUMBERS: Final[dict[str, tuple[CmapType, Read]]] = {
 }
 _NAME: Final = "procname"
 _FIELDS: Final = (*list(_NUMBERS)[:5], _NAME, *list(_NUMBERS)[5:])
-"""In the order in which trackers are told."""
+"""A block's fields, in the order in which trackers are notified."""
 
 
 @record
@@ -49,7 +49,7 @@ class _Block:
 
 
 class ConnectionsSource:
-    """Knows the connections by the names of their blocks."""
+    """Source of the stats.ipcs keys."""
 
     def __init__(self, statistics: Statistics) -> None:
         self._statistics = statistics
@@ -60,7 +60,7 @@ class ConnectionsSource:
         statistics.add_source(PREFIX, self, cleared_by="ipc")
 
     def opened(self, session: QbSession, process_name: str) -> None:
-        """A connection is there; `process_name` is what the kernel calls the client's program."""
+        """Add a connection's block. `process_name` is the kernel's name for the client process."""
         pid = session.credentials.pid
         name = f"{PREFIX}service{int(session.service.service_id)}.{pid}.0x{next(self._numbers):x}"
         block = _Block(name, session, process_name)
@@ -68,21 +68,21 @@ class ConnectionsSource:
         self._statistics.came(block.names())
 
     def closing(self, session: QbSession) -> None:
-        """A connection goes."""
+        """Remove a closing connection's block."""
         block = self._by_session.pop(session)
         self._statistics.goes(block.names())
         del self._blocks[block.name]
         self._closed += 1
 
     def names(self) -> Iterable[str]:
-        """All keys, in order."""
+        """Yield all keys, in order."""
         yield _ACTIVE
         yield _CLOSED
         for name in sorted(self._blocks):
             yield from (f"{name}.{field}" for field in sorted(_FIELDS))
 
     def find(self, key: str) -> CmapEntry | None:
-        """A key's value now."""
+        """Return a key's current value."""
         if key == _ACTIVE:
             return CmapEntry(CmapType.U64, len(self._blocks))
         if key == _CLOSED:
@@ -97,7 +97,7 @@ class ConnectionsSource:
         return None if number is None else CmapEntry(number[0], number[1](block.session))
 
     def clear(self) -> None:
-        """Count from nothing."""
+        """Reset all counters."""
         self._closed = 0
         for block in self._blocks.values():
             block.session.counters.clear()

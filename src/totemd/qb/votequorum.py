@@ -1,6 +1,6 @@
-"""Service "votequorum": votes, expected votes, the verdict and the quorum device (protocol/, "Library messages").
+"""The libvotequorum front end: votes, expected votes, quorum state and device (protocol/, "Library messages").
 
-The service has a socket only where votes are counted: with a quorum provider.
+The service has a socket only if a quorum provider is configured.
 """
 
 from collections.abc import Callable
@@ -38,7 +38,7 @@ class Request(IntEnum):
 
 
 class Reply(IntEnum):
-    """Ids of responses and events. All responses but that to GETINFO are of STATUS."""
+    """Ids of responses and events. Every response except GETINFO's has the id STATUS."""
 
     STATUS = 0
     GETINFO = 1
@@ -48,7 +48,7 @@ class Reply(IntEnum):
 
 
 class Track(IntFlag):
-    """What a tracker wants: the present state, the present state and changes, changes alone."""
+    """Tracking flags: the current state, the current state and changes, or changes only."""
 
     CURRENT = 1
     CHANGES = 2
@@ -56,7 +56,7 @@ class Track(IntFlag):
 
 
 _LOOKING: Final = (Request.GETINFO, Request.TRACKSTART, Request.TRACKSTOP)
-"""Requests that change no votes."""
+"""The read-only requests."""
 
 _GETINFO: Final = Struct("=16xI")
 _INFO: Final = Struct("=9I255s5x")
@@ -78,7 +78,7 @@ _DONE: Final = response(Reply.STATUS)
 
 
 class VotequorumFront:
-    """One connection."""
+    """The votequorum front end for one connection."""
 
     def __init__(self, services: Services, port: Port) -> None:
         if services.votequorum is None:
@@ -108,13 +108,13 @@ class VotequorumFront:
         return self._handlers[function](message)
 
     def close(self) -> None:
-        """Track no more. A quorum device stays registered: its vote runs out when it does not poll in time."""
+        """Stop tracking. A quorum device stays registered; its vote expires when it misses a poll."""
         if self._tracking:
             self._tracking = False
             self._votes.track_stop(self)
 
     def push(self, event: object) -> None:
-        """Queue an event of the service."""
+        """Queue a votequorum event."""
         if isinstance(event, QuorumChanged):
             body = _QUORUM.pack(event.quorate, self._context, len(event.nodes))
             body += b"".join(map(_standing, event.nodes))
@@ -213,7 +213,7 @@ class VotequorumFront:
 
 
 def _standing(node: NodeStanding) -> bytes:
-    # The quorum device has no state in corosync either; whether it lives is a flag of GETINFO.
+    # As in corosync, the quorum device has no state here; a GETINFO flag shows whether it is alive.
     return _STANDING.pack(node.nodeid, 0 if node.nodeid == DEVICE_NODEID else node.state)
 
 

@@ -1,8 +1,8 @@
-"""Multicasts whose data the client leaves in a file in memory, not in its request (cpg requests 9 to 11) [LIB-305].
+"""Zero-copy multicasts, whose data the client leaves in a shared-memory file (cpg requests 9 to 11) [LIB-305].
 
-The client makes the file and says where it is; the daemon opens it, takes its name away and writes a number into it by
-which the client speaks of it from then on. The file is the client's, which may change or truncate it at any time: it is
-read, never mapped, and only what has been read is checked and used.
+The client creates the file and sends its path. The daemon opens it, unlinks it, and writes into it a handle that the
+client uses from then on. The client can modify or truncate the file at any time, so the daemon reads it instead of
+mapping it, and validates and uses only that copy.
 """
 
 from struct import Struct
@@ -16,11 +16,11 @@ from totemd.qb.cpg_messages import MULTICAST
 _ADDRESS: Final = Struct("=Q")
 _ADDRESS_OFFSET: Final = 8
 _HEADER_SIZE: Final = 16
-"""What stands in front of the multicast request."""
+"""The size of the header before the multicast request."""
 
 
 class ZeroCopyBuffers:
-    """The buffers of one connection, each under its number."""
+    """One connection's buffers, by handle."""
 
     def __init__(self, buffers: SharedBuffers, owner: Credentials) -> None:
         self._buffers = buffers
@@ -29,10 +29,10 @@ class ZeroCopyBuffers:
         self._last_address = 0
 
     def allocate(self, path: bytes, size_bytes: int) -> None:
-        """Take a file over. ServiceError: INVALID_PARAM, ACCESS, NO_RESOURCES."""
+        """Open a client's file as a buffer. ServiceError: INVALID_PARAM, ACCESS, NO_RESOURCES."""
         if size_bytes < _HEADER_SIZE + MULTICAST.size:
             raise ServiceError(Code.INVALID_PARAM, f"a buffer of {size_bytes} bytes holds no request")
-        # Even if there are too many: the client leaves its removal to us.
+        # Open the file even if there are too many buffers, because the client relies on us to unlink it.
         buffer = self._buffers.open(path, size_bytes, self._owner)
         address = self._last_address + 1
         try:
@@ -46,14 +46,14 @@ class ZeroCopyBuffers:
         self._open[address] = buffer
 
     def free(self, address: int) -> None:
-        """Give a buffer up. ServiceError NOT_EXIST."""
+        """Release a buffer. ServiceError: NOT_EXIST."""
         buffer = self._open.pop(address, None)
         if buffer is None:
             raise _unknown(address)
         buffer.close()
 
     def request(self, address: int) -> tuple[int, bytes]:
-        """Guarantee and data of the multicast that is in a buffer now. ServiceError: NOT_EXIST, INVALID_PARAM."""
+        """Return the guarantee and data of the multicast in a buffer. ServiceError: NOT_EXIST, INVALID_PARAM."""
         buffer = self._open.get(address)
         if buffer is None:
             raise _unknown(address)
@@ -67,7 +67,7 @@ class ZeroCopyBuffers:
         return guarantee, data
 
     def close(self) -> None:
-        """Give all buffers up."""
+        """Release all buffers."""
         for buffer in self._open.values():
             buffer.close()
         self._open.clear()
