@@ -103,8 +103,7 @@ class Nodelists:
     """Compares announced nodelists, chooses the active one, and applies it to the node."""
 
     def __init__(self, node: "Node", agree: Callable[[bool], None]) -> None:
-        """Set up the state. The callback `agree` receives whether all listed nodes share nodelist and quorum
-        options."""
+        """Set up the state. `agree` is called with whether all listed nodes share nodelist and quorum options."""
         self._node = node
         self._agree = agree
         self._configuration = node.configuration

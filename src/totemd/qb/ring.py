@@ -113,8 +113,7 @@ class RingReader:
         return messages[0] if messages else None
 
     def take_many(self, count: int) -> list[bytes]:
-        """Like `take`, but return up to `count` messages of about READ_AT_ONCE bytes at most. A LARGE one comes
-        alone."""
+        """Like `take`, for up to `count` messages and about READ_AT_ONCE bytes. A LARGE message is returned alone."""
         if not self._available:
             # Stale memory can look like a message, so only the semaphore is reliable.
             self._available = max(0, self._semaphore.value() - self._taken)

@@ -53,7 +53,7 @@ class Host(Protocol):
 
     @property
     def sync_at_once(self) -> bool:
-        """Whether all members support one-step synchronization, which corosync and older totemd versions do not."""
+        """Whether all members support the shortened synchronization, which corosync and older totemd do not."""
 
     @property
     def between_rings(self) -> bool:

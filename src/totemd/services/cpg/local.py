@@ -68,8 +68,7 @@ class LocalProcesses:
 
     def __init__(self) -> None:
         self.by_endpoint: dict[int, LocalProcess] = {}
-        """Processes by listener identity. This and `hearing` are public for the per-message path: do not modify
-        them."""
+        """Processes by listener identity. Like `hearing`, it is public for the fast path and read-only."""
         self._by_key: dict[tuple[bytes, int], LocalProcess] = {}
         self.hearing: dict[bytes, tuple[LocalProcess, ...]] = {}
 

@@ -143,8 +143,7 @@ class Electorate:
 
     @property
     def device_votes(self) -> int:
-        """The votes expected of the quorum device: the most that any member gives it, as it may vote for only that
-        one."""
+        """The device's expected votes: the most that any member gives it, since it may vote for that member alone."""
         return max(self.own.device_votes, self.voters.device_votes)
 
     def with_device_votes(self, votes: int) -> "Electorate":

@@ -46,8 +46,7 @@ class NodeStanding:
 
 @record
 class QuorumChanged:
-    """Event: the quorate state, sent after every synchronization and on every change, with all known nodes
-    ascending."""
+    """Event: the quorate state and all known nodes, ascending. Sent after each synchronization and on each change."""
 
     quorate: bool
     nodes: tuple[NodeStanding, ...]

@@ -82,8 +82,7 @@ class ForcedExpectation:
 
     @property
     def reported(self) -> Forced | None:
-        """The override that status shows: `now`, or else expected votes that an operator set below the configured
-        ones."""
+        """The override that status shows: `now`, or expected votes that an operator lowered without a time limit."""
         if self._until is not None:
             return self.now
         electorate = self._owner.electorate

@@ -381,8 +381,7 @@ class VoteQuorum:
             self.send(_EXPECTED, self.state_expected)
 
     def nodelists_changed(self) -> None:
-        """Update the expected votes after members announced their nodelists. Lower them only if nobody relies on
-        them."""
+        """Update the expected votes from the members' nodelists. Lower them only if no node relies on them."""
         before = self._unlisted
         self._unlisted = self._unlisted_votes(self._electorate.members)
         # The node whose file raised the expected votes may have left before lowering them again.
@@ -392,8 +391,7 @@ class VoteQuorum:
             self._expect_as_configured()
 
     def _expect_unlisted(self) -> None:
-        """Raise the expected votes for unlisted nodes, so that two halves with different files cannot both be
-        quorate."""
+        """Raise the expected votes for unlisted nodes, so that two halves cannot both find a majority."""
         if self._electorate.own.expected_votes < self._expected:
             raised = replace(self._electorate, passing=self._expected).with_own(expected_votes=self._expected)
             self._adopt(recalculate(raised))
