@@ -2,7 +2,7 @@
 
 Read-only users have their own section, because corosync and earlier versions reject unknown keys in uidgid. There is a
 single readers section with all names on one line, because members of an earlier version would not see a second one as a
-change (`cluster.text.digest`).
+change (`managed.text.digest`).
 """
 
 from collections.abc import Callable, Mapping

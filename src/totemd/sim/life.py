@@ -1,4 +1,4 @@
-"""One incarnation of a daemon on a simulated host: the counterpart of `shell`, in virtual time.
+"""One incarnation of a daemon on a simulated host: the counterpart of `daemon`, in virtual time.
 
 Datagrams wait in bounded socket buffers. A *turn*, one iteration of the event loop, reads them as the real transport
 does. A ring sequence number is durable only once the disk write completes, and the node's later effects wait until

@@ -1,6 +1,6 @@
 """Simulated lock holders: a client that behaves like `totemctl lock`, and its store's lock extension logic.
 
-In production, that logic is in `filestore.presence` and `filestore.lock_requests`.
+In production, that logic is in `files.store.presence` and `files.store.lock_requests`.
 """
 
 from collections.abc import Callable

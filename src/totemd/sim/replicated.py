@@ -1,4 +1,4 @@
-"""The replicated configuration on a simulated host, and the clients that change it: the counterpart of `shell`.
+"""The replicated configuration on a simulated host, and the clients that change it: the counterpart of `daemon`.
 
 Configuration texts are checked in the background. The disk writes one file at a time, in order, and may be slow. In a
 crash, the file being written may or may not survive, and queued writes are lost.

@@ -1,7 +1,7 @@
 """Coordination of the `totemctl cluster adopt` commands on all nodes, with one leader and several followers.
 
 They communicate through a process group on the ring that they are about to leave. The messages are defined in
-`cluster.adoption`.
+`managed.adoption`.
 """
 
 import os

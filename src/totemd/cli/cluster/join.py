@@ -1,6 +1,6 @@
 """`totemctl cluster join`: make this host a node of the cluster that issued a ticket.
 
-The protocol logic is in `cluster.joining`. This module does the I/O: the connection, the probes, the files and starting
+The protocol logic is in `managed.joining`. This module does the I/O: the connection, the probes, the files and starting
 the daemon.
 """
 

@@ -27,7 +27,7 @@ _NOT_A_FILE: Final = (errno.ELOOP, errno.ENXIO, errno.ENAMETOOLONG)
 
 
 class FileBuffers:
-    """All buffers of this daemon's clients. Implements `ipc.ports.SharedBuffers`."""
+    """All buffers of this daemon's clients. Implements `ipc.native.ports.SharedBuffers`."""
 
     def __init__(self, directory: str = DIRECTORY) -> None:
         self._directory = directory
@@ -82,7 +82,7 @@ class FileBuffers:
 
 
 class FileBuffer:
-    """One open, already unlinked buffer file. Implements `ipc.ports.SharedBuffer`."""
+    """One open, already unlinked buffer file. Implements `ipc.native.ports.SharedBuffer`."""
 
     def __init__(self, descriptor: int, size_bytes: int, buffers: FileBuffers) -> None:
         self._descriptor = descriptor

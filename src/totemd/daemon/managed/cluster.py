@@ -54,7 +54,7 @@ NO_QUORUM: Final = Code.NO_RESOURCES
 
 
 class ClusterFront:
-    """Implements `ipc.cluster_requests.ClusterPort` for clients and `cluster.joining.ClusterView` for joins."""
+    """Implements `ipc.native.cluster_requests.ClusterPort` for clients and `managed.joining.ClusterView` for joins."""
 
     def __init__(
         self,

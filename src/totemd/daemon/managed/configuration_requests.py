@@ -1,4 +1,4 @@
-"""Client requests about the replicated configuration: a managed node's `ipc.config_requests.ConfigurationPort`.
+"""Client requests about the replicated configuration: a managed node's `ipc.native.config_requests.ConfigurationPort`.
 
 totemctl -> ipc -> ConfigurationFront -> Proposer -> service "changes".
 """

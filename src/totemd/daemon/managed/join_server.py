@@ -1,7 +1,7 @@
 """The TLS server for joining nodes. It runs only while a valid ticket exists.
 
 Unauthenticated peers cost little: connections are few and short, the first message is small, and a peer that has shown
-no ticket is dropped to make room for the next. All decisions are made in `cluster.joining`.
+no ticket is dropped to make room for the next. All decisions are made in `managed.joining`.
 """
 
 import ssl

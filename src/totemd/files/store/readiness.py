@@ -1,6 +1,6 @@
 """Runs callbacks as soon as a descriptor is ready, without waking a trio task.
 
-`shell.loop` lets this poller sleep in place of trio. A change passes through here five times on its node, from the
+`host.loop` lets this poller sleep in place of trio. A change passes through here five times on its node, from the
 client's request to the last replica's acknowledgement. Waking a task each time would cost as much as all other work on
 the change.
 """

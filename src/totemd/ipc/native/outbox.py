@@ -1,7 +1,7 @@
 """The output buffer of one client.
 
 The shell takes chunks, writes them as the socket allows, and reports what it wrote. If the client does not read, the
-backlog grows until the client is disconnected (`ipc.backlog`), which bounds the daemon's memory.
+backlog grows until the client is disconnected (`ipc.native.backlog`), which bounds the daemon's memory.
 """
 
 from totemd.ipc.native.backlog import Account
