@@ -12,7 +12,7 @@ SEED ?=
 CHAOS_ARGS ?=
 BENCH_ARGS ?=
 
-.PHONY: help demo test test-bytecode quick lint compiled bench fuzz chaos man pages install deb image image-test clean FORCE
+.PHONY: help demo test test-bytecode quick lint compiled bench fuzz chaos man pages docs install deb image image-test clean FORCE
 
 help:
 	@echo "make demo    three daemons on this machine: one order, a crash, quorum lost and healed (no root)"
@@ -29,7 +29,8 @@ help:
 	@echo "make image   an image for containers, by docker, podman or buildah; BASE= to build on another Debian (docs/service.md)"
 	@echo "make image-test  three containers of that image as a cluster (root, buildah)"
 	@echo "make man     man pages and shell completion (bash, zsh, fish), into build/man and build/completion"
-	@echo "make pages   docs/configuration.md, limits.md and metrics.md anew, from the code's own tables"
+	@echo "make pages   regenerate docs/commands.md, configuration.md, limits.md and metrics.md from the code"
+	@echo "make docs    build the manual as a site, into build/site; fails on any broken link"
 	@echo "make clean   remove what the above made"
 
 $(VENV)/installed: pyproject.toml
@@ -100,6 +101,13 @@ man: $(VENV)/installed
 pages: $(VENV)/installed
 	$(BIN)/python packaging/pages.py
 
+$(VENV)/docs-installed: $(VENV)/installed
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable ".[docs]"
+	touch $@
+
+docs: $(VENV)/docs-installed
+	$(BIN)/python -m mkdocs build --strict
+
 # What is given on the command line (DESTDIR=, IMAGE= ...) is in the environment of these.
 install:
 	packaging/install
@@ -114,4 +122,4 @@ image-test: $(VENV)/installed
 	PYTHONPATH=tests/lab $(BIN)/python packaging/image/try_cluster.py
 
 clean:
-	rm -rf $(VENV) .venv-compiled build/man build/completion build/*.deb .mypy_cache .pytest_cache .ruff_cache .hypothesis
+	rm -rf $(VENV) .venv-compiled build/man build/completion build/site build/*.deb .mypy_cache .pytest_cache .ruff_cache .hypothesis

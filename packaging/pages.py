@@ -1,14 +1,19 @@
-"""docs/configuration.md, docs/limits.md and docs/metrics.md, from the tables that the daemon itself uses: `make pages`.
+"""Generate the manual's reference pages from the parsers and tables that the programs use: `make pages`.
 
-Values, defaults and bounds come from the code. What a key or a limit means is told here, where it costs a running
-daemon no memory; a test asks for a line about each.
+Commands, values, defaults and bounds come from the code. The descriptions of configuration keys and limits are kept
+here, where they cost a running daemon no memory. A test checks that every key has one.
 """
 
+import argparse
+import itertools
+import re
 import sys
+import textwrap
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
+import manuals
 from totemd import limits
 from totemd.cli.doctor.network import PORT_DISTANCE
 from totemd.cli.web.places import PORT as PAGE_PORT
@@ -27,148 +32,159 @@ from totemd.shell.machines import NOBODYS_PORT
 DOCS: Final = Path(__file__).parents[1] / "docs"
 
 SECTIONS: Final = {
-    "totem": "The ring: its nodes' transport, key and timeouts.",
-    "totem.interface": "Addresses and ports. Written `interface { ... }` inside of `totem`; rarely needed.",
-    "nodelist.node": "One for each node, inside of `nodelist`.",
-    "removed.node": "One for each node that was taken out of a managed cluster, inside of `removed`.",
-    "quorum": "Who counts votes, and by which rules; votequorum(5) explains the options.",
-    "quorum.device": "The quorum device, inside of `quorum`: corosync-qdevice reads the rest of it by itself.",
-    "logging": "Where log lines go, and which.",
-    "logging.logger_subsys": "The same for one subsystem, inside of `logging`: `TOTEM`, `QUORUM`, `CPG` ...",
-    "system": "The daemon as a process.",
-    "uidgid": "Who may use the daemon's sockets besides root and the daemon's own user. One for each, also in files of "
-    "`uidgid.d` beside corosync.conf.",
-    "readers": "totemd's own: who may [only look](service.md#who-may-ask-the-daemon), monitoring for example. corosync "
-    "takes a file that has this section, and does nothing about it.",
+    "totem": "Transport, encryption and timeouts of the ring.",
+    "totem.interface": "Addresses and ports of one link. Written as `interface { ... }` inside `totem`; rarely needed.",
+    "nodelist.node": "One section per node, inside `nodelist`.",
+    "removed.node": "One section per node that was removed from a managed cluster, inside `removed`.",
+    "quorum": "The quorum provider and its options. See votequorum(5).",
+    "quorum.device": "The quorum device, inside `quorum`. corosync-qdevice reads the other keys of this section "
+    "itself.",
+    "logging": "Log destinations and levels.",
+    "logging.logger_subsys": "Overrides for one subsystem, such as `TOTEM`, `QUORUM` or `CPG`, inside `logging`.",
+    "system": "Settings of the daemon process.",
+    "uidgid": "Users and groups that may use the daemon's sockets, in addition to root and the daemon's own user. "
+    "Write one section for each, here or in a file in `uidgid.d` next to corosync.conf.",
+    "readers": "totemd only: users and groups with [read-only access](service.md#who-may-ask-the-daemon), for example "
+    "for monitoring. corosync accepts and ignores this section.",
 }
-"""In the page's order, with what stands below the headings."""
+"""The introduction of each section, in the order of the page."""
 
-OWN: Final = "totemd's own: "
-KNET: Final = "transport knet: "
-ELSEWHERE: Final = "as in section logging"
+OWN: Final = "totemd only: "
+KNET: Final = "knet only: "
+ELSEWHERE: Final = "as in section `logging`"
 
 MEANINGS: Final = {
-    "totem.version": "the format of this file",
-    "totem.transport": "`udp`: multicast; `udpu`: one datagram for each other node, for networks without multicast; "
-    "`knet`: the same on up to eight links",
-    "totem.cluster_name": "the multicast address follows from it, so clusters in one network need different ones",
-    "totem.config_version": "rises with each change: where files differ, the highest counts",
-    "totem.clear_node_high_bit": "node ids made from IPv4 addresses have their highest bit cleared",
-    "totem.crypto_cipher": "encrypt and authenticate each packet by this cipher (chacha20 is totemd's own, and not for "
-    "knet, which needs crypto_hash as well)",
-    "totem.secauth": "`on`: the same with aes256. With knet, a file that says nothing about encryption gets a warning",
-    "totem.keyfile": "the key of a sealed ring",
-    "totem.cluster_id": OWN + "it makes the cluster a managed one; written by `totemctl cluster create`",
-    "totem.cluster_uuid": "written by pcs, for itself",
-    "totem.join_port": OWN + "the TCP port at which a member hears nodes that come with a ticket",
-    "totem.ip_version": "which address is taken of a name that has several",
-    "totem.ip_dscp": "the DSCP field of the packets' IP headers, for switches and routers",
-    "totem.netmtu": "the largest packet of the ring, in bytes: a datagram but with knet, which splits it",
-    "totem.crypto_model": KNET + "whatever it says, totemd's own",
-    "totem.crypto_hash": KNET + "authenticate each packet by this hash",
+    "totem.version": "version of the file format",
+    "totem.transport": "`udp`: multicast; `udpu`: unicast to each node, for networks without multicast; `knet`: "
+    "unicast with corosync's knet protocol. `knet` and managed clusters support up to eight links; `udp` and `udpu` "
+    "in a ring configured by hand support one",
+    "totem.cluster_name": "name of the cluster. The multicast address is derived from it, so it must be unique in the "
+    "network",
+    "totem.config_version": "increases with each change. If the nodes' files differ, the highest version wins",
+    "totem.clear_node_high_bit": "clear the highest bit of node ids that are derived from IPv4 addresses",
+    "totem.crypto_cipher": "cipher that encrypts and authenticates each packet. `chacha20` is totemd only and not "
+    "available with knet. knet also needs `crypto_hash`",
+    "totem.secauth": "`on`: encrypt with aes256. A knet configuration without any encryption setting gets a warning",
+    "totem.keyfile": "file that contains the key of an encrypted ring",
+    "totem.cluster_id": OWN + "marks a managed cluster; written by `totemctl cluster create`",
+    "totem.cluster_uuid": "written and used by pcs",
+    "totem.join_port": OWN + "TCP port on which a member accepts nodes that join with a ticket",
+    "totem.ip_version": "address family to use when a host name resolves to several addresses",
+    "totem.ip_dscp": "DSCP value in the IP header of each packet",
+    "totem.netmtu": "maximum size of a ring packet in bytes. A packet is one datagram, except with knet, which "
+    "fragments it",
+    "totem.crypto_model": KNET + "accepted for compatibility; totemd always uses its own implementation",
+    "totem.crypto_hash": KNET + "hash that authenticates each packet",
     "totem.key": KNET + "the key itself, instead of `keyfile`",
-    "totem.link_mode": KNET + "`passive`: one link at a time; `active`: all of them; `rr`: one after the other",
-    "totem.knet_pmtud_interval": KNET + "seconds between two looks how large datagrams may be",
-    "totem.knet_mtu": KNET + "how large they are, headers included, if it is not to be found out",
-    "totem.knet_compression_model": KNET + "compress packets; other nodes may do otherwise",
-    "totem.knet_compression_threshold": KNET + "bytes from which on packets are compressed",
-    "totem.knet_compression_level": KNET + "how hard, as the model counts it",
-    "totem.interface.knet_link_priority": KNET + "of the links that work the one with the highest is used",
-    "totem.interface.knet_ping_interval": KNET + "ms between two pings",
-    "totem.interface.knet_ping_timeout": KNET + "ms without an answer after which a link is down",
-    "totem.interface.knet_ping_precision": KNET + "over how many pings the latency is averaged",
-    "totem.interface.knet_pong_count": KNET + "answers in a row, and one more, after which a link is up",
-    "totem.interface.knet_transport": KNET + "`sctp` is refused: knet itself gives it up",
-    "totem.token": "ms without the token after which a new ring is formed. With `token_coefficient` added it is also "
-    "the failure timeout, unless `silence` is set or a managed cluster leaves `token` out",
-    "totem.token_coefficient": "ms that `token` grows by for each node beyond two",
-    "totem.token_retransmits_before_loss_const": "how often the token is sent again in that time",
-    "totem.token_retransmit": "ms after which the token is sent again",
-    "totem.hold": "ms for which the token of an idle ring rests",
-    "totem.join": "ms after which a node that looks for others says so again",
-    "totem.send_join": "ms over which nodes spread what they say first, so that many do not speak at once",
-    "totem.consensus": "ms after which a node that does not agree about the members is left out",
-    "totem.merge": "ms after which a ring without messages shows itself to others",
-    "totem.downcheck": "ms between two looks whether this node's address is there",
-    "totem.fail_recv_const": "rotations without a message that is missing, after which a node counts as deaf",
-    "totem.seqno_unchanged_const": "rotations without a new message, after which the token rests",
-    "totem.heartbeat_failures_allowed": "notice a lost token after so many retransmissions, if that is earlier",
-    "totem.max_network_delay": "ms that are added to that time",
-    "totem.window_size": "packets that all nodes may send in one rotation",
-    "totem.max_messages": "packets that one node may send with the token",
-    "totem.miss_count_const": "visits of the token before a missing message is asked for",
-    "totem.token_warning": "percent of `token` after which a late token is logged; 0: never",
-    "totem.block_unlisted_ips": "`no`: packets are read from addresses outside of the nodelist, too",
-    "totem.cancel_token_hold_on_retransmit": "`yes`: the token does not rest while messages are sent again",
-    "totem.silence": OWN + "the failure timeout: ms for which a host may be unreachable before the others go on "
-    "without it. An explicit value always wins. Without one it is the effective token timeout, except in a managed "
-    "cluster without an explicit `token`: 1 s, 5 s in guests. A ring uses the longest of its members. At least 500, or "
-    "0, which turns the failure detector, the quorum lease and quarantine off for the whole ring",
-    "totem.direct_token": OWN + "lend an idle ring's token to whoever wants to send; for rings without corosync nodes",
-    "totem.interface.linknumber": "which link; the only one is 0 but with knet",
-    "totem.interface.bindnetaddr": "without effect but for a warning if it does not fit this node's address",
-    "totem.interface.mcastaddr": "the ring's multicast address",
-    "totem.interface.broadcast": "`yes`: broadcast instead of multicast",
-    "totem.interface.mcastport": "the ring's port; `udp` also sends from the one below it",
-    "totem.interface.ttl": "how many routers multicasts may pass, plus one",
-    "nodelist.node.ring#_addr": "the node's address, or a name for it, as `ring0_addr`; with knet one for each link",
-    "nodelist.node.nodeid": "the node's number, which nobody else may have",
-    "nodelist.node.name": "what people and commands call the node",
-    "nodelist.node.quorum_votes": "the node's votes; 0: it is a member and does not count",
+    "totem.link_mode": KNET + "`passive`: one link at a time; `active`: all links at once; `rr`: round robin",
+    "totem.knet_pmtud_interval": KNET + "seconds between path MTU discoveries",
+    "totem.knet_mtu": KNET + "fixed datagram size including headers, instead of path MTU discovery",
+    "totem.knet_compression_model": KNET + "compression algorithm; it may differ between nodes",
+    "totem.knet_compression_threshold": KNET + "minimum size in bytes of a packet that is compressed",
+    "totem.knet_compression_level": KNET + "compression level, on the algorithm's own scale",
+    "totem.interface.knet_link_priority": KNET + "the working link with the highest priority is used",
+    "totem.interface.knet_ping_interval": KNET + "ms between pings",
+    "totem.interface.knet_ping_timeout": KNET + "ms without a reply after which a link is down",
+    "totem.interface.knet_ping_precision": KNET + "number of pings over which the latency is averaged",
+    "totem.interface.knet_pong_count": KNET + "a link is up after this many consecutive replies, plus one",
+    "totem.interface.knet_transport": KNET + "`sctp` is rejected; knet itself is dropping it",
+    "totem.token": "token timeout: ms without the token after which a new ring is formed. With `token_coefficient` "
+    "added it is also the [failure timeout](guarantees.md#the-failure-timeout), unless `silence` is set or a managed "
+    "cluster omits `token`",
+    "totem.token_coefficient": "ms added to `token` for each node beyond two",
+    "totem.token_retransmits_before_loss_const": "number of token retransmissions within the token timeout",
+    "totem.token_retransmit": "ms after which the token is retransmitted",
+    "totem.hold": "ms for which the token is held in an idle ring",
+    "totem.join": "ms between join messages while a new membership is being formed",
+    "totem.send_join": "maximum random delay in ms before the first join message, to avoid bursts in large rings",
+    "totem.consensus": "ms after which a node that does not agree on the membership is excluded",
+    "totem.merge": "ms between merge detect messages, by which an idle ring announces itself to other rings",
+    "totem.downcheck": "ms between checks that this node's address is still configured",
+    "totem.fail_recv_const": "token rotations without receiving a missing message, after which a node counts as failed",
+    "totem.seqno_unchanged_const": "token rotations without a new message, after which the token is held",
+    "totem.heartbeat_failures_allowed": "declare the token lost after this many retransmissions, if that is sooner "
+    "than the token timeout",
+    "totem.max_network_delay": "ms added to the timeout that `heartbeat_failures_allowed` sets",
+    "totem.window_size": "maximum number of packets that all nodes together send in one token rotation",
+    "totem.max_messages": "maximum number of packets that one node sends per token visit",
+    "totem.miss_count_const": "token visits before a node requests the retransmission of a missing message",
+    "totem.token_warning": "log a warning if the token is absent for this percentage of `token`; 0: never",
+    "totem.block_unlisted_ips": "`no`: also accept packets from addresses that are not in the nodelist",
+    "totem.cancel_token_hold_on_retransmit": "`yes`: do not hold the token while messages are being retransmitted",
+    "totem.silence": OWN + "the [failure timeout](guarantees.md#the-failure-timeout): ms for which a host may be "
+    "unreachable before the others continue without it. If unset, it is the effective token timeout; in a managed "
+    "cluster without `token` it is 1 s, or 5 s in a virtual machine. A ring uses the longest value of its members. "
+    "The minimum is 500. 0 disables the failure detector, the quorum lease and quarantine for the whole ring",
+    "totem.direct_token": OWN + "lend the token of an idle ring to a node that wants to send; used only in rings "
+    "without corosync nodes",
+    "totem.interface.linknumber": "the link that this section configures; must be 0 except with knet",
+    "totem.interface.bindnetaddr": "no effect, except for a warning if it does not match this node's address",
+    "totem.interface.mcastaddr": "multicast address of the ring",
+    "totem.interface.broadcast": "`yes`: use broadcast instead of multicast",
+    "totem.interface.mcastport": "UDP port of the ring; `udp` also sends from the port below it",
+    "totem.interface.ttl": "time to live of multicast packets: the number of routers that they may cross, plus one",
+    "nodelist.node.ring#_addr": "address or host name of the node, as `ring0_addr`. With knet, and in a managed "
+    "cluster with [several networks](clusters.md#several-networks), one per link: `ring1_addr` and so on",
+    "nodelist.node.nodeid": "unique id of the node",
+    "nodelist.node.name": "name of the node in commands and their output",
+    "nodelist.node.quorum_votes": "votes of the node; 0: a member without a vote",
     "nodelist.node.uuid": OWN + "the node's identity; written by `totemctl cluster`",
-    "nodelist.node.public_key": OWN + "the same",
-    "nodelist.node.joining_votes": OWN + "the votes that it will have as a member; written by `totemctl cluster`",
-    "nodelist.node.leaving": OWN + "it is taken out as soon as it has left; written by `totemctl cluster`",
-    "removed.node.nodeid": OWN + "the number, which is not given again",
-    "removed.node.name": OWN + "what it was called",
-    "removed.node.uuid": OWN + "the identity, which is not let in again",
-    "removed.node.version": OWN + "the version of the configuration that took it out",
-    "quorum.provider": "without it nobody counts votes",
-    "quorum.expected_votes": "the votes of the whole cluster",
-    "quorum.two_node": "1: of two nodes one alone has quorum; have a node that is missed fenced",
-    "quorum.wait_for_all": "1: after a start there is no quorum before all nodes have been seen at once",
-    "quorum.last_man_standing": "1: nodes that are lost one after the other are no longer expected",
-    "quorum.last_man_standing_window": "ms for which a smaller ring must hold for that",
-    "quorum.auto_tie_breaker": "1: of two equal halves one has quorum",
-    "quorum.auto_tie_breaker_node": "which: that with the `lowest` or `highest` node id, or the first of a list of ids",
-    "quorum.allow_downscale": "1: nodes that leave cleanly are no longer expected",
-    "quorum.expected_votes_tracking": "1: the highest number of votes ever seen is expected, also after a restart",
-    "quorum.device.model": "`net`: corosync-qdevice asks a corosync-qnetd elsewhere",
-    "quorum.device.votes": "the device's votes",
-    "quorum.device.timeout": "ms after which the votes of a silent device are lost",
-    "quorum.device.sync_timeout": "the same while a ring forms",
-    "quorum.device.master_wins": "1: a node with the device's votes has quorum at once, whatever the others have",
-    "logging.timestamp": "`off`: no time in the lines of log file and standard error",
-    "logging.to_stderr": "to standard error; the journal, under systemd",
-    "logging.to_syslog": "to syslog",
-    "logging.to_logfile": "to a file",
-    "logging.logfile": "which; in a managed cluster below /var/log",
-    "logging.logfile_priority": "the least urgent lines that go to the file",
-    "logging.syslog_priority": "the least urgent lines that go elsewhere",
-    "logging.syslog_facility": "syslog's name for the kind of program",
-    "logging.debug": "`on`: all lines",
-    "logging.logger_subsys.subsys": "which subsystem",
+    "nodelist.node.public_key": OWN + "the node's public key; written by `totemctl cluster`",
+    "nodelist.node.joining_votes": OWN + "votes that a joining node gets once it is a member; written by `totemctl "
+    "cluster`",
+    "nodelist.node.leaving": OWN + "remove the node as soon as it has left the ring; written by `totemctl cluster`",
+    "removed.node.nodeid": OWN + "id of the removed node, which is not reused",
+    "removed.node.name": OWN + "name of the removed node",
+    "removed.node.uuid": OWN + "identity of the removed node, which is not admitted again",
+    "removed.node.version": OWN + "configuration version that removed the node",
+    "quorum.provider": "enables vote counting and quorum",
+    "quorum.expected_votes": "total votes of the cluster",
+    "quorum.two_node": "1: either of two nodes has quorum alone; requires fencing",
+    "quorum.wait_for_all": "1: after a start there is no quorum until all nodes have been present at the same time",
+    "quorum.last_man_standing": "1: lower the expected votes as nodes are lost one at a time",
+    "quorum.last_man_standing_window": "ms for which a smaller ring must be stable before the expected votes are "
+    "lowered",
+    "quorum.auto_tie_breaker": "1: in an even split, one half keeps quorum",
+    "quorum.auto_tie_breaker_node": "the half that wins: that with the `lowest` or `highest` node id, or with the "
+    "first of a list of ids",
+    "quorum.allow_downscale": "1: lower the expected votes when a node leaves cleanly",
+    "quorum.expected_votes_tracking": "1: expect the highest number of votes ever seen, also after a restart",
+    "quorum.device.model": "`net`: corosync-qdevice connects to a corosync-qnetd on another host",
+    "quorum.device.votes": "votes of the device",
+    "quorum.device.timeout": "ms after which the votes of an unresponsive device stop counting",
+    "quorum.device.sync_timeout": "replaces `timeout` during a membership change",
+    "quorum.device.master_wins": "1: a node that has the device's votes is quorate, regardless of the other nodes",
+    "logging.timestamp": "`off`: no timestamps in the log file and on standard error",
+    "logging.to_stderr": "log to standard error, which is the journal under systemd",
+    "logging.to_syslog": "log to syslog",
+    "logging.to_logfile": "log to a file",
+    "logging.logfile": "path of the log file; in a managed cluster it must be below /var/log",
+    "logging.logfile_priority": "lowest priority that is written to the log file",
+    "logging.syslog_priority": "lowest priority that is written to the other destinations",
+    "logging.syslog_facility": "syslog facility",
+    "logging.debug": "`on`: log all messages",
+    "logging.logger_subsys.subsys": "name of the subsystem",
     "logging.logger_subsys.to_stderr": ELSEWHERE,
     "logging.logger_subsys.to_syslog": ELSEWHERE,
     "logging.logger_subsys.to_logfile": ELSEWHERE,
     "logging.logger_subsys.logfile": ELSEWHERE,
     "logging.logger_subsys.logfile_priority": ELSEWHERE,
-    "logging.logger_subsys.syslog_priority": "the least urgent lines of this subsystem",
+    "logging.logger_subsys.syslog_priority": "lowest priority that is logged for this subsystem",
     "logging.logger_subsys.syslog_facility": ELSEWHERE,
-    "logging.logger_subsys.debug": "`on`: all lines of this subsystem",
-    "system.qb_ipc": OWN + "`no`: corosync's tools and libraries are not served",
-    "system.qb_ipc_type": "how: by shared memory, or by sockets",
-    "system.sched_rr": "`yes`: the daemon runs at real-time priority, where it may",
-    "system.priority": "else its nice value: `max`, `min`, or -20 to 19",
-    "system.busy_poll_us": OWN + "microseconds for which the daemon keeps its processor after each packet, waiting for "
-    "the next: less delay if a processor is to spare, else more",
-    "system.state_dir": "the directory of what the node has to remember",
-    "uidgid.uid": "a user, by name or number",
-    "uidgid.gid": "a group, by name or number",
-    "readers.uid": "users, by name or number, with blanks between them",
-    "readers.gid": "groups, likewise",
+    "logging.logger_subsys.debug": "`on`: log all messages of this subsystem",
+    "system.qb_ipc": OWN + "`no`: do not serve corosync's tools and libraries",
+    "system.qb_ipc_type": "transport for corosync's libraries: shared memory or sockets",
+    "system.sched_rr": "`yes`: run at real-time priority, if permitted",
+    "system.priority": "nice value without real-time priority: `max`, `min`, or -20 to 19",
+    "system.busy_poll_us": OWN + "microseconds to busy-poll after each packet. Lowers latency if the daemon has a CPU "
+    "to itself, and raises it otherwise",
+    "system.state_dir": "directory for the node's persistent state",
+    "uidgid.uid": "a user name or id",
+    "uidgid.gid": "a group name or id",
+    "readers.uid": "user names or ids, separated by spaces",
+    "readers.gid": "group names or ids, separated by spaces",
 }
-"""What each key that totemd obeys does, by section and key."""
+"""The description of each supported key, by section and key."""
 
 TAKES_EFFECT: Final = {
     Reload.EFFECTIVE: "reload",
@@ -179,57 +195,61 @@ TAKES_EFFECT: Final = {
 CONFIGURATION_HEAD: Final = """\
 # Configuration
 
-totemd reads `/etc/corosync/corosync.conf`. It has the format of corosync.conf(5): `key: value` in sections in braces.
-`totemd -t` checks a file and names each mistake by line and key.
+totemd reads `/etc/corosync/corosync.conf`, in the format of corosync.conf(5): `key: value` lines in sections with
+braces. `totemd -t` checks the file and reports each error with its line and key.
 
-In a [managed cluster](clusters.md#change-the-configuration) change it by `totemctl cluster config edit`. In a
-[ring configured by hand](corosync.md#change-it) edit the file on each node, then `totemctl reload`. "Takes effect" says
-what a new value needs: the *reload*, a *restart* of the daemon, or a *restart of all* nodes together.
+In a [managed cluster](clusters.md#change-the-configuration), change the configuration with
+`totemctl cluster config edit`. In a [ring configured by hand](corosync.md#change-it), edit the file on each node and
+run `totemctl reload`. The column "takes effect" says what a new value needs: a *reload*, a *restart* of the daemon, or
+a *restart of all* nodes at the same time.
+
+To change how quickly the cluster gives up a failed host, set `silence` in section `totem`. See
+[the failure timeout](guarantees.md#the-failure-timeout).
 """
 
 LIMITS: Final[Sequence[tuple[str, str, str]]] = (
-    ("Nodes of a ring", "PROCESSOR_COUNT_MAX", "made for 3 to 32, and measured with as many"),
+    ("Nodes in a ring", "PROCESSOR_COUNT_MAX", "designed for and measured with 3 to 32"),
     ("Votes of a node in a managed cluster", "VOTES_MAX", ""),
-    ("Removed nodes that a cluster remembers", "REMOVED_NODES_MAX", "of more the oldest is forgotten"),
-    ("How long a ticket may be valid", "TICKET_TTL_MAX_S", ""),
-    ("A message", "CPG_DATA_MAX", "libcpg cuts larger ones into parts by itself"),
-    ("A process group's name", "CPG_NAME_MAX", ""),
-    ("Group memberships of one node's processes", "CPG_PROCESSES_PER_NODE_MAX", ""),
-    ("Group memberships in the cluster", "CPG_PROCESSES_MAX", ""),
-    ("Programs connected to totemd's own socket", "CLIENTS_MAX", "fewer if the daemon may not open so many files"),
-    ("Programs connected by corosync's libraries", "QB_CLIENTS_MAX", "each takes 3 MiB of shared memory"),
-    ("Subscriptions and groups of one connection", "SUBSCRIPTIONS_MAX", ""),
+    ("Removed nodes that a cluster remembers", "REMOVED_NODES_MAX", "beyond that the oldest is forgotten"),
+    ("Lifetime of a ticket", "TICKET_TTL_MAX_S", ""),
+    ("Message size", "CPG_DATA_MAX", "libcpg fragments larger messages itself"),
+    ("Length of a process group name", "CPG_NAME_MAX", ""),
+    ("Group memberships per node", "CPG_PROCESSES_PER_NODE_MAX", ""),
+    ("Group memberships per cluster", "CPG_PROCESSES_MAX", ""),
+    ("Clients of the native socket", "CLIENTS_MAX", "fewer if the daemon's open file limit is too low"),
+    ("Clients of corosync's libraries", "QB_CLIENTS_MAX", "each uses 3 MiB of shared memory"),
+    ("Subscriptions and groups per connection", "SUBSCRIPTIONS_MAX", ""),
     (
-        "Connections of users who may only look",
+        "Connections of read-only users",
         "READERS_MAX",
-        f"all together, with {limits.READER_SUBSCRIPTIONS_MAX} subscriptions each",
+        f"in total, with {limits.READER_SUBSCRIPTIONS_MAX} subscriptions each",
     ),
     (
-        "Bytes that wait for a program",
+        "Output buffered for one client",
         "CLIENT_BACKLOG_BYTES_MAX",
-        f"if it has read nothing for {limits.CLIENT_SILENCE_MAX_S:g} s; one that goes on reading is only slowed down",
+        f"applies after {limits.CLIENT_SILENCE_MAX_S:g} s without a read; a client that keeps reading is throttled",
     ),
     (
-        "Bytes that wait for all programs",
+        "Output buffered for all clients",
         "CLIENTS_BACKLOG_BYTES_MAX",
-        "beyond it the one with the most is disconnected",
+        "beyond that the client with the largest backlog is disconnected",
     ),
-    ("Events of one node in the cluster's history", "HISTORY_BYTES_PER_NODE_MAX", "some hundred; the oldest go first"),
-    ("Keys of the configuration map", "CMAP_KEYS_MAX", ""),
-    ("A key of the configuration map", "CMAP_KEY_MAX", "characters"),
-    ("A value of the configuration map", "CMAP_VALUE_MAX", ""),
-    ("Keys and values of the configuration map together", "CMAP_BYTES_MAX", ""),
+    ("Cluster history per node", "HISTORY_BYTES_PER_NODE_MAX", "a few hundred events; the oldest are dropped first"),
+    ("Keys in the configuration map (cmap)", "CMAP_KEYS_MAX", ""),
+    ("Length of a cmap key", "CMAP_KEY_MAX", "characters"),
+    ("Size of a cmap value", "CMAP_VALUE_MAX", ""),
+    ("Total size of cmap keys and values", "CMAP_BYTES_MAX", ""),
 )
-"""What people may meet: what it is, its name in `totemd.limits`, and a remark. The rest are bounds of the protocol."""
+"""The limits that users can reach: description, name in `totemd.limits`, remark. The others are protocol bounds."""
 
 
 def place(directive: Directive) -> str:
-    """Section and key, as in the cmap."""
+    """Return the directive's section and key, spelled as in the cmap."""
     return f"{directive.section}.{directive.key}"
 
 
 def values(directive: Directive) -> str:
-    """What may be written."""
+    """Describe the values that the directive accepts."""
     if directive.type is CmapType.STRING:
         return ", ".join(f"`{word}`" for word in directive.choices) or "text"
     if directive.minimum == directive.maximum:
@@ -241,7 +261,7 @@ def values(directive: Directive) -> str:
 
 
 def table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> Iterator[str]:
-    """Lines of a table."""
+    """Yield the lines of a Markdown table."""
     yield f"| {' | '.join(head)} |"
     yield "|" + "---|" * len(head)
     for row in rows:
@@ -249,7 +269,7 @@ def table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> Iterator[str]:
 
 
 def configuration_page() -> str:
-    """docs/configuration.md."""
+    """Return the text of docs/configuration.md."""
     obeyed = [directive for directive in SCHEMA.directives if directive.status is not Status.IGNORED]
     lines = [CONFIGURATION_HEAD]
     for section, about in SECTIONS.items():
@@ -259,27 +279,27 @@ def configuration_page() -> str:
             if one.section == section
         ]
         lines += [f"## {section}", "", about, ""]
-        lines += [*table(("key", "value", "default", "takes effect", "what it does"), rows), ""]
+        lines += [*table(("key", "value", "default", "takes effect", "description"), rows), ""]
     ignored: dict[str, list[str]] = {}
     for one in SCHEMA.directives:
         if one.status is Status.IGNORED:
             ignored.setdefault(one.note, []).append(f"`{place(one)}`")
     for section, note in IGNORED_SECTIONS.items():
         ignored.setdefault(note, []).append(f"section `{section}`")
-    lines += ["## What is accepted and does nothing", ""]
-    lines += ["A warning says so, unless the value asks for nothing. A key that nobody knows is a warning, too.", ""]
-    lines += table(("keys", "why, and what to do"), [(", ".join(keys), note) for note, keys in ignored.items()])
+    lines += ["## Keys that are accepted and ignored", ""]
+    lines += ["These keys cause a warning, unless their value disables the feature. So does an unknown key.", ""]
+    lines += table(("keys", "reason and advice"), [(", ".join(keys), note) for note, keys in ignored.items()])
     return "\n".join(lines) + "\n"
 
 
 def takes_effect(directive: Directive) -> str:
-    """What a new value needs."""
+    """Describe what a new value needs to take effect."""
     usual = TAKES_EFFECT[directive.reload]
     return f"{usual}; with knet reload" if place(directive) in KNET_PROTECTION and usual != "reload" else usual
 
 
 def shown(name: str) -> str:
-    """A limit's value with its unit, by the end of its name."""
+    """Format a limit with the unit that its name implies."""
     value = getattr(limits, name)
     if name.endswith("_S"):
         return f"{value / 86400:g} days" if value >= 86400 else f"{value:g} s"
@@ -292,12 +312,12 @@ def shown(name: str) -> str:
 
 
 def limits_page() -> str:
-    """docs/limits.md."""
+    """Return the text of docs/limits.md."""
     ports = (
-        (f"UDP {DEFAULT_PORT}", f"the ring; sent from {DEFAULT_PORT - 1} with `transport: udp`", "`mcastport`"),
+        (f"UDP {DEFAULT_PORT}", f"the ring; `transport: udp` sends from {DEFAULT_PORT - 1}", "`mcastport`"),
         (
             f"UDP {link_port(DEFAULT_PORT, 1)}, {link_port(DEFAULT_PORT, 2)} ...",
-            "links 1, 2 ... of a managed cluster with [several networks](clusters.md#several-networks), likewise",
+            "links 1, 2 ... of a managed cluster with [several networks](clusters.md#several-networks)",
             "`mcastport`",
         ),
         (
@@ -305,52 +325,52 @@ def limits_page() -> str:
             "links 1, 2 ... with `transport: knet`",
             "the link's `mcastport`",
         ),
-        (f"UDP {DEFAULT_PORT + NOBODYS_PORT}", "is a silent machine still there? Nothing listens", "`mcastport`"),
-        (f"TCP {JOIN_PORT_DEFAULT}", "nodes that join with a ticket; open while one is valid", "`join_port`"),
+        (f"UDP {DEFAULT_PORT + NOBODYS_PORT}", "probes of an unresponsive host; nothing listens", "`mcastport`"),
+        (f"TCP {JOIN_PORT_DEFAULT}", "joining nodes; open while a ticket is valid", "`join_port`"),
         (
             f"UDP {DEFAULT_PORT + PORT_DISTANCE}",
-            "`totemctl cluster doctor`, while it runs; for further links as far above theirs",
+            "`totemctl cluster doctor` while it runs; further links use the same offset from their ports",
             "`doctor --port`",
         ),
-        (f"TCP {PAGE_PORT}", "[the page](web.md), for browsers of this machine alone", "`web serve --port`"),
+        (f"TCP {PAGE_PORT}", "the [web UI](web.md); local connections only by default", "`web serve --port`"),
     )
     lines = ["# Ports and limits", "", "## Ports", ""]
-    lines += ["All but the last are between the nodes, on the ring's own addresses.", ""]
-    lines += [*table(("port", "for", "changed by"), ports), ""]
+    lines += ["All ports except the last are used between the nodes, on their ring addresses.", ""]
+    lines += [*table(("port", "used for", "changed by"), ports), ""]
     lines += [
-        "Local programs use `/run/totemd/totemd.sock`, corosync's libraries their own sockets. The cluster's files",
-        "have `/run/totemd-files/files.sock`.",
+        "Local clients connect to `/run/totemd/totemd.sock`, and to `/run/totemd-files/files.sock` for the shared",
+        "files. corosync's libraries use their own sockets.",
         "",
         "## Limits",
         "",
-        "[The cluster's files](files.md#limits) have limits of their own.",
+        "The shared files have [their own limits](files.md#limits).",
         "",
     ]
     rows = [(what, shown(name), remark) for what, name, remark in LIMITS]
     rows.append(
         ("Expected votes in a ring with corosync nodes", str(PEER_EXPECTED_VOTES_MAX), "corosync counts in 8 bits")
     )
-    lines += table(("what", "at most", "remark"), rows)
+    lines += table(("limit", "maximum", "remark"), rows)
     return "\n".join(lines) + "\n"
 
 
 METRICS_HEAD: Final = """\
 # Metrics
 
-What `totemctl stats --prometheus` prints; [Monitoring](monitoring.md) tells how Prometheus gets it. Names and labels
-stay as they are in later versions. `node_id` is a node's number, `node` its name, or its address if it has none.
+`totemctl stats --prometheus` prints these metrics; [Monitoring](monitoring.md) explains how to collect them. Names and
+labels are stable across versions. `node_id` is a node's id, and `node` its name, or its address if it has no name.
 
-`totemd_up` is 1 if the daemon has answered. If it is 0, there is nothing else.
+`totemd_up` is 1 if the daemon has replied. If it is 0, no other metric is printed.
 """
 
 
 def metrics_page() -> str:
-    """docs/metrics.md."""
+    """Return the text of docs/metrics.md."""
     told = decode_metrics({"metrics": [{**description(metric), "value": None} for metric in METRICS]})
     sections = {
-        "As ha_cluster_exporter has them": "For dashboards and alerts that were made for corosync.",
-        "The ring and its links": "As this node sees them.",
-        "Counters": "What the daemon has counted since its start (`..._total`), and what it measures.",
+        "Compatible with ha_cluster_exporter": "For dashboards and alerts that were written for corosync.",
+        "The ring and its links": "The view of the node that is queried.",
+        "Counters": "Counters (`..._total`) start at 0 when the daemon starts. The other metrics are gauges.",
     }
     theirs = [family for family in FAMILIES if family.name.startswith("ha_cluster_")]
     rows = [
@@ -361,15 +381,85 @@ def metrics_page() -> str:
     lines = [METRICS_HEAD]
     for (heading, about), found in zip(sections.items(), rows, strict=True):
         cells = [(f"`{name}`", ", ".join(f"`{label}`" for label in labels), text) for name, labels, text in found]
-        lines += [f"## {heading}", "", about, "", *table(("metric", "labels", "what it says"), cells), ""]
+        lines += [f"## {heading}", "", about, "", *table(("metric", "labels", "description"), cells), ""]
     return "\n".join(lines)
 
 
-PAGES: Final = {"configuration.md": configuration_page, "limits.md": limits_page, "metrics.md": metrics_page}
+COMMANDS_HEAD: Final = """\
+# Commands
+
+This page has the same content as `--help` and the man pages. [`totemctl`](#totemctl) is the administration tool,
+[`totemd`](#totemd) the daemon, and [`totemd-files`](#totemd-files) the store and mount of the shared files.
+
+The options `--socket` and `--json` are listed once under `totemctl`, and also work after a subcommand. For
+`totemctl files` and `totemctl lock`, `--socket` names the store's socket (default: `$TOTEMD_FILES_SOCKET` or
+`/run/totemd-files/files.sock`).
+"""
+
+
+def markdown_text(text: str) -> str:
+    """Escape the characters of a help text that Markdown would interpret, except inside backticks."""
+    parts = text.split("`")
+    parts[::2] = [re.sub(r"([*\[\]\\])", r"\\\1", part).replace("<", "&lt;") for part in parts[::2]]
+    return "`".join(parts)
+
+
+def help_paragraphs(text: str) -> Iterator[str]:
+    """Yield a help text as Markdown paragraphs. Indented lines, such as examples, become code blocks."""
+    for paragraph in re.split(r"\n\s*\n|\n(?=Exit status:|examples?:)", text.strip("\n")):
+        for indented, group in itertools.groupby(paragraph.splitlines(), lambda line: line.startswith("  ")):
+            block = "\n".join(line.rstrip() for line in group)
+            yield f"```text\n{textwrap.dedent(block)}\n```" if indented else markdown_text(block)
+
+
+def argument_name(action: argparse.Action) -> str:
+    """Return an option or positional argument as it is typed, with the placeholder for its value."""
+    value = manuals._value(action) if manuals._takes_value(action) else ""
+    return f"{', '.join(action.option_strings)} {value}".strip()
+
+
+def command_section(command: manuals.Command) -> Iterator[str]:
+    """Yield the Markdown blocks that describe one command."""
+    parser, name = command.parser, " ".join(command.words)
+    options = [action for action in manuals._own_options(command) if action.help != argparse.SUPPRESS]
+    synopsis = [name, "[OPTIONS]"] if options else [name]
+    for action in command.positionals():
+        optional = action.nargs in ("?", "*")
+        word = argument_name(action) + (" ..." if action.nargs in ("*", "+") else "")
+        synopsis.append(f"[{word}]" if optional else word)
+    if command.children:
+        synopsis.append("COMMAND ...")
+    yield f"{'#' * (min(len(command.words), 3) + 1)} {name}"
+    yield f"```text\n{' '.join(synopsis)}\n```"
+    yield from help_paragraphs(parser.description or command.brief)
+    if actions := [*command.positionals(), *options]:
+        # A pipe inside a code span of a table is rendered differently by forges and by MkDocs.
+        names = [f"`{argument_name(action)}`".replace("|", "`, `") for action in actions]
+        texts = [markdown_text(" ".join(manuals._help(action, parser).split())) for action in actions]
+        yield "\n".join(table(("argument", "description"), list(zip(names, texts, strict=True))))
+    if command.children:
+        rows = [(f"[`{one.words[-1]}`](#{'-'.join(one.words)})", markdown_text(one.brief)) for one in command.children]
+        yield "\n".join(table(("command", "description"), rows))
+    yield from help_paragraphs(parser.epilog or "")
+
+
+def commands_page() -> str:
+    """Return the text of docs/commands.md."""
+    programs = manuals.programs()
+    commands = [command for name in ("totemctl", "totemd", "totemd-files") for command in programs[name].walk()]
+    return COMMANDS_HEAD + "".join(f"\n{block}\n" for command in commands for block in command_section(command))
+
+
+PAGES: Final = {
+    "commands.md": commands_page,
+    "configuration.md": configuration_page,
+    "limits.md": limits_page,
+    "metrics.md": metrics_page,
+}
 
 
 def main(directory: Path) -> None:
-    """Write the pages anew."""
+    """Write all generated pages into `directory`."""
     for name, page in PAGES.items():
         (directory / name).write_text(page())
         print(directory / name)

@@ -32,6 +32,7 @@ MANUAL = sorted(
 )
 FENCE = re.compile(r"^```(\w*)\n(.*?)^```$", re.M | re.S)
 LINK = re.compile(r"\]\(([^)\s]+)\)")
+REDIRECT = re.compile(r"\d?[<>]")
 PROMPT = re.compile(r"^\w+# ")
 
 
@@ -41,7 +42,7 @@ def name_of(path: Path) -> str:
 
 @pytest.mark.parametrize("name", pages.PAGES)
 def test_pages_are_what_the_code_says(name: str) -> None:
-    assert (ROOT / "docs" / name).read_text() == pages.PAGES[name](), "make pages writes it anew"
+    assert (ROOT / "docs" / name).read_text() == pages.PAGES[name](), "run `make pages`"
 
 
 def test_each_key_that_is_obeyed_has_a_meaning() -> None:
@@ -50,6 +51,11 @@ def test_each_key_that_is_obeyed_has_a_meaning() -> None:
     assert {directive.section for directive in SCHEMA.directives if pages.place(directive) in obeyed} == set(
         pages.SECTIONS
     )
+
+
+def test_the_index_links_every_page() -> None:
+    linked = set(LINK.findall((ROOT / "docs/index.md").read_text()))
+    assert {page.name for page in ROOT.glob("docs/*.md")} - linked == {"index.md"}
 
 
 def anchors(page: Path) -> set[str]:
@@ -78,12 +84,22 @@ def commands(page: Path) -> Iterator[list[str]]:
     lines += re.findall(r"`((?:sudo )?totem(?:ctl|d) [^`]+)`", re.sub(r"\s+", " ", FENCE.sub("", text)))
     for line in lines:
         words = shlex.split(PROMPT.sub("", line).removeprefix("sudo "), comments=True) if "totem" in line else []
-        end = next((at for at, word in enumerate(words) if word in ("&&", "|", ">", "<", "&", ";")), len(words))
+        end = next(
+            (at for at, word in enumerate(words) if word in ("&&", "|", "&", ";") or REDIRECT.match(word)), len(words)
+        )
         if words and words[0] in ("totemctl", "totemd"):
             yield words[:end]
 
 
-@pytest.mark.parametrize("page", [ROOT / "README.md", *ROOT.glob("docs/*.md")], ids=name_of)
+# The command reference is generated from the parsers, and its synopses have placeholders.
+WITH_COMMANDS = [
+    ROOT / "README.md",
+    ROOT / "SECURITY.md",
+    *sorted(page for page in ROOT.glob("docs/*.md") if page.name != "commands.md"),
+]
+
+
+@pytest.mark.parametrize("page", WITH_COMMANDS, ids=name_of)
 def test_commands_are_understood(page: Path) -> None:
     parsers: dict[str, argparse.ArgumentParser] = {"totemctl": ctl.build_parser(), "totemd": totemd._parser()}
     for program, *words in commands(page):

@@ -1,0 +1,33 @@
+# All checks are in .ci/run, so that they run the same way on any forge and on a developer's machine.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  test:
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    container:
+      # The tests compare totemd with Debian 12's corosync. They need privileges for namespaces and FUSE mounts,
+      # and an init process that reaps the daemons they kill.
+      image: debian:12
+      options: --privileged --init --shm-size 2g
+    steps:
+      # Without git, the checkout would be an archive. The compatibility tests build earlier commits.
+      - run: apt-get update -qq && apt-get install -qq --yes --no-install-recommends git ca-certificates
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: .ci/run

@@ -1,0 +1,73 @@
+"""MkDocs hooks that add the repository's other documents to the site.
+
+The pages link to files outside docs/ by their paths in the repository, so that the links work on a forge and in a
+checkout. These hooks copy such files into the site and rewrite the links to match.
+"""
+
+import os
+import re
+from pathlib import Path
+
+from mkdocs.config.defaults import MkDocsConfig
+from mkdocs.structure.files import File, Files
+from mkdocs.structure.pages import Page
+
+ROOT = Path(__file__).resolve().parents[1]
+DOCS = ROOT / "docs"
+EXAMPLES = ROOT / "examples"
+CHAPTERS = sorted(ROOT.glob("protocol/[0-9]*.md"), key=lambda path: int(path.name.partition("-")[0]))
+SPECIFICATION = [ROOT / "protocol/README.md", *CHAPTERS]
+COPIED = [
+    *(ROOT / name for name in ("CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md")),
+    *SPECIFICATION,
+    *ROOT.glob("bench/pictures/*.png"),
+]
+# A fenced code block, which is left alone, or a link.
+LINK = re.compile(r"^```.*?^```$|\[(?P<text>[^\[\]]*)\]\((?P<path>[^)\s#:]+)(?P<anchor>#[^)\s]*)?\)", re.M | re.S)
+
+
+def site_path(source: Path) -> str:
+    """Return the path in the site of a file in docs/ or in COPIED."""
+    return source.relative_to(DOCS if source.is_relative_to(DOCS) else ROOT).as_posix()
+
+
+def on_config(config: MkDocsConfig) -> None:
+    """Append the added pages to the last part of the navigation."""
+    (reference,) = config.nav[-1].values()
+    reference += ["examples.md", "CONTRIBUTING.md", {"Protocol specification": list(map(site_path, SPECIFICATION))}]
+
+
+def on_files(files: Files, config: MkDocsConfig) -> None:
+    """Add the files from outside docs/, and one page with all examples."""
+    for source in COPIED:
+        files.append(File.generated(config, site_path(source), abs_src_path=str(source)))
+    sections = [
+        f"## {path.name}\n\n````{path.suffix[1:]}\n{path.read_text()}````\n"
+        for path in sorted(EXAMPLES.iterdir())
+        if path.is_file()
+    ]
+    files.append(File.generated(config, "examples.md", content="\n".join(["# Examples\n", *sections])))
+
+
+def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
+    """Rewrite links from repository paths to site paths. Broken links are kept, for MkDocs to report."""
+    if page.file.abs_src_path is None:
+        return markdown
+    directory = Path(page.file.abs_src_path).parent
+
+    def rewrite(link: re.Match[str]) -> str:
+        if link["path"] is None or not (target := (directory / link["path"]).resolve()).exists():
+            return link[0]
+        anchor = link["anchor"] or ""
+        if target.is_relative_to(DOCS) or target in COPIED:
+            path = site_path(target)
+        elif target == ROOT / "README.md":
+            path, anchor = "index.md", ""
+        elif target.is_relative_to(EXAMPLES):
+            path, anchor = "examples.md", f"#{target.name.replace('.', '')}" if target.is_file() else ""
+        else:
+            # Source files are not part of the site.
+            return link["text"]
+        return f"[{link['text']}]({os.path.relpath(path, Path(page.file.src_uri).parent)}{anchor})"
+
+    return LINK.sub(rewrite, markdown)

@@ -1,0 +1,86 @@
+# The manual as a site: `make docs` builds it into build/site. The pages also read well as plain Markdown.
+site_name: totemd
+site_description: Cluster membership, ordered messages and quorum, compatible with corosync
+site_dir: build/site
+# Plain .html links, so that the site works from the file system too.
+use_directory_urls: false
+exclude_docs: |
+  site_hooks.py
+  __pycache__/
+
+theme:
+  name: readthedocs
+  highlightjs: false
+  navigation_depth: 3
+extra_css: [site.css]
+
+hooks: [docs/site_hooks.py]
+
+plugins:
+  - search
+  - mkdocstrings:
+      handlers:
+        python:
+          paths: [src]
+          options:
+            docstring_style: null
+            heading_level: 3
+            members_order: source
+            inherited_members: true
+            filters: ["!^_"]
+            show_if_no_docstring: true
+            show_root_heading: true
+            show_root_full_path: false
+            show_signature_annotations: true
+            show_bases: false
+            show_source: false
+
+markdown_extensions:
+  - tables
+  - pymdownx.superfences
+  - pymdownx.highlight: {noclasses: true}
+  # The same anchors as on a forge, so that one link works in both places.
+  - toc:
+      permalink: true
+      slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}}
+
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+nav:
+  - index.md
+  - Getting started:
+      - tutorial-admin.md
+      - tutorial-python.md
+  - Concepts:
+      - concepts.md
+      - guarantees.md
+      - files.md
+      - locks.md
+      - architecture.md
+      - performance.md
+      - glossary.md
+  - Operations:
+      - service.md
+      - clusters.md
+      - corosync.md
+      - migration.md
+      - pvecm.md
+      - mount.md
+      - backup.md
+      - monitoring.md
+      - web.md
+      - maintenance.md
+      - troubleshooting.md
+      - SECURITY.md
+  - Reference:
+      - commands.md
+      - configuration.md
+      - api.md
+      - metrics.md
+      - limits.md
+      - CHANGELOG.md
+      # docs/site_hooks.py appends the examples and the protocol specification.
