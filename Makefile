@@ -101,8 +101,11 @@ man: $(VENV)/installed
 pages: $(VENV)/installed
 	$(BIN)/python packaging/pages.py
 
+# Installs only the extra's requirements: ".[docs]" would also rebuild totemd, which takes longer than the manual.
 $(VENV)/docs-installed: $(VENV)/installed
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable ".[docs]"
+	$(BIN)/python -c 'import sys, tomllib; print(*tomllib.load(sys.stdin.buffer)["project"]["optional-dependencies"]["docs"], sep="\n")' \
+		<pyproject.toml >$(VENV)/docs-requirements.txt
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --requirement $(VENV)/docs-requirements.txt
 	touch $@
 
 docs: $(VENV)/docs-installed
