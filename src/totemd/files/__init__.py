@@ -1,5 +1,5 @@
-"""The core of the replicated file system: a small tree that is identical on all nodes.
+"""The replicated file system.
 
-The replicas agree on each change. This package does no IO and reads no clock: `totemd.filestore` connects it to a disk,
-the daemon's process groups and clients.
+`core` is the replication protocol, without IO. `store` is the process that keeps a replica on disk and serves clients.
+`mount` is the FUSE file system, a client of the store.
 """

@@ -1,1 +1,1 @@
-"""The server side of the native socket, without IO: frames, sessions and request handlers."""
+"""The server side of the local client protocols, without IO: `native` for totemd's socket, `libqb` for corosync's."""

@@ -19,7 +19,7 @@ TICKS: Final = 4
 
 
 class Presence:
-    """Implements `ipc.native.ports.PresencePort`. A *term* is a period in which a store has been present without a break."""
+    """Implements `PresencePort`. A *term* is a period in which a store has been present without a break."""
 
     def __init__(self, node: "Node") -> None:
         self._node = node

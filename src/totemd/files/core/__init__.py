@@ -1,4 +1,5 @@
-"""The cluster's files: a small tree that is the same on every node, kept by copies that agree on each change.
+"""The core of the replicated file system: a small tree that is identical on all nodes.
 
-Nothing here does IO or has a clock: `files.store` puts a disk, the daemon's process groups and programs around it.
+The replicas agree on each change. This package does no IO and reads no clock: `files.store` connects it to a disk,
+the daemon's process groups and clients.
 """

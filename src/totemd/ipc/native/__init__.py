@@ -1,1 +1,1 @@
-"""The server side of the native socket, without sockets: frames, sessions and the requests they serve."""
+"""The server side of the native socket, without IO: frames, sessions and request handlers."""
