@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from totemd.errors import BadFrame
 from totemd.ipc.native.frames import LENGTH_SIZE, REPLY_BOUNDS, Frame, FrameDecoder, encode_frame
-from totemd.limits import FRAME_SIZE_MAX
+from totemd.limits import FRAME_SIZE_MAX, PROCESSOR_COUNT_MAX
 
 SCALARS = st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.text(max_size=20) | st.binary(max_size=50)
 FRAMES = st.dictionaries(
@@ -113,3 +113,9 @@ def test_take_gives_one_frame_at_a_time() -> None:
     assert not decoder.has_frame
     assert decoder.take() is None
     assert decoder.buffered_bytes == 1
+
+
+@given(st.integers(1, PROCESSOR_COUNT_MAX))
+def test_a_request_can_hold_an_address_for_every_node(nodes: int) -> None:
+    request = {"id": 1, "addresses": {f"node{number}": f"fd00::{number:x}" for number in range(nodes)}}
+    assert FrameDecoder().feed(encode_frame(request)) == [request]

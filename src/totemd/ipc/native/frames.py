@@ -12,7 +12,7 @@ from typing import Any, Final, TypeAlias
 import msgpack
 
 from totemd.errors import BadFrame
-from totemd.limits import FRAME_SIZE_MAX
+from totemd.limits import FRAME_SIZE_MAX, PROCESSOR_COUNT_MAX
 from totemd.record import record
 
 Frame: TypeAlias = dict[str, Any]
@@ -34,8 +34,9 @@ class FrameBounds:
     map_entries_max: int
 
 
-REQUEST_BOUNDS: Final = FrameBounds(array_entries_max=0, map_entries_max=16)
-"""Requests have no arrays, because msgpack allocates memory for every announced entry, at up to 1024 nesting levels."""
+REQUEST_BOUNDS: Final = FrameBounds(array_entries_max=0, map_entries_max=PROCESSOR_COUNT_MAX)
+"""Requests have no arrays, because msgpack allocates memory for every announced entry, at up to 1024 nesting levels.
+The largest map has one entry per node: the addresses of a new link."""
 
 REPLY_BOUNDS: Final = FrameBounds(array_entries_max=FRAME_SIZE_MAX, map_entries_max=FRAME_SIZE_MAX)
 """The limits for the client, which trusts its daemon."""
