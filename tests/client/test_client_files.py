@@ -2,7 +2,9 @@
 
 import asyncio
 import inspect
+import socket
 import threading
+import time
 
 import anyio
 import pytest
@@ -18,6 +20,7 @@ from totemd.client import (
     LockLost,
     Refused,
     Undecided,
+    _files,
     _plans,
     open_files,
     open_files_async,
@@ -213,3 +216,15 @@ def test_what_fails_under_a_lock_comes_out_bare(lonely, run):
 
     with pytest.raises(ValueError, match="ours"):
         run(main)
+
+
+def test_leaving_a_lock_does_not_wait_long_for_a_frozen_store(tmp_path, monkeypatch):
+    monkeypatch.setattr(_files, "GOODBYE_S", 0.05)
+    with FakeDaemon(tmp_path / "s") as store, socket.socket(socket.AF_UNIX) as frozen:
+        store.on("lock_acquire", {"token": 1})
+        with open_files(store.path, timeout_s=30) as files, files.lock("web", lease_s=600):
+            store.path.unlink()
+            frozen.bind(str(store.path))
+            frozen.listen()
+            began = time.monotonic()
+        assert time.monotonic() - began < 15

@@ -21,7 +21,8 @@ from totemd.client.requests import Request
 
 T = TypeVar("T")
 
-Open = Callable[[], BlockingConnection]
+Open = Callable[..., BlockingConnection]
+"""Connects to the store, within the client's timeout or within the seconds given as its argument."""
 
 
 def open_files(
@@ -39,7 +40,11 @@ def open_files(
 
 def files_at(path: str | os.PathLike[str] | None, name: str, timeout_s: float = ANSWER_S) -> "Files":
     """As `open_files`, but the first request connects."""
-    return Files(lambda: BlockingConnection.connected(path, ClientProtocol(name, TOTEMD_FILES), timeout_s), timeout_s)
+
+    def connect(within_s: float = timeout_s) -> BlockingConnection:
+        return BlockingConnection.connected(path, ClientProtocol(name, TOTEMD_FILES), within_s)
+
+    return Files(connect, timeout_s)
 
 
 def carry_out(plan: Plan[T], call: Callable[[Request[Any]], Any], sleep: Callable[[float], object] = time.sleep) -> T:
@@ -287,7 +292,7 @@ class Lock:
         self._ends.set()
         is_held = self.lease.is_held()
         # The thread may be waiting for an answer.
-        with suppress(TotemdClientError), Files(self._connect, GOODBYE_S) as line:
+        with suppress(TotemdClientError), Files(lambda: self._connect(GOODBYE_S), GOODBYE_S) as line:
             line.call(files.lock_release(self._name, self.token, timeout_s=GOODBYE_S))
         if not is_held and error is None:
             self.check()
