@@ -19,8 +19,9 @@ from totemd.filestore.mount_calls import StoreCalls
 from totemd.filestore.mount_operations import Operations
 from totemd.filestore.mount_requests import Requests
 from totemd.filestore.mount_threads import Threads, who
-from totemd.filestore.mountpoint import COVER, FILES, Log, locked, mounted_source, system_call, unmount
+from totemd.filestore.mountpoint import COVER, FILES, Log, locked, mounted_source, unmount
 from totemd.shell.core_files import keep_memory_secret
+from totemd.shell.portability import system_call
 
 STOP_S: Final = 5
 """How long requests that are under way may take at the end."""

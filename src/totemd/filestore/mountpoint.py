@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.errors import MachineError, OperatorError, printable
+from totemd.shell.portability import system_call
 
 FILES: Final = "totemd-files"
 """The source of a mount of the shared files in the mount table."""
@@ -44,14 +45,6 @@ _FS_IOC_SETFLAGS: Final = 0x40006602 | struct.calcsize("l") << 16
 _FS_IMMUTABLE_FL: Final = 0x10
 
 Log = Callable[[str, str], None]
-
-
-def system_call(name: str, *arguments: object) -> None:
-    """Call a function of the C library. Raises OSError."""
-    library = ctypes.CDLL(None, use_errno=True)
-    if library[name](*arguments) != 0:
-        number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number))
 
 
 def mounted_source(directory: Path) -> str | None:

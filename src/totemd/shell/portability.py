@@ -5,6 +5,7 @@ CPython leaves out whatever the headers lacked when it was built: conda-forge's 
 listed in tests/lab/optional_features.py, and a test checks that other modules do not depend on them.
 """
 
+import ctypes
 import errno
 import mmap
 import os
@@ -27,6 +28,14 @@ _UNSUPPORTED: Final = frozenset({errno.ENOSYS, errno.EOPNOTSUPP, errno.EPERM})
 
 _SHARED_MEMORY: Final = "/dev/shm"
 _ONE: Final = (1).to_bytes(8, sys.byteorder)
+
+
+def system_call(name: str, *arguments: object) -> None:
+    """Call a function of the C library. Raises OSError."""
+    library = ctypes.CDLL(None, use_errno=True)
+    if library[name](*arguments) != 0:
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number))
 
 
 def anonymous_file(name: str) -> int:

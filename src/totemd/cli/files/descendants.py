@@ -7,6 +7,8 @@ import time
 from contextlib import suppress
 from typing import Final
 
+from totemd.shell.portability import system_call
+
 _SET_CHILD_SUBREAPER: Final = 36
 _SET_DEATH_SIGNAL: Final = 1
 _CLONE_NEWNS: Final = 0x20000
@@ -15,25 +17,20 @@ _MS_SLAVE_RECURSIVE: Final = 0x84000
 _MS_NOSUID_NODEV_NOEXEC: Final = 0xE
 
 
-def _call(function: str, *arguments: object) -> None:
-    if getattr(ctypes.CDLL(None, use_errno=True), function)(*arguments):
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-
-
 def adopt() -> None:
     """Become the parent of every descendant whose own parent ends."""
-    _call("prctl", _SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+    system_call("prctl", _SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
 def die_with_parent(number: int) -> None:
     """Ask for a signal when this process's parent ends."""
-    _call("prctl", _SET_DEATH_SIGNAL, number, 0, 0, 0)
+    system_call("prctl", _SET_DEATH_SIGNAL, number, 0, 0, 0)
 
 
 def start_pid_namespace() -> int:
     """Put all later children into a new PID namespace, and return its init process. That ends with this process, and
     the kernel then kills the whole namespace. Raise OSError without CAP_SYS_ADMIN."""
-    _call("unshare", _CLONE_NEWPID)
+    system_call("unshare", _CLONE_NEWPID)
     parent_ends, kept_open = os.pipe()
     init = os.fork()
     if init:
@@ -50,9 +47,9 @@ def start_pid_namespace() -> int:
 
 def mount_own_proc() -> None:
     """Give this process a /proc that shows its PID namespace. Mounts made by others still reach it."""
-    _call("unshare", _CLONE_NEWNS)
-    _call("mount", None, b"/", None, ctypes.c_ulong(_MS_SLAVE_RECURSIVE), None)
-    _call("mount", b"proc", b"/proc", b"proc", ctypes.c_ulong(_MS_NOSUID_NODEV_NOEXEC), None)
+    system_call("unshare", _CLONE_NEWNS)
+    system_call("mount", None, b"/", None, ctypes.c_ulong(_MS_SLAVE_RECURSIVE), None)
+    system_call("mount", b"proc", b"/proc", b"proc", ctypes.c_ulong(_MS_NOSUID_NODEV_NOEXEC), None)
 
 
 def find() -> list[int]:
