@@ -160,3 +160,23 @@ def test_the_arguments_are_bounded_and_cover_every_change(names):
 @pytest.mark.parametrize("words", [["--initial"], ["--debounce", "1"], ["--exec", " "], ["--exec=x", "--debounce=-1"]])
 def test_wrong_usage_of_watch(words):
     assert main(["files", "watch", *words]) == 64
+
+
+@pytest.mark.parametrize(("path", "warns"), [("/now/conf", True), ("/now", True), ("/web/conf", False), ("/", False)])
+def test_watch_warns_of_a_link_in_its_path(store, capsys, path, warns):
+    with open_files() as files:
+        files.make_directory("/web")
+        files.change([{"do": "link", "path": "/now", "to": "web"}])
+    assert main(["files", "watch", path, "--initial", "--count", "1", "--debounce", "0.01", "--exec", "true"]) == 0
+    assert ("/now is a symbolic link" in capsys.readouterr().err) == warns
+
+
+def test_wait_says_that_the_other_replicas_do_not_answer(tmp_path, capsys):
+    refusal = {"code": "open", "message": "no answer in time", "change": "00ff-7"}
+    with FakeDaemon(tmp_path / "files.sock") as cut_off:
+        cut_off.on("files_status", {"writable": True})
+        cut_off.handlers["files_barrier"] = lambda connection, ident, _: (
+            connection.send({"id": ident, "error": refusal}) or SILENCE
+        )
+        status, text = waited(capsys, "--socket", cut_off.path, "--no-mount", "--timeout", "0")
+    assert (status, text.rpartition(": ")[2]) == (2, "the other replicas do not answer")

@@ -11,7 +11,7 @@ from typing import Final
 
 from totemd.cli.command import NoQuorumError, Reminder, print_json
 from totemd.client import open_files
-from totemd.client.errors import CannotConnect, ConnectionLost, Refused
+from totemd.client.errors import CannotConnect, ConnectionLost, Refused, Undecided
 from totemd.filestore.mountpoint import FILES, mounted_source
 
 RETRY_S: Final = 0.2
@@ -57,7 +57,10 @@ def _caught_up(socket: str | None, answer_s: float) -> int:
         if not status["writable"]:
             raise _NotReady(status["text"] or "this node's replica is catching up")
         # The status alone may predate a network partition.
-        return files.barrier(timeout_s=answer_s)
+        try:
+            return files.barrier(timeout_s=answer_s)
+        except Undecided:
+            raise _NotReady("the other replicas do not answer") from None
 
 
 def _check_mount(directory: Path, answer_s: float) -> None:

@@ -13,9 +13,10 @@ from totemd.cli.command_line import EXIT_ERROR, WrongUsage
 from totemd.cli.files.command import connected
 from totemd.client import Files
 from totemd.client._files import Watch
-from totemd.client.errors import CannotConnect, ConnectionLost
+from totemd.client.errors import CannotConnect, ConnectionLost, Refused
 from totemd.client.files import FileChange
 from totemd.errors import printable
+from totemd.files.entry import split
 
 DEBOUNCE_S: Final = 0.5
 
@@ -36,6 +37,7 @@ def watch(arguments: Namespace) -> int:
     if arguments.exec is not None and not arguments.exec.strip():
         raise WrongUsage("the command of --exec is empty")
     with connected(arguments) as files, files.watch(arguments.path, since=arguments.since) as changes:
+        _warn_of_link(files, arguments.path)
         if arguments.exec is not None:
             return _run_after_changes(arguments, files, changes)
         for change in islice(changes, arguments.count):
@@ -45,6 +47,21 @@ def watch(arguments: Namespace) -> int:
                 to = f" -> {printable(change.to)}" if change.to else ""
                 print(f"{change.version} {change.what:9} {printable(change.path)}{to}", flush=True)
     return 0
+
+
+def _warn_of_link(files: Files, path: str) -> None:
+    """Warn if the path is a link or leads through one: a service on the mount follows it, but the watch does not."""
+    names = split(path)
+    for depth in range(1, len(names) + 1):
+        above = "/" + "/".join(names[:depth])
+        try:
+            kind = files.stat(above).kind
+        except (Refused, CannotConnect, ConnectionLost):
+            return
+        if kind == "link":
+            text = f"{printable(above)} is a symbolic link, and changes of its target are not seen"
+            print(f"totemctl: warning: {text}; watch a directory that holds both", file=sys.stderr, flush=True)
+            return
 
 
 class _Changed:
