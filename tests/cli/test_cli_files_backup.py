@@ -1,9 +1,11 @@
 """Any tree within the limits survives `backup` and `import`, and `put -r`, exactly."""
 
+import gzip
 import io
 import os
 import sqlite3
 import subprocess
+import sys
 import tarfile
 from contextlib import closing, contextmanager, suppress
 
@@ -368,3 +370,35 @@ def test_a_database_of_pmxcfs_that_was_edited_by_hand(store, tmp_path, assignmen
         )
     assert totemctl(socket, "import", tmp_path / "config.db")[0] == 0
     assert files.get("/storage.cfg").data == data
+
+
+def test_put_r_names_the_entries_whose_special_bits_are_dropped(store, directory):
+    (socket, _, _), (top, _) = store, directory
+    (top / "sub").chmod(0o1777)
+    for _ in ("new", "existing"):
+        assert totemctl(socket, "put", "-r", "/new", top)[1]["metadata_refused"] == ["/new/sub"]
+
+
+def test_import_names_the_entries_whose_mode_or_owner_is_not_kept(store):
+    socket, _, archive = store
+    with tarfile.open(archive, "w") as out:
+        for name, mode, uid, owner in (
+            ("a", 0o4755, 0, ""),
+            ("b", 0o644, 7, ""),
+            ("c", 0o644, 7, "lp"),
+            ("d", 0o644, 0, ""),
+        ):
+            member = tarfile.TarInfo(name)
+            member.mode, member.uid, member.uname = mode, uid, owner
+            out.addfile(member)
+    assert totemctl(socket, "import", archive)[1]["metadata_refused"] == ["/a", "/b"]
+
+
+def test_a_backup_is_imported_from_a_pipe(store):
+    socket, files, archive = store
+    reset(files, tree := {**EMPTY, "/a": FILE})
+    totemctl(socket, "backup", archive)
+    set_tree(files, EMPTY)
+    command = [sys.executable, "-m", "totemd.cli.ctl", "files", "import", "--socket", str(socket), "-"]
+    subprocess.run(command, input=gzip.compress(archive.read_bytes()), check=True, timeout=60)
+    assert tree_of(files) == tree

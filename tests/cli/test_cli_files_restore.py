@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from file_trees import is_in, restore_at, tree_of
+from file_trees import is_in, restore_at, totemctl, tree_of
 from lonely_files import LonelyFiles
 from totemd.cli.command import CommandError
 from totemd.cli.files import restoring
@@ -200,3 +200,8 @@ def test_a_store_that_still_runs_the_earlier_release(lonely, monkeypatch):
     status, named = restore_at(lonely.socket, "/a", time_ns)
     assert (status, named["/a"]) == (1, "unrecorded")
     assert apply(lonely, [])[1].items() >= {path: one for path, one in then.items() if path != "/"}.items()
+
+
+def test_a_path_with_dots_is_refused_and_not_called_unchanged(tmp_path):
+    status, told = totemctl(tmp_path / "no.sock", "restore", "--at", "1s", "/a/../a")
+    assert (status, told["error"]) == (1, "nothing can be called '..'")

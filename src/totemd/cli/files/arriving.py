@@ -33,7 +33,7 @@ def report_refused(arguments: Namespace, uploader: Uploader, directory: str) -> 
     """Warn about the entries whose mode or owner could not be set, and return their paths."""
     paths = sorted(path_of(directory, names) for names in uploader.refused)
     if paths and not arguments.json:
-        reason = printable(next(iter(uploader.refused.values())))
+        reason = printable("; ".join(dict.fromkeys(uploader.refused.values())))
         print(f"totemctl: cannot set the mode or owner of {listed(paths)}: {reason}", file=sys.stderr)
     return paths
 

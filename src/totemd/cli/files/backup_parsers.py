@@ -94,4 +94,6 @@ examples:
     )
     import_.add_argument("--replace", action="store_true", help="instead of what has the same names at the top")
     import_.add_argument("--without-private", action="store_true", help="leave the secrets out")
-    import_.add_argument("source", metavar="FILE", help="the archive, the directory or the database")
+    import_.add_argument(
+        "source", metavar="FILE", help="the archive, the directory or the database; - for an archive on standard input"
+    )

@@ -23,7 +23,7 @@ from totemd.client import FileEntry, Files
 from totemd.client.errors import Refused
 from totemd.client.files import HistoryGap
 from totemd.errors import printable
-from totemd.files.entry import DIRECTORY
+from totemd.files.entry import DIRECTORY, split
 from totemd.record import record
 
 KEPT_S: Final = 14 * 86400
@@ -58,7 +58,7 @@ _GAPS: Final = {
 
 def restore(arguments: Namespace) -> int:
     """`files restore`."""
-    path, time_ns = "/" + "/".join(name for name in arguments.path.split("/") if name), arguments.at
+    path, time_ns = "/" + "/".join(split(arguments.path)), arguments.at
     at = moment(time_ns)
     if time_ns < time.time_ns() - KEPT_S * 10**9:
         raise CommandError(f"older versions are kept for {KEPT_S // 86400} days, and {at} is before that")
@@ -143,7 +143,7 @@ class _Plan:
         else:
             self._touched.add(parent(path))
         size = now.size if now is not None and is_same else len(data)
-        names = tuple(name for name in path.split("/") if name)
+        names = split(path)
         rights = past.mode, past.owner, past.group
         if is_same and now is not None and now.kind == "link":
             data = current_content(self._files, now)

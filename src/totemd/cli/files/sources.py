@@ -5,6 +5,7 @@ import grp
 import lzma
 import os
 import pwd
+import shutil
 import sqlite3
 import stat
 import tarfile
@@ -14,13 +15,14 @@ from contextlib import closing, contextmanager
 from decimal import Decimal
 from functools import lru_cache, partial
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from totemd.cli.command import CommandError
 from totemd.errors import printable
 from totemd.files.entry import DEPTH_MAX, DIRECTORY, FILE, LINK, MODE_MAX, PRIVATE
 from totemd.files.operations import NUMBER_MAX
 from totemd.record import record
+from totemd.shell.portability import anonymous_file
 
 OTHER: Final = 0
 """The kind of what there is not in the files: devices, pipes, sockets."""
@@ -40,6 +42,8 @@ class Item:
     size: int = 0
     read: Callable[[], bytes] = bytes
     """Its content, or where a link leads."""
+    unsupported: str = ""
+    """Why the shared files cannot keep the source's mode or owner; empty if they can."""
 
 
 @contextmanager
@@ -48,13 +52,26 @@ def open_source(place: Path) -> Iterator[list[Item]]:
     if place.is_dir():
         yield list(read_directory(place))
         return
+    with _open_seekable(place) as file:
+        if file.read(16) == b"SQLite format 3\0":
+            yield _with_parents(list(_read_pmxcfs(place)))
+            return
+        file.seek(0)
+        with _open_archive(place, file) as archive:
+            yield _with_parents(list(_read_archive(archive)))
+
+
+@contextmanager
+def _open_seekable(place: Path) -> Iterator[BinaryIO]:
+    """Open a file. A pipe is copied into memory, because an archive is read twice and may hold secrets."""
     with place.open("rb") as file:
-        is_database = file.read(16) == b"SQLite format 3\0"
-    if is_database:
-        yield _with_parents(list(_read_pmxcfs(place)))
-        return
-    with _open_archive(place) as archive:
-        yield _with_parents(list(_read_archive(archive)))
+        if file.seekable():
+            yield file
+            return
+        with open(anonymous_file("totemctl-import"), "w+b") as copy:
+            shutil.copyfileobj(file, copy)
+            copy.seek(0)
+            yield copy
 
 
 def read_directory(top: Path) -> Iterator[Item]:
@@ -80,7 +97,17 @@ def _item_of(place: Path, names: tuple[str, ...]) -> Item:
         max(0, min(found.st_mtime_ns, NUMBER_MAX)),
         found.st_size if kind in (FILE, LINK) else 0,
         (lambda: os.fsencode(os.readlink(place))) if kind == LINK else partial(_read_same_file, place, found),
+        _unsupported(found.st_mode, (found.st_uid, _user(found.st_uid)), (found.st_gid, _group(found.st_gid))),
     )
+
+
+def _unsupported(mode: int, *owners: tuple[int, str]) -> str:
+    """Return `Item.unsupported` for a mode, and for the user and the group, each as its number and the name it gets."""
+    if stat.S_IMODE(mode) > MODE_MAX:
+        return "the setuid, setgid and sticky bits are not supported"
+    if any(number and name == "root" for number, name in owners):
+        return "users and groups without a name are not kept"
+    return ""
 
 
 def _read_same_file(place: Path, scanned: os.stat_result) -> bytes:
@@ -112,11 +139,11 @@ def _group(gid: int) -> str:
         return "root"
 
 
-def _open_archive(place: Path) -> tarfile.TarFile:
+def _open_archive(place: Path, opened: BinaryIO) -> tarfile.TarFile:
     """One that is whole. CommandError."""
     damage = tarfile.TarError, EOFError, OSError, lzma.LZMAError, zlib.error
     try:
-        archive = tarfile.open(place)  # noqa: SIM115 - the caller closes it
+        archive = tarfile.open(fileobj=opened)  # noqa: SIM115 - the caller closes it
     except damage:
         text = f"{place} is neither a directory nor an archive of tar that can be read, nor a database of pmxcfs"
         raise CommandError(text) from None
@@ -154,7 +181,12 @@ def _read_archive(archive: tarfile.TarFile) -> Iterator[Item]:
             kind, size = FILE, member.size
         sizes[names] = size
         rights = member.mode & MODE_MAX, member.uname or "root", member.gname or "root"
-        yield Item(names, kind, *rights, _mtime_ns(member), size, _reader(archive, member))
+        # An owner that the archive names is kept, whatever its number is.
+        unnamed = [
+            (number, "root") for number, name in ((member.uid, member.uname), (member.gid, member.gname)) if not name
+        ]
+        unsupported = _unsupported(member.mode & 0o7777, *unnamed)
+        yield Item(names, kind, *rights, _mtime_ns(member), size, _reader(archive, member), unsupported)
 
 
 def _names_in(path: str) -> tuple[str, ...]:

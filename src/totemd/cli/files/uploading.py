@@ -100,6 +100,8 @@ class Uploader:
 
     def metadata(self, path: str, item: Item, *, is_new: bool) -> Group:
         """The steps that give an entry the item's mode, owner, group and time."""
+        if item.unsupported:
+            self.refused[item.names] = item.unsupported
         set_time: Step = {"do": "rights", "path": path, "mtime_ns": item.mtime_ns}
         if path == PRIVATE_PATH:
             return Group([set_time])

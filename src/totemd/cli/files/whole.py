@@ -135,7 +135,8 @@ def _number(look: Callable[[], int]) -> int:
 
 def import_(arguments: Namespace) -> int:
     """`files import`."""
-    source, progress = Path(arguments.source), Progress(arguments)
+    source = Path("/dev/stdin" if arguments.source == "-" else arguments.source)
+    progress = Progress(arguments)
     with open_source(source) as items, connected(arguments) as files:
         private = [item for item in items if item.names[:1] == (PRIVATE,)]
         is_encrypted = files.status()["sealed"]
