@@ -17,11 +17,12 @@ from typing import Final
 
 from totemd.errors import MachineError, OperatorError
 from totemd.files.mount.calls import StoreCalls
-from totemd.files.mount.mountpoint import COVER, FILES, Log, locked, mounted_source, system_call, unmount
+from totemd.files.mount.mountpoint import COVER, FILES, Log, locked, mounted_source, unmount
 from totemd.files.mount.operations import Operations
 from totemd.files.mount.requests import Requests
 from totemd.files.mount.threads import Threads, who
 from totemd.host.core_files import keep_memory_secret
+from totemd.host.portability import system_call
 
 STOP_S: Final = 5
 """How long requests in progress may take at shutdown."""
