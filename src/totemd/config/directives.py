@@ -6,9 +6,9 @@ from totemd.limits import LINKS_MAX
 from totemd.record import replace
 
 _KNET_NOTE = "only transport knet uses it; remove it"
-_HASH_NOTE = "every cipher here authenticates as well (AES-GCM, ChaCha20-Poly1305); remove it"
-_NOZZLE_NOTE = "totemd makes no network interface of the ring; remove it. With transport knet the file is refused"
-_OLD_NOTE = "without effect since corosync 3; remove it"
+_HASH_NOTE = "every supported cipher also authenticates (AES-GCM, ChaCha20-Poly1305); remove it"
+_NOZZLE_NOTE = "totemd does not create a nozzle interface; remove it. With transport knet it is an error"
+_OLD_NOTE = "has no effect since corosync 3; remove it"
 _YES_NO = ("yes", "no")
 _PRIORITIES = ("alert", "crit", "debug", "emerg", "err", "info", "notice", "warning")
 _PRIORITY_ALIASES = (("error", "err"), *((word, word) for word in _PRIORITIES))
@@ -133,7 +133,7 @@ _TOTEM = (
     _text("totem", "transport", "knet", _TOGETHER, ("udp", "udpu", "knet")),
     _text("totem", "cluster_name", "none", _TOGETHER),
     _integer("totem", "config_version", "0", _EFFECTIVE, CmapType.U64),
-    _ignored("totem", "nodeid", "none", "deprecated and without effect; set nodeid in nodelist.node", CmapType.U32),
+    _ignored("totem", "nodeid", "none", "deprecated and has no effect; set nodeid in nodelist.node", CmapType.U32),
     _text("totem", "clear_node_high_bit", "no", _RESTART, _YES_NO, otherwise="no"),
     _knet("totem", "crypto_model", "nss", choices=("nss", "openssl", "gcrypt")),
     _text(
@@ -154,9 +154,9 @@ _TOTEM = (
     # corosync treats anything but "on" as off. Reject yes, true and 1, whose authors expect encryption.
     _text("totem", "secauth", "off", _TOGETHER, ("on", "off", "no"), aliases=(("false", "off"), ("0", "off"))),
     _text("totem", "keyfile", "/etc/corosync/authkey", _RESTART),
-    _knet("totem", "key", "none", note="the key is read from totem.keyfile alone; remove it"),
+    _knet("totem", "key", "none", note="the key is read only from totem.keyfile; remove it"),
     _text("totem", "cluster_id", "none: configured by hand", _TOGETHER, by_commands=True),
-    _text("totem", "cluster_uuid", "none; for pcs alone", _EFFECTIVE, by_commands=True),
+    _text("totem", "cluster_uuid", "none; used only by pcs", _EFFECTIVE, by_commands=True),
     _integer("totem", "join_port", "5406", _EFFECTIVE, CmapType.U16, (1, 65535)),
     _text("totem", "ip_version", "ipv4 (udp), ipv6-4 (else)", _TOGETHER, ("ipv4", "ipv6", "ipv4-6", "ipv6-4")),
     _knet("totem", "link_mode", "passive", choices=("passive", "active", "rr"), harmless=("passive",)),
@@ -166,12 +166,12 @@ _TOTEM = (
         aliases_text="a name: cs0 to cs7, af11 to af43, ef",
     ),
     _integer("totem", "netmtu", "1500 bytes; 1497 over IPv6; 65536 with knet", _RESTART),
-    _ignored("totem", "threads", "0", "without effect since corosync 3; remove it", CmapType.U32, harmless=("0",)),
+    _ignored("totem", "threads", "0", "has no effect since corosync 3; remove it", CmapType.U32, harmless=("0",)),
     _ignored(
         "totem",
         "rrp_mode",
         "none",
-        "without effect since corosync 3; for several networks take transport knet, and link_mode",
+        "has no effect since corosync 3; for several networks use transport knet and link_mode",
         harmless=("none",),
     ),
     *(
@@ -218,7 +218,7 @@ _INTERFACE = (
         "totem.interface",
         "ringnumber",
         "0",
-        "without effect since corosync 3; linknumber says which link the section is about",
+        "has no effect since corosync 3; linknumber says which link the section is about",
         harmless=("0",),
     ),
     _text("totem.interface", "bindnetaddr", "this node's ring0_addr", _RESTART, transports=_UDP),
@@ -232,11 +232,11 @@ _INTERFACE = (
     _knet("totem.interface", "knet_ping_precision", "2048", CmapType.U32),
     _knet("totem.interface", "knet_pong_count", "2", CmapType.U32),
     _knet("totem.interface", "knet_transport", "udp", choices=("udp", "sctp")),
-    _ignored("totem.interface.member", "memberaddr", "none", "deprecated; the nodelist says who the members are"),
+    _ignored("totem.interface.member", "memberaddr", "none", "deprecated; the nodelist defines the members"),
 )
 
 _NODELIST = (
-    _text("nodelist.node", "ring#_addr", "none; ring0_addr is required but with knet", _EFFECTIVE),
+    _text("nodelist.node", "ring#_addr", "none; ring0_addr is required except with knet", _EFFECTIVE),
     _integer("nodelist.node", "nodeid", "0: the IPv4 address as a number; with knet required, 1 to 65535", _EFFECTIVE),
     _text("nodelist.node", "name", "none; required with several links", _EFFECTIVE),
     _integer("nodelist.node", "quorum_votes", "1", _EFFECTIVE),
@@ -319,7 +319,7 @@ _SYSTEM = (
         "system",
         "allow_knet_handle_fallback",
         "no",
-        "totemd does without libknet, which it is about; remove it",
+        "it configures libknet, which totemd does not use; remove it",
         choices=_YES_NO,
         harmless=_YES_NO,
     ),
@@ -332,7 +332,7 @@ _REST = (
     _text("readers", "uid", "none", _EFFECTIVE),
     _text("readers", "gid", "none", _EFFECTIVE),
     *(_ignored("nozzle", key, "none", _NOZZLE_NOTE) for key in ("name", "ipaddr", "ipprefix", "macaddr")),
-    _ignored("resources", "watchdog_device", "off", "totemd drives no watchdog", harmless=("", "off")),
+    _ignored("resources", "watchdog_device", "off", "totemd does not support a watchdog", harmless=("", "off")),
 )
 
 SCHEMA = Schema(
@@ -342,11 +342,11 @@ SCHEMA = Schema(
 """All directives that totemd knows."""
 
 IGNORED_SECTIONS = {
-    "resources": "totemd watches no resources and drives no watchdog",
+    "resources": "totemd does not support resource monitoring or a watchdog",
     "pload": "totemd has no load generator of this kind",
     "amf": "it belongs to corosync 1; remove it",
     "aisexec": "corosync 1 took its user from it; remove it",
-    "service": "corosync 1 started programs by it; start pacemaker by its own unit, and remove this",
+    "service": "corosync 1 used it to start programs; start pacemaker with its own unit and remove this",
     "logging.logging_daemon": "totemd does not read it; use logging.logger_subsys",
 }
 """Sections that are accepted with one warning for all their keys."""

@@ -106,13 +106,13 @@ class Document:
         if len(self.warnings) < WARNINGS_MAX:
             self.warnings.append(warning)
         elif len(self.warnings) == WARNINGS_MAX:
-            self.warnings.append(ConfigWarning(self.file, 0, warning.key, "further warnings are left out"))
+            self.warnings.append(ConfigWarning(self.file, 0, warning.key, "further warnings are omitted"))
 
     def refuse_start(self, error: ConfigError) -> None:
         """Raise `error` at startup. On reload, only warn and accept the rest of the file, as corosync does."""
         if not self._running:
             raise error
-        text = f"{error.text}. This daemon goes on with what fits together, but none starts with this file"
+        text = f"{error.text}. This daemon continues with compatible values, but cannot be restarted with this file"
         self.warn(ConfigWarning(error.file, error.line, error.key, text))
 
     def _read(self, root: Section) -> None:
@@ -146,7 +146,7 @@ class Document:
             entry = self._checked(section, setting, table.path)
             written = legible(setting.value)
             if written != setting.value and entry.value == setting.value:
-                text = f'found "{written}", which is not UTF-8, and is shown so; save the files of all nodes as UTF-8'
+                text = f'found "{written}", which is not valid UTF-8; save the files of all nodes as UTF-8'
                 self.warn(ConfigWarning(self.file, setting.line, f"{table.path}.{setting.key}", text))
                 table.values[setting.key] = Value(CmapEntry(entry.type, written), setting.line, octets(setting.value))
             else:
@@ -167,7 +167,9 @@ class Document:
     def _table_for(self, section: Section) -> Table:
         if section.path == "nodelist.node":
             if len(self.nodes) == PROCESSOR_COUNT_MAX:
-                raise self.tables["nodelist"].error("", f"more than {PROCESSOR_COUNT_MAX} nodes; a ring has no more")
+                raise self.tables["nodelist"].error(
+                    "", f"more than {PROCESSOR_COUNT_MAX} nodes, which is the limit for a ring"
+                )
             self.nodes.append(Table(self.file, f"nodelist.node.{len(self.nodes)}", section.line))
             return self.nodes[-1]
         if section.path == "removed.node":
@@ -194,7 +196,7 @@ class Document:
                 )
             if not NAME.fullmatch(name):
                 raise ConfigError(
-                    f'subsys "{name}" is no name: only letters, digits, _ - and / are allowed',
+                    f'subsys "{name}" is not a valid name: only letters, digits, _ - and / are allowed',
                     file=self.file,
                     line=section.line,
                     key=path,
@@ -221,7 +223,7 @@ class Document:
             if not known and section.path not in self._unknown_sections:
                 # Finding a suggestion scans the whole schema, so skip it once warnings are no longer kept.
                 advice = SCHEMA.nearest_key(section.path, setting.key) if len(self.warnings) < WARNINGS_MAX else ""
-                text = f"unknown key, not obeyed{'; ' + advice if advice else ''}"
+                text = f"unknown key, ignored{'; ' + advice if advice else ''}"
                 self.warn(ConfigWarning(self.file, setting.line, key, text))
             return as_text
         try:
@@ -249,14 +251,14 @@ class Document:
             return
         if directive.key == "key":
             text = directive.note  # the value is a secret and must not be logged
-        self.warn(ConfigWarning(self.file, setting.line, key, f"not obeyed: {text}"))
+        self.warn(ConfigWarning(self.file, setting.line, key, f"ignored: {text}"))
 
     def _is_ignored(self, path: str) -> bool:
         for ignored, note in IGNORED_SECTIONS.items():
             if path == ignored or path.startswith(ignored + "."):
                 if ignored not in self._unknown_sections:
                     self._unknown_sections.add(ignored)
-                    self.warn(ConfigWarning(self.file, 0, ignored, f"this section is not obeyed: {note}"))
+                    self.warn(ConfigWarning(self.file, 0, ignored, f"this section is ignored: {note}"))
                 return True
         return False
 
@@ -264,7 +266,7 @@ class Document:
         if section.path not in self._unknown_sections:
             self._unknown_sections.add(section.path)
             advice = SCHEMA.nearest_section(section.path) if len(self.warnings) < WARNINGS_MAX else ""
-            text = f"unknown section, not obeyed{'; ' + advice if advice else ''}"
+            text = f"unknown section, ignored{'; ' + advice if advice else ''}"
             self.warn(ConfigWarning(self.file, section.line, section.path, text))
 
 

@@ -52,7 +52,7 @@ def read_public_key(table: Table) -> bytes | None:
     if len(key) != PUBLIC_KEY_SIZE:
         raise table.error("public_key", f'expected base64 of {PUBLIC_KEY_SIZE} bytes, but "{text}" was given')
     if is_low_order(key):
-        raise table.error("public_key", f"{text} is a key with which nothing can be sealed; the node has to join anew")
+        raise table.error("public_key", f"{text} is not a usable encryption key; the node must join again")
     return key
 
 
@@ -86,7 +86,7 @@ def read_removed(document: Document, nodes: Sequence[NodeEntry], override: str |
             kind, other = uuids.setdefault(node.uuid, ("node", table))
             if other is not table:
                 text = f"{node.uuid} is also the uuid of the {kind} at line {other.line_of('uuid')}"
-                raise table.error("uuid", f"{text}; each machine has its own, which it gets when it joins")
+                raise table.error("uuid", f"{text}; each host gets its own when it joins")
     if not any(override in (str(node.nodeid), node.name) for node in nodes):
         _check_not_removed(document, removed, override)
     _warn_of_nameless(document, nodes)
@@ -121,7 +121,7 @@ def _warn_of_nameless(document: Document, nodes: Sequence[NodeEntry]) -> None:
         return
     for node, table in zip(nodes, document.nodes, strict=True):
         if node.uuid is None:
-            document.warn(table.warning("uuid", f"missing: whoever has the cluster's key may be node {node.nodeid}"))
+            document.warn(table.warning("uuid", f"missing: anyone with the cluster key can act as node {node.nodeid}"))
 
 
 def is_low_order(public_key: bytes) -> bool:

@@ -22,7 +22,7 @@ def read_knet(document: Document, local: NodeEntry, times: Mapping[str, int]) ->
     """Read the knet settings. Raise ConfigError if they are invalid."""
     totem = document.table("totem")
     if "nozzle" in document.tables:
-        text = "totemd makes no network interface of the ring; remove this section"
+        text = "totemd does not create a nozzle interface; remove this section"
         raise document.tables["nozzle"].error("", text)
     cipher, hash_name = _protection(document, totem)
     keyfile, key = _key(document, cipher, hash_name)
@@ -54,7 +54,7 @@ def _check_distinct_sockets(document: Document, local: NodeEntry, links: tuple[L
 def _link(document: Document, number: int, token_ms: int, *, ipv6: bool) -> LinkSettings:
     totem, section = document.table("totem"), document.table(f"totem.interface.{number}")
     if section.text("knet_transport") == "sctp":
-        text = 'found "sctp", which totemd does not speak, and which knet gives up; write udp, or remove it'
+        text = 'found "sctp", which totemd does not support and knet is dropping; write udp, or remove it'
         raise section.error("knet_transport", text)
     port = section.number("mcastport")
     if port == 0:
@@ -63,7 +63,7 @@ def _link(document: Document, number: int, token_ms: int, *, ipv6: bool) -> Link
     priority = section.number("knet_link_priority")
     mtu, least = totem.number("knet_mtu") or 0, 1280 if ipv6 else 576
     if mtu and not least <= mtu <= 65535:
-        raise totem.error("knet_mtu", f"found {mtu}; allowed are {least} to 65535 bytes, or 0 to have it found out")
+        raise totem.error("knet_mtu", f"found {mtu}; allowed are {least} to 65535 bytes, or 0 for automatic discovery")
     return LinkSettings(
         number=number,
         port=DEFAULT_PORT + number if port is None else port,
@@ -93,7 +93,7 @@ def _protection(document: Document, totem: Table) -> tuple[str, str]:
     hash_name = totem.text("crypto_hash") or ("sha256" if secure else "none")
     if cipher not in _CIPHERS:
         allowed = ", ".join(_CIPHERS[:-1])
-        raise totem.error("crypto_cipher", f'found "{cipher}", which knet does not have; use {allowed} or aes256')
+        raise totem.error("crypto_cipher", f'found "{cipher}", which knet does not support; use {allowed} or aes256')
     if cipher != "none" and hash_name == "none":
         text = f"{cipher} needs a hash with transport knet; write crypto_hash: sha256"
         raise totem.error("crypto_hash" if "crypto_hash" in totem.values else "crypto_cipher", text)
@@ -104,7 +104,7 @@ def _protection(document: Document, totem: Table) -> tuple[str, str]:
         )
         document.warn(totem.warning("secauth", text))
     if cipher == "none" and hash_name != "none":
-        text = "without a cipher corosync 3.1.7 (libknet 1.25) falls silent now and then; write crypto_cipher: aes256"
+        text = "without a cipher corosync 3.1.7 (libknet 1.25) sometimes goes silent; write crypto_cipher: aes256"
         document.warn(totem.warning("crypto_hash", text))
     return cipher, hash_name
 
@@ -115,7 +115,9 @@ def _key(document: Document, cipher: str, hash_name: str) -> tuple[str | None, b
     if hash_name == "none":
         for key in ("keyfile", "key"):
             if key in totem.values:
-                text = "no key is used: packets are neither secret nor authenticated; write secauth: on, or remove this"
+                text = (
+                    "no key is used: packets are neither encrypted nor authenticated; write secauth: on, or remove this"
+                )
                 document.warn(totem.warning(key, text))
         return None, b""
     if "key" in totem.values:

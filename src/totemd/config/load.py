@@ -72,7 +72,7 @@ def load(
     transport = read_transport(document, kind, local, times)
     seal = None if kind is TransportKind.KNET else read_seal(document)
     if seal is None and len(transport.links) > 1:
-        text = "a ring that is not sealed uses its first network alone; write secauth: on"
+        text = "an unencrypted ring uses only its first network; write secauth: on"
         document.warn(document.table("totem").warning("crypto_cipher", text))
     quorum = read_quorum(document, nodes, local)
     access = read_access(document, uidgid_files, resolve_user or _nobody, resolve_group or _nobody)

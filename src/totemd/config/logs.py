@@ -35,7 +35,7 @@ def read_logging(document: Document) -> LoggingSettings:
             if its_own != usual:
                 places.append((name, its_own))
             if table.text("syslog_facility") not in (None, logging.text("syslog_facility") or "daemon"):
-                text = "not obeyed: one program has one facility, that of section logging; remove it"
+                text = "ignored: the daemon uses one facility, set in section logging; remove it"
                 document.warn(table.warning("syslog_facility", text))
     level, logfile_level = _levels(logging, logging)
     return LoggingSettings(

@@ -136,7 +136,7 @@ def _check_links(document: Document, table: Table) -> None:
     for key in table.values:
         if link_number(key):
             transport = document.table("totem").text("transport")
-            remedy = "remove this and keep ring0_addr" if "ring0_addr" in table.values else "call this one ring0_addr"
+            remedy = "remove this and keep ring0_addr" if "ring0_addr" in table.values else "rename this to ring0_addr"
             raise table.error(key, f"transport {transport} has one link, number 0; {remedy}")
 
 
@@ -155,7 +155,7 @@ def _resolved(table: Table, key: str, written: str, ip_version: IpVersion, resol
         address = _looked_up(table, key, written, ip_version, resolve)
     parsed = numeric(address)
     if parsed is None or parsed.is_unspecified or parsed.is_multicast or address == "255.255.255.255":
-        raise table.error(key, f"{address} is not the address of one machine; give the node's own address")
+        raise table.error(key, f"{address} is not the address of a single host; give the node's own address")
     return without_zone(address)
 
 
@@ -215,7 +215,7 @@ def _check_same_links(document: Document, nodes: Sequence[NodeEntry]) -> None:
         for (number, address), (_, other) in zip(node.links, first.links, strict=True):
             if (":" in address) != (":" in other):
                 text = f"{address} and {other} (node {first.name or first.nodeid}) are of different IP versions"
-                raise table.error(f"ring{number}_addr", f"{text}; a link has one: give numeric addresses")
+                raise table.error(f"ring{number}_addr", f"{text}; a link uses one IP version: give numeric addresses")
 
 
 def _check_distinct(document: Document, nodes: Sequence[NodeEntry]) -> None:
@@ -274,7 +274,7 @@ def find_local(
         error = document.nodes[chosen.position].error(
             "ring0_addr",
             f"this is node {describe(chosen)} according to {where}, but no interface has the address "
-            f"{chosen.address}; this machine has {shown(local_addresses)}",
+            f"{chosen.address}; this host has {shown(local_addresses)}",
         )
         raise AddressAway(error, chosen.address)
     return chosen
@@ -292,8 +292,10 @@ def _by_address(
     named = _by_hostname(nodes, hostname)
     if len(candidates) == 1:
         if named and candidates[0] not in named:
-            text = f'its address is this machine\'s, but the host name "{hostname}" fits node {describe(named[0])}'
-            document.warn(document.nodes[candidates[0].position].warning("ring0_addr", f"{text}; the address decides"))
+            text = f'its address belongs to this host, but the host name "{hostname}" matches node {describe(named[0])}'
+            document.warn(
+                document.nodes[candidates[0].position].warning("ring0_addr", f"{text}; the address takes precedence")
+            )
         return candidates[0]
     fitting = [node for node in candidates or nodes if node in named]
     if len(fitting) == 1:
@@ -302,14 +304,14 @@ def _by_address(
     if candidates:
         raise nodelist.error(
             "",
-            f"{len(candidates)} nodes have an address of this machine ({shown(map(describe, candidates))}); "
+            f"{len(candidates)} nodes have an address of this host ({shown(map(describe, candidates))}); "
             "say which one this daemon is with --node NAME, NODEID or ADDRESS",
         )
     raise nodelist.error(
         "",
-        f"this machine is not in the nodelist: it has the addresses {shown(local_addresses)} "
+        f"this host is not in the nodelist: it has the addresses {shown(local_addresses)} "
         f'and the name "{hostname}"; '
-        f"the nodelist has {shown(map(describe, nodes))}. Add a node for this machine or correct its ring0_addr",
+        f"the nodelist has {shown(map(describe, nodes))}. Add a node for this host or correct its ring0_addr",
     )
 
 
@@ -324,7 +326,7 @@ def _overridden(document: Document, nodes: Sequence[NodeEntry], override: str) -
         if len(found) == 1:
             return found[0]
     raise ConfigError(
-        f'--node "{override}" is no node of the nodelist, which has {shown(map(describe, nodes))}',
+        f'--node "{override}" is not in the nodelist, which has {shown(map(describe, nodes))}',
         file=document.file,
         key="nodelist",
     )

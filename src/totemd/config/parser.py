@@ -57,7 +57,7 @@ def parse(text: str, file: str) -> Section:
     if "\r" in text.strip(_BLANKS) and "\n" not in text:
         remedy = f"save it with Unix line ends, or convert it: tr '\\r' '\\n' < {file} > new.conf"
         raise ConfigError(
-            f"its lines end as on old Macs, so that the whole file is one line; {remedy}", file=file, line=1
+            f"its lines end in CR (classic Mac OS), so the whole file is one line; {remedy}", file=file, line=1
         )
     root = Section("", 0, [], [])
     open_sections = [root]
@@ -139,7 +139,7 @@ def _parse_line(line: str, number: int, open_sections: list[Section]) -> None:
         here.settings.append(Setting(key, value.strip(_BLANKS), number))
     elif "}" in line:
         if line != "}":
-            raise _SyntaxError(f'found "{line}"; a closing }} stands alone on its line')
+            raise _SyntaxError(f'found "{line}"; a closing }} must be on a line of its own')
         if len(open_sections) == 1:
             raise _SyntaxError("unexpected }: no section is open here; remove it")
         open_sections.pop()
@@ -163,7 +163,7 @@ def _checked_name(name: str, path: str, what: str) -> str:
         raise _SyntaxError(f"a {what} is missing")
     if not NAME.fullmatch(name):
         # corosync allows dots, but they could set a nested section's key while bypassing that section's rules.
-        raise _SyntaxError(f'"{name}" is no {what}: only letters, digits, _ - and / are allowed')
+        raise _SyntaxError(f'"{name}" is not a valid {what}: only letters, digits, _ - and / are allowed')
     if len(path) + 1 + len(name) > PATH_SIZE_MAX:
         raise _SyntaxError(f"the path of this {what} exceeds {PATH_SIZE_MAX} characters")
     return name

@@ -80,7 +80,7 @@ def _device_problem(document: Document, nodes: Sequence[NodeEntry]) -> ConfigErr
     if votes and expected is not None and expected - votes < 2:
         left = expected - votes
         return device.error(
-            "votes", f"{votes} of {expected} expected votes leave {left} to the nodes; at least 2 must be"
+            "votes", f"{votes} of {expected} expected votes leave {left} to the nodes; at least 2 are required"
         )
     return None
 
@@ -90,7 +90,7 @@ def _tie_breaker(document: Document, nodes: Sequence[NodeEntry]) -> tuple[TieBre
     text = quorum.text("auto_tie_breaker_node")
     if not quorum.flag("auto_tie_breaker"):
         if text is not None:
-            document.warn(quorum.warning("auto_tie_breaker_node", "not obeyed: auto_tie_breaker is not set to 1"))
+            document.warn(quorum.warning("auto_tie_breaker_node", "ignored: auto_tie_breaker is not set to 1"))
         return TieBreaker.NONE, ()
     words = ["lowest"] if text is None else text.split()
     if words == ["lowest"]:
@@ -120,7 +120,7 @@ def _warn_unlisted(document: Document, chosen: tuple[NodeId, ...], known: set[No
     unlisted = {nodeid for nodeid in chosen if nodeid not in known}
     if not unlisted:
         return
-    effect = "the others named decide" if known.intersection(chosen) else "nobody decides a tie now"
+    effect = "the other listed nodes break a tie" if known.intersection(chosen) else "no node breaks a tie now"
     text = f"the nodelist ({_ids(known)}) lacks {_ids(unlisted)}, so {effect}; name nodes of the nodelist"
     document.warn(document.table("quorum").warning("auto_tie_breaker_node", text))
 
@@ -135,9 +135,9 @@ def _two_node(document: Document, nodes: Sequence[NodeEntry], tie_breaker: TieBr
     if not quorum.flag("two_node"):
         return False
     if tie_breaker is not TieBreaker.NONE:
-        text = "not obeyed: auto_tie_breaker is set, and only one of the two can be; remove one"
+        text = "ignored: auto_tie_breaker is set, and only one of the two can be; remove one"
     elif (count := sum(not node.votes_later for node in nodes)) > 2:
-        text = f"not obeyed: the nodelist has {count} nodes, and with more than two each half could be quorate"
+        text = f"ignored: the nodelist has {count} nodes, and with more than two each half could be quorate"
         if quorum.number("wait_for_all") is None and not _is_managed(nodes):
             text += "; it still makes all nodes wait for each other after a start (wait_for_all). Remove it"
     else:
@@ -159,7 +159,7 @@ def _last_man_standing(document: Document, nodes: Sequence[NodeEntry]) -> bool:
     if not quorum.flag("last_man_standing"):
         return False
     if any(node.quorum_votes > 1 for node in nodes):
-        text = "not obeyed: it needs one vote per node, but the nodelist has nodes with more"
+        text = "ignored: it needs one vote per node, but the nodelist has nodes with more"
         document.warn(quorum.warning("last_man_standing", text))
         return False
     return True
@@ -176,7 +176,7 @@ def _odd_votes(
         text = "with last_man_standing and an odd number of votes it needs wait_for_all; set wait_for_all: 1"
         document.refuse_start(quorum.error("auto_tie_breaker", text))
         return TieBreaker.NONE
-    text = "not obeyed: the number of votes is odd and wait_for_all is not set; set wait_for_all: 1"
+    text = "ignored: the number of votes is odd and wait_for_all is not set; set wait_for_all: 1"
     document.warn(quorum.warning("auto_tie_breaker", text))
     return TieBreaker.NONE
 
@@ -202,10 +202,10 @@ def _check_expected(document: Document, quorum: Table, expected: int, listed: in
     if expected == 0:
         raise document.table("nodelist").error("", "no node has a vote; give quorum_votes of 1 or more to some")
     if expected > 2**32 - 1:
-        raise document.table("nodelist").error("", f"the votes sum up to {expected}; at most {2**32 - 1} are allowed")
+        raise document.table("nodelist").error("", f"the votes add up to {expected}; at most {2**32 - 1} are allowed")
     if expected > listed + device_votes:
         text = f"{expected} expected votes, but the nodelist has {listed}; leave it out to count the nodelist's"
         document.warn(quorum.warning("expected_votes", text))
     if expected > PEER_EXPECTED_VOTES_MAX:
-        text = f"{expected} expected votes: corosync 3.1 counts a quorum in 8 bits and fails beyond"
+        text = f"{expected} expected votes: corosync 3.1 stores the quorum in 8 bits and fails with larger values"
         document.warn(quorum.warning("expected_votes", f"{text} {PEER_EXPECTED_VOTES_MAX}"))

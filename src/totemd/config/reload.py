@@ -79,7 +79,7 @@ def compare(old: Configuration, new: Configuration, members: Collection[NodeId] 
     errors = _node_errors(old, new, members)
     links = _links_in_force(old.transport, new.transport)
     if links and links[-1].port > PORT_MAX:
-        text = f"{old.transport.port} stays in force until a restart, and leaves no port for link {links[-1].number}"
+        text = f"{old.transport.port} stays in effect until a restart, and leaves no port for link {links[-1].number}"
         errors.append(_error(new, "totem.interface.0.mcastport", f"{text}; restart with a lower one, then add links"))
     free = _free_keys(old, new)
     effective, kept = _changes(old.entries, new.entries, free)
@@ -147,7 +147,7 @@ def _knet_in_force(old: TransportSettings, new: TransportSettings) -> TransportS
 
 
 def _links_in_force(old: TransportSettings, new: TransportSettings) -> tuple[LinkSettings, ...]:
-    """Return a managed ring's new links, with ports derived from the base port that stays in force."""
+    """Return a managed ring's new links, with ports derived from the base port that stays in effect."""
     return tuple(replace(link, port=link.port - new.port + old.port) for link in new.links)
 
 
@@ -214,7 +214,7 @@ def _node_errors(old: Configuration, new: Configuration, members: Collection[Nod
 def _moved(new: Configuration, earlier: NodeEntry, node: NodeEntry) -> Iterator[ConfigError]:
     """Yield an error for each link on which an existing node's address would change."""
     addresses = dict(earlier.links)
-    what = "remove the node" if new.transport.knet is None or len(node.links) < 2 else "take the link out"
+    what = "remove the node" if new.transport.knet is None or len(node.links) < 2 else "remove the link"
     remedy = f"{what}, reload, add it again, reload, or restart all nodes"
     for number, address in node.links:
         if number and new.cluster_id is not None:
@@ -274,13 +274,13 @@ def _kept_warnings(new: Configuration, kept: list[Change]) -> list[ConfigWarning
 
 
 def _kept_text(change: Change) -> str:
-    stays = f"cannot be changed at run time: {_shown(change.old)} stays in force"
+    stays = f"cannot be changed at run time: {_shown(change.old)} stays in effect"
     if _reload(change.key) is not Reload.TOGETHER:
         return f"{stays} until the daemon is restarted"
-    alone = "and both halves could have quorum" if change.key.startswith("quorum.") else "and would be alone"
+    alone = "and both halves could have quorum" if change.key.startswith("quorum.") else "and would be isolated"
     return (
         f"{stays} until all nodes change it at once: stop the daemons of all nodes, then start them. A node that is "
-        f"restarted by itself, after a crash too, has the new value, {alone}"
+        f"restarted alone, even after a crash, uses the new value {alone}"
     )
 
 

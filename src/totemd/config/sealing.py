@@ -21,8 +21,8 @@ def read_seal(document: Document) -> SealSettings | None:
     if suite == "none" and secauth == "on":
         raise totem.error("crypto_cipher", 'found "none", but secauth is on; remove one of the two')
     if suite is None and managed and secauth in ("off", "no"):
-        text = f'found "{secauth}", but a cluster with a cluster_id is sealed'
-        text += "; remove it, or have it open by crypto_cipher: none"
+        text = f'found "{secauth}", but a cluster with a cluster_id is encrypted'
+        text += "; remove it, or disable encryption with crypto_cipher: none"
         raise totem.error("secauth", text)
     if suite is None and (managed or secauth == "on"):
         suite = DEFAULT_SUITE
@@ -43,5 +43,5 @@ def _check_open(document: Document) -> None:
         text = f'found "{crypto_hash}", but no cipher is set; write crypto_cipher: aes256, or remove it'
         raise totem.error("crypto_hash", text)
     if "keyfile" in totem.values:
-        text = "no key is used: the ring is not sealed; write secauth: on to seal it, or remove this"
+        text = "no key is used: the ring is unencrypted; write secauth: on to encrypt it, or remove this"
         document.warn(totem.warning("keyfile", text))

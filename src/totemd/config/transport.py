@@ -135,13 +135,13 @@ def _check_udpu(document: Document, interface: Table) -> None:
         raise interface.error("ttl", f"found {ttl}; ttl is for transport udp only, remove it")
     for key in ("mcastaddr", "broadcast"):
         if key in interface.values and interface.text(key) != "no":
-            document.warn(interface.warning(key, "not obeyed: transport udpu sends to each node alone; remove it"))
+            document.warn(interface.warning(key, "ignored: transport udpu uses unicast only; remove it"))
 
 
 def _check_bind_address(document: Document, interface: Table, local: NodeEntry) -> None:
     given = interface.text("bindnetaddr")
     if given is not None and not may_be_network_of(given, local.address):
-        text = f'found "{given}", which does not fit this node\'s ring0_addr {local.address}; ring0_addr is used'
+        text = f'found "{given}", which does not match this node\'s ring0_addr {local.address}; ring0_addr is used'
         document.warn(interface.warning("bindnetaddr", text))
 
 
@@ -151,7 +151,7 @@ def _multicast_address(document: Document, interface: Table, broadcast: bool, ip
         if ipv6:
             raise interface.error("broadcast", "IPv6 has no broadcast; remove it to use multicast")
         if given is not None:
-            document.warn(interface.warning("mcastaddr", "not obeyed: broadcast is set; remove one of the two"))
+            document.warn(interface.warning("mcastaddr", "ignored: broadcast is set; remove one of the two"))
         return BROADCAST_ADDRESS
     if given is None:
         totem = document.table("totem")
@@ -165,7 +165,7 @@ def _multicast_address(document: Document, interface: Table, broadcast: bool, ip
     address = numeric(given)
     if address is None or not address.is_multicast:
         allowed = "ff00::/8" if ipv6 else "224.0.0.0 to 239.255.255.255"
-        raise interface.error("mcastaddr", f'found "{given}", which is no multicast address; allowed are {allowed}')
+        raise interface.error("mcastaddr", f'found "{given}", which is not a multicast address; allowed are {allowed}')
     if (address.version == 6) != ipv6:
         family = "IPv6" if ipv6 else "IPv4"
         raise interface.error("mcastaddr", f'found "{given}", but the nodes have {family} addresses; use one family')

@@ -71,14 +71,16 @@ def _readers(document: Document, key: str, resolve: ResolveId) -> tuple[int, ...
         try:
             numbers[_number(table, key, word, resolve)] = None
         except ConfigError as error:
-            document.warn(ConfigWarning(error.file, error.line, error.key, f"nobody is let in by it: {error.text}"))
+            document.warn(
+                ConfigWarning(error.file, error.line, error.key, f"this entry grants no access: {error.text}")
+            )
     return tuple(numbers)
 
 
 def _tables_of(name: str, text: str) -> list[Table]:
     document = Document(text, name)
     for table in document.all_tables:
-        raise ConfigError("only sections uidgid are allowed in this file", file=name, line=table.line, key=table.path)
+        raise ConfigError("only uidgid sections are allowed in this file", file=name, line=table.line, key=table.path)
     return document.uidgid
 
 

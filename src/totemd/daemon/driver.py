@@ -102,7 +102,7 @@ class Driver:
         self.trio_wanted = False
         now = clock()
         if now - self._left_at > stalls.bound_s:
-            stalls.add(now - self._left_at, "was busy with other than the ring, or not scheduled,")
+            stalls.add(now - self._left_at, "was busy with other work, or not scheduled,")
         trios_turn = now + timeout
         while True:
             if qb.listen_at <= now:
@@ -150,7 +150,7 @@ class Driver:
                 trio_ready = self._handle(ready, token, now)
             woken, now = now, clock()
             if now - woken > stalls.bound_s:
-                stalls.add(now - woken, "was busy with what had arrived, or not scheduled,")
+                stalls.add(now - woken, "was busy with incoming data, or not scheduled,")
             if now >= stalls.look_at:
                 stalls.look(now)
             if trio_ready or self.trio_wanted or now >= trios_turn:

@@ -36,7 +36,7 @@ class Emitter:
         held, transport = self._held, self._transport
         if held.holding:
             if not held.add(effect):
-                self._give_up("the disk does not answer")
+                self._give_up("the disk is not responding")
         elif isinstance(effect, Unicast):
             transport.unicast(effect.nodeid, effect.data)
         elif isinstance(effect, Broadcast):

@@ -71,7 +71,7 @@ class Keeper:
                 self._pid = os.posix_spawn(command[0], command, os.environ, setpgroup=0, setsigmask=deaf)
             except OSError as error:
                 self.hindrance = (
-                    f"no process can keep this daemon's last will ({error.strerror}): should it be killed, the others "
+                    f"cannot start the crash notifier ({error.strerror}): if the daemon is killed, the others "
                     "wait for the token timeout"
                 )
 

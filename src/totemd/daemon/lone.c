@@ -416,19 +416,19 @@ PyDoc_STRVAR(take_doc,
 "take(epoll, receiver, timeout_s, together_s, like, numbers_at, payload_at, data_at, source, seq, most, room, head,\n"
 "     clients, token)\n"
 "\n"
-"Sleep in the epoll, and take what comes from the socket `receiver` as long as it is like the datagram `like`, has the\n"
-"numbers from `seq` on, and comes from the address `source`. It may differ in its numbers, in the data of its message,\n"
-"and have several messages. About `most` datagrams are taken, and never more than `room`.\n"
-"Clients, each (data's descriptor, size, offset, free bytes, semaphore's address, stream's descriptor), get `head` and\n"
-"the data. What comes within `together_s` of others is read until there is no more, and written at once.\n"
-"`token` is None, or (receiver, sender, like, source, own id, fcc at most, next address, port): one token that is like\n"
-"this one but for its numbers is passed on, and more messages are taken.\n"
+"Wait on `epoll`, then read datagrams from the socket `receiver` while they match the template `like`, have\n"
+"consecutive sequence numbers from `seq`, and come from the address `source`. A datagram may differ from the template\n"
+"in its numbers and message data, and may hold several messages. Read about `most` datagrams, never more than `room`.\n"
+"Write `head` and the data to each client, given as (data descriptor, size, offset, free bytes, semaphore address,\n"
+"stream descriptor). Datagrams that arrive within `together_s` of others are drained and written as one batch.\n"
+"`token` is None or (receiver, sender, like, source, own id, maximum fcc, next address, port). If given, forward one\n"
+"token that matches its template except for the numbers, then continue reading messages.\n"
 "\n"
-"Gives the datagrams taken; what else the epoll has found; a datagram that was read and is no such message, as (data,\n"
-"source, bytes of each if there are several in it), or None; the errno of the socket, or 0; of each client the new\n"
-"offset, what is left to do, and of how many of the last messages: 0 nothing, 1 the bytes in its stream, 2 those and\n"
-"the semaphore, 3 everything; and of the token, if it was passed on, after how many datagrams and when (CLOCK_MONOTONIC) that\n"
-"was, as it came, and as it went.");
+"Return: the accepted datagrams; the other epoll events; a datagram that was read but did not match, as (data, source,\n"
+"segment size if it holds several), or None; the socket's errno, or 0; for each client the new offset, the remaining\n"
+"work (0 none, 1 the bytes in its stream, 2 those and the semaphore, 3 everything) and the number of trailing messages\n"
+"that it applies to; and, if a token was forwarded, the number of datagrams before it, the time (CLOCK_MONOTONIC),\n"
+"and the token as received and as sent.");
 
 static PyObject *take(PyObject *module, PyObject *arguments)
 {
@@ -534,7 +534,7 @@ failed:
 static PyMethodDef methods[] = {{"take", take, METH_VARARGS, take_doc}, {0}};
 
 static struct PyModuleDef definition = {
-	PyModuleDef_HEAD_INIT, .m_name = "totemd.daemon.lone", .m_doc = "Lone messages, without Python.", .m_methods = methods,
+	PyModuleDef_HEAD_INIT, .m_name = "totemd.daemon.lone", .m_doc = "Fast path in C for receiving single messages.", .m_methods = methods,
 };
 
 PyMODINIT_FUNC PyInit_lone(void)

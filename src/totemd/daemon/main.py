@@ -216,8 +216,10 @@ class Daemon:
 
     def _warn_of_open_ring(self, remedy: str) -> None:
         port = self._configuration.transport.port
-        text = f"this ring is open: who reaches port {port} of a node can read it, forge it and stop it"
-        self._logger.log("warning", "MAIN", f"{text}; seal it by {remedy}")
+        text = (
+            f"this ring is unencrypted: anyone who can reach port {port} of a node can read, forge and stop its traffic"
+        )
+        self._logger.log("warning", "MAIN", f"{text}; encrypt it with {remedy}")
 
     def _make_seal(self) -> "SealMaker | None":
         settings = self._configuration.seal
@@ -238,7 +240,9 @@ class Daemon:
         from totemd.daemon.net.encryption import new_session
 
         assert self._node.sealing is not None
-        self._node.log("notice", "SEAL", "a new session begins, as asked for; the others admit it within a second")
+        self._node.log(
+            "notice", "SEAL", "starting a new session as requested; the other nodes admit it within a second"
+        )
         self._node.sealing.renew(new_session())
 
     def _make_node(self) -> None:
@@ -362,7 +366,7 @@ class Daemon:
         try:
             self._machines = Machines(self._configuration.transport, self._machine_answered)
         except OSError as error:
-            text = f"cannot ask other machines whether they are there: {error.strerror}; silent ones are waited for"
+            text = f"cannot probe other hosts: {error.strerror}; unreachable ones are waited for"
             self._logger.log("warning", "TOTEM", text)
             return
         self._opened.callback(self._machines.close)
@@ -482,7 +486,7 @@ class Daemon:
     async def _end_in_time(self) -> None:
         await trio.sleep(STOP_MAX_S)
         if self._exit is None:
-            self._give_up("the disk does not answer")
+            self._give_up("the disk is not responding")
 
     def _cannot_send(self, address: str, reason: str) -> None:
         self._log_seldom("warning", "TOTEM", f"cannot send to {address}: {reason}")

@@ -43,10 +43,10 @@ def once_at_home(find: Callable[[], tuple[str, Found]], tell: Callable[[str], No
             if address != awaited:
                 awaited = address
                 has = ", ".join(machine_addresses()) or "none"
-                tell(f"waiting for this node's address {address}, which no interface has yet; this machine has {has}")
+                tell(f"waiting for this node's address {address}, which no interface has yet; this host has {has}")
             _wait(address, changes, is_late=time.monotonic() >= ready_at)
     if awaited:
-        tell(f"the address {address} is there")
+        tell(f"the address {address} is now available")
     return found
 
 

@@ -108,7 +108,7 @@ def machine_subnets() -> list[tuple[str, int]]:
             for _, packed, prefix in _interface_addresses()
         ]
     except OSError as error:
-        raise MachineError(f"cannot list the machine's addresses: {error.strerror or error}") from error
+        raise MachineError(f"cannot list the host's addresses: {error.strerror or error}") from error
 
 
 def may_bind(address: str) -> bool:
@@ -223,7 +223,7 @@ def _messages(answer: bytes) -> Iterator[tuple[int, bytes]]:
     while len(answer) >= _HEADER.size:
         length, kind, *_ = _HEADER.unpack_from(answer)
         if not _HEADER.size <= length <= len(answer):
-            raise OSError(errno.EBADMSG, "the kernel's answer is cut off")
+            raise OSError(errno.EBADMSG, "the kernel's reply is truncated")
         yield kind, answer[_HEADER.size : length]
         answer = answer[_aligned(length) :]
 

@@ -32,7 +32,7 @@ def open_certificate(state_dir: Path) -> tuple[ssl.SSLContext, bytes]:
     try:
         context.load_cert_chain(file)
     except (ssl.SSLError, OSError) as error:
-        raise MachineError(f"{file} cannot be used: {error}; remove it, and another one is made") from error
+        raise MachineError(f"{file} cannot be used: {error}; remove it to generate a new one") from error
     return context, found
 
 

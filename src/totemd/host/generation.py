@@ -35,7 +35,7 @@ class Generation:
             os.close(descriptor)
         magic, size, _, flags = _HEAD.unpack_from(page)
         if magic != _MAGIC or size < _HEAD.size:
-            raise ValueError(f"{device} is no vmclock")
+            raise ValueError(f"{device} is not a vmclock device")
         told = flags & _HAS_GENERATION and size >= _GENERATION_AT + _WORD
         self._words = memoryview(page).cast("Q")
         self._at = (_GENERATION_AT if told else _MARKER_AT) // _WORD

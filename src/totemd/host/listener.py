@@ -113,7 +113,7 @@ def _remove_stale(path: Path) -> None:
     except FileNotFoundError:
         return
     if not stat.S_ISSOCK(mode):
-        raise MachineError(f"{path} is in the way: it is no socket; remove it or choose another --run-dir")
+        raise MachineError(f"{path} exists and is not a socket; remove it or choose another --run-dir")
     path.unlink()
 
 

@@ -63,7 +63,7 @@ class Logger:
     def reopen(self) -> None:
         """Make the thread reopen the log files before it writes the next line."""
         self._settings = replace(self._settings)
-        self._put(time.time(), "notice", "MAIN", "log files were opened anew")
+        self._put(time.time(), "notice", "MAIN", "log files were reopened")
 
     def log(self, level: str, subsystem: str, text: str) -> None:
         """Queue one line. Beyond a few repeats in ten seconds, identical lines are only counted."""
@@ -99,7 +99,7 @@ class Logger:
         self._period_end = time.monotonic() + PERIOD_S
         for (subsystem, text), count in recent.items():
             if count > REPEATS_PER_PERIOD:
-                self._put(now, "info", subsystem, f"{text} (and {count - REPEATS_PER_PERIOD} times more)")
+                self._put(now, "info", subsystem, f"{text} (repeated {count - REPEATS_PER_PERIOD} more times)")
         if self._dropped:
             dropped, self._dropped = self._dropped, 0
             self._put(now, "warning", "MAIN", f"{dropped} log lines were dropped: too many at once")
@@ -179,7 +179,7 @@ def _open_file(path: str, flags: int) -> int:
         if error.errno != errno.ELOOP:
             raise
     if os.lstat(path).st_uid not in (0, os.geteuid()):
-        raise OSError(errno.ELOOP, "it is a link that another user has made")
+        raise OSError(errno.ELOOP, "it is a link created by another user")
     return os.open(path, flags, 0o666)
 
 

@@ -25,12 +25,12 @@ def raise_priority(settings: SystemSettings) -> str | None:
         os.sched_setscheduler(0, os.SCHED_RR | os.SCHED_RESET_ON_FORK, os.sched_param(priority))
     except AttributeError:
         _be_nice(NICE_BEST)
-        return "no real-time scheduling (this Python lacks it): on a busy machine the token may be late"
+        return "no real-time scheduling (this Python lacks it): on a busy host the token may be late"
     except OSError as error:
         _be_nice(NICE_BEST)
         return (
-            f"no real-time scheduling ({error.strerror}): on a busy machine the token may be late; run as root, raise "
-            "the limit (systemd: LimitRTPRIO=99) or give CAP_SYS_NICE, or say system.sched_rr: no"
+            f"no real-time scheduling ({error.strerror}): on a busy host the token may be late; run as root, raise "
+            "the limit (systemd: LimitRTPRIO=99) or give CAP_SYS_NICE, or set system.sched_rr: no"
         )
     return None
 

@@ -95,12 +95,12 @@ class CatchingUp:
     def take(self, nodeid: NodeId, handed: Handover) -> int:
         def done(outcome: Outcome) -> None:
             if not outcome.accepted:
-                self.log("err", f"what node {nodeid} handed over is not taken: {outcome.why}")
+                self.log("err", f"the state received from node {nodeid} was rejected: {outcome.why}")
 
         try:
             return self._changes.catch_up(handed.record, handed.key_ring, done)
         except BadPacket as problem:
-            self.log("err", f"what node {nodeid} handed over cannot be used: {problem}")
+            self.log("err", f"the state received from node {nodeid} cannot be used: {problem}")
             return 0
 
     def log(self, level: str, text: str) -> None:

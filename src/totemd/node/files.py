@@ -24,7 +24,7 @@ class Files:
         if len(data) > STATE_FILE_BYTES_MAX:
             # A larger file could not be read back.
             if stored is not None:
-                stored(f"{name} would have {len(data)} bytes, and {STATE_FILE_BYTES_MAX} are the most")
+                stored(f"{name} would have {len(data)} bytes; the limit is {STATE_FILE_BYTES_MAX}")
             return
         self._last_ticket += 1
         if stored is not None:

@@ -327,9 +327,7 @@ class Node:
         if now - self._asked_for > self.configuration.totem.token_timeout_s / 2 and not self.stale_joins:
             self.stale_joins = True
             late = now - self._asked_for
-            self.log(
-                "warning", "MAIN", f"this process was not scheduled for {late:.1f} s; joins from before are ignored"
-            )
+            self.log("warning", "MAIN", f"this process was not scheduled for {late:.1f} s; earlier joins are ignored")
             self._pauses.add(int((now + self.clock_ahead_s()) * 1000), late * 1000)
         self.now = now
         self.ring.check_lease(now)
@@ -505,7 +503,9 @@ class Node:
                 self.ring.gather_again(Cause(CauseKind.ADDRESS_UP, (), (address,)), now)
         else:
             self.log(
-                "err", "TOTEM", f"the address {address} is gone: its interface is down or lost it; alone until then"
+                "err",
+                "TOTEM",
+                f"the address {address} is gone: its interface is down or lost it; isolated until it returns",
             )
 
     def interface_carries(self, name: str, mtu_bytes: int, now: float) -> None:

@@ -105,7 +105,7 @@ class Replication:
         key_ring = self._open_box(change)
         if key_ring is not None and self._keys(key_ring) is None:
             # Storing an invalid key ring would keep the daemon from starting.
-            raise BadPacket("bad key ring", "what is in this node's box is no key ring")
+            raise BadPacket("bad key ring", "the keys encrypted for this node are not a valid key ring")
         return key_ring
 
     def has_keys(self, key_ring: bytes) -> bool:

@@ -78,7 +78,7 @@ class LiveSettings:
         values = timing.derive(raw, node.configuration.token_node_count)
         problem = next(timing.problems(values, raw), None)
         if problem is not None:
-            node.log("err", "CONFIG", f"totem.{problem[0]}: {problem[1]}; the values before stay in force")
+            node.log("err", "CONFIG", f"totem.{problem[0]}: {problem[1]}; the previous values stay in effect")
             return
         before = node.configuration.totem
         silence_s, source = before.silence_s, before.silence_source
@@ -113,7 +113,7 @@ class LiveSettings:
                     entries[key] = typed(directive, str(entry.value))
             quorum, warnings = judge_quorum(before, entries, before.quorum)
         except (ConfigError, ValueError) as error:
-            node.log("err", "CONFIG", f"section quorum of the cmap: {error}; the values before stay in force")
+            node.log("err", "CONFIG", f"section quorum of the cmap: {error}; the previous values stay in effect")
             return
         for warning in warnings:
             if warning.key in QUORUM_KEYS:
@@ -144,12 +144,12 @@ class LiveSettings:
         try:
             settings = logging_of(dict(node.cmap.walk("logging.")))
         except ConfigError as error:
-            node.log("err", "CONFIG", f"{error}; the log is written as before")
+            node.log("err", "CONFIG", f"{error}; the logging settings are unchanged")
             return
         if settings != node.configuration.logging:
             node.configuration = replace(node.configuration, logging=settings)
             node.emit(ConfigureLogs(settings))
-            node.log("notice", "CONFIG", "the log is written by the cmap's new keys")
+            node.log("notice", "CONFIG", "applied the new logging settings from the cmap")
 
     def _log_state(self) -> None:
         """Log status, statistics and token visits. The rest of corosync's flight recorder data is already logged."""

@@ -86,7 +86,7 @@ class Ending:
         self.begun = True
         self._node.served = False
         for session in self._node.sessions:
-            session.close(f"the daemon stops: {reason}")
+            session.close(f"the daemon is stopping: {reason}")
 
     def end(self, reason: str, status: int, *, leave: bool) -> None:
         """Disconnect clients and emit Exit; with `leave`, only after the others have received the leave."""

@@ -51,6 +51,6 @@ class SyncWatchdog:
         if self._progress == self._now():
             missing = node.sync.missing
             waits_for = ", ".join(map(str, missing))
-            node.log("warning", "SYNC", f"synchronization gets no further (node {waits_for} is awaited)")
+            node.log("warning", "SYNC", f"synchronization is stalled (waiting for node {waits_for})")
             node.ring.gather_again(Cause(CauseKind.SYNC_STALLED, tuple(missing)), node.now)
         self.watch()

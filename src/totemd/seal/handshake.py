@@ -188,7 +188,7 @@ class Handshake:
         dealings.nonce = None
         verdict = self._judge(shown)
         if retired and verdict.admitted:
-            verdict = refused(Reason.STALE, "its key was retired", "it fetches the newer configuration by itself")
+            verdict = refused(Reason.STALE, "its key was retired", "it fetches the newer configuration automatically")
         self.on_judged(peer.nodeid, shown, verdict)
         if session is None:
             session = Session(peer.nodeid, header.session, shown, verdict, header.key_ident, header.counter)
@@ -253,7 +253,7 @@ class Handshake:
             return
         other.verdict = refused(
             Reason.DUPLICATE,
-            f"node {peer.nodeid} is here already, and alive",
+            f"node {peer.nodeid} is already connected and running",
             "give one of the two another node id, or stop it",
         )
         self.on_judged(peer.nodeid, other.credentials, other.verdict)

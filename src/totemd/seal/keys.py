@@ -83,7 +83,7 @@ class KeyRing:
                 raise OperatorError(f"the file is larger than {FILE_SIZE_MAX} bytes")
             return _parse_lines(rest)
         if data.startswith(_FORM):
-            raise OperatorError("line 1: this form of a key file is another version's; 'totemd-keys 1' is expected")
+            raise OperatorError("line 1: unsupported key file version; expected 'totemd-keys 1'")
         if not SECRET_SIZE_MIN <= len(data) <= SECRET_SIZE_MAX:
             raise OperatorError(
                 f"a key has {SECRET_SIZE_MIN} to {SECRET_SIZE_MAX} bytes, this file has {len(data)}; "
@@ -153,16 +153,16 @@ def _parse_lines(text: bytes) -> KeyRing:
         if not words or words[0].startswith(b"#"):
             continue
         if len(words) != 2 or words[0] not in found:
-            raise OperatorError(f"line {number}: 'sending', 'accepted' or 'retired' and a key in base64 are expected")
+            raise OperatorError(f"line {number}: expected 'sending', 'accepted' or 'retired' and a key in base64")
         key = Key.of(_secret(words[1], number))
         if key.ident in known:
-            raise OperatorError(f"line {number}: this key stands in the file twice")
+            raise OperatorError(f"line {number}: this key appears twice in the file")
         known.add(key.ident)
         if len(known) > KEYS_MAX:
             raise OperatorError(f"line {number}: there are more than {KEYS_MAX} keys")
         found[words[0]].append(key)
     if len(found[b"sending"]) != 1:
-        raise OperatorError(f"exactly one key is for sending, this file has {len(found[b'sending'])}")
+        raise OperatorError(f"exactly one key must be marked 'sending', this file has {len(found[b'sending'])}")
     return KeyRing(found[b"sending"][0], tuple(found[b"accepted"]), tuple(found[b"retired"]))
 
 
@@ -170,7 +170,7 @@ def _secret(word: bytes, number: int) -> bytes:
     try:
         secret = base64.b64decode(word, validate=True)
     except binascii.Error:
-        raise OperatorError(f"line {number}: the key is no valid base64") from None
+        raise OperatorError(f"line {number}: the key is not valid base64") from None
     if not SECRET_SIZE_MIN <= len(secret) <= SECRET_SIZE_MAX:
         raise OperatorError(f"line {number}: a key has {SECRET_SIZE_MIN} to {SECRET_SIZE_MAX} bytes, not {len(secret)}")
     return secret

@@ -286,7 +286,7 @@ class Seal:
         assert self.renewal is not None
         session = self.renewal()
         if session is not None:
-            self._log("notice", "this machine was cloned or put back with its memory: a new session begins")
+            self._log("notice", "this host was cloned or restored from a memory snapshot; starting a new session")
             self.renew(session)
 
     def recheck(self, activated: Collection[NodeId] = ()) -> None:

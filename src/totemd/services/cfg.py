@@ -199,7 +199,7 @@ class Cfg:
     def reply_to_shutdown(self, listener: Listener, *, agreed: bool) -> None:
         """Record a voter's reply; only the first counts. ServiceError: ACCESS (the listener was not asked)."""
         if self._vote is None or id(listener) not in self._vote.answers:
-            raise ServiceError(Code.ACCESS, "nobody has asked this client about a shutdown")
+            raise ServiceError(Code.ACCESS, "this client was not asked about a shutdown")
         self._answer(listener, agreed=agreed)
 
     def disconnect(self, listener: Listener) -> None:
@@ -317,7 +317,7 @@ class Cfg:
 
     def _receive_reload_config(self, sender: NodeId, message: bytes) -> None:
         reload = wire.decode_reload_config(message)
-        self._host.log("notice", f"node {sender} has all nodes reload their configuration")
+        self._host.log("notice", f"node {sender} requested a configuration reload on all nodes")
         if sender == self._host.nodeid:
             done = self._reload_callers.pop(reload.cookie, None)
             self.rounds.ordered(reload.cookie)

@@ -54,7 +54,9 @@ class Pauses:
         ServiceError: NOT_SUPPORTED (not all members support pauses), TRY_AGAIN.
         """
         if not self._ring.notices_silence:
-            text = "not all members of this ring know announced pauses (corosync and older versions of totemd do not)"
+            text = (
+                "not all members of this ring support announced pauses (corosync and older versions of totemd do not)"
+            )
             raise ServiceError(Code.NOT_SUPPORTED, f"{text}, or this node is alone")
         header = encode_service_header(ServiceId.NODELISTS, PAUSE_FUNCTION, SERVICE_HEADER_SIZE + _SECONDS.size)
         if self._host.sync_in_progress or not self._host.multicast(header + _SECONDS.pack(seconds), safe=True):
@@ -67,7 +69,7 @@ class Pauses:
             raise BadPacket("pause truncated", f"{len(message)} bytes")
         (seconds,) = _SECONDS.unpack_from(message, SERVICE_HEADER_SIZE)
         seconds = min(seconds, PAUSE_MAX_S)
-        self._host.log("notice", f"node {sender} may be silent for {seconds} s, and is waited for")
+        self._host.log("notice", f"node {sender} announced a pause; waiting for it for up to {seconds} s")
         self._ring.expect_silence(sender, seconds, self._host.now)
         self._announced(sender, seconds)
         if sender == self._host.nodeid and self._callers:

@@ -53,7 +53,7 @@ class Transfer:
     def send(self, contents: bytes) -> None:
         """Multicast `contents`. Raise ValueError if it exceeds TRANSFER_BYTES_MAX bytes."""
         if len(contents) > TRANSFER_BYTES_MAX:
-            raise ValueError(f"{len(contents)} bytes are more than a transfer may have, {TRANSFER_BYTES_MAX}")
+            raise ValueError(f"{len(contents)} bytes exceed the transfer limit of {TRANSFER_BYTES_MAX}")
         self._sending, self._digest, self._sent, self._under_way = contents, self.digest(contents), 0, 0
         self._go_on()
 

@@ -113,7 +113,7 @@ class Clients:
                     continue
                 sock.setblocking(False)
                 if len(self._connections) >= self._connections_max:
-                    refuse(sock, f"{self._connections_max} connections are open, the most allowed")
+                    refuse(sock, f"{self._connections_max} connections are open, which is the limit")
                 else:
                     nursery.start_soon(self._serve_one, sock)
 

@@ -293,10 +293,10 @@ def open_qb_sockets(node: Node, settings: SystemSettings) -> QbSockets | None:
         return None
     if FILES_WANTED.exists():
         where = " and ".join(map(str, DIRECTORIES))
-        text = f"corosync's client libraries are served by files in {where} as well, for there is {FILES_WANTED}"
+        text = f"corosync's client libraries are also served on socket files in {where}, because {FILES_WANTED} exists"
         node.log("info", "IPC", f"{text}; in a systemd unit that needs PrivateTmp=no and ReadWritePaths=/run")
         for hindrance in sockets.make_files(DIRECTORIES):
-            node.log("warning", "IPC", f"who looks for sockets there is not served: {hindrance}")
+            node.log("warning", "IPC", f"clients that look for sockets there cannot connect: {hindrance}")
     removed = sweep(frozenset(QB_SERVICES))
     if removed:
         node.log("info", "IPC", f"removed the shared memory of {removed} connections to daemons that are gone")

@@ -291,7 +291,7 @@ class MemoryConnection(QbConnection):
         if not count:
             self.session.cut("")
         elif self.announced > UNSERVED_MAX:
-            self.session.cut(f"{self.announced} requests are announced and wait")
+            self.session.cut(f"{self.announced} announced requests are pending")
         else:
             self._note_haste(count, now)
 

@@ -47,7 +47,7 @@ class Datagrams:
             directory.give_away()
         except OSError as error:
             self.close()
-            raise MachineError(f"cannot make a connection's sockets: {error.strerror or error}") from None
+            raise MachineError(f"cannot create a connection's sockets: {error.strerror or error}") from None
         self._unconnected = {self.requests: f"{self.base}-response", self._events: f"{self.base}-event"}
 
     def _bind(self, name: str) -> socket.socket:
@@ -81,7 +81,9 @@ class Datagrams:
                 # The client reads slowly, or has not created its own sockets yet.
                 return False
             if error.errno == errno.EMSGSIZE:
-                raise BadRing(f"a message of {len(message)} bytes is no datagram; see net.core.wmem_max") from None
+                raise BadRing(
+                    f"a message of {len(message)} bytes does not fit in a datagram; see net.core.wmem_max"
+                ) from None
             raise BadRing("") from None
         return True
 

@@ -156,7 +156,7 @@ class SharedSemaphore:
     def value(self) -> int:
         data = self._file.read(ring.SEMAPHORE, _WORD.size)
         if len(data) < _WORD.size:
-            raise BadRing("a ring's header has been cut off")
+            raise BadRing("a ring buffer's header has been cut off")
         value: int = _WORD.unpack(data)[0]
         return value
 
@@ -175,25 +175,25 @@ def _no_semaphore() -> int:
 
 
 def _gone() -> BadRing:
-    return BadRing(f"a ring's semaphore is gone: {os.strerror(ctypes.get_errno())}")
+    return BadRing(f"a ring buffer's semaphore is gone: {os.strerror(ctypes.get_errno())}")
 
 
 def new_semaphore(value: int = 0) -> bytes:
     """Return the bytes of a process-shared semaphore, as initialized by this host's C library."""
     memory = ctypes.create_string_buffer(ring.SEMAPHORE_SIZE)
     if _LIBC.sem_init(memory, 1, value) != 0:
-        raise MachineError(f"cannot make a semaphore: {os.strerror(ctypes.get_errno())}")
+        raise MachineError(f"cannot create a semaphore: {os.strerror(ctypes.get_errno())}")
     return memory.raw
 
 
 def check_machine() -> None:
     """Raise MachineError if this module's way of updating semaphores does not work on this host."""
     if _FUTEX < 0 or sys.byteorder != "little":
-        raise MachineError(f"shared semaphores of {platform.machine()} machines are not known")
+        raise MachineError(f"shared semaphores are not supported on {platform.machine()}")
     try:
         _try_semaphore()
     except OSError as error:
-        raise MachineError(f"cannot make shared memory: {error.strerror or error}") from None
+        raise MachineError(f"cannot create shared memory: {error.strerror or error}") from None
 
 
 def _try_semaphore() -> None:
@@ -212,7 +212,7 @@ def _try_semaphore() -> None:
             raise MachineError(str(error)) from None
         found = os.pread(descriptor, ring.SEMAPHORE_SIZE, ring.SEMAPHORE)
         if found != new_semaphore(4):
-            raise MachineError("semaphores of this machine's C library are of an unknown kind")
+            raise MachineError("this host's C library uses an unknown semaphore layout")
 
 
 class ClientDirectory:
@@ -288,7 +288,7 @@ class SharedMemory:
             self._directory.give_away()
         except OSError as error:
             self.close()
-            raise MachineError(f"cannot make shared memory: {error.strerror or error}") from None
+            raise MachineError(f"cannot create shared memory: {error.strerror or error}") from None
         except MachineError:
             self.close()
             raise
@@ -305,7 +305,7 @@ class SharedMemory:
         os.ftruncate(data, self._size)
         content = ring.new_header(self._size, f"{path}-header".encode(), f"{path}-data".encode(), new_semaphore())
         if os.pwrite(header, content, 0) < len(content):
-            raise MachineError("cannot make shared memory: no space")
+            raise MachineError("cannot create shared memory: no space")
         semaphore = SharedSemaphore(header)
         self._opened.callback(semaphore.close)
         return SharedFile(header), SharedFile(data), semaphore

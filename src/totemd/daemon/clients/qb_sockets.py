@@ -82,7 +82,7 @@ def _listen_at(path: Path) -> socket.socket:
         listener.setblocking(False)
         with suppress(FileNotFoundError):
             if not stat.S_ISSOCK(os.lstat(path).st_mode):
-                raise OSError(errno.EEXIST, "something else is there")
+                raise OSError(errno.EEXIST, "another file is in the way")
             # EAGAIN means that the listener's backlog is full.
             if listener.connect_ex(str(path)) in (0, errno.EAGAIN):
                 raise OSError(errno.EADDRINUSE, "another daemon serves it")

@@ -72,7 +72,7 @@ class FileBuffers:
             with suppress(OSError):
                 os.unlink(name, dir_fd=directory)
             if len(self._open) >= OPEN_MAX:
-                raise ServiceError(Code.NO_RESOURCES, f"{OPEN_MAX} buffers are open, the most allowed")
+                raise ServiceError(Code.NO_RESOURCES, f"{OPEN_MAX} buffers are open, which is the limit")
         except ServiceError:
             os.close(descriptor)
             raise
@@ -116,7 +116,7 @@ class FileBuffer:
 
 def _check(status: os.stat_result, size_bytes: int, owner: Credentials) -> None:
     if not stat.S_ISREG(status.st_mode) or status.st_nlink != 1 or status.st_uid != owner.uid:
-        raise ServiceError(Code.ACCESS, f"the buffer is not a file of user {owner.uid}'s own")
+        raise ServiceError(Code.ACCESS, f"the buffer is not a file owned by user {owner.uid}")
     if status.st_size < size_bytes:
         raise ServiceError(Code.INVALID_PARAM, f"the buffer has {status.st_size} bytes, not {size_bytes}")
 

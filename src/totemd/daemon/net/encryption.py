@@ -25,16 +25,16 @@ def read_keys(path: Path) -> tuple[KeyRing, str | None]:
 
     Raises MachineError or ConfigError with the file name and a remedy.
     """
-    make = "'totemctl cluster keygen FILE' makes one for a new ring; of a ring that there is, copy another node's"
+    make = "'totemctl cluster keygen FILE' makes one for a new ring; for an existing ring, copy another node's"
     try:
         with path.open("rb") as file:
             mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
             data = file.read(FILE_SIZE_MAX + 1)
     except FileNotFoundError:
-        raise MachineError(f"the ring is sealed, but there is no key file {path}; {make}") from None
+        raise MachineError(f"the ring is encrypted, but there is no key file {path}; {make}") from None
     except PermissionError as error:
         raise MachineError(
-            f"cannot read the key file {path}: {error.strerror}; it is for root and the daemon's user alone: try again "
+            f"cannot read the key file {path}: {error.strerror}; only root and the daemon's user may read it: retry "
             "as one of them"
         ) from error
     except OSError as error:
@@ -45,9 +45,9 @@ def read_keys(path: Path) -> tuple[KeyRing, str | None]:
         raise ConfigError(str(error), file=str(path)) from None
     weak = weakness(keys.sending.secret)
     if weak:
-        raise ConfigError(f"this is no key, for it {weak}: whoever guesses it is a member; {make}", file=str(path))
+        raise ConfigError(f"the key is too weak: it {weak}, and anyone who guesses it can join; {make}", file=str(path))
     if mode & 0o077:
-        return keys, f"{path}: others than its owner have access to the key (mode {mode:04o}); do: chmod 600 {path}"
+        return keys, f"{path}: users other than its owner can access the key (mode {mode:04o}); run: chmod 600 {path}"
     return keys, None
 
 

@@ -51,7 +51,7 @@ def _read_key(path: Path) -> bytes:
     try:
         with path.open("rb") as file:
             if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
-                raise MachineError(f"the key file {path} is no file; {make}")
+                raise MachineError(f"the key file {path} is not a regular file; {make}")
             return file.read(KEY_SIZE_MAX + 1)
     except FileNotFoundError:
         raise MachineError(f"the ring is encrypted, but there is no key file {path}; {make}") from None
@@ -81,7 +81,7 @@ def _check_compression(configuration: Configuration, model: str) -> None:
         package, key = PACKAGES[model], "totem.knet_compression_model"
         text = (
             f'found "{model}", which needs the Python package {package}; install it (pip install --target '
-            f"{sysconfig.get_path('platlib')} {package}), or take zlib"
+            f"{sysconfig.get_path('platlib')} {package}), or use zlib"
         )
         line = dict(configuration.lines).get(key, 0)
         raise ConfigError(text, file=configuration.file, line=line, key=key) from None

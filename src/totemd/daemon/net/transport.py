@@ -104,7 +104,7 @@ class Transport:
         if self._further is not None:
             self._further.configure(self._configuration)
         if self._sockets.away:
-            self._cannot_open(0, f"this machine does not have the address {self._settings.local_address} yet")
+            self._cannot_open(0, f"this host does not have the address {self._settings.local_address} yet")
 
     def statistics(self) -> dict[str, object]:
         """Return the counts of send and receive errors, by error message."""

@@ -56,7 +56,7 @@ class Admission:
         if shown.cluster_id != self.cluster_id:
             return refused(
                 Reason.OTHER_CLUSTER,
-                f"belongs to another cluster than {mine.cluster_name}",
+                f"belongs to a cluster other than {mine.cluster_name}",
                 "give the two clusters different keys, ports or multicast addresses",
             )
         removed = self._tombstone(shown)
@@ -64,7 +64,7 @@ class Admission:
             return refused(
                 Reason.REMOVED,
                 f"was removed from the cluster in configuration version {removed.version}",
-                "to have the machine back, let it join as a new node: totemctl cluster join --replace",
+                "to add the host again, let it join as a new node: totemctl cluster join --replace",
             )
         entry = mine.node(shown.nodeid)
         if entry is None:
@@ -72,11 +72,13 @@ class Admission:
         if entry.uuid is not None and shown.uuid != bytes.fromhex(entry.uuid):
             return refused(
                 Reason.WRONG_IDENTITY,
-                f"is not the machine that the nodelist has as node {shown.nodeid}",
+                f"is not the host listed in the nodelist as node {shown.nodeid}",
                 "is this a copy of another node's disk? let it join as a new node",
             )
         if shown.features & FEATURES != FEATURES:
-            return refused(Reason.FEATURES, "lacks what this version of totemd needs", "install the same version there")
+            return refused(
+                Reason.FEATURES, "lacks features that this version of totemd needs", "install the same version there"
+            )
         return ADMITTED if mine.cluster_id is None else self._version(shown)
 
     def _tombstone(self, shown: Credentials) -> RemovedNode | None:
@@ -100,18 +102,18 @@ class Admission:
             return refused(
                 Reason.STALE,
                 f"has version {theirs} of the configuration, and the cluster has version {mine}",
-                "it fetches the newer one by itself",
+                "it fetches the newer one automatically",
             )
         if theirs > mine:
             return refused(
                 Reason.NEWER,
                 f"has version {theirs} of the configuration, and this node has version {mine}",
-                "this node fetches the newer one by itself",
+                "this node fetches the newer one automatically",
             )
         if UNKNOWN_DIGEST not in (self.digest, shown.config_digest) and self.digest != shown.config_digest:
             return refused(
                 Reason.CONFLICT,
-                f"has another configuration of the same version {mine}",
+                f"has a different configuration with the same version {mine}",
                 "compare the two: totemctl cluster config diff; then apply the right one on the node that is to change",
             )
         return ADMITTED

@@ -277,13 +277,13 @@ class Sealing:
                 settings = self._node.configuration.seal
                 file = "the key file" if settings is None else settings.keyfile
                 return (
-                    f"no ring here: {count} datagrams under a key that this node does not have, none under its own; "
+                    f"cannot join a ring: {count} datagrams used a key that this node does not have, none its own; "
                     f"copy {file} from a node of the ring, and restart"
                 )
             if count := news[NOT_SEALED]:
                 return (
-                    f"no ring here: {count} datagrams that are not sealed, as this node's are; write the same secauth "
-                    "or crypto_cipher in the corosync.conf of all nodes"
+                    f"cannot join a ring: {count} datagrams were unencrypted, but this node encrypts; "
+                    "write the same secauth or crypto_cipher in the corosync.conf of all nodes"
                 )
         words = ", ".join(f"{count} {word}" for word, count in sorted(news.items()))
         return f"datagrams dropped: {words}"

@@ -191,7 +191,7 @@ class Gate:
         if unlisted:
             raise BadPacket(
                 "names a node that is not in the nodelist",
-                f"node {unlisted[0]}: add it to the nodelist here, or take it out of the sender's",
+                f"node {unlisted[0]}: add it to the nodelist here, or remove it from the sender's",
             )
 
 

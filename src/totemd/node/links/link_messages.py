@@ -27,7 +27,7 @@ def tell_change(node: "Node", subsystem: str, link: "Link", links: "Collection[L
         node.log("notice", subsystem, f"{who} is up")
         return
     others = [other.number for other in links if other.up]
-    goes_on = f"link {', '.join(map(str, others))} goes on" if others else "no link to it is left"
+    goes_on = f"link {', '.join(map(str, others))} is still up" if others else "no link to it remains"
     node.log("warning", subsystem, f"{who} is down: {link.reason}; {goes_on}")
 
 

@@ -42,7 +42,7 @@ class KeptOut:
         node = self._node
         node.ring.set_parameters(node.ring_parameters(node.configuration.totem))
         if self._too_small:
-            text = f"{self._problem}; this works only if all nodes' interfaces are alike"
+            text = f"{self._problem}; this works only if all nodes have the same MTU"
             node.log("warning", "TOTEM", f"{text}: {self._remedy}")
         self._wait_s = AGAIN_S
         self._end(Cause(CauseKind.MTU_CHANGED, (), (name, mtu_bytes)))
@@ -65,9 +65,11 @@ class KeptOut:
             return
         node = self._node
         node.log(
-            "err", "TOTEM", f"this node stays out of the others' ring: {self._problem}, and theirs do not get here"
+            "err",
+            "TOTEM",
+            f"this node is excluded from the ring: {self._problem}, and those of other nodes do not arrive",
         )
-        node.log("err", "TOTEM", f"to do: {self._remedy}")
+        node.log("err", "TOTEM", f"to fix: {self._remedy}")
         self._until = node.now + self._wait_s
         self._wait_s = min(2 * self._wait_s, AGAIN_MAX_S)
         core.membership.keep_silent(True)
@@ -89,7 +91,7 @@ class KeptOut:
         node.timers.cancel("kept out")
         node.ring.core.membership.keep_silent(False)
         node.gate.shut = False
-        node.log("notice", "TOTEM", f"looking for the others again: {cause}")
+        node.log("notice", "TOTEM", f"looking for the other nodes again: {cause}")
         node.ring.gather_again(cause, node.now)
 
     @property

@@ -76,8 +76,8 @@ class Rekeying:
         self._withdraws = False
         self._knet.send_with(self._next)
         self._node.ring.hand_will_over()
-        how = "in the clear" if self._next.hash == "none" else "under the new key"
-        self._node.log("notice", "KNET", f"packets go out {how} from here on")
+        how = "unencrypted" if self._next.hash == "none" else "with the new key"
+        self._node.log("notice", "KNET", f"packets are now sent {how}")
 
     def _say(self, phase: int) -> None:
         node = self._node

@@ -109,13 +109,13 @@ class UnlistedPeers:
         configuration = self._node.configuration
         name = configuration.cluster_name
         if configuration.transport.mcast_address is None:
-            return "; a machine that lists this one and is not listed here: add it, or take this node out of its file"
+            return "; that host lists this node but is not listed here: add it, or remove this node from its file"
         if configuration.cluster_id is None:
             return (
                 "; a node that this file lacks, or another cluster with the same multicast address and port: add the "
                 f"node, or give one cluster another name than {name}, or another mcastport"
             )
         return (
-            f"; another cluster {name}, or one with the same multicast address and port. If that machine is to belong "
+            f"; another cluster {name}, or one with the same multicast address and port. If that host is to belong "
             "to this cluster: totemctl cluster join --replace there; if not, give one of them another name"
         )

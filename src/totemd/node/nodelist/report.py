@@ -29,10 +29,10 @@ class Difference:
 
     def __str__(self) -> str:
         """Describe which files lack the node, the current effect, and the remedy."""
-        state = "it stays in the ring until all agree" if self.in_force else "it is kept out until all list it"
+        state = "it stays in the ring until all agree" if self.in_force else "it is excluded until all nodes list it"
         files = ", ".join(map(str, self.without))
         return (
-            f"node {self.nodeid} is not in the nodelist of node {files}: {state}; make the nodelists alike, and reload"
+            f"node {self.nodeid} is not in the nodelist of node {files}: {state}; make the nodelists match and reload"
         )
 
 
@@ -57,14 +57,14 @@ def differences(
 def kept_out_warning(nodeid: NodeId, listed: tuple[NodeId, ...]) -> RingWarning:
     """Return the warning for a node that a quorate ring has excluded, to be shown on that node."""
     nodes = ", ".join(map(str, listed))
-    text = f"the ring of node {nodes} goes on without this node ({nodeid}), which not all its members list"
+    text = f"the ring of node {nodes} continues without this node ({nodeid}), which some members do not list"
     return RingWarning("nodelist", (nodeid,), f"{text}; add it to the nodelist of all files, and reload")
 
 
 def transport_warning(nodeid: NodeId, theirs: str, own: str) -> RingWarning:
     """Return the warning about a node that uses a different transport from this ring."""
-    text = f"node {nodeid} speaks {theirs}, and this ring {own}: the two cannot form a ring"
-    return RingWarning("transport", (nodeid,), f"{text}; stop all nodes, write one transport, start all")
+    text = f"node {nodeid} uses {theirs}, but this ring uses {own}: the two cannot form a ring"
+    return RingWarning("transport", (nodeid,), f"{text}; stop all nodes, configure the same transport, then start them")
 
 
 def options_warning(option: str, waits_for: tuple[NodeId, ...]) -> RingWarning:
@@ -81,7 +81,7 @@ def device_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
 def ties_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
     """Return the warning that these nodes may have won a tie under the previous nodelist."""
     why = "with auto_tie_breaker half of the former votes may have quorum elsewhere"
-    return _waiting("quorum takes one vote more until", waits_for, f"{_SHOWN}: {why}")
+    return _waiting("quorum needs one more vote until", waits_for, f"{_SHOWN}: {why}")
 
 
 def _waiting(begin: str, waits_for: tuple[NodeId, ...], end: str) -> RingWarning:

@@ -37,5 +37,5 @@ class Processor:
     def warnings(self, me: NodeId) -> Iterator[RingWarning]:
         """Yield at most one warning, whose text never varies."""
         if self._looks >= LASTS_LOOKS:
-            text = f"the machine of node {me} is short of processor time, and messages wait for it"
-            yield RingWarning(PROCESSOR, (me,), f"{text}: run less beside totemd, or give the machine more")
+            text = f"the host of node {me} is short of CPU time, which delays messages"
+            yield RingWarning(PROCESSOR, (me,), f"{text}: reduce other load, or give the host more CPUs")

@@ -126,8 +126,8 @@ def _evidence_text(nodeid: NodeId, case: Case) -> str:
         Reason.MTU: f"small packets{between} arrive and full-size ones do not: check the MTU on the path",
         Reason.UNICAST: f"multicast{between} works and unicast does not: check for a duplicate address or a firewall",
         Reason.CUT: f"no packets get through{between}, in at least one direction",
-        Reason.FLAPPING: "it fell silent and came back again and again",
-        Reason.SILENT: "it was silent for longer than the failure timeout",
+        Reason.FLAPPING: "it repeatedly became unreachable and came back",
+        Reason.SILENT: "it was unreachable for longer than the failure timeout",
     }[case.reason]
 
 
@@ -145,4 +145,4 @@ def warnings(core: Core, now: float) -> Iterator[RingWarning]:
     for nodeid, case in _kept_out(core, now):
         if case.reason not in (Reason.CUT, Reason.SILENT):
             text = f"node {nodeid} is quarantined: {_evidence_text(nodeid, case)}"
-            yield RingWarning(QUARANTINE, (nodeid,), f"{text}; it returns by itself when its links are clean")
+            yield RingWarning(QUARANTINE, (nodeid,), f"{text}; it rejoins automatically when its links are healthy")

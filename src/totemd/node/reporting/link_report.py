@@ -13,7 +13,7 @@ UNHEARD = "unheard"
 LATENT = "link"
 """Warning kind: the first node cannot receive from the others, but all are still members."""
 
-LOOK_AT = "look at cables, switches and packet filters between"
+LOOK_AT = "check the cables, switches and firewalls between them"
 
 
 def link_warnings(
@@ -25,7 +25,7 @@ def link_warnings(
     outside = {nodeid for cut in apart for nodeid in cut if (nodeid in members) != here}
     for nodeid in sorted(outside):
         who = "this node" if nodeid == me else "it"
-        stays = f"{who} stays out of the ring until the link works: {LOOK_AT}"
+        stays = f"{who} is excluded from the ring until the link works: {LOOK_AT}"
         if unheard := sorted(speaker for speaker, listener in apart if listener == nodeid):
             text = f"node {nodeid} does not hear node {_listed(unheard)}"
             yield RingWarning(DEAF, (nodeid, *unheard), f"{text}; {stays}")
@@ -39,7 +39,7 @@ def latent_warnings(cuts: Collection[Cut]) -> Iterator[RingWarning]:
     for nodeid in sorted({listener for _, listener in cuts}):
         unheard = sorted(speaker for speaker, listener in cuts if listener == nodeid)
         text = f"node {nodeid} does not hear node {_listed(unheard)}"
-        later = "the ring works, but one of them may have to stay out when its members change"
+        later = "the ring works, but one of them may be excluded at the next membership change"
         yield RingWarning(LATENT, (nodeid, *unheard), f"{text}: {later}; {LOOK_AT}")
 
 

@@ -17,7 +17,7 @@ MUCH: Final = 0.1
 SOME: Final = 0.05
 """Loss fraction from which a path is used to locate the faulty node."""
 
-LOOK_AT: Final = "look at cable, switch port and interface there (ip -s link)"
+LOOK_AT: Final = "check the cable, switch port and interface there (ip -s link)"
 
 
 def loss_warnings(losses: Mapping[Way, float]) -> list[RingWarning]:
@@ -42,7 +42,7 @@ def loss_warnings(losses: Mapping[Way, float]) -> list[RingWarning]:
 
 def _warning(nodeid: NodeId, others: list[NodeId], sent: float, got: float) -> RingWarning:
     if len(others) == 1:
-        text = f"{max(sent, got):.0%} of the packets between node {nodeid} and node {others[0]} get lost"
+        text = f"{max(sent, got):.0%} of the packets between node {nodeid} and node {others[0]} are lost"
         return RingWarning(LOSS, (nodeid, *others), f"{text}: {LOOK_AT}")
     parts = [f"{sent:.0%} of what it sends"] if sent else []
     parts += [f"{got:.0%} of what is sent to it"] if got else []

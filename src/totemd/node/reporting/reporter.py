@@ -99,9 +99,9 @@ class Reporter:
         if before is not None and self._boot and before.details.get("boot"):
             machine = "same" if before.details["boot"] == self._boot else "restarted"
         if last is not None and last.kind != EventKind.STOPPED:
-            text = f"the daemon of node {me} ended without a goodbye: it crashed, or was killed"
+            text = f"the daemon of node {me} did not shut down cleanly: it crashed or was killed"
             if machine == "restarted":
-                text = f"the machine of node {me} was switched off, or started anew, while the daemon ran"
+                text = f"the host of node {me} was powered off or rebooted while the daemon was running"
             self.history.note(EventKind.CRASHED, text, (me,), {"machine": machine, "last_event": last.time})
         details = {"version": __version__, "machine": machine, "boot": self._boot, "first": last is None}
         self.history.note(EventKind.STARTED, f"the daemon of node {me} started (totemd {__version__})", (me,), details)
@@ -169,7 +169,7 @@ class Reporter:
         self._quorate = node.has_quorum
         votequorum = node.votequorum
         if votequorum is not None and votequorum.electorate.quorate and not self._quorate:
-            text = f"node {node.nodeid} has no quorum any more: it hears too few others, which may go on without it"
+            text = f"node {node.nodeid} lost quorum: it hears too few other nodes, which may continue without it"
             self._note("quorum", EventKind.QUORUM_LOST, text, (node.nodeid,), {"alone": True})
         elif self._speaks():
             self._note_quorum()
@@ -197,15 +197,15 @@ class Reporter:
         details: dict[str, object] = {"keys": sorted(keys), "version": node.configuration.config_version}
         was_refused, self._file_is_refused = self._file_is_refused, False
         if was_refused and (node.changes is not None or not keys):
-            text = f"node {node.nodeid} takes its configuration again"
+            text = f"node {node.nodeid} is reloading its configuration"
             self._note("configuration", EventKind.CONFIGURATION, text, (node.nodeid,), details)
         elif node.changes is None:
             if keys:
-                text = f"node {node.nodeid} has read its configuration again: {', '.join(sorted(keys)[:10])} changed"
+                text = f"node {node.nodeid} reloaded its configuration: {', '.join(sorted(keys)[:10])} changed"
                 self._note("configuration", EventKind.CONFIGURATION, text, (node.nodeid,), details)
         elif self._speaks():
             change = node.changes.active()
-            text = f"version {change.version} of the configuration is in force: {change.what or change.kind}"
+            text = f"version {change.version} of the configuration is in effect: {change.what or change.kind}"
             details |= {"who": change.who, "kind": change.kind}
             self._note("configuration", EventKind.CONFIGURATION, text, (), details)
 
@@ -213,7 +213,7 @@ class Reporter:
         """Record that the configuration file was rejected."""
         me = self._node.nodeid
         self._file_is_refused = True
-        text = f"node {me} did not take its configuration, and goes on as before: {why}"
+        text = f"node {me} rejected the new configuration and keeps the previous one: {why}"
         self._note("configuration", EventKind.CONFIGURATION_REFUSED, text, (me,), {"why": why})
 
     # Links
@@ -261,10 +261,10 @@ class Reporter:
             self._disk[how] = problem
         me = self._node.nodeid
         if problem is not None and not before:
-            text = f"the disk of node {me} takes nothing: {problem}"
+            text = f"the disk of node {me} is not writable: {problem}"
             self._note("disk", EventKind.DISK_FAILED, text, (me,), {"problem": problem})
         elif before and not self._disk:
-            self._note("disk", EventKind.DISK_WORKS, f"the disk of node {me} takes something again", (me,), {})
+            self._note("disk", EventKind.DISK_WORKS, f"the disk of node {me} is writable again", (me,), {})
         elif how == "room" and problem is None and self._disk:
             # Retry the write now, because no other write may happen for days.
             self.history.store_own()
@@ -293,7 +293,7 @@ class Reporter:
             found = {_key(warning.kind, warning.nodes, warning.text): warning for warning in _all_warnings(node)}
             for key in [key for key in self._warned if key not in found]:
                 warning = self._warned.pop(key)
-                self._note_warning(EventKind.WARNING_OVER, f"no longer so: {warning.text}", warning)
+                self._note_warning(EventKind.WARNING_OVER, f"resolved: {warning.text}", warning)
             for key, warning in found.items():
                 teller = self._known_warnings.get(key)
                 if key not in self._warned and (teller is None or teller == node.nodeid or not node.in_ring(teller)):
@@ -311,11 +311,11 @@ def _all_warnings(node: "Node") -> Iterator[RingWarning]:
     yield from (warning for warning in status.warnings(node) if warning.kind != LINK_DOWN)
     members = () if node.membership is None else node.membership.members
     for refusal in status.refusals(node, members):
-        text = f"node {refusal['nodeid']} refuses node {node.nodeid}: it {refusal['text']}; to do: {refusal['remedy']}"
+        text = f"node {refusal['nodeid']} refuses node {node.nodeid}: it {refusal['text']}; to fix: {refusal['remedy']}"
         yield RingWarning("refused", (node.nodeid,), text)
     kept_out = node.kept_out.status()
     if kept_out is not None:
-        text = f"node {node.nodeid} stays out of the others' ring: {kept_out['text']}; to do: {kept_out['remedy']}"
+        text = f"node {node.nodeid} is excluded from the ring: {kept_out['text']}; to fix: {kept_out['remedy']}"
         yield RingWarning("kept out", (node.nodeid,), text)
 
 

@@ -197,9 +197,9 @@ def summary(node: "Node") -> str:
     refused = refusals(node, membership.members)
     why = "".join(f"; node {each['nodeid']} refuses this node ({each['reason']})" for each in refused)
     kept_out = node.kept_out.status()
-    why += "" if kept_out is None else f"; it stays out of the others' ring: {kept_out['text']}"
+    why += "" if kept_out is None else f"; it is excluded from the ring: {kept_out['text']}"
     if excluded_by := detector_report.excluded_by(node.ring.core, node.now):
-        why += f"; kept in quarantine by node {', '.join(map(str, excluded_by))}"
+        why += f"; quarantined by node {', '.join(map(str, excluded_by))}"
     return f"no quorum: {who}; votes: {own.total_votes}, needed: {own.quorum}{why}"
 
 

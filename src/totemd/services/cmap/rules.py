@@ -100,7 +100,7 @@ def why_missing(key: str) -> str:
     try:
         check_key(key)
     except ServiceError as error:
-        return f"there is no key {key!r}, nor can there be: {error}"
+        return f"there is no key {key!r}, and the name is invalid: {error}"
     return f"there is no key {key}"
 
 
@@ -136,7 +136,7 @@ def _checked_string(entry: CmapEntry) -> CmapEntry:
     try:
         size = len(value.encode("utf-8"))
     except UnicodeEncodeError:
-        raise _misfit(entry, "text that UTF-8 can carry") from None
+        raise _misfit(entry, "text that can be encoded as UTF-8") from None
     if size > CMAP_VALUE_MAX:
         raise _misfit(entry, f"text of at most {CMAP_VALUE_MAX} bytes")
     return entry

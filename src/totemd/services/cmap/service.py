@@ -103,7 +103,7 @@ class Cmap:
         ServiceError: ACCESS (read-only), NOT_EXIST, INVALID_PARAM (not an integer).
         """
         if not -(1 << 31) <= step < 1 << 31:
-            raise ServiceError(Code.INVALID_PARAM, "a step has 32 bits")
+            raise ServiceError(Code.INVALID_PARAM, "the step must fit in 32 bits")
         self.check_writable(key)
         self._put(key, rules.adjusted(self.get(key), step))
 

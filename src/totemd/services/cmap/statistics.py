@@ -78,13 +78,13 @@ class Statistics:
         word = key.removeprefix(CLEAR_PREFIX)
         known = next((name for name in _CLEARABLE if word.startswith(name)), None)
         if known is None:
-            raise ServiceError(Code.NOT_SUPPORTED, f"{key}: write one of {', '.join(_CLEARABLE)} behind stats.clear.")
+            raise ServiceError(Code.NOT_SUPPORTED, f"{key}: write one of {', '.join(_CLEARABLE)} after stats.clear.")
         return known
 
     def delete(self, key: str) -> None:
         """Always raise ServiceError: NOT_SUPPORTED for stats.clear keys, otherwise ACCESS."""
         if key.startswith(CLEAR_PREFIX):
-            raise ServiceError(Code.NOT_SUPPORTED, f"{key} is no key; setting it clears statistics")
+            raise ServiceError(Code.NOT_SUPPORTED, f"{key} cannot be read; setting it clears statistics")
         raise ServiceError(Code.ACCESS, f"{key} is read-only")
 
     def adjust(self, key: str, step: int) -> None:
@@ -109,7 +109,7 @@ class Statistics:
         ServiceError: NOT_SUPPORTED (a prefix without both ADD and DELETE), INVALID_PARAM (unknown kind), NO_RESOURCES.
         """
         if prefix and (TrackKind.ADD not in kinds or TrackKind.DELETE not in kinds):
-            raise ServiceError(Code.NOT_SUPPORTED, "a prefix of the statistics is tracked for ADD and DELETE")
+            raise ServiceError(Code.NOT_SUPPORTED, "a statistics prefix can only be tracked for ADD and DELETE")
         handle = self._trackers.add(listener, key, kinds, prefix)
         if not prefix:
             if not self._polled:

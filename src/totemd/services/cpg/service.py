@@ -110,7 +110,7 @@ class Cpg:
             raise ServiceError(Code.INVALID_PARAM, f"a process id is a number from 0 to {_PID_MAX}, not {pid}")
         match self.state(endpoint):
             case EndpointState.LEAVE_STARTED:
-                raise ServiceError(Code.BUSY, "the leave from the last group is still under way")
+                raise ServiceError(Code.BUSY, "the leave from the last group is still in progress")
             case EndpointState.JOIN_STARTED | EndpointState.JOIN_COMPLETED:
                 raise ServiceError(Code.EXIST, "this client is in a group already")
         other = self._local.find(group, pid)
@@ -133,9 +133,9 @@ class Cpg:
         """
         process = self._local.of(endpoint)
         if process is None or process.state is EndpointState.LEAVE_STARTED:
-            raise ServiceError(Code.NOT_EXIST, "this client is in no group")
+            raise ServiceError(Code.NOT_EXIST, "this client is not in a group")
         if process.state is EndpointState.JOIN_STARTED and not while_joining:
-            raise ServiceError(Code.BUSY, "the join is still under way")
+            raise ServiceError(Code.BUSY, "the join is still in progress")
         self._begin_leave(process, CpgReason.LEAVE)
 
     def disconnect(self, endpoint: Listener) -> None:
@@ -236,7 +236,7 @@ class Cpg:
     def _speaker(self, endpoint: Listener) -> LocalProcess:
         process = self._local.of(endpoint)
         if process is None or process.state not in _SPEAKING:
-            raise ServiceError(Code.NOT_EXIST, "this client is in no group")
+            raise ServiceError(Code.NOT_EXIST, "this client is not in a group")
         return process
 
     def _multicast(self, message: bytes, *, safe: bool = False) -> None:

@@ -234,7 +234,9 @@ class History:
                 if data is not None:
                     self._take_stored(name, data)
             except (BadPacket, MachineError) as error:
-                self._host.log("warning", f"the state file {name} cannot be used, what it had is lost here: {error}")
+                self._host.log(
+                    "warning", f"the state file {name} cannot be used, so this node has lost its contents: {error}"
+                )
 
     def _take_stored(self, name: str, data: bytes) -> None:
         if name == own_file(self._host.nodeid):

@@ -92,11 +92,11 @@ class QuorumDevice:
         self._check_name(name)
         if self.registered:
             if name != self.name:
-                raise ServiceError(Code.EXIST, "a quorum device of another name is registered")
+                raise ServiceError(Code.EXIST, "a quorum device with a different name is registered")
             answer(None)
             return
         if self._pending is not None:
-            raise ServiceError(Code.TRY_AGAIN, "a registration is on its way")
+            raise ServiceError(Code.TRY_AGAIN, "a registration is in progress")
         self._multicast(encode_qdevice_reg(QdeviceReg(QDEVICE_REGISTER, name)))
         self._pending = (name, answer)
 
@@ -179,7 +179,7 @@ class QuorumDevice:
         answer = self._pending[1]
         self._pending = None
         if self.name not in (b"", name):
-            answer(ServiceError(Code.EXIST, "a quorum device of another name is registered on another node"))
+            answer(ServiceError(Code.EXIST, "a quorum device with a different name is registered on another node"))
             return
         self.name = name
         self._owner.change_own_flags(set_=NODE_QDEVICE_REGISTERED)

@@ -106,8 +106,8 @@ class ForcedExpectation:
         """End a timed override, because a RECONFIGURE has set the expected votes without a time limit."""
         self._end(f"{votes} votes were set")
         if (forced := self.reported) is not None:
-            text = f"{forced.votes} votes are expected instead of {forced.configured}, by force, without a time limit"
-            self._host.log("warning", f"{text}; nodes that are elsewhere may have quorum as well")
+            text = f"expected votes forced to {forced.votes} instead of {forced.configured}, without a time limit"
+            self._host.log("warning", f"{text}; nodes outside this partition may also have quorum")
 
     def forced(self, sender: NodeId, votes: int, seconds: int) -> None:
         """Handle a forced RECONFIGURE after its votes were applied.
@@ -161,8 +161,8 @@ class ForcedExpectation:
         self._until = self._host.now + seconds
         self._lowered = expected < configured
         self._companions = frozenset(electorate.members)
-        text = f"{expected} votes are expected instead of {configured}, by force, for {seconds} s"
-        risk = "; nodes that are elsewhere may have quorum as well" if self._lowered else ""
+        text = f"expected votes forced to {expected} instead of {configured} for {seconds} s"
+        risk = "; nodes outside this partition may also have quorum" if self._lowered else ""
         self._host.log("warning", text + risk)
         self._end_in(seconds)
 
@@ -170,7 +170,7 @@ class ForcedExpectation:
         if self._until is not None:
             self._until = None
             self._host.cancel_timer(TIMER)
-            self._host.log("notice", f"expected votes are not forced any more: {why}")
+            self._host.log("notice", f"expected votes are no longer forced: {why}")
 
     def _somebody_came(self, electorate: Electorate) -> None:
         total = sum(voter.votes for voter in electorate.present())

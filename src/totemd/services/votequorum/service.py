@@ -205,7 +205,7 @@ class VoteQuorum:
             return False
         self._doubtful = doubtful
         if doubtful and self._verdict.quorate:
-            self._host.log("warning", "no quorum: the lease has lapsed, and other nodes may go on without this one")
+            self._host.log("warning", "no quorum: the lease has lapsed, and other nodes may continue without this one")
         return True
 
     def _retract(self) -> None:
@@ -260,13 +260,14 @@ class VoteQuorum:
         which risks split brain, without `yes`), NO_RESOURCES (queue full).
         """
         if not 1 <= seconds <= FORCED_S_MAX:
-            raise ServiceError(Code.INVALID_PARAM, f"{seconds} s: from 1 to {FORCED_S_MAX} are possible")
+            raise ServiceError(Code.INVALID_PARAM, f"invalid duration {seconds} s: expected 1 to {FORCED_S_MAX}")
         if votes > U32_MAX or not may_expect(self._electorate, votes):
             raise _cannot_expect(votes, self.get_info().total_votes)
         configured = self._expected
         if votes < configured and not yes:
             raise ServiceError(
-                Code.ACCESS, f"{votes} expected votes are fewer than the {configured} configured: that needs a yes"
+                Code.ACCESS,
+                f"{votes} expected votes are fewer than the {configured} configured: confirmation is required",
             )
         self._request(Reconfigure(votes, seconds, RECONFIGURE_FORCED))
         # Repeat the value for corosync members. totemd members already have it by then.
@@ -432,7 +433,7 @@ class VoteQuorum:
             ("two_node", before.settings.two_node),
         ):
             if configured:
-                text = "is in force: all nodes have the same" if agreed else "is off until all nodes have the same"
+                text = "is in effect: all nodes have the same" if agreed else "is off until all nodes have the same"
                 self._host.log("notice" if agreed else "warning", f"{option} {text} nodelist and quorum options")
 
     def retry_pending(self) -> bool:
@@ -665,7 +666,7 @@ class VoteQuorum:
             self._persist()
         if before.last_man_standing and not after.last_man_standing:
             self._host.cancel_timer(_WINDOW_TIMER)
-            self._host.log("warning", "last_man_standing needs nodes of one vote each; it is off from here on")
+            self._host.log("warning", "last_man_standing needs nodes of one vote each; it is now disabled")
         if after.own.expected_votes != before.own.expected_votes:
             self._push(ExpectedVotesChanged(after.own.expected_votes))
         if not self._host.sync_in_progress and (self._weigh_lease() or after.quorate != before.quorate):
@@ -676,7 +677,8 @@ class VoteQuorum:
         if electorate.waiting_for_all:
             info = self.get_info()
             self._host.log(
-                "notice", f"waiting for all cluster members: {info.total_votes} of {info.expected_votes} votes are here"
+                "notice",
+                f"waiting for all cluster members: {info.total_votes} of {info.expected_votes} votes are present",
             )
         self._verdict = QuorumView(self.quorate, self._ring, electorate.members)
         self._quorum_changed(self._verdict)

@@ -134,7 +134,7 @@ def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
     involved = {nodeid for cut, path in measured.items() if path.is_faulty for nodeid in cut}
     if sick and core.me in rest and (core.me not in involved or involved.issuperset(rest)):
         reasons = ", ".join([evidence.reason_for(nodeid, measured).value for nodeid in sick])
-        core.log("warning", f"node {_listed(sick)} keeps stalling the ring ({reasons}); going on without it")
+        core.log("warning", f"node {_listed(sick)} keeps stalling the ring ({reasons}); continuing without it")
         give_up(core, Cause(CauseKind.SICK, tuple(sick)))
 
 

@@ -454,7 +454,7 @@ def exclude(core: Core, nodes: Collection[NodeId]) -> None:
 def fail_to_receive(core: Core) -> None:
     """Leave the ring and rejoin with fresh state: this node cannot get its missing messages and blocks all others."""
     membership = core.membership
-    core.log("err", "FAILED TO RECEIVE: messages that others have do not get here; leaving this ring to start again")
+    core.log("err", "FAILED TO RECEIVE: messages that other nodes have do not arrive; leaving this ring to start again")
     membership.failed_to_receive = True
     membership.failures_to_receive += 1
     membership.failed.setdefault(core.me)

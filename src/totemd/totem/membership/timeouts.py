@@ -48,5 +48,7 @@ def consensus_expired(core: Core) -> None:
         core.ordering.expect_token_by(core.now + core.parameters.token_timeout_s)
     else:
         core.stats.consensus_timeouts += 1
-        core.log("notice", f"no agreement within the consensus timeout; giving up node {', '.join(map(str, missing))}")
+        core.log(
+            "notice", f"no agreement within the consensus timeout; giving up on node {', '.join(map(str, missing))}"
+        )
         verdicts.give_up(core, Cause(CauseKind.NO_ANSWER, tuple(missing)))
