@@ -188,7 +188,7 @@ def test_causes_top_summary_and_gauge_of_a_quarantine(lossy, healthy):
     assert all("totemctl cluster readmit 3" in each.remedy for each in (majority, excluded))
     assert "are lost; next attempt in " in top_text(lossy, 1)
     assert "is kept in quarantine by" in top_text(lossy, 3)
-    assert summary(node_of(lossy, 3)).endswith("; kept in quarantine by node 1, 2")
+    assert summary(node_of(lossy, 3)).endswith("; quarantined by node 1, 2")
     nodes = node_of(healthy, 1), node_of(lossy, 1), node_of(lossy, 3)
     assert [metrics.stats(node)["ring"]["quarantined_nodes"] for node in nodes] == [0, 1, 0]
 

@@ -115,7 +115,7 @@ def test_doubtful_file_is_valid_with_a_warning(check: Check, tmp_path: Path) -> 
     assert result.status == 0
     assert (
         result.err
-        == f"totemd: warning: {tmp_path}/corosync.conf:5: totem.tokn: unknown key, not obeyed; did you mean token?\n"
+        == f"totemd: warning: {tmp_path}/corosync.conf:5: totem.tokn: unknown key, ignored; did you mean token?\n"
     )
 
 

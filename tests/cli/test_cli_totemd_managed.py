@@ -73,7 +73,7 @@ def test_a_version_that_cannot_work_here_is_told_with_the_way_out(
     machine.commit(machine.text.replace("127.9.8.1", "192.0.2.1"), 4)
     assert machine.run() == 1
     told = capsys.readouterr().err
-    assert "this machine is not in the nodelist" in told
+    assert "this host is not in the nodelist" in told
     assert "This is version 4 of the cluster's configuration" in told
     assert f"move {machine.state / 'changes'} away" in told
 

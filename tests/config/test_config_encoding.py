@@ -67,7 +67,7 @@ def test_line_ends(load_conf: Load, conf: Conf) -> None:
     expected = load_conf(conf()).entries
     assert load_conf(conf().replace("\n", "\r\n")).entries == expected
     for text in (conf(), f"# a comment\n{conf()}"):
-        with pytest.raises(ConfigError, match="old Macs"):
+        with pytest.raises(ConfigError, match="classic Mac OS"):
             load_conf(text.replace("\n", "\r"))
 
 

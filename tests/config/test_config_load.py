@@ -281,7 +281,7 @@ ERRORS = [
     (
         "mcastaddr: 10.0.0.9",
         "totem.interface.0.mcastaddr",
-        "no multicast address",
+        "not a multicast address",
         {"interface": "mcastaddr: 10.0.0.9"},
     ),
     ("mcastaddr: ff15::1", "totem.interface.0.mcastaddr", "IPv4 addresses", {"interface": "mcastaddr: ff15::1"}),
@@ -295,7 +295,7 @@ ERRORS = [
     (
         "ring1_addr: 10.0.0.1",
         "nodelist.node.0.ring1_addr",
-        "call this one ring0_addr",
+        "rename this to ring0_addr",
         {"nodes": "node {\nring1_addr: 10.0.0.1\n}\n"},
     ),
     (
@@ -338,7 +338,7 @@ def test_version_must_be_2(load_conf: Load) -> None:
 
 
 def test_errors_in_uidgid_files_name_that_file(load_conf: Load, conf: Conf) -> None:
-    with pytest.raises(ConfigError, match=r"^uidgid\.d/x:1: totem: only sections uidgid"):
+    with pytest.raises(ConfigError, match=r"^uidgid\.d/x:1: totem: only uidgid sections"):
         load_conf(conf(), files={"uidgid.d/x": "totem {\n}"})
     with pytest.raises(ConfigError, match=r"^uidgid\.d/x:2: uidgid\.uid: there is no user"):
         load_conf(conf(), files={"uidgid.d/x": "uidgid {\nuid: nobody9\n}"})
@@ -350,8 +350,8 @@ def test_readers(load_conf: Load, conf: Conf) -> None:
     loaded = load_conf(conf(rest=section))
     assert loaded.access == AccessSettings((5,), (), (189, 1001), (190,))
     assert [(warning.key, warning.text.split("; ")[0]) for warning in loaded.warnings] == [
-        ("readers.uid", 'nobody is let in by it: there is no user "prometheus"'),
-        ("readers.gid", "nobody is let in by it: found 4294967295"),
+        ("readers.uid", 'this entry grants no access: there is no user "prometheus"'),
+        ("readers.gid", "this entry grants no access: found 4294967295"),
     ]
     assert loaded.entries["readers.uid"] == CmapEntry(CmapType.STRING, "hacluster 1001 prometheus")
 
@@ -374,10 +374,10 @@ WARNINGS = [
     (
         "rrp_mode: active",
         "totem.rrp_mode",
-        "take transport knet",
+        "use transport knet",
         {"totem": "transport: udp\ncluster_name: c\nrrp_mode: active"},
     ),
-    ("keyfile: /k", "totem.keyfile", "not sealed", {"totem": "transport: udp\ncluster_name: c\nkeyfile: /k"}),
+    ("keyfile: /k", "totem.keyfile", "unencrypted", {"totem": "transport: udp\ncluster_name: c\nkeyfile: /k"}),
     ("knet_mtu: 0", "totem.knet_mtu", "knet", {"totem": "transport: udp\ncluster_name: c\nknet_mtu: 0"}),
     ("token: 9000", "totem.token", "after line 4", {"totem": "transport: udpu\ntoken: 8000\ntoken: 9000"}),
     ("consensus: 999", "totem.consensus", "three or more", {"totem": "transport: udpu\nconsensus: 999"}),
@@ -392,7 +392,7 @@ WARNINGS = [
     (
         "crypto_type: aes256",
         "totem.crypto_type",
-        "without effect since corosync 3",
+        "has no effect since corosync 3",
         {"totem": "transport: udpu\ncrypto_type: aes256"},
     ),
     ("broadcast: on", "totem.interface.0.broadcast", "counts as no", {"interface": "broadcast: on"}),
@@ -428,7 +428,7 @@ WARNINGS = [
         {"rest": "system {\nmove_to_root_cgroup: yes\n}"},
     ),
     ("nozle {", "nozle", "did you mean nozzle?", {"rest": "nozle {\nname: x\n}"}),
-    ("name: noz", "nozzle.name", "no network interface", {"rest": "nozzle {\nname: noz\n}"}),
+    ("name: noz", "nozzle.name", "does not create a nozzle interface", {"rest": "nozzle {\nname: noz\n}"}),
     ("compatibility: whitetank", "compatibility", "unknown key", {"rest": "compatibility: whitetank"}),
     ("quorum {", "quorum.provider", "never report quorum", {"quorum": ""}),
     (
@@ -462,7 +462,7 @@ def test_warnings_are_bounded(load_conf: Load, conf: Conf) -> None:
     rest = "logging {\n" + "".join(f"key{number}: x\n" for number in range(5000)) + "}"
     warnings = load_conf(conf(rest=rest)).warnings
     assert len(warnings) == 201
-    assert "left out" in warnings[-1].text
+    assert "omitted" in warnings[-1].text
 
 
 def test_keys_are_bounded(load_conf: Load, conf: Conf) -> None:

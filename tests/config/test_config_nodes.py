@@ -26,8 +26,8 @@ BAD_LISTS = [
     ("nodelist.node.1.ring0_addr", "also the address", _node("10.0.0.1", 1) + _node("alpha", 2)),
     ("nodelist.node.0.nodeid", "(0..4294967295)", _node("10.0.0.1", -1)),
     ("nodelist.node.0.ring0_addr", "missing", _node("", 1)),
-    ("nodelist.node.0.ring0_addr", "not the address of one machine", _node("239.1.1.1", 1)),
-    ("nodelist.node.0.ring0_addr", "not the address of one machine", _node("0.0.0.0", 1)),
+    ("nodelist.node.0.ring0_addr", "not the address of a single host", _node("239.1.1.1", 1)),
+    ("nodelist.node.0.ring0_addr", "not the address of a single host", _node("0.0.0.0", 1)),
     (
         "nodelist.node.1.ring0_addr",
         'node lost: the name "gamma" does not resolve (Name or service not known)',
@@ -103,7 +103,7 @@ def test_a_listed_machine_whose_address_is_on_no_interface(load_conf: Load, conf
     with pytest.raises(ConfigError) as caught:
         load_conf(conf(), local=["192.0.2.1"], hostname="n2")
     assert caught.value.key == "nodelist.node.1.ring0_addr"
-    assert "no interface has the address 10.0.0.2; this machine has 192.0.2.1" in caught.value.text
+    assert "no interface has the address 10.0.0.2; this host has 192.0.2.1" in caught.value.text
 
 
 def test_long_lists_are_cut(load_conf: Load, conf: Conf) -> None:
@@ -113,7 +113,7 @@ def test_long_lists_are_cut(load_conf: Load, conf: Conf) -> None:
 
 def test_several_local_nodes_need_a_choice(load_conf: Load, conf: Conf) -> None:
     text = conf(nodes=LOOPBACK)
-    with pytest.raises(ConfigError, match=r"3 nodes have an address of this machine .* --node"):
+    with pytest.raises(ConfigError, match=r"3 nodes have an address of this host .* --node"):
         load_conf(text)
     with pytest.raises(ConfigError, match="--node"):
         load_conf(conf(), local=["10.0.0.1", "10.0.0.2"])
@@ -125,7 +125,7 @@ def test_the_choice(load_conf: Load, conf: Conf, override: str) -> None:
 
 
 def test_a_choice_that_is_no_node(load_conf: Load, conf: Conf) -> None:
-    with pytest.raises(ConfigError, match=r'--node "n9" is no node .*n1 \(127\.0\.0\.1\)'):
+    with pytest.raises(ConfigError, match=r'--node "n9" is not in the nodelist, .*n1 \(127\.0\.0\.1\)'):
         load_conf(conf(nodes=LOOPBACK), node="n9")
 
 
@@ -149,4 +149,4 @@ def test_the_address_decides_against_the_host_name(load_conf: Load, conf: Conf) 
     loaded = load_conf(conf(), hostname="n3")
     assert loaded.local.nodeid == 1
     (warning,) = loaded.warnings
-    assert "fits node n3" in warning.text
+    assert "matches node n3" in warning.text

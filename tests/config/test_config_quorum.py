@@ -89,9 +89,9 @@ def test_tie_breaker(text: str, kind: TieBreaker, nodes: tuple[int, ...]) -> Non
 def test_tie_breaker_nodes_may_be_unlisted() -> None:
     settings, warnings = _settings("auto_tie_breaker: 1\nauto_tie_breaker_node: 9 2")
     assert (settings.tie_breaker, settings.tie_breaker_nodes) == (TieBreaker.LIST, (9, 2))
-    assert "(1 2) lacks 9, so the others named decide" in warnings["quorum.auto_tie_breaker_node"]
+    assert "(1 2) lacks 9, so the other listed nodes break a tie" in warnings["quorum.auto_tie_breaker_node"]
     _, warnings = _settings("auto_tie_breaker: 1\nauto_tie_breaker_node: 9")
-    assert "nobody decides" in warnings["quorum.auto_tie_breaker_node"]
+    assert "no node breaks a tie" in warnings["quorum.auto_tie_breaker_node"]
 
 
 @pytest.mark.parametrize("word", ["middle", "0", "1,2", "", "-1", "lowest 1", "4294967296", "9" * 400])
@@ -134,7 +134,7 @@ def test_allow_downscale_implies_tracking() -> None:
 def test_a_cluster_without_votes_is_refused() -> None:
     with pytest.raises(ConfigError, match="no node has a vote"):
         _settings("", (0, 0))
-    with pytest.raises(ConfigError, match="sum up"):
+    with pytest.raises(ConfigError, match="add up"):
         _settings("", (2**32 - 1, 1))
 
 

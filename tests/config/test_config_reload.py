@@ -93,7 +93,7 @@ def test_what_is_read_at_start_only_is_kept(load_conf: Load, conf: Conf) -> None
     assert "system.state_dir" not in now.entries
     (transport,) = [warning for warning in plan.warnings if warning.key == "totem.transport"]
     assert transport.line == 3
-    assert "udp stays in force until all nodes change it at once: stop the daemons of all nodes" in transport.text
+    assert "udp stays in effect until all nodes change it at once: stop the daemons of all nodes" in transport.text
 
 
 def test_what_waits_is_remembered_until_the_file_is_as_before(load_conf: Load, conf: Conf) -> None:
@@ -201,7 +201,7 @@ def test_kept_options_that_contradict_the_new_nodelist_are_not_obeyed(load_conf:
     assert plan.accepted
     quorum = plan.configuration.quorum
     assert (quorum.tie_breaker.name, quorum.last_man_standing, quorum.expected_votes) == ("NONE", True, 3)
-    assert any("none starts with this file" in warning.text for warning in plan.warnings)
+    assert any("cannot be restarted with this file" in warning.text for warning in plan.warnings)
 
 
 DEVICE = "device {\nmodel: net\nvotes: 1\n}\n"
@@ -228,7 +228,7 @@ def test_what_keeps_a_daemon_from_starting_does_not_end_one_nor_refuse_the_file(
     assert plan.accepted
     quorum = plan.configuration.quorum
     assert (quorum.device_model, quorum.two_node, quorum.expected_votes) == (device, two_node, expected)
-    assert sum("none starts with this file" in warning.text for warning in plan.warnings) == 1
+    assert sum("cannot be restarted with this file" in warning.text for warning in plan.warnings) == 1
 
 
 def test_an_older_version_is_a_warning(load_conf: Load, conf: Conf) -> None:

@@ -61,7 +61,7 @@ def test_a_hash_beside_a_cipher_means_nothing_and_is_warned_of(load_conf: Load, 
     assert loaded.seal is not None
     (warning,) = loaded.warnings
     assert (warning.line, warning.key) == (6, "totem.crypto_hash")
-    assert "authenticates as well" in warning.text
+    assert "also authenticates" in warning.text
 
 
 def test_an_inline_key_is_warned_of_and_shown_to_nobody(load_conf: Load, conf: Conf) -> None:
@@ -74,7 +74,7 @@ def test_an_inline_key_is_warned_of_and_shown_to_nobody(load_conf: Load, conf: C
 ERRORS = [
     ("crypto_cipher: none", "totem.crypto_cipher", "secauth is on", {"totem": "secauth: on\ncrypto_cipher: none"}),
     ("crypto_hash: sha1", "totem.crypto_hash", "crypto_cipher: aes256", {"totem": "crypto_hash: sha1"}),
-    ("secauth: off", "totem.secauth", "sealed", {"totem": f"secauth: off\ncluster_id: {CLUSTER_ID}"}),
+    ("secauth: off", "totem.secauth", "encrypted", {"totem": f"secauth: off\ncluster_id: {CLUSTER_ID}"}),
     ("keyfile: key", "totem.keyfile", "begins with /", {"totem": "secauth: on\nkeyfile: key"}),
     ("cluster_id: 12", "totem.cluster_id", "32 hex digits", {"totem": "cluster_id: 12"}),
     (f"cluster_id: {'0' * 32}", "totem.cluster_id", "all zero", {"totem": f"cluster_id: {'0' * 32}"}),
@@ -83,7 +83,7 @@ ERRORS = [
     (
         f"public_key: {'A' * 43}=",
         "nodelist.node.1.public_key",
-        "nothing can be sealed",
+        "not a usable encryption key",
         {"nodes": nodes(second=f"public_key: {'A' * 43}=\n")},
     ),
     ("public_key: AAAA", "nodelist.node.1.public_key", "of 32 bytes", {"nodes": nodes(second="public_key: AAAA\n")}),

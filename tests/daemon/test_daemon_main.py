@@ -235,7 +235,7 @@ async def test_disk_that_hangs_cannot_keep_it_from_ending(
     signal.raise_signal(signal.SIGTERM)
     assert await running.wait() == 1
     answer.set()
-    assert "stopping: the disk does not answer" in world.log()
+    assert "stopping: the disk is not responding" in world.log()
 
 
 @pytest.mark.trio
@@ -250,7 +250,7 @@ async def test_effects_behind_a_dead_disk_are_bounded(
     nursery.start_soon(running.run)
     assert await running.wait() == 1
     answer.set()
-    assert "stopping: the disk does not answer" in world.log()
+    assert "stopping: the disk is not responding" in world.log()
 
 
 @pytest.mark.trio
@@ -417,7 +417,7 @@ async def test_a_machine_that_makes_no_more_processes_is_told_of_once(
     monkeypatch.setattr(os, "posix_spawn", refuse)
     monkeypatch.setattr(daemon_module, "KEEPER_AGAIN_S", 0.01)
     running = await start(world, nursery, keeper=Keeper())
-    await told_once(world, running, "no process can keep this daemon's last will", lambda: tried >= 5)
+    await told_once(world, running, "cannot start the crash notifier", lambda: tried >= 5)
 
 
 @pytest.mark.trio

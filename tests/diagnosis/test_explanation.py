@@ -102,7 +102,7 @@ def test_loss_at_one_node(cluster):
     for nodeid in (1, 3):
         found = next(found for found in cluster.explained(nodeid) if found.cause == "loss")
         assert found.sentence.startswith("node 3 loses packets, ")
-        assert found.remedy.startswith("look at cable")
+        assert found.remedy.startswith("check the cable")
         assert (found.nodes, found.undecided) == ((3,), "")
         assert [event.kind for event in found.evidence] == ["warning"]
 
@@ -240,4 +240,4 @@ def test_a_file_that_is_put_back_is_right_again(cluster):
     assert first(cluster).cause == "file"
     node.configuration_read(cluster.configuration(2), cluster.now)
     cluster.run(1.0)
-    assert first(cluster).sentence.endswith("node 2 takes its configuration again")
+    assert first(cluster).sentence.endswith("node 2 is reloading its configuration")

@@ -85,7 +85,7 @@ def test_a_file_system_without_lists(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "chown", _refuse)
     monkeypatch.setattr(os, "setxattr", refuse)
     before = set(os.listdir(qb_memory.DIRECTORY))
-    with pytest.raises(MachineError, match="cannot make shared memory: Operation not supported"):
+    with pytest.raises(MachineError, match="cannot create shared memory: Operation not supported"):
         SharedMemory("cpg", Credentials(os.getpid(), CLIENT_UID, CLIENT_UID), 5, 65536)
     ours = {name for name in set(os.listdir(qb_memory.DIRECTORY)) - before if name.startswith(f"qb-{os.getpid()}-")}
     assert not ours

@@ -29,7 +29,7 @@ def test_waits_until_the_address_is_there(monkeypatch: pytest.MonkeyPatch) -> No
     assert [text.partition(", ")[0] for text in told] == [
         "waiting for this node's address 198.51.100.1",
         "waiting for this node's address 198.51.100.2",
-        "the address 127.0.0.1 is there",
+        "the address 127.0.0.1 is now available",
     ]
 
 

@@ -112,7 +112,7 @@ def test_repeats_are_counted_not_written(log_file: Path) -> None:
 
     lines = written(log_file, log)
     assert lines.count("info    [TOTEM ] again") == REPEATS_PER_PERIOD
-    assert lines[-2:] == ["info    [TOTEM ] other", "info    [TOTEM ] again (and 90 times more)"]
+    assert lines[-2:] == ["info    [TOTEM ] other", "info    [TOTEM ] again (repeated 90 more times)"]
 
 
 def test_next_period_begins_afresh(log_file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -169,7 +169,7 @@ def test_a_link_is_followed_unless_another_user_has_made_it(
     before = (tmp_path / "precious").read_text()
     os.lchown(log_file, 64123, 64123)
     assert written(log_file, each_level, to_stderr=True) == before.splitlines()
-    assert f"cannot open the log file {log_file}: it is a link that another user has made" in capfd.readouterr().err
+    assert f"cannot open the log file {log_file}: it is a link created by another user" in capfd.readouterr().err
 
 
 def test_new_settings_take_effect_at_once(tmp_path: Path) -> None:

@@ -30,7 +30,7 @@ def test_the_service_sees_that_its_machine_was_put_back() -> None:
             assert machine.run("totemctl", "cluster", "create", "sea", "--transport", "udpu")[0] == 0
             machine.systemctl("restart", "totemd.service")
             assert wait_until(lambda: machine.run("totemctl", "status")[0] == 0, PATIENCE_S), machine.journal()
-            assert "a new session begins" not in machine.journal()
+            assert "starting a new session" not in machine.journal()
             assert machine.run("sh", "-ec", PUT_BACK)[0] == 0
-            assert wait_until(lambda: "a new session begins" in machine.journal(), PATIENCE_S), machine.journal()
+            assert wait_until(lambda: "starting a new session" in machine.journal(), PATIENCE_S), machine.journal()
             assert machine.run("totemctl", "status")[0] == 0

@@ -34,7 +34,7 @@ def test_a_ring_forms(make_lab: LabMaker, kinds: str, transport: str, zones: boo
     lab = link_local_lab(make_lab, kinds, transport, zones=zones)
     lab.start()
     assert lab.wait_formed().quorate
-    assert not re.search("cannot (send|open|ask)", lab.node(1).log_text())
+    assert not re.search("cannot (send|open|ask|probe)", lab.node(1).log_text())
 
 
 def test_the_same_address_on_two_links_of_which_one_comes_later(make_lab: LabMaker, tmp_path: Path) -> None:

@@ -73,9 +73,9 @@ def test_what_separates_nodes_is_said_in_one_line(make_loopback_lab: LabMaker, t
     before = lab.wait_formed(ring)
     lab.start([other_key])
     assert lab.wait_formed([other_key]).members == (3,)
-    assert wait_until(lambda: "no ring here" in other_key.log_text(), 15)
-    (line,) = [line for line in other_key.log_text().splitlines() if "no ring here" in line]
-    assert "datagrams under a key that this node does not have" in line
+    assert wait_until(lambda: "cannot join a ring" in other_key.log_text(), 15)
+    (line,) = [line for line in other_key.log_text().splitlines() if "cannot join a ring" in line]
+    assert "datagrams used a key that this node does not have" in line
     assert str(tmp_path / "other") in line
     assert sealing(other_key)["unknown key"] > 0
     lab.start([no_seal])
@@ -90,7 +90,7 @@ def test_an_open_ring_says_so_once_and_a_sealed_one_does_not(make_loopback_lab: 
         lab = make_loopback_lab("T", chosen)
         lab.start()
         lab.wait_formed()
-        assert lab.node(1).log_text().count("this ring is open") == count
+        assert lab.node(1).log_text().count("this ring is unencrypted") == count
 
 
 @pytest.mark.parametrize(

@@ -188,7 +188,7 @@ def test_log_settings_that_mean_nothing_change_nothing(alone: Alone, key: str, v
     alone.write(key, STRING, value)
     assert alone.node.configuration.logging == before
     assert not [effect for effect in alone.effects if isinstance(effect, ConfigureLogs)]
-    assert "the log is written as before" in alone.log()
+    assert "the logging settings are unchanged" in alone.log()
 
 
 def test_quorum_keys_are_judged_as_at_a_reload(alone: Alone) -> None:
@@ -200,7 +200,7 @@ def test_quorum_keys_are_judged_as_at_a_reload(alone: Alone) -> None:
     quorum = alone.node.configuration.quorum
     assert (quorum.two_node, quorum.wait_for_all, quorum.expected_votes) == (False, False, 5)
     alone.write("quorum.expected_votes", CmapType.I32, -3)
-    assert "the values before stay in force" in alone.log()
+    assert "the previous values stay in effect" in alone.log()
     assert alone.node.configuration.quorum == quorum
 
 

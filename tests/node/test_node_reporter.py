@@ -140,7 +140,7 @@ def test_a_machine_that_was_restarted_is_told_from_a_daemon(cluster):
         assert cluster.last(1, "started").details["machine"] == machine
     assert (
         cluster.events(1, "crashed")[1].text
-        == "the machine of node 1 was switched off, or started anew, while the daemon ran"
+        == "the host of node 1 was powered off or rebooted while the daemon was running"
     )
 
 

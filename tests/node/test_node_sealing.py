@@ -168,17 +168,17 @@ def test_who_has_another_key_is_alone_and_says_so_once(monkeypatch: pytest.Monke
     wire = started(*three)
     wire.run(FIRST_LOOK_S + 1)
     assert members_of(three[2]) == (3,)
-    (line,) = three[2].told("no ring here")
-    assert "datagrams under a key that this node does not have" in line
+    (line,) = three[2].told("cannot join a ring")
+    assert "datagrams used a key that this node does not have" in line
     assert members_of(three[0]) == (1, 2)
     (line,) = three[0].told("datagram from")
     assert "datagram from 10.0.0.3 dropped: sealed with a key that this node does not have" in line
-    assert not three[0].told("no ring here")
+    assert not three[0].told("cannot join a ring")
     wire.run(LOOK_S)
-    assert len(three[2].told("no ring here")) == len(three[0].told("datagram from")) == 1
+    assert len(three[2].told("cannot join a ring")) == len(three[0].told("datagram from")) == 1
     monkeypatch.setattr(sealing, "AGAIN_S", LOOK_S)
     wire.run(LOOK_S)
-    assert len(three[2].told("no ring here")) == 2
+    assert len(three[2].told("cannot join a ring")) == 2
 
 
 def test_two_clusters_of_one_name_notice_each_other():

@@ -385,7 +385,7 @@ def test_a_second_node_with_the_same_id_is_refused_as_long_as_the_first_one_live
         assert not hears(second, twin, air)
         assert hears(second, first, air)
         air.wait(0.4)
-    text = "node 1 is here already, and alive; give one of the two another node id, or stop it"
+    text = "node 1 is already connected and running; give one of the two another node id, or stop it"
     assert second.logged[1:] == [("warning", f"another node 1 (n1) is refused (duplicate): {text}")]
     assert ("warning", f"node 2 refuses this node (duplicate): {text}") in twin.logged
     assert not any("refuses" in line for _, line in first.logged)

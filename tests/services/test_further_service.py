@@ -65,7 +65,7 @@ def test_a_file_that_could_not_be_read_back_is_not_written():
     errors = []
     world.lives[1].node.files.persist(FILE, bytes(STATE_FILE_BYTES_MAX + 1), errors.append)
     assert len(errors) == 1
-    assert "are the most" in errors[0]
+    assert "bytes; the limit is" in errors[0]
 
 
 class Alone:

@@ -140,7 +140,7 @@ def test_diff(run: Run, file: str, capsys: pytest.CaptureFixture[str]) -> None:
 def test_misspelt_keys_are_told_of_before_anything_happens(run, daemon, file, capsys):
     accept(daemon, "config_propose")
     Path(file).write_text(TEXT.replace("token: 1000", "tokn: 2000"))
-    warning = f"{file}:4: totem.tokn: unknown key, not obeyed; did you mean token?"
+    warning = f"{file}:4: totem.tokn: unknown key, ignored; did you mean token?"
     assert run("config", "validate", file) == 0
     assert capsys.readouterr().err == f"totemctl: warning: {warning}\n"
     assert run("--json", "config", "apply", file, "--dry-run") == 0
@@ -454,7 +454,7 @@ def test_misspelt_keys_are_told_of_before_an_edit_is_applied(run, daemon, capsys
     # Nobody answers the question.
     monkeypatch.setattr("sys.stdin", io.StringIO())
     assert run("config", "edit") == 1
-    assert "totem.tokn: unknown key, not obeyed; did you mean token?" in capsys.readouterr().err
+    assert "totem.tokn: unknown key, ignored; did you mean token?" in capsys.readouterr().err
     assert asked(daemon, "config_propose") == []
 
 

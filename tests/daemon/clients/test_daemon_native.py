@@ -461,7 +461,7 @@ def directory_in_the_way(path: Path) -> None:
 def test_what_is_no_socket_is_not_removed(tmp_path: Path, make: Callable[[Path], None]) -> None:
     path = tmp_path / "totemd.sock"
     make(path)
-    with pytest.raises(MachineError, match="in the way"):
+    with pytest.raises(MachineError, match="exists and is not a socket"):
         Listener(path)
     assert path.exists()
 

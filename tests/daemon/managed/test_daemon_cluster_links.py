@@ -48,7 +48,7 @@ def test_a_second_network_of_an_open_ring_can_go():
     text = cluster(SECOND, nodes=2).replace("crypto_cipher: aes256", "crypto_cipher: none")
     assert front(text, (1, 2), None)._not_reached_over({0}) == []
     (warning,) = loaded(text).warnings
-    assert "uses its first network alone" in warning.text
+    assert "uses only its first network" in warning.text
 
 
 @pytest.mark.parametrize(
@@ -94,4 +94,4 @@ def test_a_port_that_leaves_none_for_a_new_network_is_refused():
     before = cluster(nodes=2).replace("totem {", "totem {\n    interface {\n        mcastport: 65535\n    }", 1)
     after = cluster(SECOND, nodes=2).replace("config_version: 1", "config_version: 2")
     (error,) = compare(loaded(before), loaded(after)).errors
-    assert "65535 stays in force until a restart, and leaves no port for link 1" in str(error)
+    assert "65535 stays in effect until a restart, and leaves no port for link 1" in str(error)

@@ -50,7 +50,7 @@ def test_what_anybody_can_guess_is_no_key(tmp_path: Path, data: bytes) -> None:
     path = tmp_path / "key"
     path.write_bytes(data)
     with pytest.raises(
-        ConfigError, match=rf"^{path}: this is no key, for it .*'totemctl cluster keygen FILE' makes one"
+        ConfigError, match=rf"^{path}: the key is too weak: it .*'totemctl cluster keygen FILE' makes one"
     ):
         read_keys(path)
 
@@ -75,6 +75,6 @@ def test_who_may_not_read_the_key_is_not_told_to_make_one(tmp_path: Path, monkey
         raise PermissionError(errno.EACCES, "Permission denied")
 
     monkeypatch.setattr(Path, "open", refuse)
-    with pytest.raises(MachineError, match=r"Permission denied; .* try again as one of them") as caught:
+    with pytest.raises(MachineError, match=r"Permission denied; .* retry as one of them") as caught:
         read_keys(tmp_path / "key")
     assert "keygen" not in str(caught.value)
