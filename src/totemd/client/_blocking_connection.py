@@ -146,7 +146,7 @@ class BlockingConnection(Closing):
             raise CannotConnect(where, why_not_connected(where, error, protocol.end)) from None
         except ConnectionLost as error:
             connection.close()
-            raise CannotConnect(where, f"{protocol.end.called} at {where} did not let us in: {error}") from None
+            raise CannotConnect(where, f"{protocol.end.called} at {where} refused the connection: {error}") from None
         except BaseException:
             connection.close()
             raise
@@ -269,7 +269,7 @@ class BlockingConnection(Closing):
                 rest = rest[self._socket.send(rest) :]
             except BlockingIOError:
                 if deadline is not None and time.monotonic() >= deadline and len(rest) == len(frame):
-                    raise TryAgain("try_again", "the daemon takes no more messages for now") from None
+                    raise TryAgain("try_again", "the daemon is not accepting more messages for now") from None
                 self._exchange(None if len(rest) < len(frame) else deadline)
             except OSError:
                 raise self._end() from None

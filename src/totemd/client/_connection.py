@@ -299,7 +299,7 @@ async def open_connection(path: str, name: str, backlog: Backlog, end: OtherEnd 
     except OSError as error:
         raise CannotConnect(path, why_not_connected(path, error, end)) from None
     except ConnectionLost as error:
-        raise CannotConnect(path, f"{end.called} at {path} did not let us in: {error}") from None
+        raise CannotConnect(path, f"{end.called} at {path} refused the connection: {error}") from None
 
 
 async def _hello(stream: LocalStream, protocol: ClientProtocol) -> Welcome:
@@ -311,7 +311,7 @@ async def _hello(stream: LocalStream, protocol: ClientProtocol) -> Welcome:
         if isinstance(incoming, Welcome):
             return incoming
         if incoming is not None:
-            raise ProtocolError(f"{protocol.end.called} spoke before its hello")
+            raise ProtocolError(f"{protocol.end.called} sent a frame before its hello")
         await _receive(stream, protocol)
 
 

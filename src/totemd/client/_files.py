@@ -265,7 +265,7 @@ class Lock:
     @property
     def lease(self) -> Lease:
         """The lock's lease: its fencing `token`, and the time `until` which the lock is guaranteed to be held."""
-        assert self._lease is not None, "the lock is had in its `with`"
+        assert self._lease is not None, "the lock is held only inside its `with` block"
         return self._lease
 
     @property

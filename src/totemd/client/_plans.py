@@ -136,7 +136,7 @@ def _renew_first(name: str, token: int, lease_s: float) -> Plan[None]:
     except TotemdClientError as error:
         with suppress(TotemdClientError):
             yield files.lock_release(name, token)
-        raise Refused("locked", f"lock {name!r} came, and could not be kept: {error}") from None
+        raise Refused("locked", f"lock {name!r} was granted, but could not be kept: {error}") from None
 
 
 def keep(lease: Lease, now: Callable[[], float] = clock) -> Plan[None]:

@@ -67,7 +67,7 @@ class ReconnectingClient(BlockingClient):
 
     def _have_connection(self, timeout_s: float | None) -> None:
         if not self._restore(_deadline(timeout_s)):
-            raise self._hindrance or ConnectionLost(f"{self._protocol.end.called} has not let us in again yet")
+            raise self._hindrance or ConnectionLost(f"not reconnected to {self._protocol.end.called} yet")
 
     def _wait_for_events(self, done: Callable[[], bool], timeout_s: float | None) -> bool:
         deadline = _deadline(timeout_s)

@@ -184,7 +184,7 @@ class BlockingClient(BlockingConnection):
         self._have_connection(timeout_s)
         posted_on, self._posted_on = self._posted_on, None
         if posted_on not in (None, self._protocol):
-            raise ConnectionLost("the connection was lost, and maybe some of what was posted with it")
+            raise ConnectionLost("the connection was lost, and some posted messages may have been lost with it")
         request_id, frame = self._protocol.request(requests.ping())
         self._awaited.add(request_id)
         try:

@@ -234,7 +234,7 @@ def _made(made: type[T], value: object) -> T:
     try:
         return made(**{name: fields[name] for name in names.__slots__ if name in fields})
     except TypeError as error:
-        raise ProtocolError(f"an answer of an unknown form: {error}") from None
+        raise ProtocolError(f"malformed reply: {error}") from None
 
 
 def _all(made: type[T], value: object, name: str) -> tuple[T, ...]:
@@ -245,7 +245,7 @@ def _field(value: object, name: str) -> Any:
     try:
         return records.as_map(value)[name]
     except KeyError:
-        raise ProtocolError(f"an answer without {name}") from None
+        raise ProtocolError(f"the reply has no {name}") from None
 
 
 def _entry(value: object) -> FileEntry:
@@ -269,7 +269,7 @@ TOTEMD_FILES: Final = OtherEnd(
     called="totemd-files",
     socket=DEFAULT_SOCKET,
     variable=SOCKET_VARIABLE,
-    for_whom="everybody may use it, so its directory must be open to all",
+    for_whom="any user may connect, so the socket's directory must be accessible to all users",
     decode_event=_decode_event,
     buffer_bytes=FILES_BUFFER_BYTES,
 )

@@ -35,7 +35,7 @@ def _metric(fields: dict[str, Any]) -> Metric:
     value = fields.get("value")
     several = value.values() if isinstance(value, dict) else () if value is None else (value,)
     if not all(isinstance(word, str) for word in words.values()) or not words["name"]:
-        raise ProtocolError("a metric of an unknown form")
+        raise ProtocolError("malformed metric")
     if not all(isinstance(one, int | float | str) for one in several):
         raise ProtocolError(f"metric {words['name']!r}: a value of an unexpected type")
     return Metric(**words, value=value)

@@ -45,7 +45,7 @@ def text(status: Status | None, metrics: Iterable[Metric] = (), nodes: Sequence[
     If the daemon did not reply, pass None for `status`: the result then contains only `totemd_up 0`.
     """
     found: list[_Values] = [
-        _gauge("totemd_up", "1: the daemon has answered; 0: it has not", (), [((), status is not None)])
+        _gauge("totemd_up", "1 if the daemon answered, otherwise 0", (), [((), status is not None)])
     ]
     if status is not None:
         found += [_gauge(family.name, family.help, family.labels, family.read(status, nodes)) for family in FAMILIES]
@@ -210,62 +210,72 @@ FAMILIES: Final = (
     Family(
         "ha_cluster_corosync_quorate",
         (),
-        "1: this node's part of the cluster has quorum",
+        "1 if this node's partition has quorum",
         lambda status, nodes: [((), status.quorate)],
     ),
     Family(
         "ha_cluster_corosync_quorum_votes",
         ("type",),
-        "votes, by type: expected_votes, highest_expected, total_votes (those that are present), quorum (those needed)",
+        "votes by type: expected_votes, highest_expected, total_votes (present), quorum (required)",
         _quorum_votes,
     ),
     Family("ha_cluster_corosync_member_votes", (*_NODE, "local"), "votes of each member", _member_votes),
     Family(
         "ha_cluster_corosync_rings",
         ("ring_id", "node_id", "number", "address"),
-        "each of this node's links; 1: it reaches all other members",
+        "1 if this link of this node reaches all other members",
         _rings,
     ),
-    Family("ha_cluster_corosync_ring_errors", (), "links of this node that do not", _ring_errors),
-    Family("totemd_info", (*_NODE, "cluster", "version"), "always 1; its labels say who answers", _info),
-    Family("totemd_member", _NODE, "each known node; 1: it is in this node's ring", _members),
-    Family("totemd_latency_seconds", _NODE, "how long a packet to another member and back takes", _latencies),
+    Family(
+        "ha_cluster_corosync_ring_errors",
+        (),
+        "number of this node's links that do not reach all other members",
+        _ring_errors,
+    ),
+    Family(
+        "totemd_info",
+        (*_NODE, "cluster", "version"),
+        "always 1; the labels identify the node, cluster and version",
+        _info,
+    ),
+    Family("totemd_member", _NODE, "1 if the node is a member of this node's ring, for each known node", _members),
+    Family("totemd_latency_seconds", _NODE, "round-trip time to another member", _latencies),
     Family(
         "totemd_loss_ratio",
         (*_NODE, "direction"),
-        "which part of the packets from another member, or to it, gets lost: 0 to 1",
+        "fraction of the packets from or to another member that are lost, 0 to 1",
         _losses,
     ),
-    Family("totemd_link_up", _LINK, "1: this node reaches that one over this link", _of_links(lambda link: link.up)),
+    Family("totemd_link_up", _LINK, "1 if the other node is reachable over this link", _of_links(lambda link: link.up)),
     Family(
         "totemd_link_latency_seconds",
         _LINK,
-        "the same by link, where there can be several",
+        "round-trip time to another node over this link",
         _of_links(lambda link: None if link.latency_ms is None else link.latency_ms / 1000),
     ),
     Family(
         "totemd_link_loss_ratio",
         _LINK,
-        "the same by link: which part of the last hundred pings or so was not answered",
+        "fraction of roughly the last 100 pings on this link that were not answered",
         _of_links(lambda link: None if link.loss_percent is None else link.loss_percent / 100),
     ),
     Family(
         "totemd_warnings",
         ("kind",),
-        "what is not as it should be, as `status` warns of it; also refused: so many nodes do not let this one in, and "
-        "kept out: it stays out of the others' ring",
+        "warnings of `status` by kind; also refused (number of nodes that refuse this node) and kept out (this node "
+        "stays out of the others' ring)",
         _warnings,
     ),
     Family(
         "totemd_configuration_version",
         (),
-        "version of the configuration in force: nodes that differ have different files",
+        "version of the active configuration; nodes with different values have different files",
         _configuration_version,
     ),
     Family(
         "totemd_configuration_waiting",
         (),
-        "settings in the file that are not in effect until the daemon is restarted",
+        "number of settings in the file that take effect only after a restart of the daemon",
         _configuration_waiting,
     ),
 )

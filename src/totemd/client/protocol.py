@@ -54,7 +54,7 @@ TOTEMD: Final = OtherEnd(
     called="the daemon",
     socket="/run/totemd/totemd.sock",
     variable="TOTEMD_SOCKET",
-    for_whom="only root and the daemon's own user may use it, and whom corosync.conf names in uidgid or readers",
+    for_whom="only root, the daemon's own user, and users listed under uidgid or readers in corosync.conf may use it",
     decode_event=decode_event,
 )
 
@@ -155,7 +155,7 @@ class ClientProtocol:
             try:
                 frame = self._decoder.take()
             except BadFrame as error:
-                raise ProtocolError(f"{self.end.called} sent no valid frame: {error}") from None
+                raise ProtocolError(f"{self.end.called} sent an invalid frame: {error}") from None
             if frame is None:
                 return None
             incoming = self._read(frame, before - self._decoder.buffered_bytes)
@@ -207,7 +207,7 @@ class ClientProtocol:
             return None
         of = frame.get("of")
         if not isinstance(of, int):
-            raise ProtocolError(f"event {name!r} does not say which subscription it is of")
+            raise ProtocolError(f"event {name!r} does not identify its subscription")
         return Pushed(of, event, size_bytes + EVENT_COST_BYTES)
 
 
@@ -223,13 +223,13 @@ def _encode(request_id: int, request: Request[Any]) -> bytes:
 
 def _error(value: object) -> Refused:
     if not isinstance(value, dict):
-        raise ProtocolError("an error of an unknown form")
+        raise ProtocolError("malformed error reply")
     return refusal(str(value.get("code", "unknown")), str(value.get("message", "")), value.get("change"))
 
 
 def too_many_events() -> ConnectionLost:
     """Return the error for a client that lets events pile up while it awaits replies."""
-    return ConnectionLost(f"events were not taken: more than {QUEUED_BYTES_MAX} bytes waited in this client")
+    return ConnectionLost(f"events were not read: more than {QUEUED_BYTES_MAX} bytes were queued in this client")
 
 
 def why_not_connected(path: str, error: OSError, end: OtherEnd = TOTEMD) -> str:
@@ -240,7 +240,7 @@ def why_not_connected(path: str, error: OSError, end: OtherEnd = TOTEMD) -> str:
             f"Start {end.program}, or name its socket with --socket or {end.variable}"
         )
     if isinstance(error, ConnectionRefusedError):
-        return f"no {end.program} at {path}: nobody listens there (it may have been killed). Start {end.program} again"
+        return f"no {end.program} at {path}: nothing is listening (it may have been killed). Start {end.program} again"
     if isinstance(error, PermissionError):
         return f"permission denied on {path}: {end.for_whom}"
     if isinstance(error, TimeoutError):

@@ -50,7 +50,7 @@ def merge(uploader: Uploader, items: Sequence[Item], path: str) -> None:
     filled = {parent(one) for one in present if one != "/"}
     in_the_way = sorted(one for one in filled & wanted.keys() if wanted[one].kind != DIRECTORY)
     if in_the_way:
-        raise CommandError(f"nothing was changed, as directories are in the way: remove {listed(in_the_way)}")
+        raise CommandError(f"nothing was changed because directories are in the way: remove {listed(in_the_way)}")
     (Usage.of(wanted.values()) - Usage.of(present[one] for one in wanted if one in present)).check(status)
     uploader.write(wanted, present)
 
@@ -106,8 +106,8 @@ class _Arrival:
         """Refuse to overwrite entries without `replaces`, unless an interrupted run of this command wrote them."""
         self._replaces = bool(replaces)
         if self._taken and not replaces and not (self._leftovers and self._is_all_ours()):
-            hint = "" if replaces is None else " (--replace has the new instead)"
-            raise CommandError(f"nothing was changed, as there is already {listed(self._taken)}{hint}")
+            hint = "" if replaces is None else " (use --replace to overwrite)"
+            raise CommandError(f"nothing was changed because these paths already exist: {listed(self._taken)}{hint}")
         if not replaces and _has_other_entries(self._listing, self._wanted):
             self._wanted.pop("/", None)
 
@@ -162,7 +162,7 @@ class _Arrival:
             renames.append(Group(steps))
         changes = list(batches([*renames, self._last_steps(places.values())]))
         if len(changes) > 1:
-            self._announce_parts(f"{len(self._tops)} entries at the top are too many for one change")
+            self._announce_parts(f"{len(self._tops)} top-level entries are too many for one change")
         is_partly_there = bool(self._taken) and not self._replaces
         try:
             self._begin(places.values())

@@ -16,10 +16,11 @@ def _add_older(commands: Commands) -> None:
     old = commands.add(
         "old",
         "cli.files.reading:old",
-        "list older versions of a file, or of what lay in a directory",
-        "List older versions of a file, or of what lay in a directory, the latest first. For root.",
+        "list older versions of a file or a directory's contents",
+        "List older versions of a file or a directory's contents, newest first. Requires root.",
         f"""\
-Each node keeps its own, for 14 days and up to 512 MiB or a quarter of its disk: one that was away has not got all.
+Each node keeps its own history, for 14 days and up to 512 MiB or a quarter of its disk. A node that was offline does
+not have every version.
 
 {EXIT}""",
     )
@@ -27,12 +28,12 @@ Each node keeps its own, for 14 days and up to 512 MiB or a quarter of its disk:
     restore = commands.add(
         "restore",
         "cli.files.restoring:restore",
-        "bring back how a file or a directory was",
-        "Have a file, or a directory with all that was in it, as it was at that time. For root.",
+        "restore a file or a directory to an earlier state",
+        "Restore a file, or a directory and its contents, to its state at TIME. Requires root.",
         f"""\
-Contents, modes, owners and times are restored. That is a new change: what is there now becomes an older version. What
-came later stays, so what was renamed since is in both places afterwards. TIME is a time of day on this node
-(2026-12-24 18:00, or 18:00 for today), or how long ago: 10m, 2h, 3d.
+Contents, modes, owners and times are restored. A restore is a new change: the current content becomes an older version.
+Entries created later are kept, so a file that was renamed since then ends up under both names. TIME is this node's
+local time (2026-12-24 18:00, or 18:00 for today), or an age: 10m, 2h, 3d.
 
 If this node's history has a gap, the command restores the closest state that it knows, lists the paths that are missing
 or may differ, and exits with status 1. Try another node then.
@@ -42,29 +43,29 @@ or may differ, and exits with status 1. Try another node then.
 example:
   totemctl files restore --at 10m /web      after `rm -r` of the wrong directory""",
     )
-    restore.add_argument("--at", metavar="TIME", required=True, type=moment_from, help="how it was then")
+    restore.add_argument("--at", metavar="TIME", required=True, type=moment_from, help="the time to restore to")
     add_path(restore)
     outcome = commands.add(
         "outcome",
         "cli.files.reading:outcome",
-        "say what became of a change that was not answered in time",
-        "A command whose change was not answered in time says its name, and ends with exit status 4. This tells\n"
-        "later, on any node, whether it was done.",
+        "show the outcome of a change that timed out",
+        "If a change times out, the command prints the change's name and exits with status 4. Use that name later,\n"
+        "on any node, to find out whether the change was applied.",
         """\
-Exit status: 0 it was done, 1 it was not and will not be, or error, 2 no quorum, 4 it is not known, 64 wrong usage.""",
+Exit status: 0 applied, 1 not applied (and never will be) or error, 2 no quorum, 4 unknown, 64 wrong usage.""",
     )
-    outcome.add_argument("name", metavar="CHANGE", help="its name")
+    outcome.add_argument("name", metavar="CHANGE", help="the name of the change")
 
 
 def _add_whole(commands: Commands) -> None:
     backup = commands.add(
         "backup",
         "cli.files.whole:backup",
-        "write everything into an archive",
-        "Write all files, as they are at one moment, into an archive of tar, with owners, modes and times.",
+        "write all shared files to a tar archive",
+        "Write a consistent snapshot of the shared files to a tar archive, with owners, modes and times.",
         f"""\
-Root's has the secrets as well, so keep it as safe as those; others get what they may read. If its name ends in .gz,
-.bz2 or .xz it is compressed. `totemctl files import` puts it back.
+A backup made by root includes the secrets, so protect it accordingly. Other users get the files that they can read.
+The archive is compressed if FILE ends in .gz, .bz2 or .xz. Restore it with `totemctl files import`.
 
 {EXIT}
 
@@ -75,14 +76,14 @@ example:
     import_ = commands.add(
         "import",
         "cli.files.whole:import_",
-        "take over a backup, a directory, or Proxmox's config.db",
+        "import a backup, a directory, or Proxmox's config.db",
         "Import a backup, a directory, or the database of Proxmox's pmxcfs, with modes, owners and times. Nothing is\n"
-        "changed unless all of it fits. For root.",
+        "changed unless everything fits. Requires root.",
         f"""\
-Other clients see all of it at one moment, unless the command says that it arrives in parts. After an interruption run
+The import is atomic for other clients, unless the command reports that it arrives in parts. If it is interrupted, run
 the same command again.
 
-What is in private/ becomes a secret. Of pmxcfs that is priv/, which becomes private/, and nodes/N/priv/, which becomes
+Files in private/ become secrets. In a pmxcfs database, priv/ becomes private/, and nodes/N/priv/ becomes
 private/nodes/N/.
 
 {EXIT}
@@ -92,6 +93,6 @@ examples:
   totemctl files import /srv/configuration
   totemctl files import /var/lib/pve-cluster/config.db""",
     )
-    import_.add_argument("--replace", action="store_true", help="instead of what has the same names at the top")
-    import_.add_argument("--without-private", action="store_true", help="leave the secrets out")
+    import_.add_argument("--replace", action="store_true", help="replace top-level entries that have the same names")
+    import_.add_argument("--without-private", action="store_true", help="do not import secrets")
     import_.add_argument("source", metavar="FILE", help="the archive, the directory or the database")

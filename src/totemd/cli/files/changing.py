@@ -35,7 +35,7 @@ def put(arguments: Namespace) -> int:
             # The mode in the put step applies only if the file is new.
             steps.append({"do": "rights", "path": arguments.path, "mode": mode})
         version = files.change(steps)
-    text = f"{printable(arguments.path)} has {len(data)} bytes, version {version}."
+    text = f"Wrote {printable(arguments.path)}: {len(data)} bytes, version {version}."
     say(arguments, text, path=arguments.path, size=len(data), version=version)
     return 0
 
@@ -57,16 +57,16 @@ def _put_directory(arguments: Namespace) -> int:
     from totemd.cli.files.uploading import Uploader
 
     if arguments.file in (None, "-") or not Path(arguments.file).is_dir():
-        raise CommandError("with -r name the directory whose contents shall be there")
+        raise CommandError("with -r, FILE must be a directory")
     if arguments.if_version is not None:
-        raise WrongUsage("a directory has no version of its own: --if-version is for files")
+        raise WrongUsage("--if-version applies only to files: a directory has no version of its own")
     path, top = arguments.path, Path(arguments.file)
     items = list(read_directory(top))
     with connected(arguments) as files:
         uploader = Uploader(files, Progress(arguments))
         kind = kind_of(files, path)
         if kind not in ("", "directory"):
-            raise CommandError(f"{printable(path)} is no directory")
+            raise CommandError(f"{printable(path)} is not a directory")
         # The store returns the path in normalized form.
         directory, is_atomic = files.stat(path if kind else parent(path)).path, False
         if kind:
@@ -75,7 +75,7 @@ def _put_directory(arguments: Namespace) -> int:
             name = path.rpartition("/")[2]
             is_atomic = arrive(uploader, [replace(item, names=(name, *item.names)) for item in items], directory)
     count = len(items) - 1
-    text = f"{printable(path)} has what is in {printable(str(top))}: {count} entries."
+    text = f"Copied {printable(str(top))} to {printable(path)}: {count} entries."
     refused = report_refused(arguments, uploader, directory)
     say(arguments, text, path=path, entries=count, atomic=is_atomic, metadata_refused=refused)
     return 0
@@ -84,7 +84,7 @@ def _put_directory(arguments: Namespace) -> int:
 def rm(arguments: Namespace) -> int:
     """Run `totemctl files rm`."""
     if arguments.if_version is not None and len(arguments.paths) > 1:
-        raise WrongUsage("--if-version is for one file at a time")
+        raise WrongUsage("--if-version requires a single path")
     step = {"do": "remove", "whole": arguments.recursive, "if_version": arguments.if_version}
     return _change(arguments, [{**step, "path": path} for path in arguments.paths], "removed")
 
@@ -96,7 +96,9 @@ def mv(arguments: Namespace) -> int:
         if kind_of(files, to) == "directory":
             to = below(to, arguments.path.rpartition("/")[2])
         version = files.rename(arguments.path, to, replaces=not arguments.no_clobber)
-    say(arguments, f"{printable(arguments.path)} is {printable(to)} now.", path=arguments.path, to=to, version=version)
+    say(
+        arguments, f"Moved {printable(arguments.path)} to {printable(to)}.", path=arguments.path, to=to, version=version
+    )
     return 0
 
 
@@ -109,13 +111,13 @@ def mkdir(arguments: Namespace) -> int:
             above = ["/" + "/".join(names[:depth]) for depth in range(1, len(names))]
             steps += [{"do": "directory", "path": one, "may_exist": True} for one in above]
         steps.append({"do": "directory", "path": path, "may_exist": arguments.parents, "mode": arguments.mode})
-    return _change(arguments, steps, "made")
+    return _change(arguments, steps, "created")
 
 
 def ln(arguments: Namespace) -> int:
     """Run `totemctl files ln`."""
     arguments.paths = [arguments.path]
-    return _change(arguments, [{"do": "link", "path": arguments.path, "to": arguments.to}], "made")
+    return _change(arguments, [{"do": "link", "path": arguments.path, "to": arguments.to}], "created")
 
 
 def _change(arguments: Namespace, steps: list[dict[str, object]], word: str) -> int:
@@ -135,9 +137,9 @@ def limits(arguments: Namespace) -> int:
         found = files.status()
     now = found["limits"]
     text = (
-        f"A file may have {now['file_bytes']} bytes.\n"
-        f"All together may have {now['total_bytes']} bytes, and have {found['bytes']}.\n"
-        f"There may be {now['entries']} entries, and are {found['entries']}."
+        f"File size:  at most {now['file_bytes']} bytes\n"
+        f"Total size: at most {now['total_bytes']} bytes, {found['bytes']} used\n"
+        f"Entries:    at most {now['entries']}, {found['entries']} used"
     )
     say(arguments, text, **now)
     return 0
@@ -146,7 +148,7 @@ def limits(arguments: Namespace) -> int:
 def forget(arguments: Namespace) -> int:
     """Run `totemctl files forget`."""
     if arguments.lost == (arguments.node is not None):
-        raise WrongUsage("one of NODE and --lost is needed")
+        raise WrongUsage("specify either NODE or --lost")
     if arguments.lost:
         return _go_on(arguments)
     with connected(arguments) as files:
@@ -154,14 +156,12 @@ def forget(arguments: Namespace) -> int:
         found = [copy for copy in copies if arguments.node in (copy["name"], str(copy["nodeid"]))]
         if len({copy["nodeid"] for copy in found}) != 1:
             known = ", ".join(f"{copy['name']} ({copy['nodeid']})" for copy in copies)
-            raise CommandError(f"{arguments.node!r} is no node with a copy, by name or id; there are: {known}")
+            raise CommandError(f"no replica on node {arguments.node!r}: expected the name or id of one of {known}")
         copy = found[0]
         if copy["here"]:
-            raise CommandError(
-                f"{copy['name']} is here, and its copy counts. To have none there, stop totemd-files first"
-            )
+            raise CommandError(f"the replica on {copy['name']} is present: stop totemd-files there first")
         files.forget(copy["nodeid"])
-    say(arguments, f"The copy of {copy['name']} counts no more.", nodeid=copy["nodeid"], name=copy["name"])
+    say(arguments, f"Forgot the replica on {copy['name']}.", nodeid=copy["nodeid"], name=copy["name"])
     return 0
 
 
@@ -172,19 +172,19 @@ def _go_on(arguments: Namespace) -> int:
         names = ", ".join(map(printable, lost))
         damaged = [copy["name"] for copy in status["copies"] if copy.get("damaged")]
         if status["reason"] not in ("no_majority", "damaged"):
-            why = printable(status["text"]) or "they can be changed"
-            raise CommandError(f"--lost is for files that cannot be changed as half of the copies are away: {why}")
+            why = printable(status["text"]) or "the shared files are writable"
+            raise CommandError(f"--lost applies only when missing replicas block writes: {why}")
         if arguments.yes:
             files.go_on()
     sentences = []
     if lost and arguments.yes:
-        sentences.append(f"The copies of these nodes count no more: {names}.")
+        sentences.append(f"Forgot the replicas on these nodes: {names}.")
     elif lost:
-        sentences.append(f"These copies would count no more, and what only they had would be gone: {names}.")
+        sentences.append(f"These replicas would be forgotten, and writes that only they have would be lost: {names}.")
     if damaged:
         verb = "are" if arguments.yes else "would be"
         sentences.append(f"The writes that these replicas have lost {verb} given up: {printable(', '.join(damaged))}.")
     if not arguments.yes:
-        sentences.append("Do it with --yes.")
+        sentences.append("Add --yes to proceed.")
     say(arguments, " ".join(sentences), lost=lost, damaged=damaged, done=arguments.yes)
     return 0

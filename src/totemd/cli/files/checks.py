@@ -26,7 +26,7 @@ def check_items(items: Sequence[Item], path: str, status: Mapping[str, Any]) -> 
     """Raise CommandError unless each item can exist below `path`."""
     found = list(_problems(items, path, status["limits"]["file_bytes"]))
     if found:
-        raise CommandError(f"nothing was changed, as not all of it can be in the files: {listed(found, '; ')}")
+        raise CommandError(f"nothing was changed because some entries are invalid: {listed(found, '; ')}")
 
 
 def _problems(items: Sequence[Item], path: str, file_bytes: int) -> Iterator[str]:
@@ -43,19 +43,19 @@ def _problems(items: Sequence[Item], path: str, file_bytes: int) -> Iterator[str
             yield f"{name}: {error}"
             continue
         if item.kind == OTHER:
-            yield f"{name} is neither a file nor a directory nor a link"
+            yield f"{name} is not a file, directory or link"
         elif item.kind == LINK and not _is_text(target := item.read().decode(errors="surrogateescape")):
             yield f"{name} is a link whose target is not UTF-8"
         elif item.kind == LINK and not is_safe_link(names, target):
-            yield f"{name} leads out of the files: only relative links that stay inside are possible"
+            yield f"{name} points outside the shared files: only relative links that stay inside are supported"
         elif item.kind == FILE and item.size > file_bytes:
-            yield f"{name} has {item.size} bytes, and a file may have {file_bytes}"
+            yield f"{name} has {item.size} bytes, but the limit per file is {file_bytes}"
         elif not all(_is_text(one) and len(one) <= NAME_MAX for one in (item.owner, item.group)):
             yield f"{name} has an invalid owner or group: expected 1 to {NAME_MAX} characters of UTF-8"
         elif kinds.get(item.names[:-1], DIRECTORY) != DIRECTORY:
             yield f"{name} is below something that is not a directory"
         elif item.names in seen:
-            yield f"{name} is there twice"
+            yield f"{name} occurs twice"
         seen.add(item.names)
 
 
@@ -93,7 +93,7 @@ class Usage:
         if not self.fits(status):
             limits = status["limits"]
             raise CommandError(
-                f"nothing was changed, as there is no room: the files would have {status['entries'] + self.entries} "
-                f"entries with {status['bytes'] + self.size} bytes, and the limits are {limits['entries']} and "
-                f"{limits['total_bytes']}. Raise them with totemctl files limits"
+                "nothing was changed because there is no room: the shared files would have "
+                f"{status['entries'] + self.entries} entries with {status['bytes'] + self.size} bytes, and the limits "
+                f"are {limits['entries']} and {limits['total_bytes']}. Raise them with totemctl files limits"
             )

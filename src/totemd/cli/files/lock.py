@@ -118,7 +118,7 @@ def _keep(arguments: Namespace, command: list[str], parent: int) -> int:
             with files.lock(arguments.name, lease_s=arguments.lease, wait_s=arguments.wait) as held:
                 return run.until_end(held.lease)
         except LockLost as error:
-            raise LostError(f"{error}; {command[0]} was ended") from None
+            raise LostError(f"{error}; {command[0]} was terminated") from None
         except Refused as error:
             if error.code != "locked":
                 raise

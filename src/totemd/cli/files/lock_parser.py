@@ -8,8 +8,10 @@ from totemd.cli.command_line import time_up_to
 def add_lock(lock: argparse.ArgumentParser) -> None:
     """Add the arguments of `totemctl lock`."""
     add_lock_options(lock, default=True)
-    lock.add_argument("name", metavar="NAME", help="of the lock; for who is not root it begins with USER/")
-    lock.add_argument("command", metavar="-- COMMAND ...", nargs=argparse.REMAINDER, help="what to run with it")
+    lock.add_argument("name", metavar="NAME", help="the lock's name; must begin with USER/ unless you are root")
+    lock.add_argument(
+        "command", metavar="-- COMMAND ...", nargs=argparse.REMAINDER, help="the command to run while holding the lock"
+    )
 
 
 def add_lock_options(lock: argparse.ArgumentParser, *, default: bool) -> None:
@@ -19,14 +21,14 @@ def add_lock_options(lock: argparse.ArgumentParser, *, default: bool) -> None:
         metavar="SECONDS",
         type=time_up_to(3600, 1),
         default=20.0 if default else argparse.SUPPRESS,
-        help="how long after its holder has failed the lock passes on (default: 20)",
+        help="how long after its holder fails the lock is released (default: 20)",
     )
     lock.add_argument(
         "--wait",
         metavar="SECONDS",
         type=time_up_to(10**9),
         default=0.0 if default else argparse.SUPPRESS,
-        help="how long to wait until it is free (default: 0)",
+        help="how long to wait for the lock (default: 0)",
     )
     lock.add_argument(
         "--pid-namespace",

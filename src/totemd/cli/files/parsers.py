@@ -17,7 +17,7 @@ def _mode(text: str) -> int:
     except ValueError:
         mode = -1
     if not 0 <= mode <= 0o777:
-        raise argparse.ArgumentTypeError(f"{text!r} is no mode: octal numbers up to 777 are")
+        raise argparse.ArgumentTypeError(f"invalid mode {text!r}: expected an octal number up to 777")
     return mode
 
 
@@ -25,7 +25,9 @@ def _size(text: str) -> int:
     units = {"K": 1024, "M": 1024**2, "G": 1024**3}
     digits, unit = (text[:-1], units[text[-1]]) if text[-1:] in units else (text, 1)
     if not digits.isdecimal() or not int(digits):
-        raise argparse.ArgumentTypeError(f"{text!r} is no size: bytes are, also as 512K, 128M or 4G")
+        raise argparse.ArgumentTypeError(
+            f"invalid size {text!r}: expected a number of bytes, or a size such as 512K, 128M or 4G"
+        )
     return int(digits) * unit
 
 
@@ -40,7 +42,9 @@ def add_commands(commands: Commands) -> None:
 
 
 def _add_top(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("path", metavar="PATH", nargs="?", default="/", type=place, help="in the files (default: /)")
+    parser.add_argument(
+        "path", metavar="PATH", nargs="?", default="/", type=place, help="path in the shared files (default: /)"
+    )
 
 
 def _add_if_version(parser: argparse.ArgumentParser, help_: str) -> None:
@@ -51,23 +55,23 @@ def _add_views(commands: Commands) -> None:
     commands.add(
         "status",
         "cli.files.reading:status",
-        "say whether the files can be changed, and who has copies",
+        "show whether the files are writable, and list the replicas",
         epilog="""\
-Exit status: 0 they can be changed, 2 they can only be read, 1 error (no totemd-files ...), 64 wrong usage.
+Exit status: 0 writable, 2 read-only, 1 error (such as totemd-files not running), 64 wrong usage.
 
 example:
   totemctl files status >/dev/null && echo writable""",
     )
     ls = commands.add("ls", "cli.files.reading:ls", "list a directory", epilog=EXIT)
-    ls.add_argument("-l", "--long", action="store_true", help="with mode, owner, group, size, time and version")
-    ls.add_argument("-r", "--recursive", action="store_true", help="with what lies in directories below")
+    ls.add_argument("-l", "--long", action="store_true", help="show mode, owner, group, size, time and version")
+    ls.add_argument("-r", "--recursive", action="store_true", help="include subdirectories")
     _add_top(ls)
     get = commands.add(
         "get",
         "cli.files.reading:get",
-        "print a file, or write it to one on this machine",
+        "print a shared file, or save it to a local file",
         epilog=f"""\
-With --json its content is in `data` if it is text, else in `base64`.
+With --json, the content is in `data` if it is text, else in `base64`.
 
 {EXIT}
 
@@ -75,15 +79,15 @@ examples:
   totemctl files get /web/nginx.conf
   totemctl files get -r /web /tmp/web""",
     )
-    get.add_argument("-r", "--recursive", action="store_true", help="a whole directory")
+    get.add_argument("-r", "--recursive", action="store_true", help="copy a directory and its contents")
     get.add_argument(
         "--version",
         metavar="V",
         type=number(1, "version", _VERSION_MAX),
-        help="an older version: see `totemctl files old` (for root)",
+        help="get an older version: see `totemctl files old` (requires root)",
     )
     add_path(get)
-    get.add_argument("file", metavar="FILE", nargs="?", help="where to write it (default: standard output)")
+    get.add_argument("file", metavar="FILE", nargs="?", help="the local destination (default: standard output)")
 
 
 def _add_watch(commands: Commands) -> None:
@@ -111,7 +115,7 @@ examples:
         "--since", metavar="V", type=number(0, "version", _VERSION_MAX), help="begin with the changes after version V"
     )
     watch.add_argument(
-        "--count", metavar="N", type=number(1, "count"), help="end after N changes, or N runs of COMMAND"
+        "--count", metavar="N", type=number(1, "count"), help="exit after N changes, or N runs of COMMAND"
     )
     watch.add_argument("--exec", metavar="COMMAND", help="run this shell command after changes")
     watch.add_argument(
@@ -149,12 +153,12 @@ def _add_changes(commands: Commands) -> None:
     put = commands.add(
         "put",
         "cli.files.changing:put",
-        "have a file with this content, on all nodes",
-        "Have a file with the content of one on this machine, or of standard input. When the command ends all nodes\n"
-        "have it, and nobody ever sees a part of it.",
+        "write a shared file on all nodes",
+        "Write a shared file from a local file or standard input. The write is atomic, and all nodes have it when\n"
+        "the command exits.",
         f"""\
-With -r a directory gets what is in FILE, with modes, times and (for root) owners: all at one moment if it is new, else
-one part after the other, and what else is in it stays.
+With -r, the contents of FILE are copied into the directory PATH, with modes, times and (for root) owners. A new
+directory appears atomically. An existing one is updated in parts and keeps its other entries.
 
 {EXIT}
 
@@ -163,31 +167,36 @@ examples:
   echo on | totemctl files put /web/maintenance
   totemctl files put -r /web /srv/web""",
     )
-    put.add_argument("-r", "--recursive", action="store_true", help="FILE is a directory")
-    _add_if_version(put, "only if it still has this version; 0: only if there is none")
-    put.add_argument("--mode", metavar="MODE", type=_mode, help="such as 640 (a new file: default FILE's, or 644)")
-    add_path(put)
-    put.add_argument("file", metavar="FILE", nargs="?", help="on this machine (default: standard input)")
-    rm = commands.add(
-        "rm", "cli.files.changing:rm", "remove files, links or directories, all at one moment", epilog=EXIT
+    put.add_argument("-r", "--recursive", action="store_true", help="copy the contents of the directory FILE")
+    _add_if_version(put, "write only if the file has version V; 0: only if it does not exist")
+    put.add_argument(
+        "--mode",
+        metavar="MODE",
+        type=_mode,
+        help="octal mode, such as 640 (default for a new file: FILE's mode, or 644)",
     )
-    rm.add_argument("-r", "--recursive", action="store_true", help="directories with all that is in them")
-    _add_if_version(rm, "only if it still has this version")
-    rm.add_argument("paths", metavar="PATH", nargs="+", type=place, help="in the files, from / on")
+    add_path(put)
+    put.add_argument("file", metavar="FILE", nargs="?", help="the local file (default: standard input)")
+    rm = commands.add("rm", "cli.files.changing:rm", "remove files, links or directories atomically", epilog=EXIT)
+    rm.add_argument("-r", "--recursive", action="store_true", help="remove directories and their contents")
+    _add_if_version(rm, "remove only if the file has version V")
+    rm.add_argument("paths", metavar="PATH", nargs="+", type=place, help="absolute path in the shared files")
     mv = commands.add("mv", "cli.files.changing:mv", "rename or move a file or a directory", epilog=EXIT)
-    mv.add_argument("-n", "--no-clobber", action="store_true", help="do not replace what is there")
+    mv.add_argument("-n", "--no-clobber", action="store_true", help="do not replace an existing entry")
     add_path(mv)
-    mv.add_argument("to", metavar="TO", type=place, help="its new path, or a directory that it comes into")
-    mkdir = commands.add("mkdir", "cli.files.changing:mkdir", "make directories", epilog=EXIT)
-    mkdir.add_argument("-p", "--parents", action="store_true", help="with those above; they may be there already")
-    mkdir.add_argument("--mode", metavar="MODE", type=_mode, help="such as 700 (default: 755)")
-    mkdir.add_argument("paths", metavar="PATH", nargs="+", type=place, help="in the files, from / on")
+    mv.add_argument("to", metavar="TO", type=place, help="the new path, or the directory to move it into")
+    mkdir = commands.add("mkdir", "cli.files.changing:mkdir", "create directories", epilog=EXIT)
+    mkdir.add_argument(
+        "-p", "--parents", action="store_true", help="create missing parents; no error if a directory exists"
+    )
+    mkdir.add_argument("--mode", metavar="MODE", type=_mode, help="octal mode, such as 700 (default: 755)")
+    mkdir.add_argument("paths", metavar="PATH", nargs="+", type=place, help="absolute path in the shared files")
     ln = commands.add(
         "ln",
         "cli.files.changing:ln",
-        "make a symbolic link",
+        "create a symbolic link",
         epilog=f"""\
-TO is relative to the link's directory, and leads to something in the files. Programs on the mounted files follow links,
+TO is relative to the link's directory, and must point inside the shared files. The mount follows links, but
 `totemctl files` does not.
 
 {EXIT}
@@ -195,7 +204,7 @@ TO is relative to the link's directory, and leads to something in the files. Pro
 example:
   totemctl files ln releases/5 /web/current""",
     )
-    ln.add_argument("to", metavar="TO", help="where it leads")
+    ln.add_argument("to", metavar="TO", help="the link's target")
     add_path(ln)
 
 
@@ -203,56 +212,64 @@ def _add_administration(commands: Commands) -> None:
     commands.add(
         "verify",
         "cli.files.reading:verify",
-        "say whether all copies are equal, and mend them",
-        "Have all copies that are here look at what they have in memory and on their disks. What is wrong in one "
-        "of the two is mended from the other. For root.",
+        "check that all replicas are equal, and repair them",
+        "Make every replica that is present check its data in memory and on disk. Corruption in one is repaired from\n"
+        "the other. Requires root.",
         """\
-Exit status: 0 they are equal, 1 they are not, or error, 2 no quorum, 64 wrong usage, 130 ended with Ctrl-C.""",
+Exit status: 0 equal, 1 not equal or error, 2 no quorum, 64 wrong usage, 130 ended with Ctrl-C.""",
     )
     log = commands.add(
         "log",
         "cli.files.reading:log",
-        "show what was said to all nodes, or say something",
-        "Show the cluster's log, or put a line into it. It needs no quorum, and is gone when all nodes were. For root.",
+        "show the cluster log, or add an entry",
+        "Show the cluster log, or add an entry to it. The log works without quorum, and is lost when all nodes are\n"
+        "down. Requires root.",
         EXIT,
     )
     severities = ("error", "warning", "notice", "info")
-    log.add_argument("--severity", choices=severities, default="notice", help="of the new line (default: notice)")
-    log.add_argument("text", metavar="TEXT", nargs="?", help="the new line")
-    commands.add("locks", "cli.files.reading:locks", "list the locks that are held, and where", epilog=EXIT)
+    log.add_argument(
+        "--severity", choices=severities, default="notice", help="severity of the new entry (default: notice)"
+    )
+    log.add_argument("text", metavar="TEXT", nargs="?", help="text of the new entry")
+    commands.add("locks", "cli.files.reading:locks", "list the held locks and their nodes", epilog=EXIT)
     limits = commands.add(
         "limits",
         "cli.files.changing:limits",
-        "show or set how much there may be",
+        "show or set the size limits",
         epilog=f"""\
-They are the same on all nodes, and each has all files in its memory. To set them is for root.
+The limits apply to all nodes, and each node keeps all shared files in memory. Setting them requires root.
 
 {EXIT}
 
 example:
   totemctl files limits --total 512M""",
     )
-    limits.add_argument("--file", dest="file_bytes", metavar="SIZE", type=_size, help="of one file, 1M at most")
-    limits.add_argument("--total", dest="total_bytes", metavar="SIZE", type=_size, help="of all together, 4G at most")
-    limits.add_argument("--entries", metavar="N", type=number(1, "number of entries"), help="4000000 at most")
+    limits.add_argument(
+        "--file", dest="file_bytes", metavar="SIZE", type=_size, help="maximum size of one file, up to 1M"
+    )
+    limits.add_argument("--total", dest="total_bytes", metavar="SIZE", type=_size, help="maximum total size, up to 4G")
+    limits.add_argument(
+        "--entries", metavar="N", type=number(1, "number of entries"), help="maximum number of entries, up to 4000000"
+    )
     forget = commands.add(
         "forget",
         "cli.files.changing:forget",
-        "have the copy of a node that is away count no more",
-        "Have the copy of a node that is away count no more. More than half of the copies have to be there for\n"
-        "changes, and for this, too. While they are, that of a node which was taken out of the cluster is forgotten\n"
-        "by itself; this is for one that stays, but without totemd-files. For root.",
+        "stop counting the replica of an absent node",
+        "Stop counting the replica of an absent node. Like any change, this requires a majority of the replicas.\n"
+        "With a majority, the replica of a node that was removed from the cluster is forgotten automatically; use\n"
+        "this command for a node that stays in the cluster without totemd-files. Requires root.",
         f"""\
-With half of the copies or fewer, as when one of two disks is lost, nothing can be changed. If the others never come
-back, --lost goes on with those that are here. What only the others had is gone: have them back if there is a way.
+With half of the replicas or fewer, as when one of two disks is lost, the files are read-only. If the others will never
+return, --lost continues with the replicas that are present. Writes that only the others had are lost, so recover those
+replicas instead if you can.
 
 {EXIT}
 
 examples:
   totemctl files forget n3
-  totemctl files forget --lost         say what it would mean
+  totemctl files forget --lost         show what would be lost
   totemctl files forget --lost --yes""",
     )
-    forget.add_argument("--lost", action="store_true", help="all that are away, though they are half of all or more")
-    forget.add_argument("--yes", action="store_true", help="with --lost: do it")
+    forget.add_argument("--lost", action="store_true", help="forget all absent replicas, even without a majority")
+    forget.add_argument("--yes", action="store_true", help="confirm --lost")
     forget.add_argument("node", metavar="NODE", nargs="?", help="node id or name")

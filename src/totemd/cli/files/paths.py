@@ -14,7 +14,7 @@ MOUNTPOINT: Final = "/etc/totemd/shared"
 def place(text: str) -> str:
     """Convert an argument to an absolute path in the shared files, without a trailing slash."""
     if not text.startswith("/"):
-        raise ArgumentTypeError(f"{text!r} is no path in the files: those begin with /")
+        raise ArgumentTypeError(f"invalid path {text!r}: paths in the shared files begin with /")
     return text.rstrip("/") or "/"
 
 
@@ -28,6 +28,6 @@ def below(directory: str, name: str) -> str:
     return f"{directory.rstrip('/')}/{name}"
 
 
-def add_path(parser: ArgumentParser, help_: str = "in the files, from / on") -> None:
+def add_path(parser: ArgumentParser, help_: str = "absolute path in the shared files") -> None:
     """Add the positional argument PATH."""
     parser.add_argument("path", metavar="PATH", type=place, help=help_)

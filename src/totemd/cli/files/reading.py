@@ -43,17 +43,13 @@ def status_text(found: dict[str, Any]) -> str:
     """Format the store's status as text."""
     here = sum(copy["here"] for copy in found["copies"])
     limits = found["limits"]
-    state = (
-        "they can be changed"
-        if found["writable"]
-        else f"they can only be read: {found['text'] or 'not all is here yet'}"
-    )
+    state = "writable" if found["writable"] else f"read-only: {found['text'] or 'this replica is not up to date yet'}"
     lines = [
         f"Files:    {state}",
         f"Version:  {found['version']}",
-        f"Copies:   {here} of {len(found['copies'])} here",
+        f"Replicas: {here} of {len(found['copies'])} present",
         *(
-            f"            {copy['name']} ({copy['nodeid']}){'' if copy['here'] else ', away'}"
+            f"            {copy['name']} ({copy['nodeid']}){'' if copy['here'] else ', absent'}"
             + (", damaged" if copy.get("damaged") else "")
             for copy in found["copies"]
         ),
@@ -66,9 +62,11 @@ def status_text(found: dict[str, Any]) -> str:
             "This node's replica has lost writes. It does not count towards a majority until it has caught up."
         )
     if found["behind"]:
-        lines.append("This node has not got everything yet that it has missed.")
+        lines.append("This node's replica is still catching up.")
     if found["disk_error"]:
-        lines.append(f"This node's disk takes nothing: {printable(found['disk_error'])}. The other copies go on.")
+        lines.append(
+            f"This node cannot write to its disk: {printable(found['disk_error'])}. The other replicas continue."
+        )
     return "\n".join(lines) + "\n"
 
 
@@ -103,7 +101,7 @@ def get(arguments: Namespace) -> int:
     with connected(arguments) as files:
         if arguments.recursive:
             if target is None:
-                raise CommandError("with -r name the directory that it shall be written to")
+                raise CommandError("with -r, FILE must name the destination directory")
             count = write_tree(files, arguments.path, target)
             if arguments.json:
                 print_json({"path": arguments.path, "directory": str(target), "files": count})
@@ -134,7 +132,7 @@ def _entry(files: Files, path: str, version: int | None) -> FileEntry:
     old = next((one for one in files.old_versions(path) if (one.path, one.version) == (path, version)), None)
     data = files.old_content(path, version)
     if old is None:
-        raise CommandError(f"{path} had no version {version} that is kept here (totemctl files old)")
+        raise CommandError(f"version {version} of {path} is not kept on this node (see totemctl files old)")
     names = (old.mode, old.owner, old.group, old.mtime_ns)
     return FileEntry(old.path, old.kind, old.version, old.size, *names, ident=0, data=data)
 
@@ -158,15 +156,16 @@ def old(arguments: Namespace) -> int:
     for one in versions:
         print(f"until {moment(one.until_ns)}  {_facts(one)} {printable(one.path)}")
     if not versions:
-        print(f"Nothing is kept on this node of what was at {printable(arguments.path)} before.", file=sys.stderr)
+        print(f"This node has no older versions of {printable(arguments.path)}.", file=sys.stderr)
     return 0
 
 
 _STATES: Final = {
-    "done": "It was done, in version {version}.",
-    "refused": "It was refused: {code}.",
-    "not_done": "It was not done, and will not be.",
-    "unknown": "Nothing is known of it here: it is still under way, or it was more than some thousand changes ago.",
+    "done": "The change was applied in version {version}.",
+    "refused": "The change was rejected: {code}.",
+    "not_done": "The change was not applied, and will not be.",
+    "unknown": "The outcome is unknown on this node: the change is still in progress, or several thousand changes have "
+    "followed it.",
 }
 
 
@@ -190,8 +189,8 @@ def locks(arguments: Namespace) -> int:
         print_json({"locks": held})
         return 0
     for lock in held:
-        node = names.get(lock.nodeid, "a node that is away")
-        waiting = f", {counted(lock.waiting, 'program')} waiting" if lock.waiting else ""
+        node = names.get(lock.nodeid, "an absent node")
+        waiting = f", {counted(lock.waiting, 'client')} waiting" if lock.waiting else ""
         print(
             f"{printable(lock.name)}: {printable(node)}, token {lock.token}, lease {lock.lease_ms / 1000:g} s{waiting}"
         )
@@ -210,21 +209,21 @@ def verify(arguments: Namespace) -> int:
         print_json({"equal": equal, "copies": copies, "away": away})
         return 0 if equal else 1
     for copy in copies:
-        mended = f"; entries that were wrong, and are mended: {copy.mended}" if copy.mended else ""
+        mended = f"; corrupt entries repaired: {copy.mended}" if copy.mended else ""
         print(f"{copy.name} ({copy.nodeid}): {printable(copy.problem or _compared(copy, *usual))}{mended}")
     if away:
-        print(f"Not asked, as they are away: {', '.join(map(printable, away))}")
+        print(f"Absent, so not checked: {', '.join(map(printable, away))}")
     if any(copy.mended for copy in copies):
-        print("A memory or disk that has changed by itself will do it again: test that machine.")
+        print("Memory or a disk that has corrupted data once will do it again: test that host.")
     if not equal:
-        print("On a node whose copy is wrong stop totemd-files, move its database away and start it: it gets all anew.")
+        print("To rebuild a bad replica, stop totemd-files on its node, move its database away and start it again.")
     return 0 if equal else 1
 
 
 def _compared(copy: VerifiedCopy, digest: str, version: int) -> str:
     if copy.digest == digest:
         return "equal"
-    return "it has something else than most" if copy.version == version else "it has not caught up yet: ask again"
+    return "differs from the majority" if copy.version == version else "not caught up yet: try again"
 
 
 def log(arguments: Namespace) -> int:

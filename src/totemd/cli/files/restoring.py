@@ -66,8 +66,8 @@ def restore(arguments: Namespace) -> int:
         files.barrier(timeout_s=TIMEOUT_S)
         plan = _Plan(files, PastTree(files, path, time_ns), Progress(arguments))
         if not plan.wanted and not plan.problems:
-            text = f"at {at} {printable(path)} was as it is now, or was not there, as far as this node knows"
-            raise CommandError(f"there is nothing to bring back: {text}")
+            text = f"as far as this node knows, {printable(path)} is unchanged since {at} or did not exist then"
+            raise CommandError(f"nothing to restore: {text}")
         if plan.wanted:
             plan.carry_out(path)
     restored = sorted(one for one, item in plan.wanted.items() if item.kind != DIRECTORY)
@@ -76,7 +76,7 @@ def restore(arguments: Namespace) -> int:
     if plan.problems:
         text = f"{printable(path)} may not be as it was at {at}. Restored: {counts}."
     else:
-        text = f"{printable(path)} has again what was there at {at}: {counts}."
+        text = f"Restored {printable(path)} to its state at {at}: {counts}."
     incomplete = [{"path": one, "reason": why.reason, "text": why.text} for one, why in sorted(plan.problems.items())]
     say(arguments, text, path=path, at_ns=time_ns, files=restored, directories=directories, incomplete=incomplete)
     if not arguments.json:
@@ -161,7 +161,7 @@ class _Plan:
         """Write the differences. A tree that is missing entirely is restored atomically where possible."""
         above, uploader = parent(path), Uploader(self._files, self._progress)
         if kind_of(self._files, above) != "directory":
-            raise CommandError(f"{printable(above)} is gone as well: restore that")
+            raise CommandError(f"{printable(above)} no longer exists either: restore that directory")
         if self._now:
             above, status = "/", self._files.status()
             check_items(list(self.wanted.values()), above, status)

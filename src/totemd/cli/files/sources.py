@@ -118,7 +118,7 @@ def _open_archive(place: Path) -> tarfile.TarFile:
     try:
         archive = tarfile.open(place)  # noqa: SIM115 - the caller closes it
     except damage:
-        text = f"{place} is neither a directory nor an archive of tar that can be read, nor a database of pmxcfs"
+        text = f"{place} is not a directory, a readable tar archive or a pmxcfs database"
         raise CommandError(text) from None
     try:
         archive.getmembers()
@@ -127,7 +127,7 @@ def _open_archive(place: Path) -> tarfile.TarFile:
         # tarfile treats any invalid header as the end of the archive, so check for the real marker: a zero block.
         file.seek(archive.offset)
         if file.read(tarfile.BLOCKSIZE) != bytes(tarfile.BLOCKSIZE):
-            raise tarfile.ReadError("it has no end")
+            raise tarfile.ReadError("the end-of-archive marker is missing")
         while file.read(2**20):
             # Read to the end, where a compressed stream has its checksum.
             pass
@@ -189,7 +189,7 @@ def _reader(archive: tarfile.TarFile, member: tarfile.TarInfo) -> Callable[[], b
         try:
             file = archive.extractfile(member)
         except KeyError:
-            raise CommandError(f"{printable(member.name)} is a link to what is not in the archive") from None
+            raise CommandError(f"{printable(member.name)} is a link to an entry that is not in the archive") from None
         return b"" if file is None else file.read()
 
     return read
@@ -213,7 +213,7 @@ def _read_pmxcfs(place: Path) -> Iterator[Item]:
         with closing(_open_database(place)) as database:
             rows = database.execute(f"SELECT {numbers}, {texts} FROM tree WHERE inode != 0").fetchall()
     except sqlite3.Error as error:
-        raise CommandError(f"{place} is no database of pmxcfs: {error}") from None
+        raise CommandError(f"{place} is not a pmxcfs database: {error}") from None
     found = {inode: (parent, (name or b"").decode(errors="surrogateescape")) for inode, parent, _, _, name, _ in rows}
     directories = set()
     for inode, _, type_, mtime, _, data in rows:
@@ -247,7 +247,9 @@ def _names_of(inode: int, found: dict[int, tuple[int, str]], place: Path) -> tup
     names: list[str] = []
     while inode:
         if inode not in found or len(names) > len(found):
-            raise CommandError(f"{place} is damaged: {'/'.join(reversed(names))} lies nowhere in it")
+            raise CommandError(
+                f"{place} is damaged: {'/'.join(reversed(names))} is not connected to the root directory"
+            )
         inode, name = found[inode]
         names.append(name)
     return tuple(reversed(names))

@@ -32,5 +32,7 @@ def moment_from(text: str) -> int:
                 continue
             if found <= now:
                 return int(found * 10**9)
-            raise ArgumentTypeError(f"{text!r} is yet to come")
-    raise ArgumentTypeError(f"{text!r} is no time: write 2026-12-24 18:00, 18:00 for today, or 10m, 2h, 3d ago")
+            raise ArgumentTypeError(f"{text!r} is in the future")
+    raise ArgumentTypeError(
+        f"invalid time {text!r}: expected 2026-12-24 18:00, 18:00 for today, or an age such as 10m, 2h or 3d"
+    )

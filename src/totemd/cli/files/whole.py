@@ -47,7 +47,7 @@ def backup(arguments: Namespace) -> int:
         entries = Progress(arguments).count("saved", _everything(files), files.status()["entries"])
         if arguments.file == "-":
             if sys.stdout.isatty():
-                raise CommandError("an archive is nothing for a terminal: name a file, or use a pipe")
+                raise CommandError("refusing to write an archive to a terminal: name a file, or use a pipe")
             count, left_out = _write_archive(entries, os.dup(sys.stdout.fileno()), "")
         else:
             target = Path(arguments.file)
@@ -55,9 +55,9 @@ def backup(arguments: Namespace) -> int:
             with replacing(target, 0o600) as descriptor:
                 count, left_out = _write_archive(entries, descriptor, target.suffix)
     if left_out:
-        print(f"totemctl: {counted(left_out, 'file')} may only be read by others, and not in it", file=sys.stderr)
+        print(f"totemctl: skipped {counted(left_out, 'file')}: permission denied", file=sys.stderr)
     if arguments.file != "-":
-        text = f"{arguments.file} has everything: {counted(count, 'entry', 'entries')}."
+        text = f"Wrote {counted(count, 'entry', 'entries')} to {arguments.file}."
         say(arguments, text, file=arguments.file, entries=count, left_out=left_out)
     return 0
 
@@ -145,16 +145,16 @@ def import_(arguments: Namespace) -> int:
         has_secrets = any(item.kind != DIRECTORY or len(item.names) > 1 for item in private)
         if has_secrets and not is_encrypted and not arguments.without_private:
             raise CommandError(
-                f"{source} has secrets, in {PRIVATE}/, and this cluster's packets are open: set totem.secauth, or "
-                "crypto_cipher on knet. --without-private leaves them out"
+                f"{source} has secrets in {PRIVATE}/, but this cluster is unencrypted: set totem.secauth, or "
+                "crypto_cipher on knet. To skip the secrets, use --without-private"
             )
         if arguments.without_private or not is_encrypted:
             items = [item for item in items if item.names[:1] != (PRIVATE,)]
         count = sum(1 for item in items if item.names)
-        progress.note(f"putting {count} entries into the files")
+        progress.note(f"importing {count} entries")
         uploader = Uploader(files, progress)
         is_atomic = arrive(uploader, items, "/", replaces=arguments.replace)
-    text = f"The files have all that is in {source}: {count} entries."
+    text = f"Imported {count} entries from {source}."
     refused = report_refused(arguments, uploader, "/")
     say(arguments, text, source=str(source), entries=count, atomic=is_atomic, metadata_refused=refused)
     return 0

@@ -115,11 +115,11 @@ def entry_from(fields: object) -> Entry:
 def check_name(name: str) -> None:
     """Raise FileError if `name` is not a valid file name."""
     if not name or name in (".", "..") or "/" in name or "\0" in name:
-        raise FileError("invalid", f"nothing can be called {name!r}")
+        raise FileError("invalid", f"invalid name {name!r}")
     try:
         size = len(name.encode())
     except UnicodeEncodeError:
-        raise FileError("invalid", f"{name!r} is no text in UTF-8") from None
+        raise FileError("invalid", f"invalid name {name!r}: not valid UTF-8") from None
     if size > NAME_BYTES_MAX:
         raise FileError("name_too_long", f"{name[:20]!r}...: a name has at most {NAME_BYTES_MAX} bytes")
 
@@ -141,7 +141,7 @@ def size_of(names: Iterable[str]) -> int:
 def check_length(depth: int, size: int) -> None:
     """Raise FileError if a path has too many components or bytes."""
     if depth > DEPTH_MAX or size > PATH_BYTES_MAX:
-        text = f"a path of {depth} names and {size} bytes: at most {DEPTH_MAX} and {PATH_BYTES_MAX} are possible"
+        text = f"path too long ({depth} components, {size} bytes): the limits are {DEPTH_MAX} and {PATH_BYTES_MAX}"
         raise FileError("name_too_long", text)
 
 

@@ -113,24 +113,26 @@ class Locks:
     def acquire(self, life: bytes, wanted: Acquire, version: int) -> Lock:
         """Grant a lock or queue the session, and return the lock's new state. Otherwise raise FileError."""
         if not wanted.name or len(wanted.name.encode()) > NAME_BYTES_MAX:
-            raise FileError("invalid", f"a lock's name has 1 to {NAME_BYTES_MAX} bytes")
+            raise FileError("invalid", f"a lock name must have 1 to {NAME_BYTES_MAX} bytes")
         if not LEASE_MS[0] <= wanted.lease_ms <= LEASE_MS[1]:
-            text = f"a lease of {wanted.lease_ms} ms: from {LEASE_MS[0]} to {LEASE_MS[1]} are possible"
+            text = f"invalid lease of {wanted.lease_ms} ms: expected {LEASE_MS[0]} to {LEASE_MS[1]}"
             raise FileError("invalid", text)
         session = Session(life, wanted.session)
         lock = self._locks.get(wanted.name)
         if lock is None:
             if len(self._locks) >= LOCKS_MAX:
-                raise FileError("full", f"there are {LOCKS_MAX} locks already")
+                raise FileError("full", f"too many locks: the limit is {LOCKS_MAX}")
             return self._set(wanted.name, Lock(session, version, wanted.lease_ms))
         if lock.holder == session or any(session == waiter for waiter, _ in lock.waiters):
-            raise FileError("exists", f"this session has lock {wanted.name!r} already, or waits for it")
+            raise FileError("exists", f"this session already holds or is waiting for lock {wanted.name!r}")
         if not wanted.waits:
             raise FileError("locked", f"lock {wanted.name!r} is taken")
         if len(lock.waiters) >= WAITERS_MAX:
-            raise FileError("busy", f"{WAITERS_MAX} wait for lock {wanted.name!r} already")
+            raise FileError(
+                "busy", f"too many clients are waiting for lock {wanted.name!r}: the limit is {WAITERS_MAX}"
+            )
         if self._waiting >= WAITING_MAX:
-            raise FileError("busy", f"{WAITING_MAX} wait for locks already")
+            raise FileError("busy", f"too many clients are waiting for locks: the limit is {WAITING_MAX}")
         return self._set(wanted.name, _with(lock, waiters=(*lock.waiters, (session, wanted.lease_ms))))
 
     def renew(self, life: bytes, wanted: Renew) -> Lock:
@@ -177,7 +179,7 @@ class Locks:
     def _held(self, name: str, token: int) -> Lock:
         lock = self._locks.get(name)
         if lock is None or lock.token != token:
-            raise FileError("conflict", f"lock {name!r} is not, or not any more, that of token {token}")
+            raise FileError("conflict", f"lock {name!r} is not held with token {token}")
         return lock
 
     def _pass_on(self, name: str, lock: Lock, version: int) -> None:

@@ -65,10 +65,10 @@ class Notes:
     def set(self, name: str, value: bytes | None) -> None:
         """Publish a status value to all nodes; None deletes it. Raise FileError if it is invalid or over the limits."""
         if not 0 < len(name.encode(errors="replace")) <= NAME_BYTES_MAX or not name.isprintable():
-            raise FileError("invalid", f"a value's name has 1 to {NAME_BYTES_MAX} bytes, all printable")
+            raise FileError("invalid", f"a value name must be printable and have 1 to {NAME_BYTES_MAX} bytes")
         changed = _with(self._own, {name: value})
         if changed is None:
-            text = f"a node has at most {VALUES_MAX} values, and {VALUES_BYTES_MAX} bytes of them"
+            text = f"a node can have at most {VALUES_MAX} values, with {VALUES_BYTES_MAX} bytes in total"
             raise FileError("full", text)
         if changed != self._own:
             self._own = changed
@@ -77,7 +77,9 @@ class Notes:
     def say(self, severity: str, text: str) -> None:
         """Append an entry to the cluster log. Raise FileError if the severity is unknown."""
         if severity not in SEVERITIES:
-            raise FileError("invalid", f"{printable(severity)[:40]!r} is none of {', '.join(SEVERITIES)}")
+            raise FileError(
+                "invalid", f"invalid severity {printable(severity)[:40]!r}: expected one of {', '.join(SEVERITIES)}"
+            )
         turn = min(self._log[-1].turn + 1 if self._log else 1, NUMBER_MAX)
         entry = LogEntry(turn, self._nodeid, self._wall_ns(), severity, printable(text)[:LOG_TEXT_MAX])
         self._merge([entry])

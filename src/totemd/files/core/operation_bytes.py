@@ -60,9 +60,9 @@ def checked_operation(operation: Operation, *, is_good: bool = False) -> tuple[b
         packed: bytes = msgpack.packb([_OPERATIONS.index(type(operation)), *fields])
         decoded = operation if is_good else decode_operation(packed)
     except (BadPacket, ValueError, OverflowError) as error:
-        raise FileError("invalid", f"this is no valid operation: {error}") from None
+        raise FileError("invalid", f"invalid operation: {error}") from None
     if len(packed) > OPERATION_BYTES_MAX:
-        text = f"{len(packed)} bytes at once are too many: at most {OPERATION_BYTES_MAX} are possible"
+        text = f"the operation is too large: {len(packed)} bytes, the limit is {OPERATION_BYTES_MAX}"
         raise FileError("too_big", text)
     return packed, decoded
 

@@ -63,7 +63,7 @@ class PendingOperations:
     def add(self, encoded: bytes, operation: Operation, deadline: float, *, is_own: bool = False) -> int:
         """Queue an operation and return its number. Raise FileError if the queue is full."""
         if not is_own and (len(self._pending) >= PENDING_MAX or self._bytes + len(encoded) > PENDING_BYTES_MAX):
-            raise FileError("busy", "too many changes wait for their turn")
+            raise FileError("busy", "too many changes are pending")
         self._last += 1
         self._pending[self._last] = Pending(encoded, operation, deadline, is_own=is_own)
         self._unsent.append(self._last)
@@ -122,7 +122,7 @@ class PendingOperations:
         """Fail all pending operations. Those that were already sent get the outcome `open`."""
         for number, pending in self:
             if pending.was_sent:
-                self.end(number, Outcome(0, "open", f"{text}: whether it was done will be known later"))
+                self.end(number, Outcome(0, "open", f"{text}: the outcome of the change is not known yet"))
             else:
                 self.end(number, Outcome(0, code, text))
 
@@ -153,5 +153,5 @@ def _late_at(pending: Pending, now: float) -> float:
 
 def _given_up(pending: Pending) -> Outcome:
     if pending.was_sent:
-        return Outcome(0, "open", "no answer in time: whether it was done will be known later")
-    return Outcome(0, "busy", "it could not be begun in time, and was not done")
+        return Outcome(0, "open", "timed out: the outcome of the change is not known yet")
+    return Outcome(0, "busy", "timed out before the change was sent: it was not applied")

@@ -310,7 +310,7 @@ class Replica:
             raise FileError("not_supported", REASONS["upgrade"])
         if isinstance(operation, Dismiss):
             if self.committed < self.state.copies_since:
-                raise FileError("busy", "another copy comes or goes in this moment: try again")
+                raise FileError("busy", "another replica is being added or removed: try again")
             operation = Dismiss(operation.copy, self.state.copies_since)
         number = self._pending.add(*checked_operation(operation, is_good=is_good), now + timeout_s)
         self._send_operations()
@@ -324,8 +324,8 @@ class Replica:
         """
         self.now = now
         if self.reason not in ("no_majority", "damaged"):
-            why = REASONS.get(self.reason, "more than half of the copies are here")
-            raise FileError("invalid", f"the copies that are away are not what keeps the files from changes: {why}")
+            why = REASONS.get(self.reason, "a majority of the replicas is present")
+            raise FileError("invalid", f"writes are not blocked by missing replicas: {why}")
         self._close("comparing")
         self._goes_on = True
         self._ask()
@@ -572,9 +572,9 @@ class Replica:
                 self.damaged -= {peer.hello.copy}
             peer.applied = first_version(decision.epoch) if peer.synced else 0
         if decision.founded is not None:
-            self._emit(Tell("notice", f"new files begin here, with {len(decision.founded)} copies"))
+            self._emit(Tell("notice", f"initialized the shared files with {len(decision.founded)} replicas"))
         if decision.left is not None:
-            text = f"an operator has said that the other copies are lost: the files go on with {len(decision.left)}"
+            text = f"an operator declared the other replicas lost: continuing with {len(decision.left)}"
             self._emit(Tell("warning", text))
         if self._me in decision.synced:
             self._had = {}
@@ -619,7 +619,10 @@ class Replica:
             if pending.outcome is not None:
                 pending.sent_at = self.now
             elif pending.was_sent and self.state.count - pending.count > OUTCOMES_MAX:
-                self._pending.end(number, Outcome(0, "open", "too much was done since to know what became of it"))
+                self._pending.end(
+                    number,
+                    Outcome(0, "open", "the outcome of the change is unknown: too many changes have followed it"),
+                )
             elif self._lacks_feature(pending.operation):
                 self._pending.end(number, Outcome(0, "not_supported", REASONS["upgrade"]))
             else:
@@ -639,7 +642,7 @@ class Replica:
         ]
         if self._receiver is not None:
             if not all(map(self._receiver.keep, found)):
-                self._emit(Tell("warning", "too much was changed meanwhile: catching up begins anew"))
+                self._emit(Tell("warning", "too many changes during catch-up: starting again"))
                 self._close("comparing")
                 self._ask()
             return
@@ -702,7 +705,7 @@ class Replica:
             try:
                 self._receive(self._receiver, message)
             except BadPacket as error:
-                self._emit(Tell("error", f"what node {sender[0]} has sent of the files is damaged: {error}"))
+                self._emit(Tell("error", f"node {sender[0]} sent damaged file data: {error}"))
                 raise
             self._behind_deadline = self.now + BEHIND_S
 

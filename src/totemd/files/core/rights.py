@@ -131,11 +131,11 @@ def allowed(caller: Caller, tree: Tree, step: Step) -> Step:
             found = tree.at(target)
             check_way(caller, tree, found)
             if step.owner is not None and step.owner != found.owner:
-                raise FileError("access", "only root gives files away")
+                raise FileError("access", "only root can change the owner of a file")
             if step.group is not None and step.group not in (*caller.groups, found.group):
                 raise FileError("access", f"{caller.user} is not in group {step.group}")
             if caller.user != found.owner:
-                raise FileError("access", f"{tree.path_of(found)} is {found.owner}'s")
+                raise FileError("access", f"{tree.path_of(found)} is owned by {found.owner}")
             return step
 
 

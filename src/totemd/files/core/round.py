@@ -13,17 +13,17 @@ from totemd.record import record
 
 REASONS: Final = {
     "apart": "there is no connection to the cluster",
-    "comparing": "the copies are finding out who has the newest files",
+    "comparing": "the replicas are determining which has the newest state",
     "no_quorum": "the cluster has no quorum",
-    "no_majority": "too few copies of the files are here: more than half of them have to be. "
+    "no_majority": "too few replicas are present: a majority is required. "
     "If the disks of the others are lost, see: totemctl files forget --help",
     "damaged": "a replica has lost writes (a damaged journal, or a disk that was rolled back), and the intact replicas "
     "that are present may lack them too. Start the missing nodes. "
     "To accept the loss, see: totemctl files forget --help",
-    "no_store": "there are no files yet: they begin when all nodes are here, or with one `totemd-files serve --init`",
-    "other_store": "this node's files belong to another cluster, or were begun apart from those that are here: "
-    "with its database moved away it gets these",
-    "upgrade": "the stores of some nodes are too old for the others: upgrade totemd there, and restart totemd-files",
+    "no_store": "the shared files are not initialized yet: start all nodes, or run `totemd-files serve --init` on one",
+    "other_store": "this node's replica belongs to another cluster or was initialized separately: "
+    "move its database away to get this cluster's files",
+    "upgrade": "totemd-files on some nodes is too old for the others: upgrade totemd there, and restart totemd-files",
 }
 """The message for each reason why writes can be blocked."""
 

@@ -180,7 +180,9 @@ class State:
             self._events.clear()
             # A bug here is deterministic and hits all replicas. It must not crash them all.
             code = error.code if isinstance(error, FileError) else "fault"
-            outcome = Outcome(self.version, code, str(error) if code != "fault" else f"a fault in totemd: {error!r}")
+            outcome = Outcome(
+                self.version, code, str(error) if code != "fault" else f"internal error in totemd: {error!r}"
+            )
         return outcome, self._settle(life, number, outcome, common=isinstance(operation, Admit | Dismiss | SetLimits))
 
     def _step(self, step: Step, version: int, time_ns: int) -> None:
@@ -234,12 +236,12 @@ class State:
                 locks.expire(operation, version)
             case Admit():
                 if operation.copy not in self.copies and len(self.copies) >= COPIES_MAX:
-                    raise FileError("full", f"there are {COPIES_MAX} copies already")
+                    raise FileError("full", f"too many replicas: the limit is {COPIES_MAX}")
                 self._change_copies(operation.since)
                 self.copies[operation.copy] = Copy(operation.nodeid, operation.name)
             case Dismiss():
                 if len(self.copies) == 1 and operation.copy in self.copies:
-                    raise FileError("invalid", "the last copy stays")
+                    raise FileError("invalid", "cannot remove the last replica")
                 self._change_copies(operation.since)
                 self.copies.pop(operation.copy, None)
             case SetLimits():
@@ -250,14 +252,16 @@ class State:
                     for one, limit in zip((wanted.file_bytes, wanted.total_bytes, wanted.entries), most, strict=True)
                 ):
                     raise FileError(
-                        "invalid", f"limits are from 1 to {most[0]} and {most[1]} bytes and {most[2]} entries"
+                        "invalid",
+                        f"invalid limits: expected 1 to {most[0]} bytes per file, {most[1]} bytes in total and "
+                        f"{most[2]} entries",
                     )
                 self.tree.limits = wanted
         return 0
 
     def _change_copies(self, since: int) -> None:
         if since != self.copies_since:
-            raise FileError("busy", "another copy has come or gone in this moment: try again")
+            raise FileError("busy", "another replica has just been added or removed: try again")
         self.copies_since = self.version
 
     def begin_epoch(self, epoch: int, lives: Collection[bytes], copies: Mapping[bytes, Copy] | None = None) -> Stored:

@@ -109,7 +109,7 @@ class Tree:
         """Return the entry for a path or an ident. Raise FileError if there is none."""
         found = self.get(target) if isinstance(target, int) else self.find(target)
         if found is None:
-            raise FileError("not_found", f"there is no {self._words(target)}")
+            raise FileError("not_found", f"{self._words(target)} does not exist")
         return found
 
     def _words(self, target: str | int) -> str:
@@ -173,7 +173,7 @@ class Tree:
         waiting = [entry]
         while waiting:
             if len(waiting) + len(self._children.get(waiting[-1].ident, ())) > most:
-                text = f"{self.path_of(entry)} has too much in it to be moved or removed at once: do it in parts"
+                text = f"{self.path_of(entry)} has too many entries to move or remove at once: do it in parts"
                 raise FileError("too_big", text)
             most -= 1
             found = waiting.pop()
@@ -345,14 +345,14 @@ class Tree:
     ) -> Entry:
         """Create or replace a file. With `if_version`, the file must have that version; 0 means it must not exist."""
         if len(data) > self.limits.file_bytes:
-            text = f"{len(data)} bytes are too many: a file has at most {self.limits.file_bytes}"
+            text = f"file too large: {len(data)} bytes, the limit is {self.limits.file_bytes}"
             raise FileError("too_big", text)
         found = self.get(target) if isinstance(target, int) else self.find(target)
         if found is None and isinstance(target, int):
-            raise FileError("not_found", f"there is no {self._words(target)}")
+            raise FileError("not_found", f"{self._words(target)} does not exist")
         if found is not None and found.kind != FILE:
             raise FileError(
-                "is_a_directory" if found.kind == DIRECTORY else "exists", f"{self.path_of(found)} is no file"
+                "is_a_directory" if found.kind == DIRECTORY else "exists", f"{self.path_of(found)} is not a file"
             )
         self._check_version(found, target, if_version)
         if found is None:
@@ -372,7 +372,7 @@ class Tree:
     def make_link(self, path: str, to: str, version: int, time_ns: int, rights: Rights) -> Entry:
         """Create a symbolic link."""
         if not is_safe_link(split(path), to):
-            text = f"a link to {to!r} would lead out of these files: only relative ones that stay inside are possible"
+            text = f"a link to {to!r} would point outside the shared files: use a relative target inside them"
             raise FileError("access", text)
         return self._add(path, LINK, version, time_ns, rights, to.encode())
 
@@ -382,7 +382,7 @@ class Tree:
         """Remove an entry. A non-empty directory requires `whole`."""
         found = self.at(target)
         if found.ident == ROOT:
-            raise FileError("access", "the topmost directory stays")
+            raise FileError("access", "cannot remove the root directory")
         self._check_version(found, target, if_version)
         if self.has_children(found) and not whole:
             raise FileError("not_empty", f"{self.path_of(found)} is not empty")
@@ -395,7 +395,7 @@ class Tree:
         """Move an entry. With `replaces`, overwrite a file, link or empty directory at the destination."""
         found, names = self.at(target), split(to)
         if found.ident == ROOT or not names:
-            raise FileError("access", "the topmost directory stays")
+            raise FileError("access", "cannot move the root directory")
         there = self._walk(names)
         if there is not None and there.ident == found.ident:
             return found
@@ -407,10 +407,12 @@ class Tree:
                 raise FileError("exists", f"{self.path_of(there)} exists")
             if (there.kind == DIRECTORY) != (found.kind == DIRECTORY):
                 code = "is_a_directory" if there.kind == DIRECTORY else "not_a_directory"
-                raise FileError(code, f"{self.path_of(there)} is {'a' if there.kind == DIRECTORY else 'no'} directory")
+                raise FileError(
+                    code, f"{self.path_of(there)} is {'a' if there.kind == DIRECTORY else 'not a'} directory"
+                )
             self.remove(there.ident, version, time_ns)
         if (self.names_of(found)[0] == PRIVATE) != (names[0] == PRIVATE):
-            raise FileError("not_supported", f"what is in /{PRIVATE} is copied out of it, or into it, and not moved")
+            raise FileError("not_supported", f"cannot move entries into or out of /{PRIVATE}: copy them instead")
         before = self.names_of(found)
         moved = self._change(found, version, parent=above.ident, name=names[-1])
         if self._links or len(names) > len(before) or size_of(names) > size_of(before):
@@ -442,7 +444,9 @@ class Tree:
             if entry.kind == DIRECTORY:
                 lengths[entry.ident] = length
             elif entry.kind == LINK and not is_safe_link(self.names_of(entry), entry.data.decode()):
-                raise FileError("access", f"{self.path_of(entry)} would lead out of these files there")
+                raise FileError(
+                    "access", f"after the move, the link {self.path_of(entry)} would point outside the shared files"
+                )
 
     def set_rights(
         self,
@@ -464,7 +468,7 @@ class Tree:
                 found.group if group is None else group,
             )
             if wanted != Rights(found.mode, found.owner, found.group):
-                text = f"/{PRIVATE} keeps the mode 700 and the owner root"
+                text = f"/{PRIVATE} must keep mode 700 and owner root"
                 if found.parent != ROOT:
                     text = f"modes and owners below /{PRIVATE} are fixed until totemd-files is upgraded on all nodes"
                 raise FileError("access", text)
@@ -518,9 +522,9 @@ class Tree:
     def _directory(self, names: tuple[str, ...]) -> Entry:
         found = self._walk(names)
         if found is None:
-            raise FileError("not_found", f"there is no directory /{'/'.join(names)}")
+            raise FileError("not_found", f"directory /{'/'.join(names)} does not exist")
         if found.kind != DIRECTORY:
-            raise FileError("not_a_directory", f"/{'/'.join(names)} is no directory")
+            raise FileError("not_a_directory", f"/{'/'.join(names)} is not a directory")
         return found
 
     def _touch(self, ident: int, version: int, time_ns: int) -> None:
@@ -535,10 +539,12 @@ class Tree:
     def _check_room(self, more_bytes: int, more_entries: int) -> None:
         if more_entries > 0 and self.count + more_entries > self.limits.entries:
             raise FileError(
-                "full", f"there are {self.count} entries, the most that are allowed (totemctl files limits)"
+                "full", f"the entry limit is reached: there are {self.count} entries (see totemctl files limits)"
             )
         if more_bytes > 0 and self.bytes + more_bytes > self.limits.total_bytes:
-            text = f"{self.limits.total_bytes} bytes in all are allowed, and it would be {self.bytes + more_bytes}"
+            text = (
+                f"the total size would be {self.bytes + more_bytes} bytes, but the limit is {self.limits.total_bytes}"
+            )
             raise FileError("full", text)
 
     def _check_version(self, found: Entry | None, target: str | int, if_version: int | None) -> None:

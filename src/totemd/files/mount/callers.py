@@ -37,7 +37,7 @@ class Process:
         rights = Rights(seen.mode, str(seen.uid), str(seen.gid))
         caller = Caller(str(self.uid), tuple(map(str, self._groups())))
         if not may(caller, rights, wanted) and not self._is_strong():
-            raise OSError(errno.EACCES, f"{entry.path} is not for user {self.uid}")
+            raise OSError(errno.EACCES, f"permission denied on {entry.path} for user {self.uid}")
 
     def names(self) -> tuple[str, ...]:
         """Return the process's user name and group names for the store, or an empty tuple if it is privileged."""
@@ -49,7 +49,7 @@ class Process:
     def check_owner(self, entry: Stat) -> None:
         """Raise OSError unless the process owns the entry or is privileged."""
         if self.uid not in (ROOT, attributes(entry).uid) and not self._is_strong():
-            raise OSError(errno.EPERM, f"{entry.path} is not user {self.uid}'s")
+            raise OSError(errno.EPERM, f"{entry.path} is not owned by user {self.uid}")
 
     def _groups(self) -> set[int]:
         groups = _status(self.pid, "Groups")

@@ -106,7 +106,7 @@ class StoreCalls:
         except CannotConnect as error:
             raise OSError(errno.ECONNREFUSED, str(error)) from None
         except TotemdClientError as error:
-            raise OSError(ERRNOS["open"], f"it is not known whether it was done: {error}") from None
+            raise OSError(ERRNOS["open"], f"the outcome of the change is unknown: {error}") from None
         finally:
             self._uncount_change()
         self._confirmed(began)
@@ -130,7 +130,7 @@ class StoreCalls:
         """Count a pending change, and return the current time."""
         with self._counting:
             if self._changes >= CHANGES_MAX:
-                raise OSError(errno.EAGAIN, f"{CHANGES_MAX} changes wait already")
+                raise OSError(errno.EAGAIN, f"too many changes are pending: the limit is {CHANGES_MAX}")
             self._changes += 1
         return time.monotonic()
 
@@ -145,7 +145,7 @@ class StoreCalls:
             store = open_files(self.socket, name="mount", timeout_s=READ_S)
         try:
             if store.has_ended():
-                raise CannotConnect(self.socket, "totemd-files has ended")
+                raise CannotConnect(self.socket, "totemd-files has exited")
             answer = store.call(request, timeout_s=timeout_s)
         except Refused as error:
             self._keep(store)

@@ -289,7 +289,7 @@ class SharedFile:
             if more > max(0, quota.free_bytes - backend.reserved_bytes):
                 raise OSError(errno.ENOSPC, "the size limit of the shared files is reached")
             if not backend.budget.take(held_bytes - draft.held_bytes, writes=True):
-                raise OSError(errno.ENOMEM, "open files hold too much memory")
+                raise OSError(errno.ENOMEM, "open files use too much memory")
             backend.reserved_bytes += more
             draft.reserved_bytes, draft.held_bytes = growth, held_bytes
 
@@ -374,7 +374,7 @@ class SharedFile:
         deadline = time.monotonic() + CHANGE_S
         while not self._try_commit(draft):
             if time.monotonic() > deadline:
-                raise OSError(errno.EAGAIN, "other nodes change the file all the time")
+                raise OSError(errno.EAGAIN, "other nodes keep changing the file")
 
     def _try_commit(self, draft: Draft) -> bool:
         """Try to commit the draft. Return False if another node has changed the file and the draft was rebased."""

@@ -176,7 +176,7 @@ def _guard_bare(directory: Path, *, move_aside: bool) -> None:
             _move_aside(directory)
     finally:
         os.close(bare)
-    raise MachineError(f"cannot guard {directory}: a process keeps writing into it. Stop that process, then try again")
+    raise MachineError(f"cannot guard {directory}: a process keeps writing to it. Stop that process, then try again")
 
 
 def _move_aside(directory: Path) -> None:

@@ -291,13 +291,13 @@ class Operations:
                         handle.move_to(snapshot)
                 handle.replaces = bool(flags & os.O_TRUNC) and not handle.appends
                 return inode, number
-        raise OSError(errno.EAGAIN, "other nodes create and remove the file all the time")
+        raise OSError(errno.EAGAIN, "other nodes keep creating and removing the file")
 
     def _open_existing(self, directory: Inode, name: str, flags: int) -> tuple[Inode, int]:
         inode = self.look_up(directory, name)
         try:
             if inode.entry.kind != "file":
-                raise OSError(errno.ESTALE, "another node has put something else there")
+                raise OSError(errno.ESTALE, "another node has created a different entry with that name")
             return inode, self.open(inode, flags)
         except BaseException:
             self.forget(inode.number, 1)

@@ -71,7 +71,7 @@ def user_name(uid: int) -> str:
     try:
         return "root" if uid == ROOT else pwd.getpwuid(uid).pw_name
     except KeyError:
-        raise OSError(errno.EINVAL, f"no user has the number {uid}") from None
+        raise OSError(errno.EINVAL, f"no user has uid {uid}") from None
 
 
 def group_name(gid: int) -> str:
@@ -79,4 +79,4 @@ def group_name(gid: int) -> str:
     try:
         return "root" if gid == ROOT else grp.getgrgid(gid).gr_name
     except KeyError:
-        raise OSError(errno.EINVAL, f"no group has the number {gid}") from None
+        raise OSError(errno.EINVAL, f"no group has gid {gid}") from None

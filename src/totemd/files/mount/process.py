@@ -55,17 +55,17 @@ def run(directory: Path, socket: str, log: Log, ready: Callable[[], None]) -> No
         os.close(device)
         os.close(telling)
         if not os.read(told, 1):
-            raise MachineError(f"nobody answers for {directory}: see above")
-        log("notice", f"the cluster's files are mounted at {directory}")
+            raise MachineError(f"the FUSE server for {directory} failed to start: see the error above")
+        log("notice", f"the shared files are mounted at {directory}")
         ready()
         while signal.sigwait(_SIGNALS) == signal.SIGCHLD:
             ended, status = os.waitpid(server, os.WNOHANG)
             if ended:
                 server = 0
                 if status:
-                    text = f"the process behind {directory} has ended with {os.waitstatus_to_exitcode(status)}"
+                    text = f"the FUSE server for {directory} exited with status {os.waitstatus_to_exitcode(status)}"
                     raise MachineError(text)
-                log("notice", f"somebody has unmounted {directory}")
+                log("notice", f"{directory} was unmounted by another process")
                 break
     finally:
         # After a manual unmount, the topmost mount may be the guard.
@@ -78,19 +78,22 @@ def run(directory: Path, socket: str, log: Log, ready: Callable[[], None]) -> No
 def _keeper(socket: str) -> tuple[int, int]:
     """Return the uid and gid that the store runs as."""
     if os.geteuid() != 0:
-        raise OperatorError("only root can mount the files; totemctl files works without that")
+        raise OperatorError("only root can mount the shared files; totemctl files works without a mount")
     try:
         found = os.stat(socket)
     except OSError as error:
         raise MachineError(
-            f"no store at {socket}: {error.strerror}. Start it first: systemctl start totemd-files"
+            f"cannot connect to totemd-files at {socket}: {error.strerror}. Start it first: systemctl start "
+            "totemd-files"
         ) from None
     return found.st_uid, found.st_gid
 
 
 def _prepare(directory: Path, log: Log) -> None:
     """Create the mount point if needed, and remove any stale mount from it."""
-    taken = OperatorError(f"something is mounted at {directory} already: umount {directory}, or name another place")
+    taken = OperatorError(
+        f"a file system is already mounted at {directory}: umount {directory}, or name another directory"
+    )
     try:
         while True:
             try:
@@ -105,14 +108,14 @@ def _prepare(directory: Path, log: Log) -> None:
                 if error.errno != errno.ENOTCONN:
                     raise
                 unmount(directory)
-                log("notice", f"{directory} was mounted by a process that is gone: cleaned up")
+                log("notice", f"removed a stale mount at {directory}")
         if directory.is_mount() and mounted_source(directory) != COVER:
             raise taken
         hidden = sorted(os.listdir(directory))
     except OSError as error:
         raise MachineError(f"cannot mount at {directory}: {error.strerror}") from error
     if hidden:
-        log("warning", f"the mount hides what lies in {directory} on this machine alone: {', '.join(hidden[:10])}")
+        log("warning", f"the mount hides local files in {directory}: {', '.join(hidden[:10])}")
 
 
 def _open_device() -> int:

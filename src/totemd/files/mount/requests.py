@@ -127,7 +127,7 @@ class Requests:
     def _mknod(self, above: Inode, request: bytes) -> bytes:
         (mode,) = wire.MKNOD_IN.unpack_from(request, _BODY)
         if not stat.S_ISREG(mode):
-            raise OSError(errno.EPERM, "there are files, directories and links")
+            raise OSError(errno.EPERM, "only files, directories and symbolic links are supported")
         name = wire.names_in(request, _BODY + wire.MKNOD_IN.size)[0]
         inode, file = self._operations.create(above, name, mode, os.O_WRONLY | os.O_EXCL)
         self._operations.release(file)
@@ -265,7 +265,7 @@ def _file(request: bytes) -> int:
 
 
 def _link(inode: Inode, request: bytes) -> bytes:
-    raise OSError(errno.EPERM, "each file has one name")
+    raise OSError(errno.EPERM, "hard links are not supported")
 
 
 def _test_lock(inode: Inode, request: bytes) -> bytes:

@@ -102,7 +102,7 @@ class Threads:
             answer, refusal = b"", error.errno or errno.EIO
         except Exception:
             # Without a reply, the calling process would wait forever.
-            self._log("error", f"a request of the kernel has met a fault in totemd: {traceback.format_exc()}")
+            self._log("error", f"internal error in totemd while handling a FUSE request: {traceback.format_exc()}")
             answer, refusal = b"", errno.EIO
         if answer is None:
             return
@@ -111,4 +111,4 @@ class Threads:
         except OSError as error:
             # ENOENT and ENODEV mean that the request or the mount is gone. The next read notices an unmount.
             if error.errno not in (errno.ENOENT, errno.ENODEV):
-                self._log("error", f"the kernel refuses the answer to a request of kind {kind}: {error.strerror}")
+                self._log("error", f"the kernel rejected the reply to a request of kind {kind}: {error.strerror}")

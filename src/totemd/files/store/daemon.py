@@ -145,7 +145,7 @@ class Daemon:
         if self._protocol.welcome is None:
             raise ConnectionLost("the daemon does not answer. Look at its log; if it hangs, restart it")
         if not self._protocol.may_post:
-            raise ProtocolError("the daemon is older than this store: restart it")
+            raise ProtocolError("the daemon is older than totemd-files: restart the daemon")
 
     def _check(self) -> None:
         if self.failure is not None:
@@ -303,7 +303,7 @@ class Daemon:
 
     def close(self) -> None:
         """Close the connection. No further events are dispatched."""
-        self.end(ConnectionLost("this store ends"))
+        self.end(ConnectionLost("totemd-files is stopping"))
         self._socket.close()
 
 

@@ -144,16 +144,17 @@ class Database:
         """Whether the digests in the database and its journal can be verified."""
         if not self.has_digests and found != str(FORMAT_BEFORE).encode():
             format_ = "no format" if found is None else f"format {found.decode(errors='replace')}"
-            raise MachineError(f"{path} has {format_}; this totemd knows {FORMAT}")
+            raise MachineError(f"{path} has {format_}; this version of totemd supports format {FORMAT}")
 
     def failure(self, error: Exception) -> MachineError:
         """Convert an error that makes the replica unusable into a MachineError for the operator."""
         if "locked" in str(error):
-            return MachineError(f"{self.path}: another store is using it")
+            return MachineError(f"{self.path}: in use by another totemd-files")
         if isinstance(error, OSError) or "full" in str(error):
             return MachineError(f"{self.path}: {getattr(error, 'strerror', None) or error}")
         return MachineError(
-            f"{self.path}: {error}. The other copies have all files: with this one moved away the node gets a new one"
+            f"{self.path}: {error}. The other replicas have all files: move this database away, and the node will get "
+            "a new one"
         )
 
     @property
@@ -199,7 +200,7 @@ class Database:
                 state.load(int(self._fact("version") or b"0"), items, buckets)
             digest = self._fact("digest")
             if self.has_digests and digest is not None and digest != state.digest():
-                raise BadPacket("digest", "some of it is not what was written")
+                raise BadPacket("digest", "the data does not match its checksum")
             self._history = History(self._connection, time.time_ns())
             promised = int(self._fact("promised") or b"0")
             return Loaded(state, copy, self._fact("store") or b"", promised, self._history.change_times())

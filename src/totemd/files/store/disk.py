@@ -214,7 +214,7 @@ class Disk:
                 break
             except OSError as error:
                 if not self.error:
-                    log("error", f"{error}; the other copies go on, and this one tries again")
+                    log("error", f"{error}; the other replicas continue, and this one will retry")
                 self.error = str(error)
             await trio.sleep(AGAIN_S)
             more, self._next = self._next, Unwritten()
@@ -224,7 +224,7 @@ class Disk:
         self._version = self._settled
         if self.error:
             self.error = ""
-            log("notice", "the disk takes changes again")
+            log("notice", "the disk is writable again")
 
     async def _settle(self) -> None:
         """Bring the database up to date, or raise OSError and leave it unchanged. The caller holds `_turn`."""

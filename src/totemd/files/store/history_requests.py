@@ -80,7 +80,7 @@ class HistoryRequests(Handler):
         deadline = trio.current_time() + timeout_s
         while (await self._ask(Database.entries, ()))[0] < version:
             if trio.current_time() > deadline:
-                raise FileError("busy", "this node's disk has not taken the latest changes; try another node")
+                raise FileError("busy", "the latest changes are not on this node's disk; try another node")
             await trio.sleep(0.01)
 
     async def _ask(self, question: Callable[..., T], *arguments: object) -> T:

@@ -174,7 +174,7 @@ class Interface(LockRequests, HistoryRequests):
         if entry.kind == DIRECTORY:
             raise FileError("is_a_directory", f"{path} is a directory")
         if entry.kind == LINK:
-            raise FileError("invalid", f"{path} is a link to {printable(entry.data.decode())}: ask for that")
+            raise FileError("invalid", f"{path} is a link to {printable(entry.data.decode())}: use the target's path")
         check(self._caller, self._store.state.tree, entry, READ)
         return {**self._entry_map(entry, path), "data": entry.data}
 
@@ -299,7 +299,7 @@ class Interface(LockRequests, HistoryRequests):
     def _wanted(self, given: Arguments) -> Change:
         caller = given["caller"] or self._caller
         if caller is not self._caller and not self._caller.is_root:
-            raise FileError("access", "only root changes files for others")
+            raise FileError("access", "only root can change files on behalf of another user")
         steps = tuple(step_from(step, number) for number, step in enumerate(given["steps"], 1))
         steps = tuple(self._private_step(step) if self._is_private(step) else step for step in steps)
         if self._store.replica is not None and not self._store.replica.behind:
@@ -342,7 +342,7 @@ class Interface(LockRequests, HistoryRequests):
         except ValueError:
             key = b"", 0
         if len(key[0]) != LIFE_BYTES:
-            raise BadRequest(f"files_outcome: name is {shown(given['name'])}; it must be one that a change had")
+            raise BadRequest(f"files_outcome: name is {shown(given['name'])}; it must be the name of a change")
         await self.barrier(given, ident)
         found = self._store.state.outcome(*key)
         if found is not None:
@@ -360,13 +360,15 @@ class Interface(LockRequests, HistoryRequests):
         """Subscribe to all changes at a path and below it, starting now or after a given version."""
         if ident in self._watched or len(self._watched) >= SUBSCRIPTIONS_MAX:
             raise FileError(
-                "busy", f"a program has at most {SUBSCRIPTIONS_MAX} subscriptions, each with an ident of its own"
+                "busy", f"a client can have at most {SUBSCRIPTIONS_MAX} subscriptions, each with a unique ident"
             )
         watchers = self._recent.watchers.values()
         if not self._caller.is_root and (
             sum(one.caller.user == self._caller.user for one in watchers) >= USER_SUBSCRIPTIONS_MAX
         ):
-            raise FileError("busy", f"{self._caller.user} has {USER_SUBSCRIPTIONS_MAX} subscriptions already")
+            raise FileError(
+                "busy", f"{self._caller.user} has too many subscriptions: the limit is {USER_SUBSCRIPTIONS_MAX}"
+            )
         path = split(given["path"])
         state = self._store.state
         subscription = Subscription(ident, lambda: event_map(state.version, "all", path))
@@ -396,7 +398,7 @@ class Interface(LockRequests, HistoryRequests):
         tree = self._store.state.tree
         present = tree.limits
         if (given["total_bytes"] or tree.bytes) < tree.bytes or (given["entries"] or tree.count) < tree.count:
-            text = f"there are {tree.bytes} bytes in {tree.count} entries already, and no limit can be below that"
+            text = f"a limit cannot be below the current usage: {tree.bytes} bytes in {tree.count} entries"
             raise FileError("invalid", text)
         names = ("file_bytes", "total_bytes", "entries")
         wanted = (getattr(present, name) if given[name] is None else given[name] for name in names)
@@ -407,7 +409,7 @@ class Interface(LockRequests, HistoryRequests):
         """Stop counting a node's replica towards the write majority."""
         copies = [copy for copy, one in self._store.state.copies.items() if one.nodeid == given["nodeid"]]
         if not copies:
-            raise FileError("not_found", f"node {given['nodeid']} has no copy")
+            raise FileError("not_found", f"node {given['nodeid']} has no replica")
         for copy in copies:
             await self._do(Dismiss(copy), given["timeout_s"])
         return {}
@@ -433,7 +435,7 @@ class Interface(LockRequests, HistoryRequests):
                     "name": store.nodes.get(nodeid, ""),
                     "version": 0 if one is None else one.version,
                     "digest": "" if one is None else one.digest.hex(),
-                    "problem": "it has not answered in time" if one is None else one.problem,
+                    "problem": "no reply in time" if one is None else one.problem,
                     "mended": 0 if one is None else one.mended,
                 }
                 for nodeid, one in sorted(found.items())

@@ -189,7 +189,7 @@ class Journal:
         """Complete the write that `begin` started. Raise OSError if it has failed."""
         before, size, end = self._begun
         if self._helper.end() != size:
-            raise OSError("the disk has taken a part")
+            raise OSError("short write")
         self._sizes[self._present] = max(self._sizes[self._present], self._place + size)
         self._begins[self._present] = before
         self._place = end

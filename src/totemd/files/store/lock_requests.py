@@ -43,7 +43,9 @@ class LockRequests(Handler):
         """Return the requested lock's name. Raise FileError if it belongs to another user or to root."""
         name: str = given["name"]
         if not self._caller.is_root and not name.startswith(f"{self._caller.user}/"):
-            text = f"{self._caller.user} has locks whose names begin with {self._caller.user}/; the others are root's"
+            text = (
+                f"permission denied: {self._caller.user} may only use locks whose names begin with {self._caller.user}/"
+            )
             raise FileError("access", text)
         return name
 
@@ -52,7 +54,7 @@ class LockRequests(Handler):
         if not isinstance(operation, Acquire) or self._caller.is_root or locks.get(operation.name) is not None:
             return
         if sum(other.startswith(own) for other in locks.all()) >= USER_LOCKS_MAX:
-            raise FileError("full", f"{self._caller.user} has {USER_LOCKS_MAX} locks already")
+            raise FileError("full", f"{self._caller.user} has too many locks: the limit is {USER_LOCKS_MAX}")
 
     async def acquire(self, given: Arguments, ident: int) -> Answer:
         """Acquire a lock, waiting up to `wait_s` for it to become free."""
@@ -173,7 +175,7 @@ class LockRequests(Handler):
             while before := [is_done for is_done, other in self._given_up.items() if other == name]:
                 await before[0].wait()
         if patience.cancelled_caught:
-            raise FileError("busy", f"it is not known yet what became of the last attempt to have lock {name!r}")
+            raise FileError("busy", f"the outcome of the last attempt to acquire lock {name!r} is not known yet")
 
     @property
     def _own(self) -> Session:

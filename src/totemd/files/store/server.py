@@ -142,9 +142,7 @@ class Server:
         except* Exception as errors:
             # A bug triggered by one client must not affect the others.
             text = "".join(traceback.format_exception(errors))
-            self._store.log(
-                "error", f"the connection of a program of {caller.user} was ended by a fault in totemd: {text}"
-            )
+            self._store.log("error", f"internal error in totemd, closed a connection of {caller.user}: {text}")
         finally:
             interface.ended()
 
@@ -214,7 +212,7 @@ class _Connection:
                 if isinstance(hello, dict) and hello.get("protocol") == PROTOCOL:
                     await self.say(welcome)
                     return True
-                refusal = {"code": "protocol", "message": "a hello comes first", "supported": [PROTOCOL]}
+                refusal = {"code": "protocol", "message": "the first frame must be a hello", "supported": [PROTOCOL]}
                 await self.say({"error": refusal})
                 return False
         return False
@@ -306,7 +304,7 @@ class _Connection:
                         await self._carry_out(interface, *request, nursery)
                 nursery.cancel_scope.cancel()
         except* trio.Cancelled:
-            await self._say_goodbye({"event": "closing", "data": {"reason": "totemd-files ends, or is started anew"}})
+            await self._say_goodbye({"event": "closing", "data": {"reason": "totemd-files is stopping or restarting"}})
             raise
 
     async def _say_goodbye(self, frame: Frame) -> None:

@@ -126,7 +126,7 @@ class FileStore:
         if outcome.code == "open":
             raise NotKnown(outcome.text, self.name_of(number))
         if outcome.code:
-            raise FileError(outcome.code, outcome.text or f"it was refused ({outcome.code})")
+            raise FileError(outcome.code, outcome.text or f"the change was rejected ({outcome.code})")
 
     def name_of(self, number: int) -> str:
         """Return the id with which an operation's outcome can be queried later on any node."""
@@ -184,7 +184,9 @@ class FileStore:
                 follower(changes)
             except Exception:
                 # All stores apply the same changes, so an exception here would crash them all at once.
-                text = f"a fault in totemd: a change is not told to all who watch the files: {traceback.format_exc()}"
+                text = (
+                    f"internal error in totemd, some watchers were not notified of a change: {traceback.format_exc()}"
+                )
                 self.log("error", text)
 
     def _put_aside(self, effect: PutAside) -> None:
@@ -196,9 +198,11 @@ class FileStore:
                 place.write_bytes(entry.data)
                 place.chmod(0o600)
             except OSError as error:
-                self.log("error", f"{path} was changed here alone, and cannot be kept in {place}: {error.strerror}")
+                self.log(
+                    "error", f"{path} was changed only on this node, and cannot be saved in {place}: {error.strerror}"
+                )
         names = ", ".join(path for path, _ in effect.files[:10])
-        text = f"changed here alone while this node was cut off, and kept in {directory}: {names}"
+        text = f"files changed only on this node while it was partitioned are saved in {directory}: {names}"
         self.log("warning", text)
         self.notes.say("warning", text)
 
@@ -336,7 +340,7 @@ class FileStore:
                     self.replica.whispered(event.member, event.data, now)
             except BadPacket as error:
                 self.refused += 1
-                self.log("debug", f"node {event.member[0]} has sent something else: {error}")
+                self.log("debug", f"node {event.member[0]} sent an invalid message: {error}")
         elif isinstance(event, MembersChanged):
             members = [(member.nodeid, member.pid) for member in event.members]
             if event.group == LOCKS:

@@ -101,9 +101,7 @@ class Verification:
                 on_disk, problem = await self._look_at_disk([one for bucket in self._buckets for one in bucket])
             self._buckets = ()
             if in_memory or on_disk:
-                text = (
-                    f"entries that were not what was written, and are mended: {in_memory} in memory, {on_disk} on disk"
-                )
+                text = f"repaired corrupt entries: {in_memory} in memory, {on_disk} on disk"
                 self._store.log("warning", text)
                 self._store.notes.say("warning", text)
             finding = Finding(found.token, found.version, found.digest, problem, in_memory + on_disk)
@@ -120,7 +118,7 @@ class Verification:
                     return mended, str(error)
                 count = self._store.state.tree.mend(bucket, stored)
                 if not count:
-                    return mended, "some of what is in its memory is not what was written, nor is it on its disk"
+                    return mended, "some entries are corrupt both in memory and on disk"
                 mended += count
             looked += len(entries)
             if looked >= PART:
@@ -141,7 +139,7 @@ class Verification:
             except OSError as error:
                 return mended, str(error)
             if wrong:
-                return mended, f"entries on its disk that are not what was written: {len(wrong)}"
+                return mended, f"corrupt entries on disk: {len(wrong)}"
         return mended, ""
 
     async def _wrong_on_disk(self, entries: Sequence[Entry]) -> Sequence[Entry]:

@@ -177,7 +177,7 @@ class CfgFront:
         try:
             kind = ShutdownKind(flags)
         except ValueError:
-            raise ServiceError(Code.INVALID_PARAM, f"there is no shutdown of kind {flags}") from None
+            raise ServiceError(Code.INVALID_PARAM, f"unknown shutdown type {flags}") from None
         later = Later(self._port)
         self._cfg.try_shutdown(kind, self, lambda code: later.give(response(Reply.TRYSHUTDOWN, code)))
         return later.leave_open()

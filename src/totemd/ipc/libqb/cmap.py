@@ -141,7 +141,7 @@ class CmapFront:
         (room,) = _SIZE.unpack_from(message, _FIELDS_AT)
         key = decode_name(message, _NAME_AT)
         if not _is_shown(self._port, key):
-            raise ServiceError(Code.ACCESS, f"who may only look does not see {key}")
+            raise ServiceError(Code.ACCESS, f"read-only users may not read {key}")
         entry = self._map.get(key)
         value = encode_value(entry)
         if room == 0:  # the client wants only the type and length
@@ -157,7 +157,7 @@ class CmapFront:
 
     def _iterator_init(self, message: bytes) -> bytes:
         if len(self._iterators) >= QB_ITERATORS_MAX:
-            raise ServiceError(Code.NO_SECTIONS, f"there are {QB_ITERATORS_MAX} iterators already")
+            raise ServiceError(Code.NO_SECTIONS, f"too many iterators: the limit is {QB_ITERATORS_MAX}")
         iterator = self._map.walk(decode_name(message, _NAME_AT))
         if self._port.reads_only:
             # Not a generator expression: when compiled, that would read all keys eagerly.
@@ -186,10 +186,10 @@ class CmapFront:
     def _track_add(self, message: bytes) -> bytes:
         bits, client_handle = _TRACK.unpack_from(message, _FIELDS_AT)
         if bits & ~(TRACK_PREFIX | 7):
-            raise ServiceError(Code.INVALID_PARAM, f"track type {bits} has bits that mean nothing")
+            raise ServiceError(Code.INVALID_PARAM, f"track type {bits} has unknown bits")
         most = READER_SUBSCRIPTIONS_MAX if self._port.reads_only else QB_TRACKERS_MAX
         if len(self._trackers) >= most:
-            raise ServiceError(Code.NO_RESOURCES, f"there are {most} trackers already")
+            raise ServiceError(Code.NO_RESOURCES, f"too many trackers: the limit is {most}")
         key = decode_name(message, _NAME_AT)
         tracker = _Tracker(self._port, client_handle)
         kinds = TrackKind(bits & ~TRACK_PREFIX)

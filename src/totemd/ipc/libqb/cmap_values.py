@@ -65,7 +65,7 @@ def decode_value(kind: int, data: bytes) -> CmapEntry:
 def _text(data: bytes) -> str:
     text = data[:-1] if data.endswith(b"\0") else data
     if b"\0" in text:
-        raise ServiceError(Code.INVALID_PARAM, "a string has a NUL within")
+        raise ServiceError(Code.INVALID_PARAM, "a string contains a NUL byte")
     try:
         return text.decode()
     except UnicodeDecodeError:

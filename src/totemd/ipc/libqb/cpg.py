@@ -140,7 +140,7 @@ class CpgFront:
         guarantee, size = messages.MULTICAST.unpack_from(message)
         data = message[_MULTICAST_SIZE : _MULTICAST_SIZE + size]
         if len(data) < size:
-            raise ServiceError(Code.INVALID_PARAM, f"a multicast says {size} bytes and has {len(data)}")
+            raise ServiceError(Code.INVALID_PARAM, f"a multicast declares {size} bytes but has {len(data)}")
         self._cpg.multicast(self, data, safe=guarantee == _SAFE)
 
     def _report(self, error: ServiceError) -> None:
@@ -156,7 +156,7 @@ class CpgFront:
         kind = _FRAGMENTS.get(part)
         if len(fragment) < size or kind is None:
             raise ServiceError(
-                Code.INVALID_PARAM, f"a fragment of kind {part} says {size} bytes and has {len(fragment)}"
+                Code.INVALID_PARAM, f"a fragment of kind {part} declares {size} bytes but has {len(fragment)}"
             )
         self._cpg.partial_multicast(self, fragment, kind, total, safe=guarantee == _SAFE)
         return response(answer)

@@ -23,7 +23,7 @@ def c_string(field: bytes) -> bytes:
     """Return a field's bytes up to the first NUL. ServiceError: INVALID_PARAM (there is no NUL)."""
     text, end, _ = field.partition(b"\0")
     if not end:
-        raise ServiceError(Code.INVALID_PARAM, "a name has no end within its field")
+        raise ServiceError(Code.INVALID_PARAM, "a name is not terminated within its field")
     return text
 
 

@@ -178,7 +178,7 @@ class RingReader:
         if size > room:
             found += self._data.read(0, size - room)
         if len(found) < size:
-            raise BadRing("the ring of requests has been cut off")
+            raise BadRing("the request ring buffer was truncated")
         return found
 
     def release(self) -> None:
@@ -310,7 +310,7 @@ class RingWriter:
     def _look(self) -> None:
         place = self._header.read(READ_PLACE, _PLACE.size)
         if len(place) < _PLACE.size:
-            raise BadRing("a ring's header has been cut off")
+            raise BadRing("a ring buffer's header was truncated")
         words = _PLACE.unpack(place)[0]
         if words >= self._size // WORD:
             raise BadRing(f"the client reads at word {words} of {self._size // WORD}")

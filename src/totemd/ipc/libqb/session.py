@@ -317,7 +317,7 @@ class QbSession:
     def _handle_reader(self, function: int, message: bytes) -> bytes | None:
         """Call the front end's `handle` if a read-only client may send this request."""
         if function not in self.service.for_readers:
-            raise ServiceError(Code.ACCESS, "this user may only look")
+            raise ServiceError(Code.ACCESS, "this user has read-only access")
         return self._front.handle(function, message)
 
     def _slow_down(self, sent_bytes: int) -> None:
@@ -366,7 +366,7 @@ class QbSession:
 
     def _queue(self, queue: deque[bytes], message: bytes) -> None:
         if len(message) > self.channel.message_max:
-            return self.cut(f"a message of {len(message)} bytes is more than the client takes")
+            return self.cut(f"a message of {len(message)} bytes exceeds the client's maximum size")
         queue.append(message)
         self._with_work[self] = None
         return self._account.add(len(message))

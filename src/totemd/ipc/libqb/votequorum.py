@@ -82,7 +82,7 @@ class VotequorumFront:
 
     def __init__(self, services: Services, port: Port) -> None:
         if services.votequorum is None:
-            raise ServiceError(Code.NOT_EXIST, "nobody counts votes here: there is no quorum provider")
+            raise ServiceError(Code.NOT_EXIST, "no quorum provider is configured")
         self._votes: VoteQuorum = services.votequorum
         self._access = services.access
         self._port = port

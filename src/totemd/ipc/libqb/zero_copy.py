@@ -31,13 +31,15 @@ class ZeroCopyBuffers:
     def allocate(self, path: bytes, size_bytes: int) -> None:
         """Open a client's file as a buffer. ServiceError: INVALID_PARAM, ACCESS, NO_RESOURCES."""
         if size_bytes < _HEADER_SIZE + MULTICAST.size:
-            raise ServiceError(Code.INVALID_PARAM, f"a buffer of {size_bytes} bytes holds no request")
+            raise ServiceError(Code.INVALID_PARAM, f"a buffer of {size_bytes} bytes is too small for a request")
         # Open the file even if there are too many buffers, because the client relies on us to unlink it.
         buffer = self._buffers.open(path, size_bytes, self._owner)
         address = self._last_address + 1
         try:
             if len(self._open) >= ZERO_COPY_BUFFERS_MAX:
-                raise ServiceError(Code.NO_RESOURCES, f"this connection has {ZERO_COPY_BUFFERS_MAX} buffers, the most")
+                raise ServiceError(
+                    Code.NO_RESOURCES, f"this connection has too many buffers: the limit is {ZERO_COPY_BUFFERS_MAX}"
+                )
             buffer.write(_ADDRESS_OFFSET, _ADDRESS.pack(address))
         except ServiceError:
             buffer.close()

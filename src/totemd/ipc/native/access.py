@@ -57,10 +57,10 @@ class AccessPolicy:
         settings = self.settings
         if not self.reads_only(peer) or peer.uid in settings.reader_uids or peer.gid in settings.reader_gids:
             return None
-        how = "by totemctl cluster config edit" if self._managed else "to corosync.conf, and reload"
+        how = "using totemctl cluster config edit" if self._managed else "to corosync.conf, and reload"
         return (
-            f"uid {peer.uid} (gid {peer.gid}) may not use this socket; allowed are root, uid {self.own_uid} "
-            "and those listed in the configuration: if it is only to look, name it in section readers; if not, add a "
+            f"uid {peer.uid} (gid {peer.gid}) may not use this socket; only root, uid {self.own_uid} and users listed "
+            "in the configuration may. For read-only access, list it in section readers; for full access, add a "
             f"section uidgid with the line uid: {peer.uid} {how}"
         )
 
@@ -88,7 +88,7 @@ class AccessPolicy:
         if group == ALERTS and peer.uid == self.settings.alerts_uid:
             return
         if reads_only:
-            raise ServiceError(Code.ACCESS, f"uid {peer.uid} may only look: section uidgid does not list it")
+            raise ServiceError(Code.ACCESS, f"uid {peer.uid} has read-only access: section uidgid does not list it")
         if group.startswith(RESERVED) and not self.administers(peer):
             raise ServiceError(
                 Code.ACCESS,

@@ -29,7 +29,7 @@ def _shutdown(session: "Session", ident: int, given: Arguments) -> object:
         if code is Code.OK:
             session.answer_later(ident, {})
         else:
-            session.refuse_later(ident, code, "a client that was asked objects, or did not answer in time")
+            session.refuse_later(ident, code, "a client vetoed the shutdown or did not answer in time")
 
     session.services.cfg.try_shutdown(_SHUTDOWN_KINDS[given["kind"]], session.shutdown_caller, done)
     return LATER

@@ -49,8 +49,8 @@ def not_managed(then: str) -> ServiceError:
     """Return the error for a request that needs a managed cluster. `then` is appended to the advice."""
     return ServiceError(
         Code.NOT_SUPPORTED,
-        "this cluster's configuration is kept by hand: it has no totem.cluster_id (totemctl cluster create makes a "
-        f"cluster that has). Edit corosync.conf on all nodes{then}",
+        "this cluster is configured manually: it has no totem.cluster_id (totemctl cluster create makes a managed "
+        f"cluster). Edit corosync.conf on all nodes{then}",
     )
 
 
@@ -156,7 +156,7 @@ CLUSTER_REQUESTS = (
     Request(
         "cluster_add_link",
         (
-            Argument("addresses", Kind("a map of nodes' names or ids and their IP addresses", _by_node)),
+            Argument("addresses", Kind("a map from node names or ids to IP addresses", _by_node)),
             Argument("force", BOOLEAN, False, False),
         ),
         _add_link,

@@ -97,8 +97,8 @@ HISTORY_REQUESTS = (
         (
             Argument("since", _TIME, False),
             Argument("until", _TIME, False),
-            Argument("nodes", Kind("node ids with commas between them", _nodes), False, ()),
-            Argument("kinds", Kind("kinds of events with commas between them", _words), False, ()),
+            Argument("nodes", Kind("comma-separated node ids", _nodes), False, ()),
+            Argument("kinds", Kind("comma-separated event kinds", _words), False, ()),
             Argument("limit", integer(1, EVENTS_MAX), False, 100),
         ),
         _find,

@@ -17,7 +17,8 @@ def _provider(session: "Session") -> VoteQuorum:
     provider = session.services.votequorum
     if provider is None:
         raise ServiceError(
-            Code.NOT_SUPPORTED, "nobody counts votes here: corosync.conf has no quorum.provider: corosync_votequorum"
+            Code.NOT_SUPPORTED,
+            "no quorum provider is configured: corosync.conf has no quorum.provider: corosync_votequorum",
         )
     return provider
 

@@ -28,11 +28,11 @@ class NoSharedBuffers:
     """A `SharedBuffers` that rejects every file, for nodes without a file system."""
 
     def open(self, path: bytes, size_bytes: int, owner: Credentials) -> SharedBuffer:
-        raise ServiceError(Code.NOT_SUPPORTED, "this node reads no files of clients")
+        raise ServiceError(Code.NOT_SUPPORTED, "this node does not support buffers shared with clients")
 
 
 def _not_sealed() -> None:
-    raise ServiceError(Code.NOT_SUPPORTED, "this ring is not sealed: there is no session to renew")
+    raise ServiceError(Code.NOT_SUPPORTED, "this ring is unencrypted: there is no session to renew")
 
 
 class Services:

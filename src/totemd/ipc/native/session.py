@@ -84,9 +84,7 @@ class Session:
         if refusal is not None:
             self._fail("access", refusal)
         elif not services.has_room_for(reader=self.reads_only):
-            self._fail(
-                "no_resources", f"{READERS_MAX} connections of users who may only look are open, the most allowed"
-            )
+            self._fail("no_resources", f"too many connections of read-only users: the limit is {READERS_MAX}")
         elif self.reads_only:
             services.readers[self] = None
 
@@ -212,7 +210,7 @@ class Session:
         if ident in self._later:
             raise BadRequest(f"request id {ident} is still waiting for its answer; use another id")
         if len(self._later) >= LATER_MAX:
-            raise ServiceError(Code.BUSY, f"{LATER_MAX} requests of this connection wait for their answers already")
+            raise ServiceError(Code.BUSY, f"too many pending requests on this connection: the limit is {LATER_MAX}")
         self._later[ident] = lambda: None
 
     def when_gone(self, ident: int, end: Callable[[], None]) -> None:
@@ -338,7 +336,7 @@ class Session:
             self.services.access.check_administers(self.credentials)
         if self.reads_only and not request.for_readers:
             raise ServiceError(
-                Code.ACCESS, f"uid {self.credentials.uid} may only look: section uidgid does not list it"
+                Code.ACCESS, f"uid {self.credentials.uid} has read-only access: section uidgid does not list it"
             )
         return request.handle(self, ident, checked)
 
