@@ -257,7 +257,7 @@ async def test_awaited_reply_is_found_behind_unread_events(daemon: FakeDaemon, m
 async def test_events_that_nobody_takes_end_the_connection(daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_connection, "QUEUED_BYTES_MAX", 50_000)
     async with open_client(daemon.path) as client, client.join("g") as group:
-        with pytest.raises(ConnectionLost, match="not taken"):
+        with pytest.raises(ConnectionLost, match="not read"):
             await multicast_often(group)
 
 

@@ -251,7 +251,7 @@ def test_events_that_nobody_takes_end_the_connection(
     monkeypatch.setattr(_blocking_connection, "QUEUED_BYTES_MAX", 10_000)
     echo_group(daemon)
     group = client.join(b"g")
-    with pytest.raises(ConnectionLost, match="not taken"):
+    with pytest.raises(ConnectionLost, match="not read"):
         multicast_often(group)
 
 
@@ -273,7 +273,7 @@ def test_no_socket_at_all(tmp_path: Path) -> None:
 def test_nobody_listens(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind(str(tmp_path / "dead"))
-    with pytest.raises(CannotConnect, match="nobody listens"):
+    with pytest.raises(CannotConnect, match="nothing is listening"):
         blocking.connect(tmp_path / "dead")
 
 

@@ -177,7 +177,7 @@ def test_the_same_from_an_event_loop(lonely, run):
             version = await files.put("/a", b"x")
             assert (await files.get("/a")).version == version
             assert [entry.path for entry in await files.list()] == ["/a"]
-            with pytest.raises(Refused, match="there is no /b"):
+            with pytest.raises(Refused, match="/b does not exist"):
                 await files.get("/b")
             async with files.watch("/a") as changes:
                 await anyio.to_thread.run_sync(lonely.stop)

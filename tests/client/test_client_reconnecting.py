@@ -196,7 +196,7 @@ def test_posts_that_may_be_lost_are_told_once(first: FakeDaemon, path: Path) -> 
         group.post(b"y")
         with restart(first):
             client.status()
-            with pytest.raises(ConnectionLost, match="some of what was posted"):
+            with pytest.raises(ConnectionLost, match="some posted messages"):
                 client.settle()
             client.settle()
             group.post(b"z")

@@ -214,5 +214,5 @@ def test_help_shows_what_is_imported_late() -> None:
     ).stdout
     assert "class Status(" in shown
     assert "async status(self) -> totemd.client.records.Status" in shown
-    assert "Ring, members, votes and quorum as this node sees them." in shown
-    assert "Ring, members, votes" in pydoc.render_doc(BlockingClient.status)
+    assert "Return the ring, its members, the votes and the quorum state, as this node sees them." in shown
+    assert "the ring, its members, the votes" in pydoc.render_doc(BlockingClient.status)

@@ -153,7 +153,7 @@ def test_a_reader_looks_and_changes_nothing(managed: BootedMachine) -> None:
     ):
         told(managed, *user(READER), *words)
     for words in (["cpg", "send", "chat", "x"], ["cmap", "set", "my.key", "1"], ["reload"], ["shutdown"]):
-        assert f"uid {READER} may only look" in refused(managed, READER, "totemctl", *words)
+        assert f"uid {READER} has read-only access" in refused(managed, READER, "totemctl", *words)
     for words in (["corosync-cmapctl", "-s", "my.key", "u8", "1"], ["corosync-cfgtool", "-R"], ["corosync-cpgtool"]):
         refused(managed, READER, *words)
     assert "Could not shutdown" in told(managed, *user(READER), "corosync-cfgtool", "-H")

@@ -172,7 +172,7 @@ def test_r11_who_has_lost_the_daemon_can_change_nothing(cluster: ManagedCluster,
             client.status()
         told = node.ctl("cluster", "config", "apply", str(file), check=None)
         assert told.returncode == EXIT_ERROR, told.stdout + told.stderr
-        assert "nobody listens there" in told.stderr
+        assert "nothing is listening" in told.stderr
         assert "Traceback" not in told.stderr
     assert file.read_text() == before
     node.start()

@@ -114,20 +114,20 @@ def test_copies_are_taken_for_lost_only_with_a_yes(tmp_path, monkeypatch, capsys
 def test_mistakes_are_told_in_a_line(lonely, files, capsys):
     files.make_directory("/web")
     for words, status, said in (
-        (("get", "/no"), 1, "totemctl: there is no /no\n"),
+        (("get", "/no"), 1, "totemctl: /no does not exist\n"),
         (("get", "/web"), 1, "totemctl: /web is a directory\n"),
-        (("rm", "/web", "/no"), 1, "totemctl: there is no /no\n"),
-        (("put", "web", "x"), 64, "those begin with /"),
-        (("ln", "/etc/passwd", "/l"), 1, "would lead out of these files"),
-        (("restore", "--at", "noon", "/web"), 64, "'noon' is no time: write"),
+        (("rm", "/web", "/no"), 1, "totemctl: /no does not exist\n"),
+        (("put", "web", "x"), 64, "paths in the shared files begin with /"),
+        (("ln", "/etc/passwd", "/l"), 1, "would point outside the shared files"),
+        (("restore", "--at", "noon", "/web"), 64, "invalid time 'noon': expected"),
         (("restore", "--at", "20d", "/web"), 1, "older versions are kept for 14 days"),
         (("put", "/a", "/no/such"), 1, "/no/such: No such file or directory"),
-        (("import", "/etc/hostname"), 1, "/etc/hostname is neither a directory nor an archive"),
+        (("import", "/etc/hostname"), 1, "/etc/hostname is not a directory, a readable tar archive"),
         (("backup", "/no/such.tar"), 1, "totemctl: /no/such.tar: No such file or directory\n"),
-        (("restore", "--at", "1h", "/web"), 1, "there is nothing to bring back"),
-        (("forget", "n9"), 1, "there are: n1 (1)"),
-        (("forget",), 64, "one of NODE and --lost is needed"),
-        (("forget", "--lost", "--yes"), 1, "they can be changed"),
+        (("restore", "--at", "1h", "/web"), 1, "nothing to restore"),
+        (("forget", "n9"), 1, "one of n1 (1)"),
+        (("forget",), 64, "specify either NODE or --lost"),
+        (("forget", "--lost", "--yes"), 1, "the shared files are writable"),
     ):
         found, text = failed(capsys, *words)
         assert (found, said in text) == (status, True), text
@@ -175,13 +175,13 @@ def test_a_backup_is_put_back_on_a_new_cluster(lonely, files, told, tmp_path, mo
                 seen.append(changes.next_change(30).what)
         assert everything(new) == before
         status, text = failed(capsys, "import", archive)
-        assert (status, "there is already /private/key, /top, /web" in text) == (1, True)
+        assert (status, "already exist: /private/key, /top, /web" in text) == (1, True)
         new.put("/web/more", b"")
         told("import", "--replace", archive)
         assert everything(new) == before
     with LonelyFiles(tmp_path / "open") as other, open_files(other.socket) as new:
         monkeypatch.setenv(SOCKET_VARIABLE, str(other.socket))
-        assert "this cluster's packets are open" in failed(capsys, "import", archive)[1]
+        assert "this cluster is unencrypted" in failed(capsys, "import", archive)[1]
         told("import", "--without-private", archive)
         assert everything(new) == {one for one in before if not one[0].startswith("/private")}
 
@@ -205,7 +205,10 @@ def test_nothing_is_imported_unless_all_of_it_can_be(told, files, tmp_path, caps
     os.mkfifo(top / "pipe")
     status, text = failed(capsys, "import", top)
     assert status == 1
-    assert all(word in text for word in ("out leads out of the files", "large has 1048577 bytes", "pipe is neither"))
+    assert all(
+        word in text
+        for word in ("out points outside the shared files", "large has 1048577 bytes", "pipe is not a file")
+    )
     assert [entry.path for entry in files.list()] == ["/private"]
 
 
@@ -224,10 +227,10 @@ def test_an_archive_that_is_damaged_is_not_taken_for_a_whole_one(tmp_path, end):
     for place in (100_864, 150_000, 201_728):
         archive.write_bytes(whole[:place] + bytes(100) + whole[place + 100 :])
         if end or place != 150_000:
-            with pytest.raises(CommandError, match=r"is damaged: |that can be read"), open_source(archive):
+            with pytest.raises(CommandError, match=r"is damaged: |a readable tar archive"), open_source(archive):
                 pass
         archive.write_bytes(whole[:place])
-        with pytest.raises(CommandError, match=r"is damaged: |that can be read"), open_source(archive):
+        with pytest.raises(CommandError, match=r"is damaged: |a readable tar archive"), open_source(archive):
             pass
 
 
@@ -282,7 +285,7 @@ def test_what_was_removed_comes_back(told, files, capsys):
         """As the command does it, but to the nanosecond."""
         return restoring.restore(Namespace(socket=None, json=False, path=path, at=at))
 
-    with pytest.raises(CommandError, match="/web is gone as well: restore that"):
+    with pytest.raises(CommandError, match="/web no longer exists either: restore that"):
         restore("/web/sub")
     assert restore("/web") == 0
     assert {entry[:5] + entry[6:] for entry in everything(files) if entry[0] != "/elsewhere"} == {
@@ -325,11 +328,11 @@ def test_changes_are_followed(files, capsys):
 
 def test_limits(told, files, capsys):
     assert told("limits", "--total", "1K", "--entries", "3") == {"file_bytes": 2**20, "total_bytes": 1024, "entries": 3}
-    with pytest.raises(Refused, match="1024 bytes in all are allowed"):
+    with pytest.raises(Refused, match="bytes, but the limit is 1024"):
         files.put("/a", bytes(1025))
-    assert "from 1 to" in failed(capsys, "limits", "--file", "2M")[1]
+    assert "expected 1 to" in failed(capsys, "limits", "--file", "2M")[1]
     files.put("/a", bytes(1000))
-    assert "there are 1000 bytes in 3 entries already" in failed(capsys, "limits", "--total", "999")[1]
+    assert "below the current usage: 1000 bytes in 3 entries" in failed(capsys, "limits", "--total", "999")[1]
 
 
 def test_a_backup_goes_through_a_pipe(files, tmp_path, monkeypatch):
@@ -356,7 +359,7 @@ def test_a_copy_that_is_damaged_is_mended(lonely, files, told, capsys):
     lonely.store.disk._database._connection.execute(damage)
     wrong.data = b"x"
     assert main(["files", "verify"]) == 1
-    assert "nor is it on its disk" in (said := capsys.readouterr().out)
+    assert "corrupt both in memory and on disk" in (said := capsys.readouterr().out)
     assert "move its database away" in said
 
 

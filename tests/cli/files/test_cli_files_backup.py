@@ -143,7 +143,7 @@ def test_a_repeated_import_does_not_replace_what_others_have_written(store):
         totemctl(socket, "import", archive)
     (leftover,) = (one.path for one in files.list() if staging.is_staged(one.path))
     files.put("/a", b"y")
-    assert "there is already /a" in totemctl(socket, "import", archive)[1]["error"]
+    assert "already exist: /a" in totemctl(socket, "import", archive)[1]["error"]
     assert (files.get("/a").data, files.stat(leftover).kind) == (b"y", "directory")
     assert totemctl(socket, "backup", archive)[1]["entries"] == 2
 
@@ -326,8 +326,8 @@ def test_an_archive_of_tar_with_hard_links_and_without_directories(store, tmp_pa
 @pytest.mark.parametrize(
     ("members", "said"),
     [
-        ([{"name": "../x"}], "nothing can be called '..'"),
-        ([{"name": "d/" * DEPTH_MAX + "x"}], "at most 100"),
+        ([{"name": "../x"}], "invalid name '..'"),
+        ([{"name": "d/" * DEPTH_MAX + "x"}], "the limits are 100"),
         ([{"name": "a"}, {"name": "a/b"}], "below something that is not a directory"),
         ([{"name": "a", "uname": "u" * 65}], "invalid owner or group"),
         ([{"name": "a", "type": tarfile.SYMTYPE, "linkname": "\udcff"}], "not UTF-8"),

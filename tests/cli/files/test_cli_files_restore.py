@@ -122,10 +122,10 @@ def check_restore(lonely, path, time_ns, then):
         status, named, refusal = 0, {}, str(error)
     after = apply(lonely, [])[1]
     assert not refusal or after == before
-    if "is gone as well" in refusal:
+    if "no longer exists either" in refusal:
         assert above not in before or before[above].kind != "directory"
         return named
-    assert not refusal or "nothing to bring back" in refusal
+    assert not refusal or "nothing to restore" in refusal
     assert status == bool(named)
     for one in before.keys() | then.keys() | after.keys():
         if any(is_in(one, top) for top in named):

@@ -40,7 +40,7 @@ def test_the_log_keeps_the_last_entries():
     log.say("error", "x\n\x1b[31m" + "y" * 5000)
     assert log.log[-1].text.startswith(r"x\n\x1b[31my")
     assert len(log.log[-1].text) == LOG_TEXT_MAX
-    with pytest.raises(FileError, match="none of error"):
+    with pytest.raises(FileError, match="expected one of error"):
         log.say("loud", "x")
 
 

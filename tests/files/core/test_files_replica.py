@@ -172,7 +172,7 @@ def test_what_is_wanted_at_once_goes_together(group):
 
 
 def test_a_program_that_asks_for_the_impossible_holds_up_no_other(group):
-    with pytest.raises(FileError, match="no valid operation"):
+    with pytest.raises(FileError, match="invalid operation"):
         group[1].put("a\0b")
     number = group[1].put("a")
     group.settle(0.1)
@@ -307,7 +307,7 @@ def test_files_outlive_the_loss_of_half_of_their_copies():
     number = group[2].put("a", b"1")
     group.settle(1)
     assert group[2].answers[number].code == ""
-    with pytest.raises(FileError, match="more than half of the copies are here"):
+    with pytest.raises(FileError, match="a majority of the replicas is present"):
         group[1].replica.go_on(group.now)
     group.end(2)
     group.start(2, new_disks=True)

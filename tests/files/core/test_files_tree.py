@@ -215,7 +215,7 @@ def test_what_entries_have_in_common_takes_memory_once():
 
 def test_who_may_not_is_told_so():
     tree = new_state().tree
-    with pytest.raises(FileError, match="topmost"):
+    with pytest.raises(FileError, match="root directory"):
         tree.remove("/", 1, 0)
 
 

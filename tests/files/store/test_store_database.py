@@ -148,7 +148,7 @@ def test_a_damaged_file_is_told_and_never_served(tmp_path, place, damage):
 
 def test_no_second_store_uses_it(tmp_path):
     first = Database(tmp_path / "files.sqlite")
-    with pytest.raises(MachineError, match="another store is using it"):
+    with pytest.raises(MachineError, match="in use by another totemd-files"):
         Database(tmp_path / "files.sqlite")
     first.close()
 

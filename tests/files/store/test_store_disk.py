@@ -296,7 +296,7 @@ def test_a_copy_with_the_digests_of_format_2_is_taken_over(tmp_path, monkeypatch
     assert set(loaded(image).state.tree.entries()) == wanted
     # From then on they are checked again.
     monkeypatch.setattr(Entry, "digest", lambda entry: entry.version)
-    with pytest.raises(MachineError, match="not what was written"):
+    with pytest.raises(MachineError, match="does not match its checksum"):
         loaded(image)
 
 

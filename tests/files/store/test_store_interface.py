@@ -161,7 +161,7 @@ def test_who_speaks_something_else_is_told_so_and_let_go(lonely, files):
     with socket.socket(socket.AF_UNIX) as stranger:
         stranger.connect(str(lonely.socket))
         stranger.sendall(server.encode_frame({"do": "files_status", "id": 1}))
-        assert b"a hello comes first" in stranger.recv(1000)
+        assert b"the first frame must be a hello" in stranger.recv(1000)
     assert files.status()["writable"]
 
 
@@ -620,7 +620,7 @@ def test_a_change_whose_program_has_ended_is_done_all_the_same(lonely, files):
 def test_programs_are_told_that_the_store_ends(lonely):
     client = connect(lonely)
     lonely.stop()
-    with pytest.raises(CutOff, match="totemd-files ends"):
+    with pytest.raises(CutOff, match="totemd-files is stopping"):
         ask(client, "files_status")
 
 

@@ -182,7 +182,7 @@ def test_truncated_files_end_the_connection_alone(part: str) -> None:
         if part == "header":
             with pytest.raises(BadRing, match="semaphore is gone"):
                 memory.responses.put(b"behind")
-        with pytest.raises(BadRing, match="cut off"):
+        with pytest.raises(BadRing, match="header" if part == "header" else "request ring buffer was truncated"):
             memory.requests.take()
 
 

@@ -287,7 +287,7 @@ def test_message_that_the_client_cannot_take_ends_the_connection() -> None:
     world = World()
     world.link.room = 0
     world.session.send_event(bytes(1001))
-    assert world.session.closing == "a message of 1001 bytes is more than the client takes"
+    assert world.session.closing == "a message of 1001 bytes exceeds the client's maximum size"
 
 
 @pytest.mark.parametrize("how", ["respond", "send_event", "flush"])

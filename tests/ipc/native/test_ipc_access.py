@@ -55,7 +55,7 @@ def test_votes_are_changed_by_administrators_alone(world: World, do: str, given:
 
 def test_a_new_session_is_begun_by_administrators_alone(world: World) -> None:
     code, message = world.client().refused("renew_session")
-    assert (code, message.partition(":")[0]) == ("not_supported", "this ring is not sealed")
+    assert (code, message.partition(":")[0]) == ("not_supported", "this ring is unencrypted")
     renewed: list[None] = []
     world.services.renew_session = lambda: renewed.append(None)
     assert world.client(LISTED).refused("renew_session")[0] == "access"
@@ -87,7 +87,7 @@ def test_other_keys_are_everybodys(world: World, key: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("managed", "how"), [(False, "to corosync.conf, and reload"), (True, "by totemctl cluster config edit")]
+    ("managed", "how"), [(False, "to corosync.conf, and reload"), (True, "using totemctl cluster config edit")]
 )
 def test_a_stranger_is_told_how_to_be_let_in(managed, how):
     refusal = AccessPolicy(0, AccessSettings(), managed=managed).refusal(Credentials(1, 1000, 1000))

@@ -64,7 +64,7 @@ def cluster(world: World) -> Cluster:
 def test_a_cluster_that_is_kept_by_hand_says_so(world: World, do: str, given: dict[str, object]) -> None:
     error = world.client().reply(do, **given)["error"]
     assert error["code"] == "not_supported"
-    assert "kept by hand" in error["message"]
+    assert "configured manually" in error["message"]
 
 
 @pytest.mark.parametrize(("do", "given"), REQUESTS)

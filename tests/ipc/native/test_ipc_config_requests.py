@@ -137,7 +137,7 @@ def test_a_cluster_that_is_kept_by_hand_has_nothing_of_this(request_name: str, a
     world.form(1)
     code, message = world.client().refused(request_name, **arguments)
     assert code == "not_supported"
-    assert "kept by hand" in message
+    assert "configured manually" in message
 
 
 @pytest.mark.parametrize(
