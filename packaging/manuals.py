@@ -59,9 +59,9 @@ def programs() -> dict[str, Command]:
     """All programs."""
     parsers = (totemd._parser(), ctl.build_parser(), files_daemon._parser())
     briefs = (
-        "serve as one node of a Totem ring",
-        "ask and steer the totemd on this machine",
-        "keep a copy of the cluster's files",
+        "run one node of a Totem ring",
+        "query and control totemd on this host",
+        "maintain a replica of the shared files",
     )
     return {name: read(parser, (name,), brief) for name, parser, brief in zip(PROGRAMS, parsers, briefs, strict=True)}
 

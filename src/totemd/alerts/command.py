@@ -23,10 +23,10 @@ def alerts(arguments: Namespace) -> int:
     if arguments.json:
         print_json({"directory": str(arguments.directory), "programs": found})
     elif not found:
-        print(f"No programs are in {arguments.directory}: nobody is told. See totemctl alerts --help.")
+        print(f"No alert handlers in {arguments.directory}: alerts are not delivered. See totemctl alerts --help.")
     else:
         for program in found:
-            state = f"not run: {program.problem}" if program.problem else "is told"
+            state = f"not run: {program.problem}" if program.problem else "enabled"
             print(f"{printable(program.name):<20} {printable(state)}")
     return EXIT_ERROR if any(program.problem for program in found) else EXIT_OK
 
@@ -46,7 +46,7 @@ def test(arguments: Namespace) -> int:
         for line in told(outcomes):
             print(line)
         if not outcomes:
-            raise CommandError("there is no program that could be told: see totemctl alerts")
+            raise CommandError("no alert handler can be run: see totemctl alerts")
     return EXIT_ERROR if not outcomes or any(outcome.problem for outcome in outcomes) else EXIT_OK
 
 

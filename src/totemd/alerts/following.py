@@ -61,8 +61,8 @@ class Follower:
 
     def summary(self) -> str:
         """Return the status line for `systemctl status`."""
-        state = "follows the cluster" if self._follows else "no daemon answers"
-        return f"{state}; told {counted(self._told, 'alert')}, {counted(self._failed, 'run')} of programs failed"
+        state = "monitoring the cluster" if self._follows else "the daemon does not answer"
+        return f"{state}; {counted(self._told, 'alert')} sent, {counted(self._failed, 'handler run')} failed"
 
     async def run(self, socket: str | None) -> None:
         """Run until cancelled. Raise Refused if the daemon denies access to this user or is too old."""
@@ -131,7 +131,7 @@ class Follower:
             assert self._seen is not None
             self._waiting.append(document(alert, *self._seen))
             if len(self._waiting) > WAITING_MAX:
-                self._log(f"too many alerts wait: not told: {_line(self._waiting.popleft())}")
+                self._log(f"too many pending alerts; dropped: {_line(self._waiting.popleft())}")
             self._work.set()
 
     # Running the handlers
@@ -148,7 +148,7 @@ class Follower:
                 try:
                     outcomes = await self._hand_over(alert)
                 except (MachineError, OperatorError) as error:
-                    self._log(f"nobody is told: {error}")
+                    self._log(f"cannot deliver alerts: {error}")
                     self._failed += 1
                     if isinstance(error, OperatorError) or attempt == TRIES - 1:
                         break
@@ -176,7 +176,7 @@ class Follower:
         except FileNotFoundError:
             pass
         except (OSError, ValueError, LookupError, TypeError) as error:
-            self._log(f"{self._file} cannot be used, alerts may come twice: {error}")
+            self._log(f"cannot use {self._file}, alerts may be repeated: {error}")
 
     def _save(self) -> None:
         if self._judge is None:
@@ -191,7 +191,7 @@ class Follower:
             os.replace(beside, self._file)
         except OSError as error:
             # Carry on, because a full disk may be the very problem to alert about.
-            self._log(f"cannot write {self._file}, alerts may come twice after a restart: {error.strerror}")
+            self._log(f"cannot write {self._file}, alerts may be repeated after a restart: {error.strerror}")
         self._saved, self._saved_at = text, time.time()
 
 

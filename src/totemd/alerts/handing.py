@@ -42,7 +42,7 @@ async def run_here(alert: Mapping[str, Any], only: str | None, directory: Path) 
     if only is not None:
         found = tuple(program for program in found if program.name == only)
         if not found:
-            raise OperatorError(f"there is no {only} in {directory}")
+            raise OperatorError(f"no alert handler {only} in {directory}")
         if found[0].problem:
             raise OperatorError(f"{only} is not run: {found[0].problem}")
     ready = [program for program in found if not program.problem]
@@ -69,9 +69,9 @@ async def hand_over(alert: Mapping[str, Any], only: str | None, socket: str) -> 
     except PermissionError:
         raise MachineError(f"permission denied on {socket}: run it as root") from None
     except (OSError, trio.BrokenResourceError, trio.TooSlowError) as error:
-        why = getattr(error, "strerror", None) or "it does not answer"
-        text = f"nobody runs programs behind {socket} ({why}): systemctl enable --now totemd-alerts"
+        why = getattr(error, "strerror", None) or "no reply"
+        text = f"cannot reach the handler service at {socket} ({why}): systemctl enable --now totemd-alerts"
         raise MachineError(text) from None
     except (ValueError, LookupError, TypeError):
-        text = f"the service behind {socket} ended before it had answered: journalctl -u 'totemd-alerts-run@*'"
+        text = f"the service at {socket} exited without replying: see journalctl -u 'totemd-alerts-run@*'"
         raise MachineError(text) from None

@@ -268,7 +268,7 @@ class Judge:
         ]
         parts = ["there is quorum again"] * (QUORUM in trouble.keys) + [found.sentence for found in back]
         if not parts:
-            return Explanation(trouble.cause, f"no longer so: {trouble.sentence}", "", "", trouble.nodes)
+            return Explanation(trouble.cause, f"no longer the case: {trouble.sentence}", "", "", trouble.nodes)
         remedy = next((found.remedy for found in back if found.remedy), "")
         evidence = tuple(event for found in back for event in found.evidence)
         return Explanation("back" if back else trouble.cause, "; ".join(parts), remedy, "", trouble.nodes, evidence)

@@ -19,30 +19,29 @@ def add_alerts(alerts: argparse.ArgumentParser, common: argparse.ArgumentParser)
     test = actions.add(
         "test",
         "alerts.command:test",
-        "have the programs told that this is a test",
-        "Have all programs, or one of them, told that this is a test, in the same way as of an alert, and say what\n"
-        "became of it.",
+        "send a test alert to the handlers",
+        "Send a test alert to all handlers, or to one, in the same way as a real alert, and show\nthe results.",
         """\
-Exit status: 0 all have done it, 1 one has failed, there is none, or error, 64 wrong usage, 130 ended with Ctrl-C.""",
+Exit status: 0 all handlers succeeded, 1 one failed, none exists, or error, 64 usage error, 130 interrupted.""",
     )
-    test.add_argument("program", metavar="PROGRAM", nargs="?", help="only this one")
+    test.add_argument("program", metavar="PROGRAM", nargs="?", help="test only this handler")
     _add_way(test)
     follow = actions.add(
         "follow",
         "alerts.command:follow",
-        "follow the cluster, and have the programs told, until Ctrl-C",
-        "Follow the cluster, and have the programs told of what is wrong. totemd-alerts.service does it. Where\n"
-        "several nodes do it, one of them tells.",
+        "monitor the cluster and send alerts until Ctrl-C",
+        "Monitor the cluster and send alerts to the handlers. totemd-alerts.service runs this command. If several\n"
+        "nodes run it, only one of them sends each alert.",
     )
     _add_way(follow)
     follow.add_argument(
-        "--state-dir", metavar="DIR", type=Path, default=STATE, help=f"what outlives a restart (default: {STATE})"
+        "--state-dir", metavar="DIR", type=Path, default=STATE, help=f"state directory (default: {STATE})"
     )
     run = actions.add(
         "run",
         "alerts.command:run",
-        "run the programs, for who is at standard input",
-        "Run the programs for whom totemd-alerts-run.socket lets in.",
+        "run the handlers for a request on standard input",
+        "Run the handlers for a client of totemd-alerts-run.socket.",
     )
     _add_directory(run)
 
@@ -50,12 +49,15 @@ Exit status: 0 all have done it, 1 one has failed, there is none, or error, 64 w
 def _add_way(parser: argparse.ArgumentParser) -> None:
     _add_directory(parser)
     parser.add_argument(
-        "--programs-socket", metavar="PATH", default=SOCKET, help=f"of who runs the programs (default: {SOCKET})"
+        "--programs-socket",
+        metavar="PATH",
+        default=SOCKET,
+        help=f"socket of the service that runs the handlers (default: {SOCKET})",
     )
-    parser.add_argument("--here", action="store_true", help="run them by this process and as this user")
+    parser.add_argument("--here", action="store_true", help="run the handlers from this process, as this user")
 
 
 def _add_directory(parser: argparse.ArgumentParser, default: str = argparse.SUPPRESS) -> None:
     parser.add_argument(
-        "--directory", metavar="DIR", type=Path, default=default, help=f"the programs' (default: {DIRECTORY})"
+        "--directory", metavar="DIR", type=Path, default=default, help=f"handler directory (default: {DIRECTORY})"
     )

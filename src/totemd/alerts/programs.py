@@ -74,16 +74,16 @@ def programs(directory: Path = DIRECTORY, owner: int = 0) -> tuple[Program, ...]
         names = sorted(os.listdir(directory))
         problem = _danger(directory.resolve(strict=True), owners)
     except FileNotFoundError:
-        raise OperatorError(f"there is no directory {directory}: install -d {directory}") from None
+        raise OperatorError(f"{directory} does not exist: create it with install -d {directory}") from None
     except OSError as error:
         raise OperatorError(f"cannot read {directory}: {error.strerror}") from None
     if problem:
-        raise OperatorError(f"no program in {directory} is run: {problem}")
+        raise OperatorError(f"no handler in {directory} is run: {problem}")
     found: list[Program] = []
     for name in names:
         program = _program(directory / name, owners)
         if not program.problem and sum(not each.problem for each in found) == PROGRAMS_MAX:
-            program = Program(name, program.path, f"there are {PROGRAMS_MAX} others, the most allowed")
+            program = Program(name, program.path, f"the limit of {PROGRAMS_MAX} handlers is reached")
         found.append(program)
     return tuple(found)
 
@@ -97,9 +97,9 @@ def _program(file: Path, owners: Collection[int]) -> Program:
     except (OSError, RuntimeError) as error:
         return Program(name, path, getattr(error, "strerror", None) or "it is a symbolic link to itself")
     if not _NAME.fullmatch(name):
-        problem = "its name has other characters than letters, digits, _ and -, as copies of editors and packages do"
+        problem = "its name may contain only letters, digits, _ and - (this skips editor and package backups)"
     elif not stat.S_ISREG(mode):
-        problem = "it is no file"
+        problem = "it is not a regular file"
     elif not mode & 0o111:
         problem = f"it is not executable: chmod +x {path}"
     return Program(name, path, problem)
@@ -110,11 +110,11 @@ def _danger(path: Path, owners: Collection[int]) -> str:
     for part in (path, *path.parents):
         status = os.stat(part)
         if status.st_uid not in owners:
-            return f"{part} is not root's: chown root {part}"
+            return f"{part} is not owned by root: chown root {part}"
         # In a sticky directory other users can add files, but cannot replace this one.
         shared = part != path and status.st_mode & stat.S_ISVTX
         if status.st_mode & 0o022 and not shared:
-            return f"others than root may write {part}: chmod go-w {part}"
+            return f"{part} is writable by users other than root: chmod go-w {part}"
     return ""
 
 
@@ -186,9 +186,9 @@ async def _finished(process: trio.Process, output: bytearray) -> str:
     if status is None:
         much = len(output) > OUTPUT_MAX
         why = f"it printed more than {OUTPUT_MAX // 1024} KiB" if much else f"it took longer than {TIME_MAX_S:.0f} s"
-        return f"was ended: {why}"
+        return f"was killed: {why}"
     if status < 0:
-        return f"was ended by signal {-status}"
+        return f"was killed by signal {-status}"
     return f"failed with exit status {status}" if status else ""
 
 
@@ -197,4 +197,4 @@ def told(outcomes: Collection[Outcome]) -> Iterator[str]:
     for outcome in outcomes:
         last = next((line for line in reversed(outcome.output.splitlines()) if line.strip()), "")
         said = f": {printable(last.strip())[:200]}" if last and outcome.problem else ""
-        yield f"{outcome.program} {outcome.problem or 'has done it'} ({outcome.seconds:.1f} s){said}"
+        yield f"{outcome.program} {outcome.problem or 'succeeded'} ({outcome.seconds:.1f} s){said}"

@@ -91,7 +91,7 @@ def counted(number: int, noun: str, many: str = "") -> str:
 
 def forced_text(forced: ForcedVotes) -> str:
     """Describe an override of the expected votes, and when it expires."""
-    left = f"for {forced.seconds_left:.0f} s more at most" if forced.timed else "without a time limit"
+    left = f"for at most {forced.seconds_left:.0f} s more" if forced.timed else "without a time limit"
     return f"by force: {counted(forced.votes, 'vote')} expected instead of {forced.configured}, {left}"
 
 
@@ -118,6 +118,6 @@ def find_node(nodes: Iterable[Node], wanted: str) -> Node:
     found = [node for node in known if node.name == wanted or node.nodeid == nodeid]
     if len(found) == 1:
         return found[0]
-    problem = "could be more than one node, by name or id" if found else "is no node of this cluster"
+    problem = "matches more than one node by name or id" if found else "is not a node of this cluster"
     listed = ", ".join(render.node_label(node.nodeid, names_of(known)) for node in known)
-    raise CommandError(f"{wanted!r} {problem}; there are: {listed or 'none'}")
+    raise CommandError(f"{wanted!r} {problem}; known nodes: {listed or 'none'}")

@@ -27,12 +27,12 @@ EXIT_PIPE_CLOSED: Final = 141
 DEFAULT_FILE: Final = "/etc/corosync/corosync.conf"
 """The default path of the configuration file, overridden by --config."""
 
-EXIT_HELP: Final = "Exit status: 0 done, 1 error (no daemon, refused ...), 64 wrong usage, 130 ended with Ctrl-C."
+EXIT_HELP: Final = "Exit status: 0 success, 1 error (daemon not running, refused ...), 64 usage error, 130 interrupted."
 
 
 FILES_EXIT_HELP: Final = """\
-Exit status: 0 done, 1 refused or error, 2 no quorum, 3 somebody else has changed it (--if-version), 4 it is not known
-yet whether it was done, 64 wrong usage, 130 ended with Ctrl-C."""
+Exit status: 0 success, 1 refused or error, 2 no quorum, 3 version conflict (--if-version), 4 outcome not known yet,
+64 usage error, 130 interrupted."""
 
 
 def version_line(program: str) -> str:
@@ -170,7 +170,7 @@ def number(least: int, what: str, most: int = 0xFFFFFFFF) -> Callable[[str], int
         except ValueError:
             value = -1
         if not least <= value <= most:
-            raise argparse.ArgumentTypeError(f"{text!r} is no {what}: a number from {least} to {most} is")
+            raise argparse.ArgumentTypeError(f"invalid {what} {text!r}: expected {least} to {most}")
         return value
 
     return convert
@@ -187,8 +187,8 @@ def time_up_to(most_s: int, least_s: float = 0) -> Callable[[str], float]:
         found = _TIME.fullmatch(text)
         value = float(found.group(1)) * _UNITS_S[found.group(2)] if found else -1.0
         if not least_s <= value <= most_s:
-            allowed = f"seconds from {least_s} to {most_s} are, also as 90s, 15m or 1h"
-            raise argparse.ArgumentTypeError(f"{text!r} is no time that can be: {allowed}")
+            allowed = f"{least_s} to {most_s} seconds, or a value such as 90s, 15m or 1h"
+            raise argparse.ArgumentTypeError(f"invalid duration {text!r}: expected {allowed}")
         return value
 
     return convert
@@ -255,7 +255,7 @@ def common_options(
         "--json",
         action="store_true",
         default=False if default else argparse.SUPPRESS,
-        help="print JSON for programs; commands that follow events print one object per line",
+        help="print JSON; commands that follow events print one object per line",
     )
     return common
 
@@ -273,5 +273,5 @@ def add_file_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--state-dir",
         metavar="DIR",
-        help="what survives restarts (default: system.state_dir of the configuration, else /var/lib/totemd)",
+        help="state directory (default: system.state_dir in the configuration, else /var/lib/totemd)",
     )

@@ -135,7 +135,7 @@ def cmap_value(kind: str, text: str) -> Scalar:
         return int(text, 0)
     except ValueError:
         wanted = {"bin": "hexadecimal digits", "flt": "a number", "dbl": "a number"}.get(kind, "an integer")
-        raise CommandError(f"{text!r} is no value of type {kind}: {wanted} expected") from None
+        raise CommandError(f"invalid {kind} value {text!r}: expected {wanted}") from None
 
 
 def cmap_delete(arguments: Namespace) -> int:

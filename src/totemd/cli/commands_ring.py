@@ -118,7 +118,7 @@ def kill(arguments: Namespace) -> int:
         node = find_node(known, arguments.node)
         label = render.node_label(node.nodeid, names_of(known))
         if node.state not in ("member", "leaving"):
-            raise CommandError(f"node {label} is not a member now (it is {node.state!r}): there is nothing to end")
+            raise CommandError(f"cannot kill node {label}: it is not a member (its state is {node.state!r})")
         tracker = client.track()
         begin_s = time.monotonic()
         client.kill(node.nodeid, arguments.reason)
@@ -128,9 +128,9 @@ def kill(arguments: Namespace) -> int:
             gone = _wait_until_gone(tracker, node.nodeid, arguments.wait)
         took_s = time.monotonic() - begin_s
     if not gone:
-        raise CommandError(f"node {label} was told to end, but has not left the ring within {arguments.wait:g} s")
-    what = "ended" if node.local else "left"
-    text = f"Node {label} was told to end; it {what} after {took_s:.1f} s."
+        raise CommandError(f"node {label} was told to exit, but has not left the ring within {arguments.wait:g} s")
+    what = "exited" if node.local else "left"
+    text = f"Node {label} was told to exit; it {what} after {took_s:.1f} s."
     say(arguments, text, nodeid=node.nodeid, took_s=round(took_s, 3))
     return 0
 
@@ -154,15 +154,15 @@ def shutdown(arguments: Namespace) -> int:
         client.shutdown()
         reason = client.wait_closed(arguments.wait)
     if reason is None:
-        raise CommandError(f"the daemon was told to end, but has not within {arguments.wait:g} s; look at its log")
-    say(arguments, f"Node {nodeid} has left the ring; its daemon ends.", nodeid=nodeid)
+        raise CommandError(f"the daemon did not exit within {arguments.wait:g} s; check its log")
+    say(arguments, f"Node {nodeid} has left the ring; its daemon is exiting.", nodeid=nodeid)
     return 0
 
 
 def pause(arguments: Namespace) -> int:
     with connect(arguments) as client:
         client.pause(arguments.seconds)
-    text = f"The other members wait for this node for {arguments.seconds} s. All messages stand still while it does."
+    text = f"The other members wait for this node for {arguments.seconds} s. No messages flow while it is paused."
     say(arguments, text, seconds=arguments.seconds)
     return 0
 
@@ -174,23 +174,23 @@ def reload(arguments: Namespace) -> int:
         except Refused as refusal:
             if refusal.code != "bad_request":
                 raise
-            text = "the daemon runs since before an update of totemd, and can only reload together with all nodes: "
-            raise CommandError(f"{text}totemctl reload; or restart it") from None
+            text = "the running daemon is an older version that can only reload together with all nodes: "
+            raise CommandError(f"{text}run totemctl reload, or restart the daemon") from None
         configuration = client.status().configuration
         names = names_of(client.nodes()) if others.refused or others.silent else {}
     waiting = list(render.waiting_lines(configuration))
     here = " of this node" if others.refused or others.silent else ""
-    text = f"The configuration file{here} was read again{'.' if waiting else ' and is in effect.'}"
+    text = f"The configuration file{here} was reloaded{'.' if waiting else ' and is in effect.'}"
     if others.silent:
         unknown = ", ".join(render.node_label(nodeid, names) for nodeid in others.silent)
-        waiting.append(f"What became of the file there is not known here: {unknown}. See the log of that node.")
+        waiting.append(f"No reload result from {unknown}. Check the log there.")
     after_restart, all_at_once = (configuration.after_restart, configuration.all_at_once) if configuration else ((), ())
     facts = {"reloaded": True, "after_restart": after_restart, "all_at_once": all_at_once}
     refused = [{"nodeid": nodeid, "name": names.get(nodeid), "reason": reason} for nodeid, reason in others.refused]
     say(arguments, "\n".join([text, *waiting]), **facts, refused=refused, silent=others.silent)
     for nodeid, reason in () if arguments.json else others.refused:
         print(
-            f"totemctl: {render.node_label(nodeid, names)} did not take its file, and goes on as before: "
+            f"totemctl: {render.node_label(nodeid, names)} rejected its file and keeps its previous configuration: "
             f"{printable(reason)}",
             file=sys.stderr,
         )

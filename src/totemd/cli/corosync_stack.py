@@ -50,7 +50,7 @@ class Resources:
         """Raise CommandError if stopping pacemaker on this node would stop resources."""
         if self.here and not self.maintenance:
             raise CommandError(
-                f"pacemaker would stop what runs here ({counted(self.here, 'resource')}). Have it leave all as it is: "
+                f"pacemaker would stop what runs here ({counted(self.here, 'resource')}). Enable maintenance mode: "
                 "crm_attribute --name maintenance-mode --update true (with pcs: pcs property set maintenance-mode=true)"
             )
 
@@ -93,8 +93,8 @@ def check_no_locks(directory: Path = LOCKSPACES) -> None:
     held = sorted(path.name for path in directory.iterdir()) if directory.is_dir() else []
     if held:
         raise CommandError(
-            f"dlm is in use here ({', '.join(held)}), and what uses it (GFS2, OCFS2, shared LVM) does not outlive the "
-            "daemon: have this node do without it first (pcs node standby, without maintenance mode)"
+            f"dlm is in use here ({', '.join(held)}), and its users (GFS2, OCFS2, shared LVM) cannot survive a daemon "
+            "restart: stop them on this node first (pcs node standby, without maintenance mode)"
         )
 
 
@@ -110,7 +110,7 @@ def _told(*command: str) -> str:
             env={**os.environ, "LC_ALL": "C"},
         )
     except FileNotFoundError:
-        raise CommandError(f"{command[0]} is not installed, and is needed to look at the cluster") from None
+        raise CommandError(f"{command[0]} is not installed; it is needed to check the cluster's state") from None
     except subprocess.TimeoutExpired:
         return ""
     return done.stdout

@@ -41,11 +41,11 @@ examples:
   totemctl status                  membership, votes and quorum of this node
   totemctl --json status | jq .quorate
   totemctl watch                   follow nodes that come and go, until Ctrl-C
-  totemctl cpg send chat 'hello'   one message to all members of group "chat"
-  totemctl demo                    a cluster of three on this machine
+  totemctl cpg send chat 'hello'   send a message to the group "chat"
+  totemctl demo                    run a three-node cluster on this host
 
 {EXIT_HELP}
-Of `status`: 0 quorate, 2 not quorate, 1 error.
+`status` exits with 0 if quorate, 2 if not quorate, 1 on error.
 With --json an error is an object on standard error: {{"error": TEXT, "code": EXIT STATUS}}.
 
 The daemon's socket is /run/totemd/totemd.sock unless --socket or the environment variable TOTEMD_SOCKET names another.
@@ -53,12 +53,12 @@ The daemon's socket is /run/totemd/totemd.sock unless --socket or the environmen
 
 
 CLUSTER_EPILOG: Final = """\
-Exit status: 0 done, 1 error, 2 there is no quorum, 64 wrong usage, 130 ended with Ctrl-C.
+Exit status: 0 success, 1 error, 2 no quorum, 64 usage error, 130 interrupted.
 With --json an error is an object: {"error": TEXT, "code": EXIT STATUS}, on standard output and standard error.
 
 examples:
-  totemctl cluster status     the cluster, its configuration, its quorum
-  totemctl cluster doctor     what is wrong here, and what to do about it
+  totemctl cluster status     show the cluster's configuration and quorum
+  totemctl cluster doctor     check for problems and suggest fixes
   totemctl cluster wait-quorum -- start-guests
                               run a command once there is quorum"""
 
@@ -75,12 +75,12 @@ examples:
 
 
 LOCK_EPILOG: Final = """\
-The command has the lock's token in TOTEMD_LOCK_TOKEN: a number larger than that of whoever had the lock before.
+The command receives a fencing token in TOTEMD_LOCK_TOKEN: a number larger than that of any previous holder.
 The lock is kept through failures and pauses of other nodes, with any --lease, as long as this node has quorum.
 During an upgrade from an older version, choose a --lease of more than twice the failover time (`totemctl status`).
 
-Exit status: that of COMMAND; 75 the lock is taken, 124 it was lost and COMMAND ended, 126 COMMAND cannot be run,
-127 there is none, 1 error, 2 no quorum, 64 wrong usage.
+Exit status: that of COMMAND; 75 the lock is taken, 124 the lock was lost and COMMAND was stopped, 126 COMMAND cannot
+be run, 127 COMMAND not found, 1 error, 2 no quorum, 64 usage error.
 
 examples:
   totemctl lock backup -- /usr/local/bin/backup
@@ -88,23 +88,23 @@ examples:
 
 
 ALERTS_EPILOG: Final = """\
-Each program gets one object of JSON on its standard input:
-  state      firing: it is so; resolved: it is over; test
-             passed: it was over before it could be told
-  id         the same for beginning and end, and if something comes twice
-  sentence   what is wrong, or had been, as `totemctl why` says it
+Each handler receives one JSON object on standard input:
+  state      firing, resolved, test, or
+             passed: the problem ended before it could be reported
+  id         the same when an alert fires, is resolved or is delivered twice
+  sentence   the problem, as `totemctl why` describes it
   undecided  what is not known yet
   remedy     what to do
-  cause      a word for programs, as that of `totemctl why`
-  nodes      whom it is about: [{nodeid, name}]
-  quorate    whether the part of the cluster that tells it has quorum
-  others     what is wrong besides
-  text       all of it for people
+  cause      a keyword for scripts, as in `totemctl why`
+  nodes      the affected nodes: [{nodeid, name}]
+  quorate    whether the reporting partition has quorum
+  others     other current problems
+  text       the whole alert as readable text
   since, time, cluster, teller
 
-It has no arguments and 30 seconds, and has failed if its exit status is not 0.
+A handler gets no arguments and may run for 30 seconds. A non-zero exit status counts as a failure.
 
-Exit status: 0 all programs are told, 1 some are not, or error, 64 wrong usage, 130 ended with Ctrl-C.
+Exit status: 0 all handlers can run, 1 some cannot, or error, 64 usage error, 130 interrupted.
 
 examples:
   install /usr/share/totemd/alerts/mail /etc/totemd/alerts.d/
@@ -112,13 +112,38 @@ examples:
   totemctl alerts test"""
 
 
+_COMMAND_GROUPS: Final = {
+    "monitoring": ("status", "nodes", "why", "top", "watch", "history", "stats", "alerts", "web", "report"),
+    "cluster management": ("cluster", "reload", "expected", "votes", "replace-corosync"),
+    "node control": ("shutdown", "kill", "pause"),
+    "shared data": ("files", "lock", "cpg", "cmap"),
+    "developer tools": ("demo", "simulate", "decode"),
+}
+"""The headings under which `totemctl --help` lists the commands."""
+
+
+class _GroupedHelp(Help):
+    """A help formatter that lists the commands by task."""
+
+    def _format_action(self, action: argparse.Action) -> str:
+        if not isinstance(action, argparse._SubParsersAction):
+            return super()._format_action(action)
+        commands = {command.dest: command for command in action._choices_actions}
+        groups = []
+        self._indent()
+        for title, names in _COMMAND_GROUPS.items():
+            groups.append(f"  {title}:\n" + "".join([self._format_action(commands[name]) for name in names]))
+        self._dedent()
+        return "\n".join(groups)
+
+
 def build_parser(words: Collection[str] | None = None) -> Parser:
     """Build the argument parser. If `words` is given, fill in only the command groups that it mentions."""
     parser = Parser(
         prog="totemctl",
-        description="Ask and steer the totemd on this machine: membership, votes, messages, configuration map.",
+        description="Query and control totemd on this host: membership, votes, messages, configuration map.",
         epilog=_EPILOG,
-        formatter_class=Help,
+        formatter_class=_GroupedHelp,
         parents=[common_options(default=True)],
     )
     parser.add_argument("--version", action=Version, const="totemctl")
@@ -143,13 +168,13 @@ def _add_ring_commands(commands: Commands) -> None:
         "show membership, votes and quorum",
         "Show this node's ring, its votes and its members, in the layout of `corosync-quorumtool -siH`.",
         """\
-"Nodes" and the table list the members of the ring at this moment; nodes that are down are not in it (`nodes --all`
-lists them). "Ring ID" changes with every change of the membership.
-Standard error has the failure timeout and the failover time (not when the output goes to /dev/null), and warnings, such
-as a quarantined node.
+"Nodes" and the table list the current members of the ring; use `nodes --all` to include nodes that are down.
+"Ring ID" changes with every membership change.
+The failure timeout and the failover time (unless the output goes to /dev/null) are printed on standard error, as are
+warnings, such as a quarantined node.
 
-Exit status: 0 quorate, 2 not quorate, 1 error (no daemon, no permission ...), 64 wrong usage, 130 ended
-with Ctrl-C.
+Exit status: 0 quorate, 2 not quorate, 1 error (daemon not running, permission denied ...), 64 usage error,
+130 interrupted.
 With --json: cluster_name, nodeid, ring {rep, seq, id}, quorate, votes {expected, highest, total, quorum}, flags,
 members [{nodeid, name, address, votes, local, version}], forced, failure_timeout, lease, quarantined,
 excluded_by, uptime_s, sync_phase, sync_waits_for and more.
@@ -163,38 +188,38 @@ example:
         "list the members by name",
         "List the members of the ring by name, in the layout of `corosync-quorumtool -l`.",
         """\
-With --all (and always with --json) also nodes that are not members, with their state: member, dead, leaving, or never
+--all (implied by --json) includes non-members and shows each node's state: member, dead, leaving, or never
 (listed in the configuration but not seen since this daemon started).""",
     )
-    nodes.add_argument("--all", action="store_true", help="also nodes that are down, with the state of each")
+    nodes.add_argument("--all", action="store_true", help="include nodes that are down, and show each node's state")
     commands.add(
         "watch",
         "cli.monitoring.watch:watch",
         "follow membership and quorum until Ctrl-C",
         epilog="""\
-Prints the present state, then a line for each change, with its reason:
+Prints the current state, then one line for each change, with its reason:
   members   the ring's new membership, who joined and who left
   quorum    kept, gained or lost, with the votes
   ready     all members agree on the state of all services; messages flow again
-  daemon    it has ended, or is back: then the present state follows
-With --json each is an object with time and event: membership, quorum, expected_votes, synchronized, daemon_lost,
+  daemon    the daemon stopped, or is back (the current state follows)
+With --json each line is an object with time and event: membership, quorum, expected_votes, synchronized, daemon_lost,
 daemon_back.""",
     )
     top = commands.add(
         "top",
         "cli.monitoring.top:top",
-        "show the whole cluster, again and again, until q",
-        "Show quorum, nodes, links and traffic of the cluster as this node sees them, anew every two seconds.\n"
-        "It ends with q or Ctrl-C.",
+        "show a live view of the cluster",
+        "Show the cluster's quorum, nodes, links and traffic as this node sees them, refreshed every two seconds.\n"
+        "Press q or Ctrl-C to quit.",
         """\
-LATENCY and LOSS are those of packets to and from the node, HEARD says how long ago it was heard last, LACKED how many
-packets it had to ask for again since its start, and LINKS how many of its links work, where there can be several.
-Where standard output is no terminal it is shown once. With --json that is an object, {time, status, nodes, rates}, and
-without --once one on each line; {time, error} while the daemon does not answer.""",
+LATENCY and LOSS refer to packets to and from the node. HEARD is the time since its last packet, LACKED the number of
+retransmissions it has requested since it started, and LINKS the number of its links that are up (where there can be
+several). If standard output is not a terminal, the view is printed once. --json prints {time, status, nodes, rates},
+one object per line unless --once is given, or {time, error} while the daemon does not answer.""",
     )
-    top.add_argument("--once", action="store_true", help="show it once, after a second in which is counted, and end")
+    top.add_argument("--once", action="store_true", help="measure for one second, print the view once and exit")
     top.add_argument(
-        "--every", metavar="SECONDS", type=time_up_to(3600, 0.1), default=2.0, help="how often (default: 2)"
+        "--every", metavar="SECONDS", type=time_up_to(3600, 0.1), default=2.0, help="refresh interval (default: 2)"
     )
     _add_history(commands)
     _add_why(commands)
@@ -204,13 +229,13 @@ without --once one on each line; {time, error} while the daemon does not answer.
         "set the expected votes of the whole cluster",
         "Set how many votes the cluster expects, on all members, until the next reconfiguration.",
         """\
-Quorum is more than half of the expected votes. Lowering them lets a part of the cluster go on alone: make sure that the
-other part is really down, or there will be two clusters that each believe to be the only one.
-Fewer votes than configured have no time limit: the command warns, and `status` shows them as forced.
-`totemctl cluster expected N` says first what that means here, and ends by itself.
+Quorum is more than half of the expected votes. Lowering them lets a partition continue alone: make sure that the other
+nodes are really down, or both sides may have quorum (split brain).
+A value below the configured one has no time limit: the command warns, and `status` shows quorum as forced.
+`totemctl cluster expected N` explains the consequences first, and expires automatically.
 
 example:
-  totemctl expected 1        the last survivor goes on""",
+  totemctl expected 1        let the last surviving node continue""",
     )
     expected.add_argument("votes", metavar="N", type=number(1, "number of votes"), help="votes, at least 1")
     votes = commands.add("votes", "cli.commands_ring:votes", "set the votes of one node")
@@ -222,22 +247,22 @@ def _add_history(commands: Commands) -> None:
     history = commands.add(
         "history",
         "cli.monitoring.history:history",
-        "list what has happened in the cluster, on all nodes",
-        "List the latest events of the cluster's history. Each node notes what happens to it, and tells the others:\n"
-        "any of them can tell it for all, also for one that is away now.",
+        "list recent events from all nodes",
+        "List the latest events in the cluster's history. Each node records its own events and sends them to the\n"
+        "others, so any node can show the events of all nodes, including those that are offline.",
         """\
-Each line has the time by the clock of the node that is named behind it; clocks differ.
+Each timestamp comes from the clock of the node named after it; clocks may differ.
 
-The kinds of events:
-  membership                  nodes joined or went; how they went is said
+Event kinds:
+  membership                  nodes joined or left, and how they left
   quorum_gained, quorum_lost
   started, stopped, crashed   a node's daemon
-  configuration               another one is in force
-  configuration_refused       a file was not taken
-  link_down, link_up          one of several networks
-  stalled                     a daemon stood still
-  pause                       it announced that it would
-  disk_failed, disk_works     a node can store nothing, or something again
+  configuration               a new configuration took effect
+  configuration_refused       a configuration file was rejected
+  link_down, link_up          one of several links
+  stalled                     a daemon stalled
+  pause                       a daemon announced a pause
+  disk_failed, disk_works     a node cannot write to disk, or can again
   file_rescued                a file was saved locally, as its commit failed
   warning, warning_over       what `totemctl status` warns of
 
@@ -250,54 +275,52 @@ examples:
         "--since",
         metavar="TIME",
         type=moment_from,
-        help="only from then on: 2026-12-24 18:00, 18:00, or 10m, 2h, 3d ago",
+        help="only events since TIME: 2026-12-24 18:00, 18:00, or 10m, 2h, 3d ago",
     )
     history.add_argument(
         "--node",
         metavar="NODE",
         action="append",
         default=[],
-        help="only about this node, by name or id; may be repeated",
+        help="only events about this node (name or id); may be repeated",
     )
     history.add_argument(
-        "--kind", metavar="KIND", action="append", default=[], help="only of this kind, or of several with commas"
+        "--kind", metavar="KIND", action="append", default=[], help="only events of these kinds (comma-separated)"
     )
     history.add_argument(
-        "--limit", metavar="N", type=number(1, "count", 1000), default=100, help="the latest N at most (default: 100)"
+        "--limit", metavar="N", type=number(1, "count", 1000), default=100, help="show at most N events (default: 100)"
     )
-    history.add_argument("-f", "--follow", action="store_true", help="go on with what happens, until Ctrl-C")
+    history.add_argument("-f", "--follow", action="store_true", help="keep printing new events until Ctrl-C")
 
 
 def _add_why(commands: Commands) -> None:
     why = commands.add(
         "why",
         "cli.monitoring.why:why",
-        "say what is wrong, or what has changed last, and what to do",
-        "Say in one sentence what is wrong with the cluster or, if all is well, what has changed last; then what\n"
-        "shows it, what cannot be known yet, and what to do. It goes by what this node sees, and by the history of\n"
-        "all nodes.",
+        "explain the current problem or the last change",
+        "Explain in one sentence what is wrong with the cluster or, if it is healthy, what changed last. Then show\n"
+        "the evidence, what is not known yet, and what to do. The diagnosis is based on this node's view and on the\n"
+        "history of all nodes.",
         """\
-Where the daemon does not run it says why: what is wrong with the configuration, or how the daemon ended.
-With --json: cause, sentence, undecided, remedy, nodes, evidence (events, as `totemctl history` has them), and others:
-what is wrong besides. The cause is one of left, crash, hang, silence, cut, isolated, key, file, unseen, refused, mtu,
+If the daemon is not running, the command reports the configuration error or how the daemon exited.
+With --json: cause, sentence, undecided, remedy, nodes, evidence (events, as in `totemctl history`), and others (further
+problems). The cause is one of left, crash, hang, silence, cut, isolated, key, file, unseen, refused, mtu,
 quarantined, excluded, lease, disk, loss, overload, frozen, no_quorum, no_daemon, stopped; or the kind of a warning; or,
-if all is well, back, nothing, or the kind of the last event.""",
+in a healthy cluster, back, nothing, or the kind of the last event.""",
     )
     add_file_options(why)
     report = commands.add(
         "report",
         "cli.monitoring.report:report",
-        "pack what a report of a fault needs into one file",
-        "Write a file with what is needed to find a fault: state, counters, history, the token's last minutes, this\n"
-        "node's configuration and the end of its log. Keys and tickets are left out; names and addresses are in it.",
+        "collect diagnostics for a bug report",
+        "Write an archive with state, counters, history, recent token activity, this node's configuration and the\n"
+        "end of its log. Keys and tickets are omitted; names and addresses are included.",
         """\
-Have it written on each node that is concerned, soon after what happened: the token's record goes back ten minutes.
+Run it on each affected node soon after the incident: token activity is kept for ten minutes.
 Run it as root, or the log may be missing.""",
     )
     add_file_options(report)
-    report.add_argument(
-        "--output", metavar="FILE", help="where it goes (default: totemd-report-NODE-TIME.tar.gz, here)"
-    )
+    report.add_argument("--output", metavar="FILE", help="output file (default: ./totemd-report-NODE-TIME.tar.gz)")
 
 
 def _add_cpg_commands(commands: Commands, common: argparse.ArgumentParser) -> None:
@@ -307,26 +330,26 @@ def _add_cpg_commands(commands: Commands, common: argparse.ArgumentParser) -> No
     join = actions.add(
         "join",
         "cli.commands_data:cpg_join",
-        "join a group and print what is delivered, until Ctrl-C",
+        "join a group and print its messages until Ctrl-C",
         epilog=r"""
-Bytes that are no printable UTF-8 are shown as \xNN.
+Bytes that are not printable UTF-8 are shown as \xNN.
 
 example (on two nodes):
   totemctl cpg join chat
   totemctl cpg send chat hello""",
     )
     join.add_argument("group", metavar="GROUP")
-    join.add_argument("--count", metavar="N", type=number(1, "count"), help="end after N messages")
+    join.add_argument("--count", metavar="N", type=number(1, "count"), help="exit after N messages")
     send = actions.add(
         "send",
         "cli.commands_data:cpg_send",
         "send one message to all members of a group",
-        "Join the group, send one message, wait until it has come back in its place in the total order, and leave.",
+        "Join the group, send one message, wait until it is delivered back in total order, and leave.",
     )
     send.add_argument("group", metavar="GROUP")
     send.add_argument("text", metavar="TEXT")
-    send.add_argument("--safe", action="store_true", help="deliver nowhere before every node has received it")
-    send.add_argument("--timeout", metavar="SECONDS", type=seconds, default=10.0, help="give up after (default: 10)")
+    send.add_argument("--safe", action="store_true", help="deliver only after every node has received it")
+    send.add_argument("--timeout", metavar="SECONDS", type=seconds, default=10.0, help="time limit (default: 10)")
 
 
 def _add_cmap_commands(commands: Commands, common: argparse.ArgumentParser) -> None:
@@ -360,7 +383,7 @@ example:
     track.add_argument("--exact", action="store_true", help="PREFIX is one whole key")
     for reading in (get, list_, track):
         reading.add_argument(
-            "--map", choices=("icmap", "stats"), default="icmap", help="the configuration, or the statistics"
+            "--map", choices=("icmap", "stats"), default="icmap", help="the configuration map or the statistics map"
         )
 
 
@@ -369,91 +392,90 @@ def _add_daemon_commands(commands: Commands) -> None:
         "stats",
         "cli.monitoring.stats:stats",
         "print the daemon's counters",
-        "Print what the daemon has counted since its start, and what it measures.",
+        "Print the daemon's counters (since its start) and current measurements.",
         """\
---prometheus prints it for Prometheus, with quorum, members and links; --textfile has it in a file, for node_exporter's
-textfile collector. If the daemon does not answer, that is what they say: totemd_up 0. The file was written then, and
-the exit status is 0.
+--prometheus prints metrics for Prometheus, including quorum, members and links; --textfile writes them to a file for
+node_exporter's textfile collector. If the daemon does not answer, both report totemd_up 0; the file is still written,
+and the exit status is 0.
 
 example:
   totemctl stats --textfile /var/lib/prometheus/node-exporter/totemd.prom""",
     )
     form = stats.add_mutually_exclusive_group()
-    form.add_argument("--prometheus", action="store_true", help="in Prometheus' text format")
-    form.add_argument("--textfile", metavar="FILE", help="the same, into a file that is replaced as a whole")
+    form.add_argument("--prometheus", action="store_true", help="print in the Prometheus text format")
+    form.add_argument("--textfile", metavar="FILE", help="write that format to FILE, replacing it atomically")
     kill = commands.add(
         "kill",
         "cli.commands_ring:kill",
-        "have a member's daemon end at once",
-        "Tell a member's daemon, through the ring, to end itself, and wait until it has left. Nothing is asked.",
+        "stop a member's daemon immediately",
+        "Tell a member's daemon, through the ring, to exit, and wait until it has left. Does not ask for confirmation.",
     )
     kill.add_argument("node", metavar="NODE", help="node id or name")
-    kill.add_argument("--reason", metavar="TEXT", default="totemctl kill", help="what the node's log shall say")
-    kill.add_argument("--wait", metavar="SECONDS", type=seconds, default=10.0, help="for its leaving (default: 10)")
+    kill.add_argument("--reason", metavar="TEXT", default="totemctl kill", help="reason to write to the node's log")
+    kill.add_argument("--wait", metavar="SECONDS", type=seconds, default=10.0, help="time to wait (default: 10)")
     shutdown = commands.add(
         "shutdown",
         "cli.commands_ring:shutdown",
-        "have this node leave the ring and its daemon end",
-        "Leave the ring cleanly and end this node's daemon. Nothing is asked; the others go on without it at once.",
+        "leave the ring and stop this node's daemon",
+        "Leave the ring cleanly and stop this node's daemon, without confirmation. The others continue immediately.",
     )
-    shutdown.add_argument("--wait", metavar="SECONDS", type=seconds, default=10.0, help="for its end (default: 10)")
+    shutdown.add_argument("--wait", metavar="SECONDS", type=seconds, default=10.0, help="time to wait (default: 10)")
     pause = commands.add(
         "pause",
         "cli.commands_ring:pause",
-        "have the others wait for this machine while it is saved or moved",
-        "Tell the other members that this machine is about to stand still: for a snapshot, say, or because its host\n"
-        "moves it. It returns when all of them know. As long as the machine stands still, so do all messages.",
+        "announce a pause for a snapshot or live migration",
+        "Tell the other members that this host is about to pause, for example for a snapshot or a live migration.\n"
+        "Returns when all members know. No messages are delivered while the host is paused.",
         """\
 A pause shorter than the failure timeout (see `totemctl status`) needs no announcement. A node that is silent for longer
 than announced is evicted. The command is refused if a member does not support announced pauses, as corosync does not.
 
 example:
-  totemctl pause 15    in the hook that freezes this machine for a backup""",
+  totemctl pause 15    in the hook that freezes this host for a backup""",
     )
-    pause.add_argument("seconds", metavar="SECONDS", type=number(1, "time", 60), help="for how long at most: 1 to 60")
+    pause.add_argument("seconds", metavar="SECONDS", type=number(1, "time", 60), help="maximum duration: 1 to 60")
     reload = commands.add(
         "reload",
         "cli.commands_ring:reload",
-        "have all nodes read their configuration file again",
-        "Have all nodes read their configuration file again, each its own. Says what waits for a restart, and which\n"
-        "nodes did not take their file.",
+        "reload the configuration file on all nodes",
+        "Make each node reload its own configuration file. Reports which settings need a restart, and which nodes\n"
+        "rejected their file.",
         """\
-Where the file is wrong, nothing changes, and the error names its line.
+If a file is invalid, nothing changes on that node, and the error gives the line number.
 
-Exit status: 0 done, 1 a file was not taken, here or on another node, or error, 64 wrong usage, 130 ended with
-Ctrl-C.""",
+Exit status: 0 success, 1 a node rejected its file, or error, 64 usage error, 130 interrupted.""",
     )
-    reload.add_argument("--local", action="store_true", help="this node only, as systemctl reload does")
+    reload.add_argument("--local", action="store_true", help="reload this node only, as systemctl reload does")
     replace = commands.add(
         "replace-corosync",
         "cli.replace_corosync:replace_corosync",
         "run totemd as corosync.service, for pacemaker, pcs and crmsh",
         """\
-Put totemd in corosync's place on this machine: from then on corosync.service is totemd, whoever starts, stops, enables
-or disables it. What needs corosync.service (pacemaker, dlm, corosync-qdevice, corosync-notifyd) runs with totemd, and
-pcs and crmsh manage it. Debian's package corosync can be installed, upgraded and removed; its daemon never starts.
+Replace corosync with totemd on this host: from then on, starting, stopping, enabling or disabling corosync.service acts
+on totemd. Services that need corosync.service (pacemaker, dlm, corosync-qdevice, corosync-notifyd) run with totemd, and
+pcs and crmsh manage it. Debian's corosync package can be installed, upgraded and removed; its daemon never starts.
 
-The daemon runs as root then, for pacemaker talks to no other. totemd.service, which needs no root, is masked meanwhile.
-Nothing is started or stopped, and a node that runs has to be stopped before. With --now this is done as well, in a
-running cluster and one node after the other: if the others have quorum without this node, and pacemaker leaves its
-resources alone, all is stopped, replaced, started again, and waited for.""",
+The daemon then runs as root, because pacemaker requires that. totemd.service, which runs unprivileged, is masked.
+By default nothing is started or stopped, and a running node must be stopped first. Use --now in a running cluster, one
+node at a time: if the other nodes keep quorum and pacemaker will leave its resources alone, the command stops the
+services, replaces corosync, starts them again and waits for the node to rejoin.""",
         """\
 examples:
   totemctl replace-corosync --now          on a node of a running cluster
   totemctl replace-corosync && systemctl enable --now corosync pacemaker
-  totemctl replace-corosync --undo         corosync.service is corosync's again""",
+  totemctl replace-corosync --undo         switch back to corosync""",
     )
-    replace.add_argument("--undo", action="store_true", help="give the place back, and totemd.service free")
+    replace.add_argument("--undo", action="store_true", help="restore corosync.service and unmask totemd.service")
     replace.add_argument("--now", action="store_true", help="stop this node, replace, and start it again")
-    replace.add_argument("--force", action="store_true", help="with --now: also if the cluster suffers from it")
+    replace.add_argument("--force", action="store_true", help="with --now: proceed even if it disrupts the cluster")
 
 
 def _add_cluster_commands(commands: Commands, common: argparse.ArgumentParser, *, fill: bool) -> None:
     cluster = commands.add(
         "cluster",
         None,
-        "create, extend, change and look after a cluster",
-        "Make a cluster, let nodes join and leave it, change its configuration everywhere at once, look after it.",
+        "create, extend, configure and check a cluster",
+        "Create a cluster, add and remove nodes, change the configuration on all nodes at once, and check its health.",
         CLUSTER_EPILOG,
     )
     if fill:
@@ -467,19 +489,19 @@ def _add_files_commands(commands: Commands, *, fill: bool) -> None:
     files = commands.add(
         "files",
         None,
-        "the cluster's files: read, change, watch, restore, back up",
-        "A tree of files that is the same on all nodes: changed while the cluster has quorum, and read always.",
+        "shared files: read, write, watch, restore, back up",
+        "Manage the shared files, which are replicated to all nodes. Writing needs quorum; reading does not.",
         FILES_EPILOG,
         common=own,
     )
     lock = commands.add(
         "lock",
         "cli.files.lock:lock",
-        "run a command while this node alone has a lock",
-        "Have a lock that one program in the cluster has at a time, run a command, and give the lock back.\n"
-        "Should it be lost, as the cluster has no quorum here for too long, the command is ended before another node\n"
-        "can have the lock: by SIGTERM when a quarter of the lease is left, at last by SIGKILL. What the command has\n"
-        "started ends with it.",
+        "run a command while holding a cluster-wide lock",
+        "Acquire an exclusive cluster-wide lock, run a command, and release the lock.\n"
+        "If the lock is lost because this node is without quorum for too long, the command is stopped before another\n"
+        "node can acquire it: with SIGTERM when a quarter of the lease is left, and finally with SIGKILL. Processes\n"
+        "that the command started are stopped too.",
         LOCK_EPILOG,
         common=own,
     )
@@ -495,10 +517,10 @@ def _add_web_commands(commands: Commands, *, fill: bool) -> None:
     web = commands.add(
         "web",
         None,
-        "a page about the cluster, for browsers",
-        "The cluster as this node sees it, for browsers: the ring, its nodes and links, history, configuration, files.",
+        "web UI: log in, serve, create a metrics token",
+        "The web UI shows the cluster as this node sees it: ring, nodes, links, history, configuration, shared files.",
         """\
-The page only looks. totemd-web.service serves it: systemctl enable --now totemd-web""",
+The web UI is read-only. To start it: systemctl enable --now totemd-web""",
     )
     if fill:
         from totemd.web.parsers import add_commands
@@ -510,9 +532,9 @@ def _add_alerts(commands: Commands, common: argparse.ArgumentParser, *, fill: bo
     alerts = commands.add(
         "alerts",
         None,
-        "programs that are told when something is wrong: list, try",
-        "List the programs in /etc/totemd/alerts.d, which totemd-alerts.service has told when something is wrong with\n"
-        "the cluster. They and their directory have to be root's.",
+        "list and test alert handlers",
+        "List the alert handlers in /etc/totemd/alerts.d. totemd-alerts.service runs them when the cluster has a\n"
+        "problem. The handlers and their directory must be owned by root.",
         ALERTS_EPILOG,
     )
     if fill:
@@ -525,9 +547,9 @@ def _add_offline_commands(commands: Commands) -> None:
     decode = commands.add(
         "decode",
         "cli.commands_ring:decode",
-        "print captured packets, one by one",
+        "decode captured packets",
         "Print the packets of a capture file (pcap), or one packet given in hexadecimal. Needs no daemon.\n"
-        "What transport knet has encrypted needs the ring's key file; cipher and hash are found out.",
+        "Packets encrypted by the knet transport need the ring's key file; cipher and hash are detected.",
         """\
 examples:
   tcpdump -i eth0 -w ring.pcap udp port 5405
@@ -537,14 +559,14 @@ examples:
     decode.add_argument("source", metavar="PCAP-or-HEX")
     decode.add_argument("--limit", metavar="N", type=number(0, "count"), help="stop after N packets")
     decode.add_argument(
-        "--key", metavar="FILE", action="append", default=[], help="key file of a ring on knet; may be given again"
+        "--key", metavar="FILE", action="append", default=[], help="key file of a knet ring; may be repeated"
     )
     commands.add(
         "demo",
         "cli.commands_ring:demo",
-        "start three daemons here and show what they do",
-        "A cluster of three on this machine: one order of messages, a crash, lost quorum, healing. Needs neither root "
-        "nor a running daemon, takes less than a minute, and leaves nothing behind.",
+        "run a three-node demo on this host",
+        "Run a three-node cluster on this host to show ordered messages, a crash, quorum loss and recovery. Needs "
+        "neither root nor a running daemon, takes less than a minute, and cleans up after itself.",
     )
     _add_simulate(commands)
 
@@ -553,13 +575,13 @@ def _add_simulate(commands: Commands) -> None:
     simulate = commands.add(
         "simulate",
         "cli.developer.simulate:simulate",
-        "play simulated clusters with faults, and check what is promised",
-        "Play clusters of whole nodes in a virtual world, one for each seed: production code, virtual time, a network "
-        "that\nloses and delays, crashes, partitions, pauses. Every run is checked against the promises of the "
-        "specification.\nNeeds no daemon, no network and no rights.",
+        "simulate clusters with faults and check the guarantees",
+        "Simulate one cluster per seed: production code in virtual time, with packet loss, delays, crashes, "
+        "partitions\nand pauses. Every run is checked against the guarantees of the "
+        "specification.\nNeeds no daemon, network or privileges.",
         """\
-What a run is like follows from its seed, --nodes and --faults alone: the same always happens again. After a violation
-the schedule of what was done is made as small as it gets, printed and saved; edit it, and play it with --schedule.
+Runs are deterministic: they depend only on the seed, --nodes and --faults. After a violation, the fault schedule is
+minimized, printed and saved; you can edit it and replay it with --schedule.
 
 FAULTS names one or more fault sets, separated by commas. Sets that do not combine are refused.
 
@@ -608,19 +630,19 @@ examples:
     )
     simulate.add_argument("--seeds", metavar="N", type=number(1, "count"), help="how many seeds (default: 100)")
     simulate.add_argument(
-        "--seed", metavar="S", type=number(0, "seed"), help="the first seed; without --seeds the only"
+        "--seed", metavar="S", type=number(0, "seed"), help="the first seed; without --seeds, the only one"
     )
-    simulate.add_argument("--nodes", metavar="A-B", default="2-5", help="sizes of clusters, up to 64 (default: 2-5)")
-    simulate.add_argument("--faults", metavar="FAULTS", default="all", help="what may go wrong (default: all)")
-    simulate.add_argument("--schedule", metavar="FILE", help="play this schedule instead of a seed's")
+    simulate.add_argument("--nodes", metavar="A-B", default="2-5", help="cluster sizes, up to 64 (default: 2-5)")
+    simulate.add_argument("--faults", metavar="FAULTS", default="all", help="fault sets to inject (default: all)")
+    simulate.add_argument("--schedule", metavar="FILE", help="replay this schedule instead of generating one")
     simulate.add_argument("--trace", metavar="FILE", help="write every packet, timer, effect and event (-: to stdout)")
-    simulate.add_argument("--jobs", metavar="J", type=number(1, "count"), help="processes (default: one per core)")
+    simulate.add_argument("--jobs", metavar="J", type=number(1, "count"), help="processes (default: one per CPU)")
     simulate.add_argument("--keep-going", action="store_true", help="do not stop at the first violation")
-    simulate.add_argument("--no-shrink", action="store_true", help="do not make the schedule of a violation smaller")
+    simulate.add_argument("--no-shrink", action="store_true", help="do not minimize the schedule after a violation")
     simulate.add_argument(
         "--save",
         metavar="FILE",
-        help="where that goes (default: simulate-SEED.txt here); of a single run also if nothing is violated",
+        help="file for the schedule (default: ./simulate-SEED.txt); a single run is saved even without a violation",
     )
 
 

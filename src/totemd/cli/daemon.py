@@ -47,23 +47,23 @@ class Removed(OperatorError):
 _EPILOG: Final = """\
 examples:
   totemd -t     check /etc/corosync/corosync.conf and print its failure timeout
-  totemd        serve; always in the foreground: systemd, or a shell's &, puts
-                it behind
+  totemd        run the daemon (always in the foreground; use systemd or the
+                shell's & to run it in the background)
   totemd -c cluster.conf --node n2 --state-dir d2/state --run-dir d2/run
-                one of several nodes on one machine, without root
+                run one of several nodes on one host, without root
 
 signals:
-  SIGTERM, SIGINT   leave the ring cleanly, then end
-  SIGHUP            read the configuration file again, on this node alone (all
+  SIGTERM, SIGINT   leave the ring cleanly, then exit
+  SIGHUP            reload the configuration file on this node only (for all
                     nodes: totemctl reload)
 
 files:
-  RUN_DIR/totemd.sock    the socket of totemctl and of client programs
+  RUN_DIR/totemd.sock    the socket for totemctl and other clients
   STATE_DIR/ringid_ID    the ring number, which must survive restarts
-  STATE_DIR/history_ID   what this node has noted, for totemctl history
+  STATE_DIR/history_ID   this node's event history, for totemctl history
 
-Exit status: 0 ended as asked, 1 error (configuration, machine, or lost the right to run), 64 wrong usage, 255 killed by
-another node, or taken out of the cluster
+Exit status: 0 clean shutdown, 1 error (configuration, host, or no longer allowed to run), 64 usage error, 255 killed by
+another node, or removed from the cluster
 """
 
 
@@ -120,7 +120,7 @@ def _run(options: argparse.Namespace) -> int:
         from totemd.cli.cluster.files import describes_no_cluster
 
         if describes_no_cluster(Path(options.config)):
-            text = f"{options.config} came with a package and describes no cluster. {FIRST_STEPS}"
+            text = f"{options.config} is a package's default file and describes no cluster. {FIRST_STEPS}"
             print(f"totemd: {text}", file=sys.stderr)
             # EXIT_USAGE keeps systemd from restarting the unit every two seconds.
             return EXIT_ERROR if options.test else EXIT_USAGE
@@ -162,7 +162,7 @@ def protection(configuration: Configuration) -> str:
     """Describe how the ring's packets are encrypted or authenticated."""
     knet = configuration.transport.knet
     if configuration.seal is not None:
-        return f"sealed by {configuration.seal.suite}"
+        return f"encrypted by {configuration.seal.suite}"
     if knet is None or knet.hash == "none":
         return "open"
     return f"authenticated by {knet.hash}" if knet.cipher == "none" else f"encrypted by {knet.cipher}/{knet.hash}"
@@ -213,8 +213,8 @@ def _in_force(options: argparse.Namespace) -> "tuple[Configuration, Change | Non
         _check_belongs(committed, _state_dir(options, configuration))
         where = _state_dir(options, configuration) / "changes"
         raise ConfigError(
-            f"{error.text}. (This is version {committed.version} of the cluster's configuration, which {where} has, "
-            "not what the file says. If it cannot work on any node any more: stop all daemons and, on every node, "
+            f"{error.text}. (This is version {committed.version} of the cluster's configuration, from {where}, "
+            "not the file. If that version no longer works on any node: stop all daemons and, on every node, "
             f"write the file, raise config_version in it, and move {where} away)",
             file=error.file,
             line=error.line,
@@ -223,8 +223,8 @@ def _in_force(options: argparse.Namespace) -> "tuple[Configuration, Change | Non
     cluster_id = None if configuration is None else configuration.cluster_id
     if cluster_id not in (None, in_force.cluster_id):
         raise ConfigError(
-            f"this is the configuration of another cluster than the one that {_state_dir(options, configuration)} "
-            f"belongs to, {in_force.cluster_name}; put that away (totemctl cluster separate), or restore the file",
+            f"this configuration is for a different cluster: the state directory {_state_dir(options, configuration)} "
+            f"belongs to {in_force.cluster_name}; leave that cluster (totemctl cluster separate), or restore the file",
             file=options.config,
         )
     return in_force, committed
@@ -239,8 +239,8 @@ def _check_belongs(committed: "Change", state_dir: Path) -> None:
     listed = [(table.text("uuid") or "").lower() for table in document.nodes]
     if identity is not None and all(listed) and identity.uuid.hex() not in listed:
         raise Removed(
-            f"this machine was taken out of the cluster {document.table('totem').text('cluster_name')}: version "
-            f"{committed.version} of its configuration does not list it. To have it back, as a new node: totemctl "
+            f"this host was taken out of the cluster {document.table('totem').text('cluster_name')}: version "
+            f"{committed.version} of its configuration does not list it. To rejoin as a new node, run totemctl "
             "cluster join --replace, with a ticket (totemctl cluster invite on a member)"
         )
 
@@ -271,34 +271,34 @@ def _check_version(configuration: Configuration, options: argparse.Namespace) ->
 
     if digest(read_text(Path(options.config))) == digest(committed.text):
         return []
-    text = f"says something else than version {committed.version} of the cluster's configuration, which is in force"
-    return [f"{options.config} {text}; totemctl cluster config diff shows it, config apply proposes it"]
+    text = f"differs from version {committed.version} of the cluster's configuration, which is in effect"
+    return [f"{options.config} {text}; totemctl cluster config diff shows the changes, config apply proposes them"]
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = _Parser(
         prog="totemd",
-        description="Form a ring with the other nodes of corosync.conf, order messages, and answer quorum.",
+        description="Form a ring with the other nodes in corosync.conf, order messages, and provide quorum.",
         epilog=_EPILOG,
         formatter_class=Help,
     )
-    parser.add_argument("-c", "--config", default=DEFAULT_FILE, metavar="FILE", help=f"default {DEFAULT_FILE}")
-    parser.add_argument("-f", action="store_true", help="stay in the foreground; so it always does, for compatibility")
-    parser.add_argument("-t", "--test", action="store_true", help="check the configuration and end")
+    parser.add_argument("-c", "--config", default=DEFAULT_FILE, metavar="FILE", help=f"default: {DEFAULT_FILE}")
+    parser.add_argument("-f", action="store_true", help="ignored: totemd always runs in the foreground")
+    parser.add_argument("-t", "--test", action="store_true", help="check the configuration and exit")
     parser.add_argument("--json", action="store_true", help="with -t: print the result as a JSON object")
     parser.add_argument("-v", "--version", action=Version, const="totemd")
     parser.add_argument(
         "--state-dir",
         type=Path,
         metavar="DIR",
-        help=f"what must survive restarts; default system.state_dir of the configuration, else {DEFAULT_STATE_DIR}",
+        help=f"state directory (default: system.state_dir in the configuration, else {DEFAULT_STATE_DIR})",
     )
-    parser.add_argument("--run-dir", type=Path, default=Path(DEFAULT_RUN_DIR), metavar="DIR", help="the socket's place")
+    parser.add_argument("--run-dir", type=Path, default=Path(DEFAULT_RUN_DIR), metavar="DIR", help="socket directory")
     parser.add_argument(
-        "--node", metavar="NODE", help="which nodelist entry this is (name, id or address), if it cannot be told"
+        "--node", metavar="NODE", help="this node's nodelist entry (name, id or address), if it cannot be detected"
     )
     parser.add_argument(
-        "--keyfile", metavar="FILE", help="this node's key of a sealed ring; default totem.keyfile of the configuration"
+        "--keyfile", metavar="FILE", help="key file for an encrypted ring (default: totem.keyfile in the configuration)"
     )
     return parser
 

@@ -23,37 +23,37 @@ RUN: Final = "/run/totemd-files"
 
 EXAMPLES: Final = """\
 examples:
-  totemd-files serve            keep a copy; totemd has to run beside it
-  totemd-files mount            have the files as a directory (root)
+  totemd-files serve            run the replica; needs totemd on this host
+  totemd-files mount            mount the shared files (as root)
 
-Programs ask the store by `totemctl files` and by the Python client. `serve` needs no rights but to use totemd's socket
-as root or the daemon's own user.
+Clients access the store with `totemctl files` or the Python client. `serve` needs no privileges except access to
+totemd's socket as root or as the daemon's own user.
 
-Exit status: 0 ended as asked, 1 error, 64 wrong usage"""
+Exit status: 0 clean shutdown, 1 error, 64 usage error"""
 
 
 SERVE: Final = """\
-Keep this node's copy of the cluster's files, and answer programs that ask for them, until SIGTERM or Ctrl-C. While
-totemd is away the files can be read. systemd does it by totemd-files.service.
+Maintain this node's replica of the shared files and serve clients, until SIGTERM or Ctrl-C. The files stay readable
+while totemd is not running. totemd-files.service runs this command.
 
-Exit status: 0 ended as asked, 1 error, 64 wrong usage"""
+Exit status: 0 clean shutdown, 1 error, 64 usage error"""
 
 
 MOUNT: Final = """\
-Have the cluster's files as a directory on which all programs of this machine work, until SIGTERM or Ctrl-C.
+Mount the shared files as a directory on this host, until SIGTERM or Ctrl-C.
 
 Writes are visible on this node at once, and on the others when the process that opened the file closes it. Without
 quorum files can be read, and opening for writing fails: read-only file system.
 
-Exclusive file locks are refused, since they would hold on this node alone; use totemctl lock. Owners
-go by name. What belongs to a name that this machine does not know is root's here."""
+Exclusive file locks are refused, because they would apply to this node only; use totemctl lock. Owners are
+matched by name. Files whose owner is unknown on this host appear to belong to root."""
 
 MOUNT_EXAMPLES: Final = """\
 examples:
-  systemctl enable --now totemd-files-mount   at each start of this machine
-  totemd-files mount /mnt/shared              elsewhere, until umount
+  systemctl enable --now totemd-files-mount   mount now and at every boot
+  totemd-files mount /mnt/shared              mount elsewhere, until umount
 
-Exit status: 0 ended as asked, 1 error, 64 wrong usage"""
+Exit status: 0 clean shutdown, 1 error, 64 usage error"""
 
 
 GUARD: Final = """\
@@ -68,13 +68,13 @@ examples:
   totemd-files guard /mnt/shared   before the first mount there
   totemd-files guard --undo        before removing the directory
 
-Exit status: 0 done, 1 error, 64 wrong usage"""
+Exit status: 0 success, 1 error, 64 usage error"""
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = Parser(
         prog="totemd-files",
-        description="Keep this node's copy of the cluster's files, which are the same on all nodes.",
+        description="Maintain and mount this node's replica of the shared files.",
         epilog=EXAMPLES,
         formatter_class=Help,
         allow_abbrev=False,
@@ -82,24 +82,24 @@ def _parser() -> argparse.ArgumentParser:
     commands = parser.add_subparsers(dest="command", metavar="COMMAND", required=True)
     serve = commands.add_parser(
         "serve",
-        help="keep this node's copy",
+        help="run this node's replica",
         description=SERVE,
         formatter_class=Help,
         allow_abbrev=False,
     )
     serve.add_argument(
-        "--socket", metavar="PATH", help="the daemon's (default: $TOTEMD_SOCKET or /run/totemd/totemd.sock)"
+        "--socket", metavar="PATH", help="the daemon's socket (default: $TOTEMD_SOCKET or /run/totemd/totemd.sock)"
     )
     serve.add_argument(
-        "--state-dir", metavar="DIR", default=STATE, type=Path, help=f"the copy's place (default: {STATE})"
+        "--state-dir", metavar="DIR", default=STATE, type=Path, help=f"state directory (default: {STATE})"
     )
-    serve.add_argument("--run-dir", metavar="DIR", default=RUN, type=Path, help=f"the socket's place (default: {RUN})")
+    serve.add_argument("--run-dir", metavar="DIR", default=RUN, type=Path, help=f"socket directory (default: {RUN})")
     serve.add_argument(
-        "--init", action="store_true", help="begin new files here if nobody has any, though nodes are away"
+        "--init", action="store_true", help="create an empty store if no member has one, even while nodes are offline"
     )
     mount = commands.add_parser(
         "mount",
-        help="have the files as a directory",
+        help="mount the shared files",
         description=MOUNT,
         epilog=MOUNT_EXAMPLES,
         formatter_class=Help,
@@ -109,7 +109,7 @@ def _parser() -> argparse.ArgumentParser:
         "directory", metavar="DIR", nargs="?", default=MOUNTPOINT, type=Path, help=f"where (default: {MOUNTPOINT})"
     )
     mount.add_argument(
-        "--socket", metavar="PATH", help=f"the store's (default: $TOTEMD_FILES_SOCKET or {RUN}/files.sock)"
+        "--socket", metavar="PATH", help=f"the store's socket (default: $TOTEMD_FILES_SOCKET or {RUN}/files.sock)"
     )
     guard = commands.add_parser(
         "guard",
@@ -193,7 +193,7 @@ def _summary(store: "FileStore") -> str:
 
     reason = "apart" if store.replica is None else store.replica.reason
     state = store.state
-    return f"{REASONS.get(reason, 'changes are taken')}; {len(state.copies)} copies, {state.tree.count} entries"
+    return f"{REASONS.get(reason, 'writable')}; {len(state.copies)} replicas, {state.tree.count} entries"
 
 
 def _mount(arguments: argparse.Namespace) -> int:

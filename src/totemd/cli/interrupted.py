@@ -12,7 +12,7 @@ from totemd.client.errors import ConnectionLost
 from totemd.errors import TotemdError, printable
 from totemd.managed.nodelist_text import leaving_nodes
 
-HISTORY: Final = "totemctl cluster config history tells what became of it"
+HISTORY: Final = "totemctl cluster config history shows the outcome"
 
 
 @contextmanager
@@ -49,13 +49,13 @@ def _what_goes_on(found: ConfigurationVersion) -> str:
     if found.pending is not None:
         what = f"{printable(found.pending.what)}, by {printable(found.pending.who)}"
         return (
-            f"the nodes are deciding on version {found.pending.version} already ({what}), and that cannot be stopped: "
+            f"the nodes are already deciding on version {found.pending.version} ({what}), which cannot be cancelled: "
             f"{HISTORY}"
         )
     leaving = leaving_nodes(found.text or "")
     if leaving:
         return (
-            f"{printable(', '.join(leaving))} will be taken out of the cluster as soon as its daemon has ended. To "
-            "keep it, take leaving and quorum_votes out of its section (totemctl cluster config edit) before"
+            f"{printable(', '.join(leaving))} will be removed from the cluster as soon as its daemon exits. To keep "
+            "it, first delete leaving and quorum_votes from its section (totemctl cluster config edit)"
         )
-    return f"nothing is going to be changed any more; {HISTORY}"
+    return f"no change is pending; {HISTORY}"

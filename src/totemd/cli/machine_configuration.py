@@ -16,7 +16,7 @@ from totemd.errors import AddressAway, ConfigError, MachineError
 
 DEFAULT_FILE: Final = "/etc/corosync/corosync.conf"
 FIRST_STEPS: Final = (
-    "To have a cluster: totemctl cluster create NAME on its first machine, totemctl cluster join on each other one "
+    "To set up a cluster, run totemctl cluster create NAME on the first host and totemctl cluster join on the others "
     "(with pcs: pcs cluster setup)"
 )
 
@@ -130,7 +130,7 @@ def read_text(file: Path) -> str:
     with file.open("rb") as opened:
         data = opened.read(FILE_SIZE_MAX + 1)
     if len(data) > FILE_SIZE_MAX:
-        raise ConfigError(f"larger than {FILE_SIZE_MAX} bytes, which no configuration is", file=str(file))
+        raise ConfigError(f"the file is too large: the limit is {FILE_SIZE_MAX} bytes", file=str(file))
     return decode(data, str(file))
 
 
@@ -148,7 +148,7 @@ def resolve(name: str, ip_version: str) -> list[str]:
         try:
             found = socket.getaddrinfo(name, None, family, socket.SOCK_DGRAM)
         except UnicodeError:
-            failure = OSError(f"{name} is no host name")
+            failure = OSError(f"{name} is not a valid host name")
             continue
         except OSError as error:
             failure = error

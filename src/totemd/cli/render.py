@@ -58,8 +58,8 @@ def waiting_lines(configuration: ConfigurationInForce | None) -> Iterable[str]:
     alone = [key for key in configuration.after_restart if key not in together]
     if together:
         yield f"Not in effect, as all nodes must change it at once: {', '.join(map(printable, together))}."
-        yield "Stop the daemons of all nodes, then start them. A node that is restarted by itself, after a crash"
-        yield "too, has the new value, and is not with the others any more."
+        yield "Stop the daemons on all nodes, then start them. A node that restarts alone, even after a crash,"
+        yield "uses the new value and can no longer join the others."
     if alone:
         yield f"Not in effect until the daemon is restarted: {', '.join(map(printable, alone))}."
 
@@ -67,8 +67,8 @@ def waiting_lines(configuration: ConfigurationInForce | None) -> Iterable[str]:
 def kept_out_lines(kept_out: KeptOut | None) -> Iterable[str]:
     """Yield lines that explain why this node stays out of the other nodes' ring, and what to do."""
     if kept_out is not None:
-        yield f"This node stays out of the others' ring: {printable(kept_out.text)}, and theirs do not get here."
-        yield f"To do: {printable(kept_out.remedy)}. It tries again in {kept_out.again_in_s:.0f} s."
+        yield f"This node stays out of the others' ring: {printable(kept_out.text)}, and theirs do not arrive here."
+        yield f"To do: {printable(kept_out.remedy)}. Next attempt in {kept_out.again_in_s:.0f} s."
 
 
 def members_text(members: Iterable[Member]) -> str:

@@ -50,14 +50,14 @@ def replace_corosync(arguments: Namespace) -> int:
 def _replace_now(arguments: Namespace, change: Callable[[], dict[str, Any]]) -> None:
     """Stop the running cluster services, apply `change`, and start them again."""
     if arguments.undo != replaces_corosync():
-        place = "not totemd here" if arguments.undo else "totemd already"
+        place = "not totemd here" if arguments.undo else "already totemd"
         raise CommandError(f"{REPLACING_UNIT} is {place}: there is nothing to do")
     running = [unit for unit in (REPLACING_UNIT, OWN_UNIT, *REQUIRING) if _runs(unit)]
     before = votes() if running else None
     is_stuck = before is None and arguments.undo and bool(running)
     if before is None and not is_stuck:
         raise CommandError(
-            "this node is in no ring: without --now the place is taken, and nothing started. To start it: systemctl "
+            "this node is not in a ring: run the command without --now, which starts nothing, and then: systemctl "
             f"start {' '.join((REPLACING_UNIT, *filter(is_enabled, REQUIRING)))}"
         )
     _check_configuration(undo=arguments.undo)
@@ -66,7 +66,9 @@ def _replace_now(arguments: Namespace, change: Callable[[], dict[str, Any]]) -> 
     pacemaker = resources() if "pacemaker.service" in running and not is_stuck else None
     if not arguments.force and before is not None:
         if pacemaker is None and "pacemaker.service" in running:
-            raise CommandError("pacemaker does not say what runs here (crm_mon): wait until it does, or say --force")
+            raise CommandError(
+                "cannot get this node's resources from pacemaker (crm_mon): try again later, or use --force"
+            )
         _check_spared(before, pacemaker)
     enabled = is_enabled(REPLACING_UNIT) or is_enabled(OWN_UNIT)
     started = [REPLACING_UNIT, *(unit for unit in REQUIRING if unit in running or (is_stuck and is_enabled(unit)))]
@@ -86,7 +88,7 @@ def _replace_now(arguments: Namespace, change: Callable[[], dict[str, Any]]) -> 
     _await_return(before, pacemaker)
     away_s = time.monotonic() - begun
     kind = "corosync" if arguments.undo else "totemd"
-    text = f"{REPLACING_UNIT} is {kind}, and with the others again after {away_s:.0f} s. Now the next node."
+    text = f"{REPLACING_UNIT} is {kind}, and this node rejoined after {away_s:.0f} s. Continue with the next node."
     say(arguments, text, unit=REPLACING_UNIT, enabled=enabled, away_s=round(away_s, 1))
 
 
@@ -106,7 +108,7 @@ def _start(units: list[str], *, undo: bool) -> None:
         _systemctl("start", *units)
     except CommandError as error:
         back = f"totemctl replace-corosync {'' if undo else '--undo '}--now"
-        raise CommandError(f"{error}. See journalctl -u corosync. The way back: {back}") from None
+        raise CommandError(f"{error}. See journalctl -u corosync. To revert: {back}") from None
 
 
 def _check_configuration(*, undo: bool) -> None:
@@ -130,8 +132,8 @@ def _check_spared(before: Votes, pacemaker: Resources | None) -> None:
     """Raise CommandError if briefly stopping this node would affect quorum, DLM or pacemaker resources."""
     if before.quorate and not before.spares_this_node:
         raise CommandError(
-            f"the others have no quorum without this node: {before.total} votes are present, and {before.quorum} are "
-            "needed. Have all nodes back first, or say --force"
+            f"the others would lose quorum without this node: {before.total} votes are present, {before.quorum} are "
+            "needed. Bring all nodes back first, or use --force"
         )
     check_no_locks()
     if pacemaker is not None:
@@ -151,17 +153,17 @@ def _await_return(before: Votes | None, pacemaker: Resources | None) -> None:
                 return
         time.sleep(LOOK_S)
     raise CommandError(
-        f"this node is not with the others again after {AWAY_MAX_S:.0f} s: see journalctl -u corosync -u pacemaker. "
-        "Replace no other node before it is. The way back is the same command with --undo (or without, if it had that)"
+        f"this node has not rejoined after {AWAY_MAX_S:.0f} s: see journalctl -u corosync -u pacemaker. "
+        "Replace no other node until it has. To revert, repeat the command with --undo (or without, if you used it)"
     )
 
 
 def _check_place() -> None:
     """Raise CommandError if totemd's unit is not installed, or a custom corosync.service would be overwritten."""
     if not is_installed(OWN_UNIT):
-        raise CommandError(f"{OWN_UNIT} is not installed: make install, in totemd's source, does it")
+        raise CommandError(f"{OWN_UNIT} is not installed: run make install in totemd's source tree")
     if not replaces_corosync() and REPLACING_FILE.exists() and not REPLACING_FILE.is_symlink():
-        raise CommandError(f"{REPLACING_FILE} is a unit of your own: move it out of the way first")
+        raise CommandError(f"{REPLACING_FILE} is a custom unit: move it out of the way first")
 
 
 def _take_place() -> dict[str, Any]:
@@ -179,7 +181,7 @@ def _take_place() -> dict[str, Any]:
     _read_units()
     enabled = is_enabled(REPLACING_UNIT)
     if _runs(REPLACING_UNIT):
-        text = f"{REPLACING_UNIT} is totemd. It runs on as it was started; for an update: systemctl restart corosync"
+        text = f"{REPLACING_UNIT} is totemd and is still running. To apply an update: systemctl restart corosync"
     else:
         next_step = f"systemctl {'start' if enabled else 'enable --now'} corosync"
         text = f"{REPLACING_UNIT} is totemd now. Next, unless pcs or crmsh do it: {next_step}"
@@ -196,7 +198,7 @@ def _give_back() -> dict[str, Any]:
     REPLACING_FILE.unlink()
     _read_units()
     text = f"""\
-{REPLACING_UNIT} is corosync's again. Neither it nor totemd starts with this machine until you choose one:
+{REPLACING_UNIT} is corosync again. Neither corosync nor totemd starts at boot until you enable one:
   systemctl enable --now totemd
   systemctl enable --now corosync"""
     return {"text": text, "unit": OWN_UNIT, "enabled": False}
@@ -207,7 +209,7 @@ def _check_stopped() -> None:
     for unit in (REPLACING_UNIT, OWN_UNIT):
         if _runs(unit):
             raise CommandError(
-                f"{unit} runs: stop this node first (pcs cluster stop, crm cluster stop, or systemctl stop {unit})"
+                f"{unit} is running: stop this node first (pcs cluster stop, crm cluster stop, systemctl stop {unit})"
             )
 
 

@@ -46,7 +46,7 @@ def secret_word(given: str | None, name: str, size_max: int, parse: Callable[[st
     if given == "-" or not sys.stdin.isatty():
         return sys.stdin.read(size_max) if parse is None else _read_until(parse, size_max)
     try:
-        return getpass.getpass(f"{name} (it is not shown): ")
+        return getpass.getpass(f"{name} (input is hidden): ")
     except EOFError:
         raise CommandError(f"no {name.lower()} was given") from None
 

@@ -26,31 +26,31 @@ class Words:
     undecided: str = ""
 
 
-_START: Final = "systemctl status totemd there, and totemctl why: they say why it does not run"
-_CABLE: Final = "look at cables, switches and packet filters between them"
+_START: Final = "run systemctl status totemd and totemctl why on that node to see why its daemon is not running"
+_CABLE: Final = "check the cables, switches and firewalls between the nodes"
 
 ABSENT: Final = {
     "left": Words(
-        "left in order, and was not started again",
-        "left in order, and were not started again",
-        "systemctl start totemd there",
+        "left cleanly and has not been restarted",
+        "left cleanly and have not been restarted",
+        "run systemctl start totemd there",
     ),
     "crash": Words(
-        "has crashed: its machine runs, and its daemon ended without a goodbye",
-        "have crashed: their machines run, and their daemons ended without a goodbye",
+        "has crashed: its host is up, but its daemon exited unexpectedly",
+        "have crashed: their hosts are up, but their daemons exited unexpectedly",
         _START,
     ),
     "hang": Words(
-        "does not answer, though its machine does",
-        "do not answer, though their machines do",
-        "look at that machine: top; journalctl -u totemd",
-        "whether the daemon was stopped, or the machine is overloaded: the node tells when it is back",
+        "does not answer, though its host does",
+        "do not answer, though their hosts do",
+        "check that host: top; journalctl -u totemd",
+        "whether the daemon is suspended or the host is overloaded; the node will report that when it is back",
     ),
     "silence": Words(
-        "is silent, and so is its machine",
-        "are silent, and so are their machines",
-        "look at the console and the power of that machine, then at its cable and its port on the switch",
-        "whether it has no power, stands still, or its network is cut: that is known when it is back",
+        "is unreachable (no reply from daemon or host)",
+        "are unreachable (no reply from daemons or hosts)",
+        "check that host's console and power, then its cable and switch port",
+        "whether it lost power, stalled or was disconnected; that will be known when it is back",
     ),
     "cut": Words("is cut off by a broken link", "are cut off by broken links", _CABLE),
     "quarantined": Words(
@@ -59,20 +59,20 @@ ABSENT: Final = {
         _CABLE,
     ),
     "key": Words(
-        "uses another key: what it sends cannot be opened here",
-        "use another key: what they send cannot be opened here",
+        "uses a different key: its packets cannot be decrypted here",
+        "use a different key: their packets cannot be decrypted here",
         "copy the key file from a member to that node, and restart its daemon; a managed node may join again instead",
     ),
     "file": Words(
-        "has another configuration",
-        "have another configuration",
+        "has a different configuration",
+        "have a different configuration",
         "compare its configuration file with that of a member, and reload",
     ),
     "unseen": Words(
         "has not been seen since the daemon here started",
         "have not been seen since the daemon here started",
         "start them: systemctl start totemd; if one runs, see what totemctl why says there",
-        "whether they run, and cannot be reached",
+        "whether they are stopped, or running but unreachable",
     ),
 }
 """Message texts by machine-readable cause."""
@@ -145,7 +145,7 @@ def _cut(warning: ClusterWarning, status: Status) -> str:
     outside = warning.nodes[0]
     kinds = {other.kind for other in status.warnings if other.kind in _CUTS and other.nodes[0] == outside}
     direction = "in both directions" if len(kinds) == 2 else "in one direction"
-    return f"node {outside} stays out of the ring, as its link is cut {direction}: {warning.text.partition(';')[0]}"
+    return f"node {outside} is excluded because its link is cut {direction}: {warning.text.partition(';')[0]}"
 
 
 def departures(nodeid: NodeId, events: Sequence[HistoryEvent]) -> Iterator[tuple[HistoryEvent, str]]:
@@ -182,20 +182,20 @@ def _reason(own: Sequence[HistoryEvent], cause: str) -> tuple[str, tuple[History
         if event.kind == "stopped":
             return f"it had been stopped: {event.details.get('reason')}", (event,)
         if event.details.get("machine") == "restarted":
-            return "its machine had lost its power, or was started anew without a goodbye", (event,)
+            return "its host had lost power, or was rebooted without a clean shutdown", (event,)
         return "its daemon had crashed, or was killed", (event,)
     if cause == "cut":
-        return "one of its links had been broken, in one direction at least", ()
+        return "one of its links had been broken in at least one direction", ()
     if cause == "quarantined":
         return "it had been excluded because the links to it were lossy, slow or flapping", ()
     for event in reversed(own):
         if event.kind == "stalled":
             short = shortage(event)
-            why = f"its machine had been overloaded, programs waited for {short}" if short else "it had stood still"
+            why = f"its host had been overloaded, processes waited for {short}" if short else "it had stalled"
             return f"{why}: {event.text}", (event,)
         if event.kind == "membership" and event.details.get("left"):
-            return "its network had been cut: its daemon went on alone meanwhile", (event,)
-    return "why it was away is not known", ()
+            return "its network had been cut: its daemon kept running alone", (event,)
+    return "the reason for its absence is unknown", ()
 
 
 def shortage(stall: HistoryEvent) -> str:
@@ -207,4 +207,4 @@ def shortage(stall: HistoryEvent) -> str:
         if isinstance(share, int | float) and share >= SHORT_PERCENT
     }
     what = max(short, key=lambda name: short[name], default="")
-    return {"cpu": "the processor", "io": "its disks"}.get(what, what)
+    return {"cpu": "the CPU", "io": "disk I/O"}.get(what, what)

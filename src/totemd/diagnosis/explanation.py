@@ -168,11 +168,11 @@ def _isolated(me: NodeId, absences: Collection[Absence]) -> Explanation:
         {(each.node, each.number): each for each in (absence.event for absence in absences) if each}.values()
     )
     if all(absence.cause == "key" for absence in absences):
-        sentence = f"node {me} has another key than {others}: it cannot open what is sent to it"
+        sentence = f"node {me} uses a different key than {others}: it cannot decrypt the packets it receives"
         return Explanation("key", sentence, ABSENT["key"].remedy, "", (me,), evidence)
-    sentence = f"node {me} hears nobody any more: most likely its own network is cut, and not that of {others}"
-    remedy = "look at this machine's cable, its port on the switch, and its packet filter"
-    undecided = "whether the others go on without it; ask one of them"
+    sentence = f"node {me} cannot reach any other node: most likely its own network is cut, not that of {others}"
+    remedy = "check this host's cable, switch port and firewall"
+    undecided = "whether the other nodes continue without it; check on one of them"
     return Explanation("isolated", sentence, remedy, undecided, (me,), evidence)
 
 
@@ -181,17 +181,17 @@ def _without_quorum(status: Status, found: list[Explanation]) -> list[Explanatio
     votes = status.votes
     if lease := lease_text(status):
         remedy = "wait: quorum returns by itself when the votes are granted, or a new ring forms"
-        return [Explanation("lease", f"there is no quorum although enough votes are here: {lease}", remedy), *found]
-    count = f"{votes.total} of {votes.expected} votes are here, {votes.quorum} are needed"
+        return [Explanation("lease", f"there is no quorum although enough votes are present: {lease}", remedy), *found]
+    count = f"{votes.total} of {votes.expected} votes present, {votes.quorum} needed"
     if not found:
         why = (
-            "it waits for all nodes once"
+            "wait_for_all requires all nodes to be present once"
             if "WaitForAll" in status.flags
             else "the ring is forming, or votes are missing"
         )
-        return [Explanation("no_quorum", f"there is no quorum: {count}; {why}", "totemctl cluster status tells more")]
+        return [Explanation("no_quorum", f"there is no quorum: {count}; {why}", "see totemctl cluster status")]
     first, *others = found
-    bring = "; if those nodes are lost for good: totemctl cluster expected N" if first.cause in _MAY_BE_LOST else ""
+    bring = "; if those nodes are permanently lost: totemctl cluster expected N" if first.cause in _MAY_BE_LOST else ""
     return [
         Explanation(
             first.cause,
@@ -207,14 +207,14 @@ def _without_quorum(status: Status, found: list[Explanation]) -> list[Explanatio
 
 def _disks(events: Sequence[HistoryEvent]) -> Iterator[Explanation]:
     for event in _latest_of_each(events, ("disk_failed", "disk_works"), ("disk_failed",)):
-        remedy = f"make room on node {event.node}: df -h; df -i"
+        remedy = f"free disk space on node {event.node}: df -h; df -i"
         yield Explanation("disk", event.text, remedy, "", (event.node,), (event,))
 
 
 def _refused_files(events: Sequence[HistoryEvent]) -> Iterator[Explanation]:
     kinds = ("configuration", "configuration_refused", "started")
     for event in _latest_of_each(events, kinds, ("configuration_refused",)):
-        remedy = f"correct the file on node {event.node} (totemd -t checks it), then: totemctl reload"
+        remedy = f"fix the file on node {event.node} (check with totemd -t), then: totemctl reload"
         yield Explanation("file", event.text, remedy, "", (event.node,), (event,))
 
 
@@ -234,7 +234,7 @@ def _links(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]
     remedy = ABSENT["cut"].remedy
     for warning in status.warnings:
         if warning.kind == _LINK:
-            undecided = "at which end" if len(warning.nodes) == 2 else ""
+            undecided = "which end is at fault" if len(warning.nodes) == 2 else ""
             yield Explanation("link_down", warning.text, remedy, undecided, warning.nodes)
     members = {member.nodeid for member in status.members}
     # Assume that a node unreachable from here on a link is unreachable for the others too, and report it once.
@@ -244,7 +244,7 @@ def _links(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]
         if status.nodeid in ends or not ends <= members or any((number, end) in known for end in ends):
             continue
         known |= {(number, end) for end in ends}
-        undecided = "at which end" if len(ends) == 2 else ""
+        undecided = "which end is at fault" if len(ends) == 2 else ""
         yield Explanation("link_down", event.text, remedy, undecided, tuple(sorted(ends)), (event,))
 
 
@@ -277,7 +277,7 @@ def _losses(status: Status, events: Sequence[HistoryEvent]) -> Iterator[Explanat
         sentence, _, remedy = warning.text.rpartition(": ")
         between_two = len(warning.nodes) == 2
         nodes = warning.nodes if between_two else warning.nodes[:1]
-        undecided = "at whose end they get lost" if between_two else ""
+        undecided = "which end loses the packets" if between_two else ""
         yield Explanation("loss", sentence, remedy, undecided, nodes, _told(warning, events))
 
 
@@ -320,11 +320,11 @@ def stalled(event: HistoryEvent) -> Explanation:
     """Explain a stall as either an overloaded host or a frozen one."""
     short = shortage(event)
     if short:
-        sentence = f"the machine of node {event.node} was overloaded, programs waited for {short}: {event.text}"
-        remedy = f"see what takes {short} there: top; its daemon should have real-time priority: systemctl cat totemd"
+        sentence = f"the host of node {event.node} was overloaded, processes waited for {short}: {event.text}"
+        remedy = f"check what uses {short} there: top; the daemon should have real-time priority: systemctl cat totemd"
         return Explanation("overload", sentence, remedy, "", (event.node,), (event,))
-    sentence = f"node {event.node} was frozen, and did not wait for anything: {event.text}"
-    remedy = "was it paused, moved or saved by its host? Announce that before: totemctl pause SECONDS"
+    sentence = f"node {event.node} was frozen, with no sign of overload: {event.text}"
+    remedy = "if its hypervisor paused, migrated or snapshotted it, announce that next time: totemctl pause SECONDS"
     return Explanation("frozen", sentence, remedy, "", (event.node,), (event,))
 
 
@@ -335,9 +335,9 @@ def _lost_tokens(events: Sequence[HistoryEvent], now: float) -> Iterator[Explana
     )
     count = sum(map(times, lost))
     if count >= LOST_RINGS:
-        sentence = f"the ring was formed anew {count} times in ten minutes though nobody came or went: packets are lost"
-        remedy = "totemctl cluster doctor on two nodes at once tests the network between them"
-        yield Explanation("loss", sentence, remedy, "between which nodes", (), lost)
+        sentence = f"the ring re-formed {count} times in ten minutes with no node joining or leaving: packets are lost"
+        remedy = "test the network: run totemctl cluster doctor on two nodes at once"
+        yield Explanation("loss", sentence, remedy, "which nodes are affected", (), lost)
 
 
 def times(event: HistoryEvent) -> int:
@@ -361,7 +361,7 @@ def _last_change(events: Sequence[HistoryEvent]) -> Explanation:
     """Describe the last change of a healthy cluster."""
     changes = [event for event in reversed(events) if event.kind in _FOUND]
     if not changes:
-        return Explanation("nothing", "nothing has happened, as far as the history goes, and nothing is wrong", "")
+        return Explanation("nothing", "nothing is wrong, and the history shows no changes", "")
     last = changes[0]
     # Quorum may have been regained because a node rejoined; if so, report the rejoin.
     came = changes[1] if last.kind == "quorum_gained" and len(changes) > 1 else last

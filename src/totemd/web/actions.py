@@ -31,42 +31,42 @@ class Action:
 _ABOUT_ALL: Final = (
     (
         "totemctl cluster invite",
-        "Until the ticket expires, whoever has it can become a node, and gets the cluster's key.",
+        "Until the ticket expires, anyone who has it can join as a node and obtain the cluster's key.",
     ),
     (
         "totemctl cluster config edit",
-        "It comes into force on all nodes at once. If there is no quorum then, they go back where that is safe.",
+        "The change takes effect on all nodes at once. If quorum is then lost, the nodes roll back where that is safe.",
     ),
     (
         "totemctl cluster config rollback",
-        "As any change: on all nodes at once. What was changed since that version is undone.",
+        "Takes effect on all nodes at once. All changes since that version are undone.",
     ),
-    ("totemctl cluster rotate-key", "A node that is away gets the new key when it is back."),
+    ("totemctl cluster rotate-key", "An offline node gets the new key when it is back."),
     (
         "totemctl reload",
-        "Of a cluster that is configured by hand: where files differ, nodes go on with different settings.",
+        "In a manually configured cluster, nodes whose files differ end up with different settings.",
     ),
     (
         "totemctl cluster expected N",
-        "With --yes: if missing nodes still run, two parts may both have quorum, and change the same data.",
+        "With --yes: if the missing nodes still run, both partitions may have quorum and change the same data.",
     ),
-    ("totemctl cluster doctor", "None. It also tries the network between the nodes, which this page does not."),
-    ("totemctl report", "None. Names and addresses are in the file, keys are not."),
+    ("totemctl cluster doctor", "None. It also tests the network between the nodes, which the web UI does not."),
+    ("totemctl report", "None. The report contains names and addresses, but no keys."),
 )
 
 _ABOUT_OTHER: Final = (
     # The first entry applies only to current members.
-    ("totemctl kill NODE", "What runs there is not stopped before."),
+    ("totemctl kill NODE", "Services on that node are not stopped first."),
     (
         "totemctl cluster remove NODE",
-        "It is for good: that machine can come back only as a new node, with a ticket.",
+        "Permanent: that host can only rejoin as a new node, with a ticket.",
     ),
 )
 
 _ABOUT_OWN: Final = (
-    ("totemctl shutdown", "What needs the cluster on this machine is not stopped before."),
-    ("totemctl pause 15", "Meanwhile no messages flow in the whole cluster."),
-    ("totemctl cluster leave", "It is for good: this machine can come back only as a new node, with a ticket."),
+    ("totemctl shutdown", "Services on this host that need the cluster are not stopped first."),
+    ("totemctl pause 15", "No messages flow anywhere in the cluster during the pause."),
+    ("totemctl cluster leave", "Permanent: this host can only rejoin as a new node, with a ticket."),
 )
 
 
@@ -107,7 +107,7 @@ def _loss(node: Node, status: Status) -> str:
         return ""
     left, needed = status.votes.total - node.votes, status.votes.quorum
     kept = "quorum is kept" if left >= needed else "QUORUM IS LOST"
-    return f"Without it {counted(left, 'vote')} of the {needed} needed are here: {kept}."
+    return f"Without this node: {counted(left, 'vote')} present, {needed} needed; {kept}."
 
 
 def _description(parser: argparse.ArgumentParser, command: str) -> str:

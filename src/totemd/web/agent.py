@@ -82,18 +82,20 @@ class Agent:
                         if answer["number"] == self._number:
                             return str(answer["text"])
             except trio.TooSlowError:
-                raise ConnectionLost("totemctl web login --act does not answer: does it stand still?") from None
+                raise ConnectionLost(
+                    "totemctl web login --act does not answer: check whether it is suspended"
+                ) from None
             except (trio.BrokenResourceError, trio.ClosedResourceError, trio.EndOfChannel):
-                raise ConnectionLost("totemctl web login --act has ended") from None
+                raise ConnectionLost("totemctl web login --act has exited") from None
             except (ValueError, KeyError, TypeError) as error:
-                raise ConnectionLost(f"totemctl web login --act gives no answer that can be read: {error}") from None
+                raise ConnectionLost(f"invalid reply from totemctl web login --act: {error}") from None
 
 
 def carry_out(request: Mapping[str, Any]) -> Mapping[str, object]:
     """Run a command requested by the web server if it is on the allowlist, and return the reply."""
     words = words_of(request.get("command"), request.get("nodeid"))
     if words is None:
-        return {"number": request.get("number"), "text": "That is not on the list of what the page may have done."}
+        return {"number": request.get("number"), "text": "The web UI is not allowed to run this command."}
     print(f"{time.strftime('%H:%M:%S')} totemctl {' '.join(words)}", flush=True)
     # -P keeps Python from importing modules from the current directory.
     argv = [sys.executable, "-P", "-m", "totemd.cli.ctl", *words]
@@ -107,7 +109,7 @@ def carry_out(request: Mapping[str, Any]) -> Mapping[str, object]:
             check=False,
         )
     except subprocess.TimeoutExpired:
-        text = f"It was ended, as it took more than {COMMAND_S:g} s."
+        text = f"The command was killed because it took more than {COMMAND_S:g} s."
     else:
         text = done.stdout.decode(errors="replace")[:OUTPUT_MAX]
         text += f"\nExit status {done.returncode}" if done.returncode else ""

@@ -85,7 +85,7 @@ class Application:
         session = self._logins.redeem(link, trio.current_time())
         if session is None:
             await trio.sleep(WRONG_S)
-            return PlainTextResponse("This link was used before, or is too old.\n", 403)
+            return PlainTextResponse("This link has expired or was already used.\n", 403)
         given = self._logins.find(session, trio.current_time())
         self._log(f"{given.user if given else 'nobody'} has logged in")
         return JSONResponse({"session": session})
@@ -99,9 +99,9 @@ class Application:
             wanted = json.loads(await _body(request))
             command, nodeid = str(wanted["command"]), wanted["nodeid"]
         except (ValueError, KeyError, TypeError):
-            return PlainTextResponse("What is to be run cannot be read.\n", 400)
+            return PlainTextResponse("Invalid command request.\n", 400)
         if given.agent is None:
-            return PlainTextResponse("This session only looks: totemctl web login --act\n", 403)
+            return PlainTextResponse("This session is read-only. To run commands: totemctl web login --act\n", 403)
         self._log(f"{given.user} runs: {printable(command)}" + (f" ({nodeid})" if isinstance(nodeid, int) else ""))
         try:
             return PlainTextResponse(await given.agent.run(command, nodeid))
@@ -127,7 +127,7 @@ class Application:
     async def _metrics(self, request: Request) -> Response:
         expected = self._token()
         if not expected or not compare_digest(sha256(_shown(request).encode()).hexdigest(), expected):
-            text = "This needs a token, which totemctl web token makes.\n"
+            text = "A token is required: create one with totemctl web token.\n"
             return PlainTextResponse(text, 401, {"WWW-Authenticate": "Bearer"})
         try:
             seen = await self._source.seen()

@@ -19,7 +19,7 @@ async def files(query: Query) -> Filled:
         async with open_files_async(None, name="totemctl web") as store:
             return await _shown(store, path)
     except CannotConnect as error:
-        return nothing(f"{error}. Where a node is to have the files: systemctl enable --now totemd-files")
+        return nothing(f"{error}. To enable the shared files on this node: systemctl enable --now totemd-files")
     except Refused as refusal:
         return nothing(f"{path}: {refusal.message}", "/files")
     except TotemdClientError as error:
@@ -29,7 +29,7 @@ async def files(query: Query) -> Filled:
 async def _shown(store: AsyncFiles, path: str) -> Filled:
     status = await store.status()
     if not await _is_for_all(store, path):
-        return nothing(f"{path} is not for everybody.", "/files")
+        return nothing(f"{path} is not world-readable.", "/files")
     entry = await store.stat(path) if path != "/" else None
     is_directory = entry is None or entry.kind == "directory"
     listed = await store.list(path) if is_directory else ()

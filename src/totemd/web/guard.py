@@ -56,8 +56,7 @@ class Guard:
         host = headers.get("host", "")
         if not self._is_ours(host):
             return (
-                "This page has no such name. Use this machine's address or its host name; "
-                "totemctl web serve --name NAME adds another one."
+                "Unknown host name. Use this host's address or name; totemctl web serve --name NAME adds another one."
             )
         if scope["method"] not in ("GET", "HEAD") and headers.get("origin") != f"{scope['scheme']}://{host}":
             return "This request does not come from a page of this server."

@@ -34,22 +34,24 @@ def login(arguments: Namespace) -> int:
 
 def _tell(told: dict[str, Any]) -> None:
     print(told["link"])
-    print(f"Open it in a browser: it logs you in once, within {told['seconds'] // 60} minutes.")
+    print(f"Open the link in a browser. It is valid for one login within {told['seconds'] // 60} minutes.")
     if told["fingerprint"]:
-        print(f"If it does not know the certificate, compare the SHA-256 fingerprint:\n  {told['fingerprint']}")
+        print(
+            f"If the browser does not trust the certificate, compare the SHA-256 fingerprint:\n  {told['fingerprint']}"
+        )
     else:
         port, host = told["port"], socket.gethostname()
-        print(f"From another machine, run this there before:\n  ssh -N -L {port}:127.0.0.1:{port} root@{host}")
+        print(f"To connect from another host, first run this there:\n  ssh -N -L {port}:127.0.0.1:{port} root@{host}")
 
 
 def _act(service: "_Service", arguments: Namespace) -> None:
     """Run the actions chosen in the web UI until Ctrl-C, or until the web server stops."""
     from totemd.web.agent import carry_out
 
-    progress(arguments, "what is chosen on the page is run here, with your rights, until Ctrl-C")
+    progress(arguments, "commands chosen in the web UI run here, with your privileges, until Ctrl-C")
     while request := service.hear():
         service.say(carry_out(request))
-    raise CommandError("the page's service has ended")
+    raise CommandError("the web UI service has stopped")
 
 
 def token(arguments: Namespace) -> int:
@@ -62,7 +64,7 @@ def token(arguments: Namespace) -> int:
     elif given is None:
         print(told["token"])
     else:
-        print("This token is valid here from now on.")
+        print("This token is now valid on this node.")
     return 0
 
 
@@ -90,13 +92,13 @@ class _Service:
 
     def _failure(self, error: Exception) -> CommandError:
         if isinstance(error, FileNotFoundError | ConnectionRefusedError):
-            return CommandError("the page is not served on this machine: systemctl enable --now totemd-web")
+            return CommandError("the web UI is not running on this host: systemctl enable --now totemd-web")
         if isinstance(error, PermissionError):
             return CommandError(
                 f"only root and the group {GROUP} may log in: usermod --append --groups {GROUP} YOU, as root, then log "
-                "in to this machine anew"
+                "in to this host again"
             )
-        return CommandError(f"the page's service does not answer at {self._path}: {error}")
+        return CommandError(f"the web UI does not answer at {self._path}: {error}")
 
     def ask(self, **request: object) -> dict[str, Any]:
         """Send a request and return the reply. Raise CommandError if there is none or it is an error."""
@@ -104,7 +106,7 @@ class _Service:
         told = self.hear()
         self._connection.settimeout(None)
         if not told or "error" in told:
-            raise CommandError(str(told.get("error") or f"the page's service has given no answer at {self._path}"))
+            raise CommandError(str(told.get("error") or f"no reply from the web UI at {self._path}"))
         return told
 
     def say(self, what: Mapping[str, object]) -> None:

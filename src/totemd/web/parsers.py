@@ -8,39 +8,41 @@ from totemd.web.paths import LOGIN_SOCKET, PORT, RUN, SOCKET_VARIABLE, STATE
 
 def add_commands(commands: Commands) -> None:
     """Add all `totemctl web` commands, the interactive ones first."""
-    own = common_options(default=False, daemon="the page", variable=SOCKET_VARIABLE, socket=LOGIN_SOCKET)
+    own = common_options(default=False, daemon="the web UI", variable=SOCKET_VARIABLE, socket=LOGIN_SOCKET)
     login = commands.add(
         "login",
         "web.login:login",
-        "print a link that logs you in to this node's page",
-        "Print a link for one login to this node's page, within ten minutes. A session lasts twelve hours at most.",
+        "print a login link for this node's web UI",
+        "Print a single-use login link for the web UI, valid for ten minutes. A session lasts up to twelve hours.",
         """\
-Root may do this, and who is in the group totemd-web. By default the page is there for browsers of this machine alone;
-the command says how to reach it from another one.
+Only root and members of the group totemd-web may log in. By default the web UI is reachable from this host only;
+the command shows how to reach it from another host.
 
-The page itself only looks. With --act this command stays, and runs what is chosen on the page, with your rights.
+The web UI itself is read-only. With --act this command keeps running, and executes the commands chosen in the web UI
+with your privileges.
 
 examples:
   totemctl web login
   totemctl web login --act""",
         common=own,
     )
-    login.add_argument("--act", action="store_true", help="run what is chosen on the page, until Ctrl-C")
+    login.add_argument("--act", action="store_true", help="run commands chosen in the web UI until Ctrl-C")
     token = commands.add(
         "token",
         "web.login:token",
-        "have a token with which Prometheus can read /metrics",
-        "Print a new token with which /metrics can be read on this node, and nothing else.\n"
-        "The one before is not valid any more.",
+        "create a token for Prometheus to read /metrics",
+        "Print a new token that grants access only to /metrics on this node.\nThe previous token becomes invalid.",
         """\
-Prometheus sends it as `authorization: {credentials: TOKEN}`. With - as TOKEN it is read from standard input: so all
-nodes can have the same.
+Prometheus sends it as `authorization: {credentials: TOKEN}`. If TOKEN is -, it is read from standard input. This lets
+all nodes use the same token.
 
 example:
   totemctl web token""",
         common=own,
     )
-    token.add_argument("token", metavar="TOKEN", nargs="?", help="have this one, of another node, instead of a new one")
+    token.add_argument(
+        "token", metavar="TOKEN", nargs="?", help="use this token, from another node, instead of a new one"
+    )
     _add_serve(commands)
 
 
@@ -48,11 +50,11 @@ def _add_serve(commands: Commands) -> None:
     serve = commands.add(
         "serve",
         "web.serve:serve",
-        "serve the page, as totemd-web.service does",
-        "Serve this node's page until SIGTERM or Ctrl-C. It asks the daemon, and changes nothing.",
+        "serve the web UI, as totemd-web.service does",
+        "Serve this node's web UI until SIGTERM or Ctrl-C. The server only queries the daemon and changes nothing.",
         """\
-On a loopback address it is plain HTTP. On any other one it is HTTPS, with a certificate that is made at the first start
-unless --certificate names another; `totemctl web login` says its fingerprint.
+A loopback address uses plain HTTP. Any other address uses HTTPS, with a certificate generated at the first start unless
+--certificate is given; `totemctl web login` prints its fingerprint.
 
 examples:
   totemctl web serve
@@ -65,7 +67,7 @@ examples:
         metavar="NAME",
         action="append",
         default=[],
-        help="a name under which browsers find this machine, besides its host name; may be repeated",
+        help="an additional name by which browsers reach this host; may be repeated",
     )
     serve.add_argument("--certificate", metavar="FILE", type=Path, help="certificate and its key, in PEM")
     serve.add_argument("--state-dir", metavar="DIR", default=STATE, type=Path, help=f"default: {STATE}")

@@ -51,9 +51,7 @@ def serve(arguments: Namespace) -> int:
         import jinja2
         import starlette
     except ModuleNotFoundError as error:
-        raise CommandError(
-            f"the page needs libraries that are missing ({error.name}): pip install 'totemd[web]'"
-        ) from None
+        raise CommandError(f"the web UI needs a missing library ({error.name}): pip install 'totemd[web]'") from None
     del hypercorn, jinja2, starlette
     import trio
 
@@ -79,7 +77,7 @@ def _listen(address: str, port: int) -> socket.socket:
         family = socket.AF_INET6 if ipaddress.ip_address(address).version == 6 else socket.AF_INET
     except ValueError:
         raise CommandError(
-            f"--listen {address}: that is no address; 127.0.0.1 is, or 0.0.0.0 for all of this machine"
+            f"invalid --listen {address}: expected an IP address, such as 127.0.0.1, or 0.0.0.0 for all interfaces"
         ) from None
     listening = socket.socket(family, socket.SOCK_STREAM)
     listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -88,7 +86,7 @@ def _listen(address: str, port: int) -> socket.socket:
     except OSError as error:
         listening.close()
         raise CommandError(
-            f"cannot listen on {address}, port {port}: {error.strerror}; --port chooses another"
+            f"cannot listen on {address}, port {port}: {error.strerror}; choose another with --port"
         ) from None
     return listening
 
@@ -145,7 +143,7 @@ async def _run(
             _log(f"{user} has changed the token for metrics")
             return {"token": tokens.change(request.get("token"))}
         if request.get("do") != "login":
-            raise CommandError("this request is unknown here: restart totemd-web, so that it has the same version")
+            raise CommandError("unknown request: restart totemd-web so that it runs the same version")
         link = f"{place.link}#login={logins.link(user, trio.current_time(), agent)}"
         return {"link": link, "seconds": int(LINK_S), "fingerprint": place.fingerprint, "port": place.port}
 
@@ -175,8 +173,8 @@ async def _run(
             nursery.start_soon(source.run)
             nursery.start_soon(doors.run)
             await nursery.start(partial(serve_http, application.asgi, config))
-            _log(f"the page is at {place.link}")
-            nursery.start_soon(keep_informed, lambda: f"the page is at {place.link}")
+            _log(f"the web UI is at {place.link}")
+            nursery.start_soon(keep_informed, lambda: f"the web UI is at {place.link}")
             notify_service_manager("READY=1")
             async for _ in signals:
                 break
@@ -199,12 +197,14 @@ class Tokens:
         from totemd.host.state import replace_file
 
         if given is not None and (not isinstance(given, str) or len(given) < TOKEN_LENGTH_MIN or not given.isascii()):
-            raise CommandError(f"a token has {TOKEN_LENGTH_MIN} characters or more, as totemctl web token makes them")
+            raise CommandError(
+                f"invalid token: expected at least {TOKEN_LENGTH_MIN} characters, as from totemctl web token"
+            )
         token = given or token_urlsafe(32)
         try:
             self._file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         except OSError as error:
-            raise MachineError(f"cannot make {self._file.parent}: {error.strerror}") from error
+            raise MachineError(f"cannot create {self._file.parent}: {error.strerror}") from error
         hashed = sha256(token.encode()).hexdigest()
         replace_file(self._file, hashed.encode(), 0o600)
         self.hashed = hashed

@@ -76,7 +76,7 @@ class Source:
     def __init__(self, socket: str | None) -> None:
         self._socket = socket
         self._client: Client | None = None
-        self._problem = "it has not been asked yet"
+        self._problem = "the daemon has not been queried yet"
         self._events: dict[tuple[int, int], HistoryEvent] = {}
         self._seen = Shared(self._look, KEPT_S)
         self._metrics = Shared(self._count, KEPT_S)

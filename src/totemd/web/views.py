@@ -179,13 +179,13 @@ def _loss(status: Status) -> Iterable[str]:
     if status.provider is None or not status.quorate:
         return
     if "2Node" in status.flags:
-        yield "one of the two goes on without the other"
+        yield "one of the two nodes continues without the other"
         return
     count = may_fail((member.votes for member in status.members), status.votes.total - status.votes.quorum)
     if count:
         yield f"any {counted(count, 'node')} may fail; one more may cost quorum"
     else:
-        yield "the next one that fails may cost quorum"
+        yield "the next node failure may cost quorum"
 
 
 def _row(node: Node) -> dict[str, Any]:

@@ -99,7 +99,7 @@ def _read_key(path: str) -> bytes:
     except OSError as problem:
         raise OperatorError(f"{path}: cannot be read: {problem.strerror or problem}") from problem
     if not KEY_SIZE_MIN <= len(key) <= KEY_SIZE_MAX:
-        raise OperatorError(f"{path}: no key of knet, which has {KEY_SIZE_MIN} to {KEY_SIZE_MAX} bytes")
+        raise OperatorError(f"{path}: invalid knet key: expected {KEY_SIZE_MIN} to {KEY_SIZE_MAX} bytes")
     return key
 
 

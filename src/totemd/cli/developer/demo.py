@@ -99,11 +99,11 @@ def run(*, as_json: bool) -> int:
         tell_failure(f"the demo FAILED: {error}", EXIT_ERROR, as_json=as_json)
         return EXIT_ERROR
     except Interrupted as interrupt:
-        text = f"the demo was ended by {interrupt}; everything is cleaned up"
+        text = f"the demo was interrupted by {interrupt}; everything is cleaned up"
         tell_failure(text, interrupt.status, as_json=as_json)
         return interrupt.status
     took_s = time.monotonic() - begin_s
-    teller.say(f"\nThat was all, in {took_s:.0f} s. All daemons have ended with status 0; no file is left.")
+    teller.say(f"\nDone in {took_s:.0f} s. All daemons exited with status 0; no files are left.")
     if as_json:
         print(json.dumps({**teller.facts, "took_s": round(took_s, 1)}))
     return 0
@@ -111,8 +111,8 @@ def run(*, as_json: bool) -> int:
 
 def _tell(teller: Teller, cluster: Cluster) -> None:
     names = ", ".join(f"{daemon.name} ({daemon.address})" for daemon in cluster.daemons)
-    teller.say("totemd keeps a group of machines agreed on who is in the group, and on the order of their messages.")
-    teller.say(f"Here the machines are three daemons on this one: {names}.")
+    teller.say("totemd lets a group of hosts agree on who is in the group and on the order of their messages.")
+    teller.say(f"In this demo, the nodes are three daemons on this host: {names}.")
     teller.say(f"They talk over {cluster.where}.")
     _form(teller, cluster)
     _one_order(teller, cluster)
@@ -158,7 +158,7 @@ def _lose_quorum(teller: Teller, cluster: Cluster) -> None:
     teller.step(f"4. {victim.name} is killed as well (kill -9 {victim.pid})")
     _kill(teller, victim, [survivor])
     teller.wait("the loss of quorum", lambda: not quorate(survivor))
-    teller.say("   One vote of three is no majority: nobody may act now, and `totemctl status` says so.")
+    teller.say("   One vote of three is not a majority: quorum is lost, and `totemctl status` says so.")
     _show_status(teller, survivor, expected=2)
     teller.facts["exit_status_without_quorum"] = 2
 
@@ -175,10 +175,10 @@ def _stop(teller: Teller, cluster: Cluster) -> None:
     teller.step("6. All leave cleanly (SIGTERM)")
     for daemon in cluster.daemons:
         daemon.terminate()
-    teller.wait("their end", lambda: not any(daemon.running for daemon in cluster.daemons))
+    teller.wait("the daemons to exit", lambda: not any(daemon.running for daemon in cluster.daemons))
     for daemon in cluster.daemons:
         if daemon.exit_status != 0:
-            raise DemoFailed(f"{daemon.name} ended with status {daemon.exit_status}")
+            raise DemoFailed(f"{daemon.name} exited with status {daemon.exit_status}")
 
 
 def _kill(teller: Teller, victim: Daemon, survivors: list[Daemon]) -> float:
@@ -200,7 +200,7 @@ def _show_status(teller: Teller, daemon: Daemon, *, expected: int) -> None:
         teller.say(f"   {line}".rstrip())
     teller.say(f"   (exit status {status})")
     if status != expected:
-        raise DemoFailed(f"`totemctl status` exited with {status}, not with {expected}")
+        raise DemoFailed(f"`totemctl status` exited with {status}, expected {expected}")
 
 
 def whole(daemons: list[Daemon]) -> bool:

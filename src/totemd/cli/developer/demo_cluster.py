@@ -66,7 +66,7 @@ class Daemon:
     def check_alive(self) -> None:
         """Raise DemoFailed if the process has exited."""
         if not self.running:
-            raise DemoFailed(f"{self.name} has ended with status {self.exit_status}")
+            raise DemoFailed(f"{self.name} exited with status {self.exit_status}")
 
     def terminate(self) -> None:
         """Send SIGTERM, which makes the daemon leave the ring and exit."""
@@ -95,7 +95,7 @@ class Daemon:
             lines = self._log.read_text(errors="replace").splitlines()
         except OSError:
             lines = []
-        state = "running" if self.running else f"ended with status {self.exit_status}"
+        state = "running" if self.running else f"exited with status {self.exit_status}"
         return "\n".join([f"--- {self.name} ({state}), end of its log:", *lines[-LOG_TAIL_LINES:]])
 
 
@@ -187,7 +187,7 @@ def _free_port(addresses: list[str]) -> int:
         port = random.choice(_PORTS) + 1
         if all(_is_free(address, number) for address in addresses for number in (port, port - 1)):
             return port
-    raise DemoFailed("found no two free UDP ports on 127.0.0.1, .2 and .3")
+    raise DemoFailed("cannot find two free UDP ports on 127.0.0.1, .2 and .3")
 
 
 def _is_free(address: str, port: int) -> bool:

@@ -65,7 +65,7 @@ def parse_nodes(text: str) -> tuple[int, int]:
     except ValueError:
         nodes = 0, 0
     if not 1 <= nodes[0] <= nodes[1] <= NODES_MAX:
-        raise OperatorError(f"--nodes: found {text!r}; a number from 1 to {NODES_MAX} or a range like 2-9 is wanted")
+        raise OperatorError(f"invalid --nodes {text!r}: expected 1 to {NODES_MAX}, or a range such as 2-9")
     return nodes
 
 
@@ -307,7 +307,7 @@ def _report(job: Job, schedule: Schedule, violations: list[Violation], arguments
         if arguments.save is not None:
             _save(Path(arguments.save), encode_schedule(schedule), out)
         return
-    print("making the schedule smaller ...", file=out, flush=True)
+    print("minimizing the schedule ...", file=out, flush=True)
     small, runs = shrink(schedule, lambda candidate: _breaks(candidate, violations[0].property, job))
     path = Path(arguments.save or f"simulate-{schedule.seed}.txt")
     text = f"# {violations[0].property} [{violations[0].anchor}]\n{encode_schedule(small)}"
@@ -321,7 +321,7 @@ def _save(path: Path, text: str, out: TextIO) -> None:
     try:
         path.write_text(text, encoding="utf-8")
     except OSError as error:
-        print(f"it cannot be saved as {path}: {error}", file=out)
+        print(f"cannot save the schedule as {path}: {error}", file=out)
         return
     print(f"replay: {shlex.join(['totemctl', 'simulate', '--schedule', str(path), '--trace', '-'])}", file=out)
 

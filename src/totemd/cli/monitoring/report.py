@@ -43,7 +43,7 @@ _FILES: Final = ("/proc/loadavg", "/proc/meminfo", "/proc/pressure/cpu", "/proc/
 
 def report(arguments: Namespace) -> int:
     """Run `totemctl report`."""
-    progress(arguments, "asking the daemon, and this machine")
+    progress(arguments, "collecting data from the daemon and this host")
     parts = {"about.txt": _about()}
     parts["why.json"] = _json(reason(arguments))
     try:
@@ -59,9 +59,7 @@ def report(arguments: Namespace) -> int:
     name = f"totemd-report-{node or platform.node()}-{when}"
     path = Path(arguments.output or f"{name}.tar.gz")
     _write(path, name, {part: without_secrets(text) for part, text in parts.items()})
-    text = (
-        f"{path} has what a report of a fault needs. It names nodes and their addresses; keys and tickets are left out."
-    )
+    text = f"Wrote {path}. It contains node names and addresses, but no keys or tickets."
     say(arguments, text, file=str(path), parts=sorted(parts))
     return 0
 
@@ -145,4 +143,4 @@ def _write(path: Path, directory: str, parts: Mapping[str, str]) -> None:
         with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb") as file:
             file.write(packed.getbuffer())
     except OSError as error:
-        raise CommandError(f"cannot write {path}: {error.strerror}; --output FILE names another place") from None
+        raise CommandError(f"cannot write {path}: {error.strerror}; choose another path with --output FILE") from None

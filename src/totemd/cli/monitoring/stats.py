@@ -28,7 +28,7 @@ def stats(arguments: Namespace) -> int:
 
 def _for_prometheus(arguments: Namespace) -> int:
     if arguments.json:
-        raise WrongUsage("--json does not go with --prometheus and --textfile, whose format is Prometheus' own")
+        raise WrongUsage("--json cannot be combined with --prometheus or --textfile")
     # Imported here because the Prometheus library is slow to load.
     from totemd.client import prometheus
 

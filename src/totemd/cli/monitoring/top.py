@@ -30,7 +30,7 @@ def top(arguments: Namespace) -> int:
     try:
         curses.wrapper(_live, arguments)
     except curses.error as error:
-        raise CommandError(f"this terminal cannot show it ({error}): totemctl top --once") from None
+        raise CommandError(f"this terminal cannot show the live view ({error}): use totemctl top --once") from None
     return 0
 
 
@@ -101,7 +101,7 @@ def _live(screen: curses.window, arguments: Namespace) -> None:
             if isinstance(now, Sample):
                 lines, before = page(now, before), now
             else:
-                lines = [[(printable(now), Colour.BAD)], [("Looking for it ...", Colour.PLAIN)]]
+                lines = [[(printable(now), Colour.BAD)], [("Reconnecting ...", Colour.PLAIN)]]
         _draw(screen, lines, attributes)
         key = screen.getch()
 

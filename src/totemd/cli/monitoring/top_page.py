@@ -88,7 +88,7 @@ def _heading(now: Sample) -> Line:
     clock = time.strftime("%H:%M:%S", time.localtime(now.time))
     line: Line = [(_cut(printable(status.cluster_name), 20), Colour.HEADING), ("  ", Colour.PLAIN)]
     if status.provider is None:
-        line.append(("nobody counts votes", Colour.PLAIN))
+        line.append(("no quorum provider", Colour.PLAIN))
     else:
         word, colour = ("quorate", Colour.GOOD) if status.quorate else ("NO QUORUM", Colour.BAD)
         line += [(word, colour), (f": {votes.total} of {counted(votes.expected, 'vote')}", Colour.PLAIN)]

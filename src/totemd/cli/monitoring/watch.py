@@ -87,14 +87,14 @@ class _Teller:
         if self._as_json:
             print_json({"time": time.time(), "event": "daemon_lost", "reason": reason})
         else:
-            self._line("daemon", f"lost: {reason}; looking for it", Colour.BAD)
+            self._line("daemon", f"lost: {reason}; reconnecting", Colour.BAD)
 
     def back(self, *, restarted: bool) -> None:
         """Report that the connection is back. Events with the current state follow."""
         if self._as_json:
             print_json({"time": time.time(), "event": "daemon_back", "restarted": restarted})
         else:
-            self._line("daemon", "back: it was restarted" if restarted else "back: it had gone on", Colour.GOOD)
+            self._line("daemon", "back: it was restarted" if restarted else "back: it kept running", Colour.GOOD)
 
     def _line(self, what: str, text: str, colour: Colour) -> None:
         print(f"{time.strftime('%H:%M:%S')} {self._paint(f'{what:<9}', colour)} {printable(text)}", flush=True)
@@ -116,7 +116,7 @@ def _describe_membership(event: Membership, names: Mapping[int, str]) -> tuple[s
         return ", ".join(render.node_label(nodeid, names) for nodeid in nodeids)
 
     if event.kind == "transitional":
-        how = "goes on alone" if len(event.members) == 1 else "go on together"
+        how = "continues alone" if len(event.members) == 1 else "continue together"
         return "changing", f"{listed(event.members)} {how}", Colour.PLAIN
     parts = [f"ring {event.ring}: {listed(event.members)}"]
     if event.joined:

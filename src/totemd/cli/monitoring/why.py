@@ -48,8 +48,8 @@ def _look(arguments: Namespace) -> tuple[tuple[Explanation, ...], Mapping[int, s
             # The daemon may well be running; this user just has no access to it.
             raise
         if isinstance(error.__context__, TimeoutError):
-            text = "the daemon runs here, and does not answer: it was stopped, or hangs"
-            remedy = "journalctl -u totemd has its last words; systemctl restart totemd starts it anew"
+            text = "the daemon is running but does not answer: it is suspended or hung"
+            remedy = "check its log with journalctl -u totemd; restart it with systemctl restart totemd"
             return (Explanation("hang", text, remedy),), {}
         return (_without_daemon(arguments, str(error)),), {}
 
@@ -84,7 +84,7 @@ def told(found: Sequence[Explanation], names: Mapping[int, str]) -> Iterator[str
     if first.remedy:
         yield f"\nTo do: {with_names(first.remedy, names)}."
     if others:
-        yield "\nBesides:"
+        yield "\nOther findings:"
         yield from (f"  {sentence(other.sentence, names)}" for other in others)
 
 
@@ -101,17 +101,17 @@ def _without_daemon(arguments: Namespace, problem: str) -> Explanation:
         configuration = read_configuration(arguments.config, None)
         check_key(configuration)
     except (OperatorError, MachineError) as error:
-        text = f"the daemon does not run here, and could not be started: {error}"
-        return Explanation("file", text, "correct that (totemd -t checks it), then: systemctl start totemd")
+        text = f"the daemon is not running and cannot start: {error}"
+        return Explanation("file", text, "fix the error (check with totemd -t), then: systemctl start totemd")
     state_dir = Path(arguments.state_dir or configuration.system.state_dir or DEFAULT_STATE_DIR)
     last = _last_word(state_dir, configuration.local.nodeid)
-    remedy = "journalctl -u totemd has its last words; systemctl start totemd starts it"
+    remedy = "check its log with journalctl -u totemd; start it with systemctl start totemd"
     if last is None:
         # Drop the rest of the error, which is advice for users who chose another socket.
-        return Explanation("no_daemon", f"the daemon does not run here: {problem.partition('. ')[0]}", remedy)
+        return Explanation("no_daemon", f"the daemon is not running: {problem.partition('. ')[0]}", remedy)
     if last.kind == "stopped":
-        return Explanation("stopped", f"the daemon does not run here: {last.text}", remedy, "", (last.node,), (last,))
-    text = f"the daemon of node {last.node} does not run, and ended without a goodbye: it crashed, or was killed"
+        return Explanation("stopped", f"the daemon is not running: {last.text}", remedy, "", (last.node,), (last,))
+    text = f"the daemon of node {last.node} is not running and did not shut down cleanly: it crashed or was killed"
     return Explanation("crash", text, remedy, "", (last.node,), (last,))
 
 

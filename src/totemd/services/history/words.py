@@ -10,18 +10,21 @@ SHOWN_MAX: Final = 40
 """Maximum number of nodes named in a list."""
 
 _WAYS: Final = {
-    Departure.LEFT: ("left in order", "left in order"),
+    Departure.LEFT: ("left cleanly", "left cleanly"),
     Departure.CRASHED: (
-        "crashed: its daemon ended without a goodbye",
-        "crashed: their daemons ended without a goodbye",
+        "crashed: its daemon exited unexpectedly",
+        "crashed: their daemons exited unexpectedly",
     ),
     Departure.NO_DAEMON: (
-        "has no daemon any more, though its machine answers",
-        "have no daemons any more, though their machines answer",
+        "has no running daemon, though its host answers",
+        "have no running daemons, though their hosts answer",
     ),
-    Departure.UNRESPONSIVE: ("does not answer, though its machine does", "do not answer, though their machines do"),
-    Departure.MACHINE_SILENT: ("is silent, and so is its machine", "are silent, and so are their machines"),
-    Departure.SILENT: ("is silent", "are silent"),
+    Departure.UNRESPONSIVE: ("does not answer, though its host does", "do not answer, though their hosts do"),
+    Departure.MACHINE_SILENT: (
+        "is unreachable (no reply from daemon or host)",
+        "are unreachable (no reply from daemons or hosts)",
+    ),
+    Departure.SILENT: ("is unreachable", "are unreachable"),
     Departure.CUT_OFF: ("is cut off", "are cut off"),
     Departure.QUARANTINED: (
         "is quarantined: its links stalled the ring",
@@ -60,7 +63,7 @@ def membership_text(
     if back := back - silent:
         parts.append(f"{listed(back)} {'is' if len(back) == 1 else 'are'} back")
     if not parts:
-        return f"the ring of {listed(members)} was formed anew: {cause}"
+        return f"the ring of {listed(members)} re-formed: {cause}"
     if set(members) != set(joined):
         parts.append(f"{listed(members)} {'is alone' if len(members) == 1 else 'are in the ring now'}")
     return "; ".join(parts)
@@ -94,4 +97,4 @@ def _cut_off(nodeid: NodeId, cuts: Collection[tuple[NodeId, NodeId]]) -> str:
 def quorum_text(quorate: bool, present: int, expected: int, needed: int) -> str:
     """Describe a gain or loss of quorum."""
     state = "there is quorum" if quorate else "quorum is lost"
-    return f"{state}: {present} of {expected} votes are here, {needed} are needed"
+    return f"{state}: {present} of {expected} votes present, {needed} needed"

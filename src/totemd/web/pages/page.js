@@ -26,7 +26,7 @@ async function redeem() {
   history.replaceState(null, "", location.pathname);
   const answer = await ask("/login", { method: "POST", body: link[1] });
   if (answer.ok) localStorage.setItem(SESSION, (await answer.json()).session);
-  else tell(`${(await answer.text()).trim()} Another one: totemctl web login`);
+  else tell(`${(await answer.text()).trim()} For a new link: totemctl web login`);
 }
 
 function askForLogin() {
@@ -72,12 +72,12 @@ async function show() {
   try {
     const answer = await ask(`/view${location.pathname}${location.search}`);
     if (answer.status === 401) return askForLogin();
-    if (!answer.ok) throw new Error(`it answers with ${answer.status}`);
+    if (!answer.ok) throw new Error(`HTTP status ${answer.status}`);
     after = put(await answer.text());
     leave.hidden = false;
     tell("");
   } catch (error) {
-    tell(`What you see is old: the page's service does not answer (${error.message}). See: systemctl status totemd-web`);
+    tell(`This view is out of date: the web UI service does not answer (${error.message}). See: systemctl status totemd-web`);
   }
   // Nobody asks for a page that nobody sees.
   if (after && !document.hidden) timer = setTimeout(show, after * 1000);
@@ -92,18 +92,18 @@ document.addEventListener("click", (event) => {
   const chosen = event.target.closest("[data-run]")?.dataset;
   if (!chosen) return;
   document.getElementById("run-command").textContent = chosen.command;
-  document.getElementById("run-risk").textContent = `What it risks: ${chosen.risk}`;
+  document.getElementById("run-risk").textContent = `Risk: ${chosen.risk}`;
   output.hidden = true;
   runIt.disabled = false;
   runIt.onclick = async () => {
     runIt.disabled = true;
     output.hidden = false;
-    output.textContent = "It runs ...";
+    output.textContent = "Running ...";
     const body = JSON.stringify({ command: chosen.run, nodeid: chosen.node ? Number(chosen.node) : null });
     try {
       output.textContent = await (await ask("/run", { method: "POST", body })).text();
     } catch (error) {
-      output.textContent = `Whether it was done is not known: ${error.message}`;
+      output.textContent = `The outcome is unknown: ${error.message}`;
     }
   };
   dialog.showModal();
