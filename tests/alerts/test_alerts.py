@@ -63,16 +63,16 @@ def test_only_what_is_roots_alone_is_run(directory):
     (directory / "under").mkdir(mode=0o755)
     found = {program.name: program.problem for program in programs.programs(directory, OWN)}
     assert {name for name, problem in found.items() if not problem} == {"good", "elsewhere"}
-    assert found["shared"] == f"others than root may write {directory}/shared: chmod go-w {directory}/shared"
+    assert found["shared"] == f"{directory}/shared is writable by users other than root: chmod go-w {directory}/shared"
     assert "chmod +x" in found["README"]
     assert "No such file" in found["nowhere"]
     directory.parent.chmod(0o777)
-    with pytest.raises(OperatorError, match=f"others than root may write {directory.parent}: chmod go-w"):
+    with pytest.raises(OperatorError, match=f"{directory.parent} is writable by users other than root: chmod go-w"):
         programs.programs(directory, OWN)
     with pytest.raises(OperatorError, match="install -d"):
         programs.programs(directory / "none", OWN)
     if OWN:
-        with pytest.raises(OperatorError, match="is not root's: chown root"):
+        with pytest.raises(OperatorError, match="is not owned by root: chown root"):
             programs.programs(directory)
 
 
@@ -94,10 +94,10 @@ def test_each_program_is_told_whatever_the_others_do(directory, monkeypatch):
     os.kill(int(found["leaves"].output), 9)
     assert {name: outcome.problem for name, outcome in found.items()} == {
         "deaf": "",
-        "endless": "was ended: it printed more than 64 KiB",
+        "endless": "was killed: it printed more than 64 KiB",
         "fails": "failed with exit status 7",
-        "hangs": "was ended: it took longer than 1 s",
-        "killed": "was ended by signal 9",
+        "hangs": "was killed: it took longer than 1 s",
+        "killed": "was killed by signal 9",
         "leaves": "",
         "unknown": "cannot be run: Exec format error",
         "works": "",
@@ -117,12 +117,12 @@ def run(*words):
 def test_the_command_lists_and_tries_them(directory, tmp_path, capsys):
     given = ("--socket", tmp_path / "none", "--directory", directory)
     assert run(*given) == 0
-    assert "No programs are in" in capsys.readouterr().out
+    assert "No alert handlers in" in capsys.readouterr().out
     assert run("test", "--here", *given) == 1
-    assert "there is no program" in capsys.readouterr().err
+    assert "no alert handler can be run" in capsys.readouterr().err
     shell(directory, "good", "cat")
     assert run(*given) == 0
-    assert capsys.readouterr().out.split() == ["good", "is", "told"]
+    assert capsys.readouterr().out.split() == ["good", "enabled"]
     shell(directory, "bad", "exit 1")
     assert run("test", "--here", "good", *given, "--json") == 0
     (outcome,) = json.loads(capsys.readouterr().out)["outcomes"]
@@ -152,7 +152,7 @@ def test_a_service_of_their_own_runs_them(directory, tmp_path):
                 nursery.start_soon(trio.serve_listeners, serve, [trio.SocketListener(listener)])
                 (outcome,) = await handing.hand_over({"sentence": "é"}, None, path)
                 assert json.loads(outcome.output) == {"sentence": "é"}
-                with pytest.raises(OperatorError, match="there is no bad"):
+                with pytest.raises(OperatorError, match="no alert handler bad"):
                     await handing.hand_over({}, "bad", path)
                 nursery.cancel_scope.cancel()
         with pytest.raises(MachineError, match="systemctl enable"):
@@ -194,12 +194,12 @@ def test_it_follows_a_daemon_and_remembers_what_it_told(tmp_path, monkeypatch):
         daemon.on("history", {"events": [WENT]})
         daemon.on("history_track", {})
         daemon.handlers["cpg_join"] = join
-        summary = trio.run(follow, 30, lambda follower: "told 1 alert" in follower.summary())
-        assert summary == "follows the cluster; told 1 alert, 2 runs of programs failed"
+        summary = trio.run(follow, 30, lambda follower: "1 alert sent" in follower.summary())
+        assert summary == "monitoring the cluster; 1 alert sent, 2 handler runs failed"
         assert alerts[0] == alerts[1]
         (alert, _) = alerts
         assert (alert["id"], alert["state"], alert["since"]) == ("silence-4-1.7", "firing", 1e9)
-        assert alert["sentence"] == "n4 (4) is silent, and so is its machine."
+        assert alert["sentence"] == "n4 (4) is unreachable (no reply from daemon or host)."
         assert alert["nodes"] == [{"nodeid": 4, "name": "n4"}]
         assert "\nEvidence:\n" in alert["text"]
         assert "mail failed (0.1 s)" in logged

@@ -66,14 +66,14 @@ def cluster():
 def test_a_partition_is_one_alert_on_each_side(cluster):
     NETWORK_ACTIONS["split"](cluster.network, "1,2|3")
     cluster.watch(30.0)
-    alone = "node 3 hears nobody any more: most likely its own network is cut, and not that of nodes 1, 2"
+    alone = "node 3 cannot reach any other node: most likely its own network is cut, not that of nodes 1, 2"
     assert sorted(cluster.take()) == [
-        (1, "firing", "node 3 is silent, and so is its machine"),
-        (3, "firing", f"there is no quorum (1 of 3 votes are here, 2 are needed): {alone}"),
+        (1, "firing", "node 3 is unreachable (no reply from daemon or host)"),
+        (3, "firing", f"there is no quorum (1 of 3 votes present, 2 needed): {alone}"),
     ]
     NETWORK_ACTIONS["heal"](cluster.network)
     cluster.watch(STEADY_S + 20.0)
-    back = "node 3 is back; its network had been cut: its daemon went on alone meanwhile"
+    back = "node 3 is back; its network had been cut: its daemon kept running alone"
     assert sorted(cluster.take()) == [(1, "resolved", back), (3, "resolved", f"there is quorum again; {back}")]
 
 
@@ -128,7 +128,7 @@ def test_who_left_in_order_has_time_to_come_back(cluster):
     cluster.watch(10.0)
     ((teller, _, sentence),) = cluster.take()
     assert teller == 1
-    assert sentence.startswith("there is no quorum (1 of 3 votes are here, 2 are needed): node 2 left in order")
+    assert sentence.startswith("there is no quorum (1 of 3 votes present, 2 needed): node 2 left cleanly")
     assert LEFT_S > 70.0
 
 

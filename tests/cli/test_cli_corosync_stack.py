@@ -63,7 +63,7 @@ def test_whether_the_others_do_without_this_node(tools: Path, total: int, own: i
     assert found is not None
     assert (found.total, found.own, found.quorate, found.spares_this_node) == (total, own, True, spared)
     if not spared:
-        with pytest.raises(CommandError, match="no quorum without this node"):
+        with pytest.raises(CommandError, match="would lose quorum without this node"):
             _check_spared(found, None)
 
 

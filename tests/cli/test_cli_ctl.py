@@ -139,7 +139,7 @@ def test_votes_by_name_or_id(ctl_run: Run, daemon: FakeDaemon, node: str) -> Non
 def test_unknown_node(ctl_run: Run, capsys: pytest.CaptureFixture[str]) -> None:
     assert ctl_run("votes", "n9", "1") == 1
     error = capsys.readouterr().err
-    assert "'n9' is no node of this cluster" in error
+    assert "'n9' is not a node of this cluster" in error
     assert "n1 (1), n2 (2)" in error
 
 
@@ -147,7 +147,7 @@ def test_node_that_two_could_be(ctl_run: Run, daemon: FakeDaemon, capsys: pytest
     node = {"address": "a", "votes": 1, "local": False, "state": "member"}
     daemon.on("nodes", {"nodes": [node | {"nodeid": 1, "name": "2"}, node | {"nodeid": 2, "name": "x"}]})
     assert ctl_run("votes", "2", "1") == 1
-    assert "'2' could be more than one node, by name or id; there are: 2 (1), x (2)" in capsys.readouterr().err
+    assert "'2' matches more than one node by name or id; known nodes: 2 (1), x (2)" in capsys.readouterr().err
 
 
 def track_then(daemon: FakeDaemon, do: str, *events: tuple[str, Frame]) -> None:
@@ -174,7 +174,7 @@ def test_kill_waits_for_the_leaving(ctl_run: Run, daemon: FakeDaemon, capsys: py
     track_then(daemon, "kill", ("membership", change), ("membership", change | {"kind": "regular"}))
     assert ctl_run("kill", "n2", "--reason", "test") == 0
     assert ("kill", {"nodeid": 2, "reason": "test"}) in daemon.seen
-    assert capsys.readouterr().out.startswith("Node n2 (2) was told to end; it left after ")
+    assert capsys.readouterr().out.startswith("Node n2 (2) was told to exit; it left after ")
 
 
 def test_kill_of_a_node_that_stays(ctl_run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
@@ -185,7 +185,7 @@ def test_kill_of_a_node_that_stays(ctl_run: Run, daemon: FakeDaemon, capsys: pyt
 
 def test_kill_of_a_dead_node(ctl_run: Run, capsys: pytest.CaptureFixture[str]) -> None:
     assert ctl_run("kill", "n4") == 1
-    assert "not a member now" in capsys.readouterr().err
+    assert "it is not a member" in capsys.readouterr().err
 
 
 def test_shutdown_waits_for_the_end(ctl_run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
@@ -215,7 +215,7 @@ def test_reload_of_this_node_only(ctl_run: Run, daemon: FakeDaemon, capsys: pyte
     assert [arguments for do, arguments in daemon.seen if do == "reload"] == [{}, {"local": True}]
     daemon.on("reload", FakeRefusal("bad_request", "reload: unknown argument"))
     assert ctl_run("reload", "--local") == 1
-    assert "restart it" in capsys.readouterr().err
+    assert "restart the daemon" in capsys.readouterr().err
 
 
 def test_reload_names_what_is_not_in_effect(
@@ -224,14 +224,14 @@ def test_reload_names_what_is_not_in_effect(
     daemon.on("reload", {})
     daemon.on("status", STATUS)
     assert ctl_run("reload") == 0
-    assert capsys.readouterr().out == "The configuration file was read again and is in effect.\n"
+    assert capsys.readouterr().out == "The configuration file was reloaded and is in effect.\n"
     keys = {"after_restart": ["totem.transport", "system.state_dir"], "all_at_once": ["totem.transport"]}
     configuration = {"file": "/x", "version": 1, "transport": "udp", "port": 5405, **keys}
     daemon.on("status", {**STATUS, "configuration": configuration})
     assert ctl_run("reload") == 0
     text = capsys.readouterr().out
     assert "in effect." not in text
-    assert "all nodes must change it at once: totem.transport.\nStop the daemons of all nodes" in text
+    assert "all nodes must change it at once: totem.transport.\nStop the daemons on all nodes" in text
     assert text.endswith("until the daemon is restarted: system.state_dir.\n")
     assert ctl_run("--json", "reload") == 0
     assert json.loads(capsys.readouterr().out) == {"reloaded": True, **keys, "refused": [], "silent": []}
@@ -243,10 +243,11 @@ def test_reload_names_who_did_not_take_its_file(ctl_run, daemon, capsys):
     daemon.on("reload", {"refused": [refused], "silent": [3]})
     assert ctl_run("reload") == 1
     out, err = capsys.readouterr()
-    assert "The configuration file of this node was read again and is in effect." in out
-    assert "not known here: n3 (3)." in out
+    assert "The configuration file of this node was reloaded and is in effect." in out
+    assert "No reload result from n3 (3)." in out
     assert err == (
-        "totemctl: n2 (2) did not take its file, and goes on as before: corosync.conf:3: totem.token: no number\n"
+        "totemctl: n2 (2) rejected its file and keeps its previous configuration: "
+        "corosync.conf:3: totem.token: no number\n"
     )
     assert ctl_run("--json", "reload") == 1
     found = json.loads(capsys.readouterr().out)
@@ -346,7 +347,7 @@ def test_cmap_set_keeps_the_type(ctl_run: Run, cmap: dict[str, Frame], capsys: p
 
 def test_cmap_set_of_a_wrong_value(ctl_run: Run, cmap: dict[str, Frame], capsys: pytest.CaptureFixture[str]) -> None:
     assert ctl_run("cmap", "set", "a.number", "many") == 1
-    assert capsys.readouterr().err == "totemctl: 'many' is no value of type u16: an integer expected\n"
+    assert capsys.readouterr().err == "totemctl: invalid u16 value 'many': expected an integer\n"
 
 
 def test_cmap_get_list_delete(ctl_run: Run, cmap: dict[str, Frame], capsys: pytest.CaptureFixture[str]) -> None:
@@ -527,6 +528,15 @@ def test_help_fits_the_terminal(monkeypatch):
             assert [line for line in text.splitlines() if len(line) > 80] == [], command.words
 
 
+def test_help_lists_every_command_once_with_developer_tools_last(monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    program = manuals.programs()["totemctl"]
+    lines = program.parser.format_help().splitlines()
+    listed = [line.split()[0] for line in lines if len(line) - len(line.lstrip()) == 4]
+    assert sorted(listed) == sorted(child.words[-1] for child in program.children)
+    assert listed[-3:] == ["demo", "simulate", "decode"]
+
+
 def test_version(capsys):
     with pytest.raises(SystemExit) as ended:
         ctl.main(["--version"])
@@ -543,7 +553,7 @@ def test_times(text, time_s):
 
 @pytest.mark.parametrize("text", ["", "h", "1w", "2d", "-1", "nan", "inf", "1e3"])
 def test_what_is_no_time(text):
-    with pytest.raises(argparse.ArgumentTypeError, match="also as 90s, 15m or 1h"):
+    with pytest.raises(argparse.ArgumentTypeError, match="such as 90s, 15m or 1h"):
         seconds(text)
 
 

@@ -92,7 +92,7 @@ def test_demo_whose_daemon_dies_says_so(directory: Path) -> None:
         os.kill(others[0], signal.SIGKILL)
         _, err = process.communicate(timeout=60)
     assert process.returncode == 1
-    assert re.search(r"--- (alpha|beta) \(ended with status -9\), end of its log:\n.+", err)
+    assert re.search(r"--- (alpha|beta) \(exited with status -9\), end of its log:\n.+", err)
     assert "Traceback" not in err
 
 
@@ -127,7 +127,7 @@ def test_daemon_that_does_not_start_shows_its_log(tmp_path: Path) -> None:
     daemon.start()
     while daemon.running:
         time.sleep(0.01)
-    with pytest.raises(DemoFailed, match="alpha has ended with status 1"):
+    with pytest.raises(DemoFailed, match="alpha exited with status 1"):
         daemon.check_alive()
     assert "corosync.conf" in daemon.log_tail()
 

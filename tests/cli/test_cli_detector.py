@@ -253,7 +253,7 @@ def test_readmit_ends_the_wait(run, daemon):
         ("n4", "bad_request", 1, "older totemd"),
         ("n4", "access", 1, "(access)"),
         ("n2", "", 1, "it is a member of this node's ring"),
-        ("n9", "", 1, "is no node of this cluster"),
+        ("n9", "", 1, "is not a node of this cluster"),
         ("", "", 64, "NODE"),
     ],
 )

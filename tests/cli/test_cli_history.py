@@ -41,7 +41,7 @@ def test_what_is_asked_for(daemon, capsys):
     assert (asked["nodes"], asked["kinds"], asked["limit"]) == ("2,17", "started", 100)
     assert asked["since"] == time.mktime((2001, 1, 1, 0, 0, 0, 0, 0, -1))
     assert run(daemon, "--node", "nobody") == 1
-    assert "'nobody' is no node of this cluster" in capsys.readouterr().err
+    assert "'nobody' is not a node of this cluster" in capsys.readouterr().err
 
 
 def test_it_goes_on_with_what_happens(daemon, capsys):

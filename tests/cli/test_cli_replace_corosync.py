@@ -71,7 +71,7 @@ def test_a_daemon_that_does_not_come_up_names_the_way_back_and_it_works(machine,
         return ""
 
     monkeypatch.setattr(module, "_systemctl", systemctl)
-    with pytest.raises(CommandError, match="The way back: totemctl replace-corosync --undo --now"):
+    with pytest.raises(CommandError, match="To revert: totemctl replace-corosync --undo --now"):
         run()
     monkeypatch.setattr(module, "replaces_corosync", lambda: True)
     monkeypatch.setattr(module, "_runs", lambda unit: unit == UNITS[0])

@@ -65,7 +65,7 @@ def test_at_a_terminal_it_is_asked_for_and_not_shown() -> None:
     with started("print(secret_word(None, 'Ticket', 99))", stdin=theirs, stderr=theirs) as process:
         os.close(theirs)
         seen = b""
-        while b"it is not shown): " not in seen:
+        while b"input is hidden): " not in seen:
             seen += os.read(ours, 1000)
         os.write(ours, b"totemd1-AAAA\n")
         assert process.stdout is not None

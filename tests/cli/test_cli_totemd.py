@@ -134,7 +134,7 @@ def test_doubtful_file_is_valid_with_a_warning(check: Check, tmp_path: Path) -> 
         (small_text("127.0.0.1", interface="mcastport: 70000"), ":8: totem.interface.0.mcastport: "),
         (small_text(*ABSENT), "198.51.100.1"),
         (small_text("127.0.0.1", totem="cluster_name: a\0b"), "control character"),
-        ("x" * 2_000_000, "larger than 1048576 bytes"),
+        ("x" * 2_000_000, "too large: the limit is 1048576 bytes"),
     ],
 )
 def test_mistake_costs_one_line_that_says_where(check: Check, tmp_path: Path, text: str, complaint: str) -> None:
@@ -159,7 +159,7 @@ def test_file_that_cannot_be_read(capsys: pytest.CaptureFixture[str], tmp_path: 
         (tmp_path, "Is a directory"),
         (tmp_path / "binary" / "below", "Not a directory"),
         (tmp_path / "binary", r'binary:1: found "\xff\xfe" after {'),
-        (Path("/dev/zero"), "larger than"),
+        (Path("/dev/zero"), "too large"),
     ]:
         result = in_process(capsys, "-t", "-c", str(path))
         assert result.status == 1
@@ -221,7 +221,7 @@ def test_no_file_gives_a_traceback(
     if result.status == 1:
         said = result.err.splitlines()
         # A file that a package brought gets a second line, which says how a cluster is made.
-        assert len(said) == (2 if "came with a package" in said[-1] else 1)
+        assert len(said) == (2 if "is a package's default file" in said[-1] else 1)
         assert all(line.startswith("totemd: ") for line in said)
 
 

@@ -64,7 +64,7 @@ def test_a_check_says_that_the_file_is_not_what_is_in_force(
     assert capsys.readouterr().err == "", "the version alone is no difference"
     machine.commit(machine.text.replace("udpu", "udpu\n    token: 1234"), 4)
     assert machine.run("-t") == 0
-    assert "says something else than version 4 of the cluster's configuration" in capsys.readouterr().err
+    assert "differs from version 4 of the cluster's configuration" in capsys.readouterr().err
 
 
 def test_a_version_that_cannot_work_here_is_told_with_the_way_out(
@@ -86,7 +86,7 @@ def test_a_machine_that_was_removed_is_told_how_to_come_back_and_stays_down(mach
     # The unit does not start it again after this status.
     assert machine.run() == 255
     told = capsys.readouterr().err
-    assert "this machine was taken out of the cluster sea" in told
+    assert "this host was taken out of the cluster sea" in told
     assert "totemctl cluster join --replace" in told
     assert "stop all daemons" not in told
 
@@ -95,7 +95,7 @@ def test_the_state_of_another_cluster(machine: Machine, capsys: pytest.CaptureFi
     machine.commit(machine.text, 4)
     machine.config.write_text(machine.text.replace(CLUSTER_ID.hex(), bytes(16).hex()[:-1] + "1"))
     assert machine.run() == 1
-    assert "this is the configuration of another cluster" in capsys.readouterr().err
+    assert "this configuration is for a different cluster" in capsys.readouterr().err
 
 
 def test_a_damaged_record(machine: Machine, capsys: pytest.CaptureFixture[str]) -> None:

@@ -58,7 +58,7 @@ def test_for_people(run, capsys):
         "quorum    LOST: 1 of 3 votes, 2 needed",
         "expected  4 votes are expected now",
         "ready     ring 1.d: all members agree, messages flow",
-        "daemon    lost: the daemon \\x1bends; looking for it",
+        "daemon    lost: the daemon \\x1bends; reconnecting",
     ]
     lines = [line[9:] for line in capsys.readouterr().out.splitlines()]
     assert lines == [*once, "daemon    back: it was restarted", *once]

@@ -56,16 +56,16 @@ def test_the_reason_its_evidence_and_what_to_do(run, daemon, capsys):
     assert (
         capsys.readouterr().out
         == f"""\
-n4 (4) is silent, and so is its machine.
+n4 (4) is unreachable (no reply from daemon or host).
 
 Evidence:
   {when}  n1: n4 (4) is silent
 
-Not known yet: whether it has no power, stands still, or its network is cut: that is known when it is back.
+Not known yet: whether it lost power, stalled or was disconnected; that will be known when it is back.
 
-To do: look at the console and the power of that machine, then at its cable and its port on the switch.
+To do: check that host's console and power, then its cable and switch port.
 
-Besides:
+Other findings:
   n2 (2) is slow.
 """
     )
@@ -93,12 +93,12 @@ def test_a_daemon_that_does_not_answer_has_not_crashed(run, monkeypatch, capsys)
 
     monkeypatch.setattr(why, "connect", connect)
     assert run("why") == 1
-    assert capsys.readouterr().out.startswith("The daemon runs here, and does not answer")
+    assert capsys.readouterr().out.startswith("The daemon is running but does not answer")
 
 
 def test_the_last_word_of_a_daemon_that_does_not_run(run, tmp_path, capsys):
     assert run("why") == 1
-    assert capsys.readouterr().out.startswith("The daemon does not run here: ")
+    assert capsys.readouterr().out.startswith("The daemon is not running: ")
     log = NodeLog(3)
     for number, (kind, said) in enumerate(((EventKind.STARTED, "hello"), (EventKind.STOPPED, "node 3 has stopped"))):
         event = HistoryEvent(3, number + 1, 1e9, kind, (3,), said, {})
@@ -113,7 +113,7 @@ def test_the_last_word_of_a_daemon_that_does_not_run(run, tmp_path, capsys):
 def test_a_file_with_which_no_daemon_starts(run, tmp_path, capsys):
     (tmp_path / "corosync.conf").write_text("totme")
     assert run("why") == 1
-    assert "could not be started: " in capsys.readouterr().out
+    assert "cannot start: " in capsys.readouterr().out
 
 
 def test_a_report_has_all_but_secrets(run, daemon, tmp_path, capsys):
@@ -134,7 +134,7 @@ def test_a_report_has_all_but_secrets(run, daemon, tmp_path, capsys):
     assert json.loads(parts["why.json"])[0]["cause"] == "silence"
     assert {"status.json", "token.json", "log.txt", "machine.txt"} <= parts.keys()
     assert run("report", "--output", str(path)) == 1
-    assert "--output FILE names another place" in capsys.readouterr().err
+    assert "choose another path with --output FILE" in capsys.readouterr().err
 
 
 def test_a_report_without_a_daemon(run, tmp_path, capsys):

@@ -37,7 +37,7 @@ def test_a_crashed_daemon(cluster):
     cluster.run(8.0)
     (found,) = cluster.explained(1)
     assert (found.cause, found.nodes, found.undecided) == ("crash", (3,), "")
-    assert found.sentence == "node 3 has crashed: its machine runs, and its daemon ended without a goodbye"
+    assert found.sentence == "node 3 has crashed: its host is up, but its daemon exited unexpectedly"
     cluster.start(3)
     cluster.settle()
     found = first(cluster)
@@ -48,25 +48,23 @@ def test_a_crashed_daemon(cluster):
 def test_who_left_in_order(cluster):
     cluster.leave(3)
     cluster.run(5.0)
-    assert first(cluster).sentence == "node 3 left in order, and was not started again"
+    assert first(cluster).sentence == "node 3 left cleanly and has not been restarted"
 
 
 def test_a_cable_is_told_from_a_power_cut_only_later(cluster):
     NETWORK_ACTIONS["split"](cluster.network, "1,2|3")
     cluster.run(12.0)
     found = first(cluster)
-    assert found.sentence == "node 3 is silent, and so is its machine"
-    assert found.undecided == (
-        "whether it has no power, stands still, or its network is cut: that is known when it is back"
-    )
+    assert found.sentence == "node 3 is unreachable (no reply from daemon or host)"
+    assert found.undecided == ("whether it lost power, stalled or was disconnected; that will be known when it is back")
     alone = first(cluster, 3)
     assert (alone.cause, alone.nodes) == ("isolated", (3,))
-    assert "most likely its own network is cut, and not that of nodes 1, 2" in alone.sentence
+    assert "most likely its own network is cut, not that of nodes 1, 2" in alone.sentence
     assert "expected" not in alone.remedy
     NETWORK_ACTIONS["heal"](cluster.network)
     cluster.settle()
     found = first(cluster, 2)
-    assert found.sentence.endswith("node 3 is back; its network had been cut: its daemon went on alone meanwhile")
+    assert found.sentence.endswith("node 3 is back; its network had been cut: its daemon kept running alone")
     assert not found.undecided
 
 
@@ -78,7 +76,7 @@ def test_a_power_cut_is_told_by_who_is_back(cluster):
     status, nodes = cluster.seen(1)
     (found,) = explain(status, nodes, (went, crashed, back), node.now)
     assert found.sentence == (
-        "all is well again: node 3 is back; its machine had lost its power, or was started anew without a goodbye"
+        "all is well again: node 3 is back; its host had lost power, or was rebooted without a clean shutdown"
     )
     assert found.evidence == (went, crashed, back)
 
@@ -86,13 +84,13 @@ def test_a_power_cut_is_told_by_who_is_back(cluster):
 def test_a_direction_that_is_cut(cluster):
     NETWORK_ACTIONS["oneway"](cluster.network, "3>1")
     cluster.run(20.0)
-    sentence = "node 3 stays out of the ring, as its link is cut in one direction: node 1 does not hear node 3"
+    sentence = "node 3 is excluded because its link is cut in one direction: node 1 does not hear node 3"
     for nodeid in (1, 2):
         (found,) = cluster.explained(nodeid)
         assert (found.cause, found.sentence) == ("cut", sentence)
     found, excluded = cluster.explained(3)
     assert excluded.sentence == "node 3 is kept in quarantine by nodes 1, 2"
-    assert found.sentence == f"there is no quorum (1 of 3 votes are here, 2 are needed): {sentence}"
+    assert found.sentence == f"there is no quorum (1 of 3 votes present, 2 needed): {sentence}"
     assert "expected" not in found.remedy
 
 
@@ -123,7 +121,7 @@ def test_a_frozen_guest(cluster):
     cluster.settle()
     found = first(cluster)
     assert found.sentence == (
-        "all is well again: node 3 is back; it had stood still: the daemon of node 3 was not scheduled for 6.0 s"
+        "all is well again: node 3 is back; it had stalled: the daemon of node 3 was not scheduled for 6.0 s"
     )
     assert "totemctl pause" in found.remedy
 
@@ -137,7 +135,7 @@ def test_an_overloaded_machine(cluster):
     cluster.run(1.0)
     found, last = cluster.explained(1)
     assert found.sentence == (
-        "the machine of node 2 was overloaded, programs waited for the processor: "
+        "the host of node 2 was overloaded, processes waited for the CPU: "
         "the daemon of node 2 was not scheduled for 2.5 s"
     )
     assert last.cause == "quorum_gained"
@@ -161,7 +159,7 @@ def test_a_full_disk_and_a_wrong_file_until_they_are_mended(cluster):
     node.configuration_read("line 3: no section totme", cluster.now)
     cluster.run(1.0)
     disk, file = cluster.explained(1)
-    assert (disk.cause, disk.nodes, disk.remedy) == ("disk", (2,), "make room on node 2: df -h; df -i")
+    assert (disk.cause, disk.nodes, disk.remedy) == ("disk", (2,), "free disk space on node 2: df -h; df -i")
     assert (file.cause, file.nodes) == ("file", (2,))
     assert file.sentence.endswith("line 3: no section totme")
     node.disk_looked_at(None, cluster.now)
@@ -177,7 +175,7 @@ def test_a_changed_key(cluster):
     status, nodes = cluster.seen(1)
     warning = ClusterWarning("neighbour", (3,), "packets that cannot be opened come from 10.0.0.3; give all nodes …")
     (found,) = explain(replace(status, warnings=(warning,)), nodes, (), 0.0)
-    assert found.sentence == "node 3 uses another key: what it sends cannot be opened here"
+    assert found.sentence == "node 3 uses a different key: its packets cannot be decrypted here"
     # Who cannot open anybody's packets is the one with the other key.
     members = tuple(member for member in status.members if member.nodeid == 1)
     warnings = (replace(warning, nodes=(2, 3)),)
@@ -200,7 +198,7 @@ def test_a_cold_start_without_quorum():
     cluster.run(5.0)
     (found,) = cluster.explained(1)
     assert found.sentence == (
-        "there is no quorum (1 of 3 votes are here, 2 are needed): "
+        "there is no quorum (1 of 3 votes present, 2 needed): "
         "nodes 2, 3 have not been seen since the daemon here started"
     )
 
@@ -226,9 +224,9 @@ def test_a_link_between_two_others_is_known_by_their_word(cluster):
     words = [event(2, 1, "link_down", nodes=(2, 3), text="link 1 from node 2 to node 3 does not work", link=1, to=[3])]
     words.append(event(3, 1, "link_down", nodes=(2, 3), link=1, to=[2]))
     (found,) = explain(status, nodes, words, 0.0)
-    assert (found.cause, found.nodes, found.undecided) == ("link_down", (2, 3), "at which end")
+    assert (found.cause, found.nodes, found.undecided) == ("link_down", (2, 3), "which end is at fault")
     assert found.sentence == "link 1 from node 2 to node 3 does not work"
-    assert found.remedy.startswith("look at cables")
+    assert found.remedy.startswith("check the cables")
     words += [event(node, 2, "link_up", nodes=(2, 3), link=1, to=[5 - node]) for node in (2, 3)]
     assert explain(status, nodes, words, 0.0)[0].cause == "link_up"
 

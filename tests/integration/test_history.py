@@ -34,7 +34,7 @@ def test_a_node_that_crashes_and_comes_back_with_another_key(
     lab.configure(third, replace(lab.settings, totem={**common.totem, "keyfile": str(tmp_path / "other")}))
     lab.start([third])
     assert wait_until(lambda: why()[0] == "key", 15), why()
-    assert wait_until(lambda: "node 3 has another key than node" in why(third)[1], 10), why(third)
+    assert wait_until(lambda: "node 3 uses a different key than node" in why(third)[1], 10), why(third)
     third.terminate()
     lab.configure(third, lab.settings)
     lab.start([third])

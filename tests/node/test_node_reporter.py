@@ -18,7 +18,7 @@ def cluster():
 def test_a_start_is_one_event_for_all(cluster):
     assert [(event.node, event.text) for event in cluster.events(2, "membership", "quorum_gained")] == [
         (1, "nodes 1, 2, 3 formed a ring"),
-        (1, "there is quorum: 3 of 3 votes are here, 2 are needed"),
+        (1, "there is quorum: 3 of 3 votes present, 2 needed"),
     ]
     assert {event.node: event.details["machine"] for event in cluster.events(3, "started")} == dict.fromkeys(
         (1, 2, 3), "unknown"
@@ -30,7 +30,7 @@ def test_who_crashes_is_told_from_who_leaves_and_who_is_silent(cluster):
     cluster.settle()
     event = cluster.last(2)
     assert event.details["left"] == {"no_daemon": [3]}
-    assert event.text == "node 3 has no daemon any more, though its machine answers; nodes 1, 2 are in the ring now"
+    assert event.text == "node 3 has no running daemon, though its host answers; nodes 1, 2 are in the ring now"
     cluster.start(3)
     cluster.settle()
     assert [event.kind for event in cluster.events(1) if event.node == 3] == ["started", "crashed", "started"]
@@ -51,7 +51,7 @@ def test_who_is_cut_off_has_its_own_story_and_tells_it_later(cluster):
     NETWORK_ACTIONS["split"](cluster.network, "1,2|3")
     cluster.run(15.0)
     assert cluster.last(1).details["left"] == {"machine_silent": [3]}
-    assert cluster.last(3).text == "nodes 1, 2 are silent, and so are their machines; node 3 is alone"
+    assert cluster.last(3).text == "nodes 1, 2 are unreachable (no reply from daemons or hosts); node 3 is alone"
     assert cluster.last(3, "quorum_lost").node == 3
     NETWORK_ACTIONS["heal"](cluster.network)
     cluster.settle()

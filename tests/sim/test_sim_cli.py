@@ -56,10 +56,10 @@ def test_a_schedule_is_saved_when_nothing_is_violated_too(capsys, tmp_path):
 @pytest.mark.parametrize(
     ("arguments", "text"),
     [
-        (["--nodes", "0-3"], "a number from 1 to 64"),
-        (["--nodes", "2-65"], "a number from 1 to 64"),
-        (["--nodes", "5-2"], "a number from 1 to 64"),
-        (["--nodes", "few"], "a number from 1 to 64"),
+        (["--nodes", "0-3"], "expected 1 to 64"),
+        (["--nodes", "2-65"], "expected 1 to 64"),
+        (["--nodes", "5-2"], "expected 1 to 64"),
+        (["--nodes", "few"], "expected 1 to 64"),
         (["--faults", "most"], "there are none, loss, partitions"),
         (["--schedule", "/does/not/exist"], "cannot read the schedule"),
         (["--seed", "1", "--trace", "/does/not/exist"], "cannot write the trace"),

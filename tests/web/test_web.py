@@ -197,7 +197,7 @@ def test_metrics_have_a_token_of_their_own(page, session, place, capsys):
     assert told(page, capsys, "token", other)["token"] == other
     assert page.ask("/metrics", Authorization=f"Bearer {other}").status == 200
     assert ctl.main(["web", "token", "short", "--socket", str(page.socket)]) == 1
-    assert "32 characters or more" in capsys.readouterr().err
+    assert "at least 32 characters" in capsys.readouterr().err
 
 
 def test_what_is_chosen_is_run_with_the_rights_of_who_logged_in(page, session, daemon):
@@ -218,7 +218,7 @@ def test_what_is_chosen_is_run_with_the_rights_of_who_logged_in(page, session, d
         assert run(acting, "totemctl reload").status == 200
         assert ("reload", {}) in daemon.seen
         for words in ("totemctl files rm -r /", "totemctl cluster expected N", "totemctl kill NODE", "sh"):
-            assert "not on the list" in run(acting, words, "2; sh").text
+            assert "not allowed to run" in run(acting, words, "2; sh").text
     assert run(acting, "totemctl reload").status == 503
     assert "data-run" not in page.ask("/view/commands", Authorization=f"Bearer {acting}").text
 
@@ -228,7 +228,7 @@ def test_nobody_waits_forever_for_a_command_that_stands_still(monkeypatch):
 
     async def run():
         here, _there = trio.testing.memory_stream_pair()
-        with pytest.raises(ConnectionLost, match="does it stand still"):
+        with pytest.raises(ConnectionLost, match="whether it is suspended"):
             await agent.Agent(here, agent.Lines(here)).run("totemctl reload", None)
 
     trio.run(run)
@@ -280,7 +280,7 @@ def test_without_its_libraries_it_names_them(monkeypatch, capsys):
 def test_where_it_may_listen(tmp_path, capsys):
     command = ["web", "serve", "--run-dir", str(tmp_path), "--state-dir", str(tmp_path), "--listen"]
     assert ctl.main([*command, "hake"]) == 1
-    assert "that is no address" in capsys.readouterr().err
+    assert "expected an IP address" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("count", [1, 2, LEVEL_MAX, 32])
@@ -294,5 +294,5 @@ def test_commands_about_a_node_say_what_becomes_of_quorum():
     status, (_, other, *_) = decode_status(STATUS), decode_nodes(NODES)
     (kill, remove) = about_node(ctl.build_parser(), other, status)
     assert kill.command == "totemctl kill n2"
-    assert "2 votes of the 2 needed are here: quorum is kept" in kill.risk
+    assert "2 votes present, 2 needed; quorum is kept" in kill.risk
     assert "never accepted again" in remove.what

@@ -86,7 +86,7 @@ def test_status_says_what_is_not_as_it_should_be(
     assert "Cluster:        lab (not managed: configured by hand)\n" in out
     assert "Sealed:         no: whoever is in the network can read and forge packets\n" in out
     assert "Quorum:         NO: 1 of 3 votes present, 2 needed\n" in out
-    assert "by force: 1 vote expected instead of 3, for 540 s more at most\n" in out
+    assert "by force: 1 vote expected instead of 3, for at most 540 s more\n" in out
     assert "options: WaitForAll\n" in out
 
 
@@ -538,7 +538,7 @@ def test_every_command_has_a_function() -> None:
         target = parser.get_default("target")
         if target is not None:
             module, _, function = target.partition(":")
-            assert callable(getattr(import_module(f"totemd.cli.{module}"), function)), words
+            assert callable(getattr(import_module(f"totemd.{module}"), function)), words
 
 
 def walk(parser: Parser, words: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Parser]]:
@@ -629,6 +629,6 @@ def test_the_daemon_tells_who_has_no_cluster_how_to_get_one(tmp_path, capsys, te
     # The unit starts the daemon again after 1, and not after 64.
     assert totemd.main(files) == (1 if text is None else 64)
     assert (
-        "To have a cluster: totemctl cluster create NAME on its first machine, totemctl cluster join"
+        "To set up a cluster, run totemctl cluster create NAME on the first host and totemctl cluster join"
         in capsys.readouterr().err
     )

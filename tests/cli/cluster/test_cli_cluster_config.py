@@ -626,15 +626,15 @@ def test_ctrl_c_tells_what_is_still_going_to_happen(daemon: FakeDaemon, words: t
         ctl_process.send_signal(signal.SIGINT)
         assert ctl_process.wait(20) == 130
         told = ctl_process.stderr.read()
-        assert "deciding on version 8 already" in told
+        assert "already deciding on version 8" in told
         assert told.count("\n") == 1
 
 
 @pytest.mark.parametrize(
     ("text", "told"),
     [
-        ("nodelist {\n node {\n  nodeid: 1\n }\n}\n", "nothing is going to be changed any more"),
-        ("nodelist {\n node {\n  name: pike\n  leaving: yes\n }\n}\n", "pike will be taken out of the cluster as soon"),
+        ("nodelist {\n node {\n  nodeid: 1\n }\n}\n", "no change is pending"),
+        ("nodelist {\n node {\n  name: pike\n  leaving: yes\n }\n}\n", "pike will be removed from the cluster as soon"),
     ],
 )
 @pytest.mark.parametrize("words", [("remove", "pike"), ("leave",)])
@@ -664,7 +664,7 @@ def test_a_change_that_takes_longer_than_its_command(run, daemon, capsys, words)
     for time_s in ("0.2", "0"):
         assert run(*words, "--timeout", time_s) == 1
         told = capsys.readouterr().err
-        assert f"within {time_s} s; the nodes are deciding on version 8 already" in told
+        assert f"within {time_s} s; the nodes are already deciding on version 8" in told
 
 
 def test_progress_that_nobody_reads_any_more_is_no_traceback(daemon: FakeDaemon) -> None:

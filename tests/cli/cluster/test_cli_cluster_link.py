@@ -82,7 +82,7 @@ def test_a_network_that_was_added_is_not_shown_as_down(run, daemon, capsys):
         (("add", "n1"), '"n1" is not NODE=ADDRESS'),
         (("add", "n1="), "is not NODE=ADDRESS"),
         (("add", "n1=198.51.100.1", "n1=198.51.100.2"), "n1 is named twice"),
-        (("remove", "8"), "is no number of a network"),
+        (("remove", "8"), "invalid number of a network"),
         (("remove",), "NUMBER"),
     ],
 )

@@ -188,7 +188,7 @@ def test_a_reload_names_who_did_not_take_its_file(make_lab: LabMaker) -> None:
     two.conf.write_text(two.conf.read_text().replace("token: ", "token: about "))
     status, text = one.control("reload")
     assert status == 1, text
-    assert "n2 (2) did not take its file, and goes on as before: " in text
+    assert "n2 (2) rejected its file and keeps its previous configuration: " in text
     assert 'totem.token: expected an integer in range (0..4294967295), but "about ' in text
     assert "not known here: n3 (3)" in text
     assert lab.wait_formed() == before

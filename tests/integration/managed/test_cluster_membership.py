@@ -155,7 +155,7 @@ def test_remove_by_force_and_without_quorum(machines: Machines) -> None:
     # Whatever starts it again at once, it is not a member any more.
     ling.start()
     # It knows of its removal if that version reached it in time; otherwise the cluster tells it now.
-    refusals = ("this machine was taken out of the cluster", "was removed from the cluster")
+    refusals = ("this host was taken out of the cluster", "was removed from the cluster")
     wait_until(lambda: any(map(ling.logged, refusals)), 15, ling.log_tail())
     assert hake.is_settled(1)
 

@@ -392,7 +392,7 @@ def test_a_node_that_was_asked_to_leave_stays_after_ctrl_c(tmp_path: Path) -> No
             second.json("status")
             leaving.send_signal(signal.SIGINT)
             assert leaving.wait(20) == 130
-            assert "nothing is going to be changed any more" in leaving.stderr.read()
+            assert "no change is pending" in leaving.stderr.read()
         third.go_on()
         cluster.wait_quorate()
         # Whatever was proposed before has been decided on when this is.

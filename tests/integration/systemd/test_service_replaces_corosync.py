@@ -160,7 +160,7 @@ def test_in_corosyncs_place(room: MachineRoom) -> None:
     told(machine, "systemctl", "stop", "totemd.service", "guest.service", "totemd-quorum.target")
     own = "/etc/systemd/system/corosync.service"
     told(machine, "cp", "/lib/systemd/system/corosync.service", own)
-    assert f"{own} is a unit of your own" in machine.run("totemctl", "replace-corosync")[1]
+    assert f"{own} is a custom unit" in machine.run("totemctl", "replace-corosync")[1]
     told(machine, "rm", own)
     told(machine, "totemctl", "replace-corosync")
     # What was enabled still is, and what waits for quorum goes on with it.
