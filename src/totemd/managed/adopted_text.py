@@ -45,8 +45,8 @@ def adopted_text(
     for node, block in zip(configuration.nodes, file.nodes, strict=True):
         if 0 not in dict(node.links):
             raise OperatorError(
-                f"node {node.name or node.nodeid} has no ring0_addr, and a managed cluster has link 0 alone: give all "
-                "nodes one, and restart them, first"
+                f"node {node.name or node.nodeid} has no ring0_addr, but a managed cluster requires link 0: first "
+                "give every node a ring0_addr and restart the daemons"
             )
         who = nodes[node.nodeid]
         check_node_name(who.name)

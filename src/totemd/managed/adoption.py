@@ -107,8 +107,8 @@ def parse_code(text: str) -> bytes:
         if len(secret) == SECRET_SIZE:
             return secret
     raise OperatorError(
-        f'this is no code: it begins with "{CODE_PREFIX}", and 26 letters and digits follow; copy the whole line that '
-        "totemctl cluster adopt has printed on the first node"
+        f'invalid code: expected "{CODE_PREFIX}" followed by 26 letters and digits; copy the whole line that totemctl '
+        "cluster adopt printed on the first node"
     )
 
 
@@ -130,7 +130,7 @@ def decode(secret: bytes, sender: NodeId, data: bytes) -> Message | None:
         word = fields.pop("do")
         if not hmac.compare_digest(mac, _mac(secret, sender, body)):
             if word == _WORDS[Here]:
-                raise WrongCode(f"node {sender} leads, and has another code")
+                raise WrongCode(f"node {sender} is leading an adoption with a different code")
             return None
         return _READERS[word](fields)
     except (BadPacket, WrongCode):
@@ -159,7 +159,7 @@ def _text(value: object, most: int = _TEXT_MAX) -> str:
 def _public_key(value: object) -> bytes:
     key = _octets(value, KEY_SIZE, KEY_SIZE)
     if is_low_order(key):
-        raise BadPacket("bad adoption message", "a public key for which there are no boxes")
+        raise BadPacket("bad adoption message", "unusable public key")
     return key
 
 

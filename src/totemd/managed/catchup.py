@@ -188,7 +188,7 @@ class CatchUp:
         if self._told != (source, mine):
             self._told = (source, mine)
             self._around.log(
-                "notice", f"version {mine} of the configuration is old; node {source} is asked for the new"
+                "notice", f"configuration version {mine} is out of date; requesting the current one from node {source}"
             )
         self._ask(self._fetch, now)
 
@@ -217,7 +217,7 @@ class CatchUp:
             context = self._context(nonce, self._nodeid)
             handed = unwrap(fetch.whole(), self._identity, self._around.public_key(nodeid), context)
         except BadPacket as problem:
-            self._around.log("warning", f"what node {nodeid} handed over cannot be used: {problem}")
+            self._around.log("warning", f"cannot use the configuration received from node {nodeid}: {problem}")
             self._begin(now)
             return
         # If that version is not active after the pause, it is fetched again.
@@ -238,7 +238,7 @@ class CatchUp:
         try:
             return wrap(handed, self._identity, public_key, self._context(nonce, nodeid), self._random_bytes)
         except (BadPacket, ValueError) as problem:
-            self._around.log("err", f"node {nodeid} cannot be handed the configuration: {problem}")
+            self._around.log("err", f"cannot send the configuration to node {nodeid}: {problem}")
             return None
 
     def _context(self, nonce: bytes, asker: NodeId) -> bytes:

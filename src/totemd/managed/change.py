@@ -166,7 +166,7 @@ class _Reader:
             # Strings and blobs are bounded by `data`; only containers can claim more memory than was sent.
             fields = msgpack.unpackb(data, strict_map_key=False, max_array_len=count + more, max_map_len=REASONS_MAX)
         except (ValueError, TypeError, msgpack.exceptions.ExtraData, msgpack.exceptions.UnpackException) as error:
-            raise self.bad(f"no msgpack ({type(error).__name__})") from None
+            raise self.bad(f"invalid msgpack ({type(error).__name__})") from None
         except RecursionError:  # No valid record is nested this deeply.
             raise self.bad("nested too deeply") from None
         if not isinstance(fields, list) or not count <= len(fields) <= count + more:
@@ -180,17 +180,17 @@ class _Reader:
     def number(self, most: int) -> int:
         value = next(self._fields)
         if not isinstance(value, int) or isinstance(value, bool) or not 0 <= value <= most:
-            raise self.bad(f"no number up to {most}")
+            raise self.bad(f"expected a number up to {most}")
         return value
 
     def text(self, size_max: int) -> str:
         value = next(self._fields)
         if not isinstance(value, str):
-            raise self.bad("no text")
+            raise self.bad("expected a string")
         try:
             size = len(value.encode())
         except UnicodeEncodeError:
-            raise self.bad("no text that UTF-8 has") from None
+            raise self.bad("not valid UTF-8") from None
         if size > size_max:
             raise self.bad(f"a text of {size} bytes, more than {size_max}")
         return value
@@ -205,7 +205,7 @@ class _Reader:
     def heading(self) -> tuple[bytes, Kind, int, int, str, int, str]:
         ident = next(self._fields)
         if not isinstance(ident, bytes) or len(ident) != IDENT_SIZE:
-            raise self.bad(f"no identity of {IDENT_SIZE} bytes")
+            raise self.bad(f"expected an id of {IDENT_SIZE} bytes")
         kind = self.text(16)
         if kind not in KINDS:
             raise self.bad("an unknown kind")
@@ -228,8 +228,8 @@ class _Reader:
     def _by_node(self, kind: type) -> dict[NodeId, Any]:
         value = next(self._fields)
         if not isinstance(value, dict):
-            raise self.bad("no map by node")
+            raise self.bad("expected a map keyed by node id")
         for nodeid, item in value.items():
             if not isinstance(nodeid, int) or not 0 < nodeid <= _U32_MAX or not isinstance(item, kind):
-                raise self.bad("no map by node")
+                raise self.bad("expected a map keyed by node id")
         return cast("dict[NodeId, Any]", value)

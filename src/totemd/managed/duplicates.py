@@ -39,11 +39,11 @@ def objections(configuration: Configuration, candidate: Candidate) -> list[str]:
     for tomb in configuration.removed:
         if tomb.uuid == uuid:
             found.append(
-                f"this node was removed as {_label(tomb)}; it may come back as a new node only: put its old files "
-                "aside (join --replace does) and join again"
+                f"this node was removed as {_label(tomb)} and can return only as a new node: join again with "
+                "--replace, which moves its old files aside"
             )
         if tomb.nodeid == candidate.nodeid:
-            found.append(f"node id {tomb.nodeid} was a removed node's, and such ids are never used again")
+            found.append(f"node id {tomb.nodeid} belonged to a removed node and cannot be reused")
     for node in configuration.nodes:
         label = _label(node)
         if node.uuid == uuid:
@@ -53,14 +53,14 @@ def objections(configuration: Configuration, candidate: Candidate) -> list[str]:
         elif node.public_key == candidate.public_key:
             found.append(f"{label} has this node's public key: join with a new identity (join --replace)")
         if node.nodeid == candidate.nodeid:
-            found.append(f"node id {node.nodeid} is that of {label}; choose another, or none")
+            found.append(f"node id {node.nodeid} is already used by {label}; choose another, or omit it")
     return found
 
 
 def _about_names(configuration: Configuration, candidate: Candidate) -> list[str]:
     wanted = candidate.name.lower()
     return [
-        f'the name "{candidate.name}" is that of node {node.nodeid} ({node.address}); '
+        f'the name "{candidate.name}" is already used by node {node.nodeid} ({node.address}); '
         "choose another with --node-name, or remove that node first"
         for node in configuration.nodes
         # Commands and daemons accept a name or an id for a node, so a name must match neither.
@@ -73,20 +73,22 @@ def _about_addresses(configuration: Configuration, candidate: Candidate) -> list
     for node in configuration.nodes:
         if same_address(node.address, candidate.address):
             found.append(
-                f"the address {candidate.address} is that of {_label(node)}; choose this machine's own with --address"
+                f"the address {candidate.address} is already used by {_label(node)}; give this host's address with "
+                "--address"
             )
         found += [
-            f"the address {address} on link {number} is that of {_label(node)}; choose this machine's with --link"
+            f"the address {address} on link {number} is already used by {_label(node)}; give this host's address with "
+            "--link"
             for number, address in candidate.links
             if same_address(dict(node.links).get(number, ""), address)
         ]
     first = configuration.nodes[0].address
     if ip_address(first).version != ip_address(candidate.address).version:
         family = f"IPv{ip_address(first).version}"
-        found.append(f"the nodes have {family} addresses; choose such a one of this machine with --address")
+        found.append(f"the nodes have {family} addresses; give an address of that family with --address")
     elif is_loopback(first) != is_loopback(candidate.address):
         found.append(
-            f"{candidate.address} and the nodes' {first} do not reach each other: one of them is a loopback address; "
+            f"{candidate.address} and the nodes' {first} cannot reach each other: one of them is a loopback address; "
             "choose another with --address"
         )
     return found

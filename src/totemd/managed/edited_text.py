@@ -78,7 +78,7 @@ class EditedText:
         for block in self.nodes:
             if block.nodeid == nodeid:
                 return block
-        raise OperatorError(f"the nodelist has no node {nodeid} any more: another change has taken it out")
+        raise OperatorError(f"node {nodeid} is no longer in the nodelist: another change removed it")
 
     def set(self, block: Block, key: str, value: str) -> None:
         """Set every occurrence of `key`, or add it at the end of the section. Line indexes do not change."""

@@ -63,15 +63,15 @@ def unwrap(parcel: bytes, identity: Identity | None, sender_public_key: bytes | 
     """
     if identity is None:
         if parcel[:1] != _PLAIN:
-            raise BadPacket("bad handover", "boxed for a node that has no key")
+            raise BadPacket("bad handover", "encrypted for a node that has no key")
         return _unpack(parcel[1:])
     if parcel[:1] != _BOXED or sender_public_key is None:
-        raise BadPacket("bad handover", "not sealed by the node's own key")
+        raise BadPacket("bad handover", "not encrypted with the node's own key")
     parts: list[bytes] = []
     at = 1
     while at < len(parcel):
         if at + _LENGTH.size > len(parcel):
-            raise BadPacket("bad handover", "cut off")
+            raise BadPacket("bad handover", "truncated")
         (size,) = _LENGTH.unpack_from(parcel, at)
         at += _LENGTH.size
         box, at = parcel[at : at + size], at + size
@@ -100,10 +100,10 @@ def _unpack(data: bytes) -> Handover:
         inflater = zlib.decompressobj()
         fields = inflater.decompress(data, HANDOVER_SIZE_MAX)
         if not inflater.eof:
-            raise BadPacket("bad handover", f"more than {HANDOVER_SIZE_MAX} bytes, or cut off")
+            raise BadPacket("bad handover", f"more than {HANDOVER_SIZE_MAX} bytes, or truncated")
         match msgpack.unpackb(fields, max_array_len=2, max_map_len=0):
             case [bytes(handed), bytes() | None as key_ring]:
                 return Handover(handed, key_ring)
     except (zlib.error, ValueError, RecursionError, msgpack.exceptions.ExtraData, msgpack.exceptions.UnpackException):
         pass
-    raise BadPacket("bad handover", "not what a node hands over")
+    raise BadPacket("bad handover", "invalid content")

@@ -55,7 +55,7 @@ class Identity:
                 raise ValueError(f"it has more than {FILE_SIZE_MAX} bytes")
             fields = json.loads(data)
             if not isinstance(fields, dict):
-                raise ValueError("it is no JSON object")
+                raise ValueError("it is not a JSON object")
             uuid = bytes.fromhex(_text(fields, "uuid"))
             key = base64.b64decode(_text(fields, "private_key"), validate=True)
             if len(uuid) != UUID_SIZE or uuid == bytes(UUID_SIZE):

@@ -182,7 +182,7 @@ def _octets(value: object, size: int) -> bytes:
 def _public_key(value: object) -> bytes:
     key = _octets(value, KEY_SIZE)
     if is_low_order(key):
-        raise BadPacket("bad join message", "a public key for which there are no boxes")
+        raise BadPacket("bad join message", "unusable public key")
     return key
 
 
@@ -241,7 +241,7 @@ def _prove(fields: dict[str, Any]) -> Prove:
 def _probe_order(fields: dict[str, Any]) -> ProbeOrder:
     further = fields.get("further", [])
     if type(further) is not list or len(further) >= LINKS_MAX:
-        raise BadPacket("bad join message", f"expected up to {LINKS_MAX} networks")
+        raise BadPacket("bad join message", f"expected up to {LINKS_MAX} links")
     return _order(fields, 0, tuple(_order(order, _number(order["link"], 1, LINKS_MAX - 1)) for order in further))
 
 
@@ -274,13 +274,13 @@ def _report(fields: dict[str, Any]) -> Report:
     if type(proofs) is not list or len(proofs) > 3 * MEMBERS_MAX * LINKS_MAX:
         raise BadPacket("bad join message", f"expected up to {3 * MEMBERS_MAX * LINKS_MAX} proofs")
     if type(links) is not list or len(links) >= LINKS_MAX:
-        raise BadPacket("bad join message", f"expected up to {LINKS_MAX} networks")
+        raise BadPacket("bad join message", f"expected up to {LINKS_MAX} links")
     return Report(_texts(fields["problems"]), tuple(map(_proof, proofs)), tuple(map(_link, links)))
 
 
 def _link(value: object) -> tuple[int, str]:
     if type(value) is not list or len(value) != 2:
-        raise BadPacket("bad join message", "expected a network's number and an address")
+        raise BadPacket("bad join message", "expected a link number and an address")
     return _number(value[0], 1, LINKS_MAX - 1), _address(value[1])
 
 

@@ -130,12 +130,12 @@ class Joiner:
         if isinstance(message, Refused):
             return [Fail(message.code, message.reasons, again=message.code == "busy")]
         if not isinstance(message, self._waiting_for):
-            return [Fail("protocol", (f"the member sent {type(message).__name__}, which was not to come",))]
+            return [Fail("protocol", (f"the member sent an unexpected {type(message).__name__} message",))]
         self._waiting_for = ()
         try:
             return self._heed(message)
         except BadPacket as error:
-            return [Fail("protocol", (f"the member sent what is not for this node: {error}",))]
+            return [Fail("protocol", (f"the member sent data that is not for this node: {error}",))]
 
     def _heed(self, message: Message) -> list[JoinerAction]:
         """Handle an expected message. Raise BadPacket if a box cannot be opened."""

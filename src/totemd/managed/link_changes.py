@@ -40,15 +40,15 @@ def plan_link(configuration: Configuration, given: Mapping[str, str]) -> NewLink
     Raises OperatorError if a node is missing or an address is unusable.
     """
     if configuration.seal is None:
-        raise OperatorError("packets of this cluster are not sealed, and only a sealed one can have several networks")
+        raise OperatorError("this cluster is unencrypted, and multiple links require encryption")
     used = {number for number, _ in configuration.local.links}
     number = next((number for number in range(LINKS_MAX) if number not in used), LINKS_MAX)
     if number == LINKS_MAX:
-        raise OperatorError(f"the cluster has {LINKS_MAX} networks already, and cannot have more")
+        raise OperatorError(f"the cluster already has the maximum of {LINKS_MAX} links")
     if link_port(configuration.transport.port, number) > PORT_MAX:
         raise OperatorError(
-            f"the ring's port {configuration.transport.port} leaves none for link {number}, which would need "
-            f"{link_port(configuration.transport.port, number)}; lower ones are needed (totem.interface.mcastport)"
+            f"the ring's port {configuration.transport.port} is too high for link {number}, which would need "
+            f"{link_port(configuration.transport.port, number)}; lower totem.interface.mcastport"
         )
     addresses: dict[NodeId, str] = {}
     for wanted, address in given.items():
@@ -58,26 +58,28 @@ def plan_link(configuration: Configuration, given: Mapping[str, str]) -> NewLink
         addresses[node.nodeid] = _checked(configuration, address, addresses)
     missing = [f"{node.name or node.nodeid}=ADDRESS" for node in configuration.nodes if node.nodeid not in addresses]
     if missing:
-        raise OperatorError(f"every node needs an address on the new network; missing: {', '.join(missing)}")
+        raise OperatorError(f"every node needs an address on the new link; missing: {', '.join(missing)}")
     return NewLink(number, addresses)
 
 
 def _checked(configuration: Configuration, given: str, others: Mapping[NodeId, str]) -> str:
     parsed = numeric(given)
     if parsed is None or parsed.is_unspecified or parsed.is_multicast:
-        raise OperatorError(f'"{given[:80]}" is no IP address of a machine; names are not looked up')
+        raise OperatorError(f'"{given[:80]}" is not the IP address of a host; names are not resolved')
     address, first = str(parsed), configuration.local.address
     if (":" in address) != (":" in first):
-        raise OperatorError(f"{address} and {first} are of different IP versions; all networks need the same")
+        raise OperatorError(f"{address} and {first} have different IP versions; all links must use the same")
     if is_loopback(address) != is_loopback(first):
-        raise OperatorError(f"{address if is_loopback(address) else first} is a loopback address, which no other has")
+        raise OperatorError(
+            f"{address if is_loopback(address) else first} is a loopback address, but the other addresses are not"
+        )
     if any(same_address(address, other) for other in others.values()):
         raise OperatorError(f"{address} is given to two nodes; each needs its own")
     for node in configuration.nodes:
         for number, known in node.links:
             if same_address(known, address):
                 who = node.name or node.nodeid
-                raise OperatorError(f"{address} is the address of {who} on link {number} already")
+                raise OperatorError(f"{address} is already the address of {who} on link {number}")
     return address
 
 
@@ -85,15 +87,15 @@ def check_removable(configuration: Configuration, number: int) -> None:
     """Raise OperatorError, with an alternative, if link `number` cannot be removed."""
     numbers = [known for known, _ in configuration.local.links]
     if number not in numbers:
-        raise OperatorError(f"there is no link {number}; there are: {_listed(numbers)}")
+        raise OperatorError(f"there is no link {number}; existing links: {_listed(numbers)}")
     if len(numbers) == 1:
         raise OperatorError(f"link {number} is the only one; add another first (totemctl cluster link add)")
     if number == 0:
         raise OperatorError(
-            "link 0 cannot go while the daemons run: nodes are known by their addresses there. If it is only out of "
-            "order, leave it: the others are used by themselves. To be rid of it, stop the daemons of all nodes, write "
-            "other addresses as ring0_addr into corosync.conf on all, raise config_version, move STATE_DIR/changes "
-            "away, and start them"
+            "link 0 cannot be removed while the daemons are running, because its addresses identify the nodes. If it "
+            "has only failed, leave it: the other links are used automatically. To replace it, stop all daemons; on "
+            "every node change ring0_addr in corosync.conf, raise config_version and move STATE_DIR/changes away; "
+            "then start the daemons"
         )
 
 
@@ -102,7 +104,7 @@ def without_link(text: str, number: int) -> str:
     file = EditedText(text)
     lines = [line for block in file.nodes for key, _, line in block.settings if key == f"ring{number}_addr"]
     if not lines:
-        raise OperatorError(f"there is no link {number} any more: another change has removed it")
+        raise OperatorError(f"link {number} no longer exists: another change removed it")
     for line in lines:
         file.drop(line, line)
     return file.checked()

@@ -128,13 +128,13 @@ def _lost(one: NodeId, other: NodeId, heard: Mapping[NodeId, Heard]) -> tuple[Co
 def _between(one: str, other: str, lost: tuple[Collection[int], Collection[int]], network: TriedLink) -> Iterable[str]:
     port = network.port
     ports = f"UDP ports {port - 1} and {port}" if network.group is not None else f"UDP port {port}"
-    size = f"and see that datagrams of {network.size_bytes} bytes pass"
+    size = f"and check that datagrams of {network.size_bytes} bytes pass"
     there, back = lost
     if ASK_ALONE in there and ASK_ALONE in back:
-        yield f"{one} and {other} do not reach each other: are both there? Let {ports} through on both, {size}"
+        yield f"{one} and {other} cannot reach each other: check that both are connected, allow {ports} on both, {size}"
         return
     for sender, receiver, ways in ((one, other, there), (other, one, back)):
         if ASK_ALONE in ways:
-            yield f"{sender} does not reach {receiver}, the other way works: let {ports} through there, {size}"
+            yield f"{sender} cannot reach {receiver}, but the reverse works: allow {ports} on the receiver, {size}"
         elif ASK_GROUP in ways and network.group is not None:
             yield f"multicasts from {sender} to {network.group} port {port} do not reach {receiver}: {IGMP_ADVICE}"

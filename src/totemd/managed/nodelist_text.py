@@ -60,14 +60,14 @@ def check_cluster_name(name: str) -> None:
             f'the cluster name "{name[:80]}" has {len(name)} characters; at most {CLUSTER_NAME_MAX} are allowed'
         )
     if not _CLUSTER_NAME.fullmatch(name):
-        raise OperatorError(f'"{name}" is no cluster name: use letters, digits and inner hyphens, 1 to 15 characters')
+        raise OperatorError(f'invalid cluster name "{name}": use letters, digits and inner hyphens, 1 to 15 characters')
 
 
 def check_node_name(name: str) -> None:
     """Raise OperatorError unless `name` is a valid node name."""
     if len(name) > NODE_NAME_MAX or not _NODE_NAME.fullmatch(name):
         raise OperatorError(
-            f'"{name[:80]}" is no node name: use letters, digits, inner hyphens and dots, '
+            f'invalid node name "{name[:80]}": use letters, digits, inner hyphens and dots, '
             f"1 to {NODE_NAME_MAX} characters"
         )
 
@@ -122,9 +122,9 @@ def add_node(text: str, node: ListedNode) -> str:
     """Return `text` with `node` appended to the nodelist. Raises OperatorError, for example if the id is taken."""
     file = EditedText(text)
     if len(file.nodes) >= PROCESSOR_COUNT_MAX:
-        raise OperatorError(f"the nodelist has {len(file.nodes)} nodes; a ring has no more")
+        raise OperatorError(f"the nodelist has {len(file.nodes)} nodes, the maximum for a ring")
     if any(block.nodeid == node.nodeid for block in file.nodes):
-        raise OperatorError(f"the nodelist has a node {node.nodeid} already")
+        raise OperatorError(f"the nodelist already has a node {node.nodeid}")
     nodelist = file.one("nodelist")
     if nodelist is None:
         raise OperatorError("the configuration has no nodelist")
@@ -230,7 +230,7 @@ def _indents(file: EditedText, nodelist: Block) -> tuple[str, str]:
 def _node_lines(node: ListedNode, outer: str, inner: str) -> list[str]:
     check_node_name(node.name)
     if not 1 <= node.nodeid <= 0xFFFFFFFF:
-        raise OperatorError(f"{node.nodeid} is no node id: a number from 1 to 4294967295 is")
+        raise OperatorError(f"invalid node id {node.nodeid}: expected 1 to 4294967295")
     settings = [
         ("nodeid", str(node.nodeid)),
         ("name", node.name),
@@ -251,12 +251,12 @@ def _checked(address: str) -> str:
     try:
         return str(ip_address(address))
     except ValueError:
-        raise OperatorError(f'"{address[:80]}" is no IP address') from None
+        raise OperatorError(f'"{address[:80]}" is not an IP address') from None
 
 
 def _check_votes(votes: int) -> None:
     if not 0 <= votes <= VOTES_MAX:
-        raise OperatorError(f"{votes} is no number of votes: 0 to {VOTES_MAX} are allowed")
+        raise OperatorError(f"invalid number of votes {votes}: expected 0 to {VOTES_MAX}")
 
 
 def _settings(settings: Iterable[tuple[str, str]], indent: str) -> list[str]:

@@ -21,7 +21,7 @@ def choose_links(order: ProbeOrder, given: Sequence[str], machine: Sequence[tupl
     """
     networks = (order, *order.further)
     if len(given) > len(order.further):
-        raise OperatorError(f"--link: {len(given) + 1} addresses are given; {_described(networks, machine)}")
+        raise OperatorError(f"--link: {len(given) + 1} addresses given; {_described(networks, machine)}")
     found = [(further.link, address) for further, address in zip(order.further, given, strict=False)]
     for further in order.further[len(given) :]:
         members = {member.address for member in further.members}
@@ -29,8 +29,8 @@ def choose_links(order: ProbeOrder, given: Sequence[str], machine: Sequence[tupl
         if len(own) != 1:
             which = "several addresses" if own else "no address"
             raise OperatorError(
-                f"this machine has {which} in the members' subnet of link {further.link}; name its address on each "
-                f"network, in their order, with --link A --link A ...: {_described(networks, machine)}"
+                f"this host has {which} in the members' subnet of link {further.link}; give its address on each link, "
+                f"in order, with --link A --link A ...: {_described(networks, machine)}"
             )
         found.append((further.link, own[0]))
     return tuple(found)
@@ -44,10 +44,10 @@ def _is_among(address: str, prefix: int, members: set[str]) -> bool:
 
 
 def _described(networks: Sequence[ProbeOrder], machine: Sequence[tuple[str, int]]) -> str:
-    lines = [f"the cluster has {len(networks)} network{'s' * (len(networks) > 1)}"]
+    lines = [f"the cluster has {len(networks)} link{'s' * (len(networks) > 1)}"]
     for order in networks:
         members = [f"{printable(member.name)} {member.address}" for member in order.members]
         more = f" and {len(members) - _SHOWN_MAX} more" if len(members) > _SHOWN_MAX else ""
         lines.append(f"  link {order.link}: {', '.join(members[:_SHOWN_MAX])}{more}")
-    lines.append(f"this machine has {', '.join(address for address, _ in machine)}")
+    lines.append(f"this host has {', '.join(address for address, _ in machine)}")
     return "\n".join(lines)

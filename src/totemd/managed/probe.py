@@ -224,8 +224,8 @@ class Prober:
             return ""
         if ASK_ALONE in lacks and (lacks == {ASK_ALONE} or len(lacks) == 3):
             return (
-                f"{where} and {self._own} do not reach each other by UDP: let ports {port - 1} and {port} through on "
-                f"both, and see that datagrams of {self._order.size_bytes} bytes pass"
+                f"{where} and {self._own} cannot reach each other by UDP: allow ports {port - 1} and {port} on both, "
+                f"and check that datagrams of {self._order.size_bytes} bytes pass"
             )
         if lacks == {ASK_GROUP}:
             return f"multicasts from {self._own} to {group} port {port} do not reach {where}: {IGMP_ADVICE}"
@@ -233,7 +233,7 @@ class Prober:
             return f"multicasts from {where} to {group} port {port} do not reach {self._own}: {IGMP_ADVICE}"
         if ASK_ALONE not in lacks:
             return f"multicasts to {group} port {port} pass neither way between {where} and {self._own}: {IGMP_ADVICE}"
-        return f"datagrams between {where} and {self._own} get lost: look at the network between the two"
+        return f"datagrams between {where} and {self._own} are being lost: check the network between them"
 
     def _ask(self, kind: int, nodeid: NodeId) -> bytes:
         order = self._order

@@ -35,11 +35,13 @@ def find_listed(configuration: Configuration, wanted: str) -> NodeEntry:
     if len(found) == 1:
         return found[0]
     if found:
-        raise OperatorError(f'"{wanted}" could be {_listed(found)}; give an id that only one has, or rename one first')
+        raise OperatorError(
+            f'"{wanted}" is ambiguous: it matches {_listed(found)}; give a unique id, or rename one node first'
+        )
     for tomb in configuration.removed:
         if wanted in (tomb.name, str(tomb.nodeid)):
-            raise OperatorError(f"node {wanted} was removed already, in version {tomb.version} of the configuration")
-    raise OperatorError(f'"{wanted}" is no node of this cluster; there are: {_listed(configuration.nodes)}')
+            raise OperatorError(f"node {wanted} was already removed in configuration version {tomb.version}")
+    raise OperatorError(f'"{wanted}" is not a node of this cluster; its nodes are: {_listed(configuration.nodes)}')
 
 
 def plan_removal(
@@ -52,13 +54,12 @@ def plan_removal(
     node = find_listed(configuration, wanted)
     name = node.name or node.address
     if node.nodeid == me:
-        raise OperatorError(
-            f"{name} is this node. To take it out of the cluster: totemctl cluster leave, here; or remove it on another"
-        )
+        raise OperatorError(f"{name} is this node. Run totemctl cluster leave here, or remove it from another node")
     runs = node.nodeid in members
     if runs and not force:
         raise NodeRuns(
-            f"{name} is a member now. Stop its daemon first, or run totemctl cluster leave there; --force ends it"
+            f"{name} is currently a member. Stop its daemon first, run totemctl cluster leave there, or use --force "
+            "to stop it"
         )
     return Removal(node.nodeid, name, runs)
 
@@ -68,8 +69,8 @@ def plan_leaving(configuration: Configuration) -> Removal:
     local = configuration.local
     if not any(node.quorum_votes for node in configuration.nodes if node.nodeid != local.nodeid):
         raise OperatorError(
-            "this is the cluster's only node with a vote, so there is nobody to leave; to end the cluster stop the "
-            "daemon, and put its files aside with totemctl cluster separate"
+            "this is the cluster's only voting node, so it cannot leave; to dissolve the cluster, stop the daemon "
+            "and move its files aside with totemctl cluster separate"
         )
     return Removal(local.nodeid, local.name or local.address, is_member=True)
 
@@ -81,8 +82,8 @@ def advice_without(configuration: Configuration, nodeid: NodeId) -> str:
     if len(left) != 2 or quorum.provider is None or quorum.two_node or quorum.device_model is not None:
         return ""
     return (
-        "Two nodes are left: when one fails the other has no quorum. Let a third one join; or, if a node that fails is "
-        "fenced, write two_node: 1 into section quorum (totemctl cluster config edit): then one is enough"
+        "Two nodes are left: if one fails, the other loses quorum. Add a third node or, if failed nodes are fenced, "
+        "set two_node: 1 in the quorum section (totemctl cluster config edit) so that one node is enough"
     )
 
 

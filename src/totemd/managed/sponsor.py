@@ -133,7 +133,7 @@ class Sponsor:
         if self._state is _SponsorState.STORED and isinstance(message, Stored):
             self._state = _SponsorState.DONE
             return [Send(Welcome()), Close()]
-        return self._refuse("protocol", f"{type(message).__name__} is not what was to come")
+        return self._refuse("protocol", f"unexpected {type(message).__name__} message")
 
     def compose(self) -> str:
         """Return the change's text, based on the current configuration. Raise OperatorError if it no longer applies."""
@@ -145,7 +145,7 @@ class Sponsor:
         if found:
             raise OperatorError("; ".join(found))
         if [number for number, _ in configuration.local.links] != [0, *(number for number, _ in self._links)]:
-            raise OperatorError("the cluster has got or lost a network meanwhile; join again, with the same ticket")
+            raise OperatorError("a link was added or removed during the join; join again with the same ticket")
         self._nodeid = hello.nodeid or free_nodeid(configuration)
         node = ListedNode(
             self._nodeid, hello.name, hello.address, hello.uuid, hello.public_key, 0, hello.votes, self._links
@@ -225,9 +225,7 @@ class Sponsor:
         if ticket.used_by is not None and ticket.used_by != hello.uuid:
             return Refused("used", ("this ticket has been used; ask for a new one (totemctl cluster invite)",))
         if ticket.aborted >= ABORTED_MAX and ticket.used_by is None:
-            text = (
-                f"{ticket.aborted} joins with this ticket were broken off; ask for a new one (totemctl cluster invite)"
-            )
+            text = f"{ticket.aborted} joins with this ticket were aborted; ask for a new one (totemctl cluster invite)"
             return Refused("void", (text,))
         return ticket
 
@@ -237,26 +235,26 @@ class Sponsor:
         if isinstance(ticket, Refused):
             return self._refuse(ticket.code, *ticket.reasons)
         if hello.version != VERSION:
-            return self._refuse("version", f"this member speaks version {VERSION} of joining, not {hello.version}")
+            return self._refuse("version", f"this member uses join protocol version {VERSION}, not {hello.version}")
         if ticket.node_name is not None and ticket.node_name.lower() != hello.name.lower():
             return self._refuse("name", f'this ticket is for the node "{ticket.node_name}", not for "{hello.name}"')
         if hello.votes > ticket.votes:
-            text = f"this ticket is for a node with {ticket.votes} vote{'' if ticket.votes == 1 else 's'} at most"
-            return self._refuse("votes", f"{text}, not {hello.votes}; invite --votes {hello.votes} makes another")
+            text = f"this ticket allows at most {ticket.votes} vote{'' if ticket.votes == 1 else 's'}"
+            return self._refuse("votes", f"{text}, not {hello.votes}; get another with invite --votes {hello.votes}")
         name = self._cluster.configuration.cluster_name
         if hello.cluster != name:
             return self._refuse("cluster", f'this is the cluster "{name}"')
         networks = len(self._cluster.configuration.local.links)
         if networks > 1 and PROVES_IDENTITY <= hello.newest < KNOWS_LINKS:
             text = (
-                f"this cluster has {networks} networks, and this machine's version of totemd joins clusters with one "
-                "only; install the member's version here, then join with the same ticket"
+                f"this cluster has {networks} links, but this host's version of totemd can only join clusters with "
+                "one; install the member's version here, then join with the same ticket"
             )
             return self._refuse("version", text)
         if hello.newest < PROVES_IDENTITY:
             text = (
-                "this machine has an earlier version of totemd than the member that gave the ticket, and cannot prove "
-                "who it is; install the member's version here, then join with the same ticket"
+                "this host has an earlier version of totemd than the member that issued the ticket, and cannot prove "
+                "its identity; install the member's version here, then join with the same ticket"
             )
             return self._refuse("version", text)
         examiner = Examiner(self._fingerprint, hello.uuid, hello.public_key, self._random_bytes)
@@ -273,9 +271,9 @@ class Sponsor:
         assert self._asked is not None
         hello, examiner = self._asked
         if not examiner.is_proven(proof):
-            return self._refuse("identity", "this machine does not have the private key of the node that it says it is")
+            return self._refuse("identity", "this host does not have the private key of the node that it claims to be")
         if _claims(hello) & self._tickets.busy:
-            return self._refuse("busy", "an earlier try with this ticket, or of this node, is still being dealt with")
+            return self._refuse("busy", "an earlier attempt with this ticket or by this node is still in progress")
         self._tickets.busy |= _claims(hello)
         self._hello = hello
         return self._admit(hello)
@@ -308,7 +306,7 @@ class Sponsor:
         if report.problems:
             return self._refuse("unreachable", *report.problems)
         if [number for number, _ in report.links] != [order.link for order in self._further]:
-            return self._refuse("protocol", "the report does not have an address on each of the cluster's networks")
+            return self._refuse("protocol", "the report does not have an address on each of the cluster's links")
         assert self._hello is not None
         found = objections(self._cluster.configuration, _candidate(self._hello, report.links))
         if found:
@@ -320,7 +318,7 @@ class Sponsor:
         missing = sorted({nodeid for nodeid, _, _ in wanted - set(report.proofs)})
         if missing:
             nodes = f"node{'s' * (len(missing) > 1)} {', '.join(map(str, missing))}"
-            return self._refuse("unreachable", f"the report lacks what {nodes} answered to the probes")
+            return self._refuse("unreachable", f"the report has no probe results for {nodes}")
         return self._claim()
 
     def _listed(self) -> NodeEntry | None:

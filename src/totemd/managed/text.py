@@ -30,7 +30,7 @@ def with_version(text: str, version: int) -> str:
     Raises ConfigError if the text does not parse, and ValueError if the version is out of range.
     """
     if not 0 <= version <= VERSION_MAX:
-        raise ValueError(f"{version} is no version: 0 to {VERSION_MAX} are")
+        raise ValueError(f"invalid version {version}: expected 0 to {VERSION_MAX}")
     lines = text.split("\n")
     totem = [section for section in _sections(parse(text, "configuration")) if section.path == "totem"]
     given = [setting.line for section in totem for setting in section.settings if setting.key == _VERSION_KEY]

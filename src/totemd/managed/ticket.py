@@ -88,13 +88,9 @@ def ticket_ident(digest: bytes) -> str:
 def parse_ticket(text: str) -> Ticket:
     """Parse the ticket in `text`, which may be line-wrapped or surrounded by other text. Raises BadTicket."""
     if len(text) > 2 * TICKET_SIZE_MAX:
-        raise BadTicket(
-            f"this is no ticket: it has {len(text)} characters, and no ticket has more than {TICKET_SIZE_MAX}"
-        )
+        raise BadTicket(f"invalid ticket: it has {len(text)} characters, but the maximum is {TICKET_SIZE_MAX}")
     if PREFIX not in text:
-        raise BadTicket(
-            f'this is no ticket: it does not begin with "{PREFIX}"; copy the whole line that invite printed'
-        )
+        raise BadTicket(f'invalid ticket: it does not begin with "{PREFIX}"; copy the whole line that invite printed')
     for body in candidates(text, PREFIX):
         with suppress(ValueError, TypeError, OperatorError, binascii.Error):
             return _read(_decoded(body))

@@ -193,7 +193,7 @@ class Tickets:
                 ticket = _read(row)
                 tickets._tickets[ticket.digest] = ticket
         except (TypeError, KeyError, AttributeError, RecursionError) as error:
-            raise ValueError(f"no list of tickets: {error}") from None
+            raise ValueError(f"invalid ticket list: {error}") from None
         return tickets
 
 
@@ -217,4 +217,4 @@ def _read_use(use: Any) -> TicketUse:
     match use:
         case [int() as when, str() as who, str() as what, int() as nodeid]:
             return TicketUse(when, clipped(who, WHO_MAX), clipped(what, WHAT_MAX), nodeid)
-    raise ValueError("a ticket with a use that is none")
+    raise ValueError("a ticket with an invalid use record")

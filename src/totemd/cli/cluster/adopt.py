@@ -44,10 +44,10 @@ def adopt(arguments: Namespace) -> int:
     if arguments.undo:
         return _undo(arguments, files)
     if arguments.finish and not files.prepared:
-        raise CommandError("this node is not about to change over: there is nothing to finish")
+        raise CommandError("this node has no prepared adoption: there is nothing to finish")
     if files.agreed or arguments.finish:
         check_pacemaker()
-        progress(arguments, "this node was ready to change over, and does it now")
+        progress(arguments, "this node was prepared for adoption; switching over now")
         files.agree()
         return _change_over(arguments, files)
     secret = None
@@ -61,7 +61,7 @@ def adopt(arguments: Namespace) -> int:
                 (party or Led(arguments, machine, files, group, secret or b"")).run()
     except KeyboardInterrupt:
         if files.prepared and not files.agreed:
-            text = "interrupted; nothing was changed here. If the other nodes change over all the same: "
+            text = "interrupted; nothing was changed on this node. If the other nodes switch over anyway, run "
             tell_failure(f"{text}totemctl cluster adopt --finish", EXIT_INTERRUPTED, as_json=arguments.json)
         raise
     return _change_over(arguments, files)
@@ -94,9 +94,10 @@ def _change_over(arguments: Namespace, files: AdoptionFiles) -> int:
     stood_still_s = time.monotonic() - begun
     if found is None or not found.quorate:
         raise NoQuorumError(
-            f"this node has changed over, and has no quorum after {arguments.timeout:g} s: too few others have. Where "
-            "totemctl cluster status does not show the managed cluster: totemctl cluster adopt --finish. Or back to "
-            "what was, on each node that has changed over: totemctl cluster adopt --undo"
+            f"this node has switched over but has no quorum after {arguments.timeout:g} s: too few other nodes have "
+            "switched. On each node where totemctl cluster status does not show the managed cluster, run totemctl "
+            "cluster adopt --finish. To go back instead, run totemctl cluster adopt --undo on each node that has "
+            "switched"
         )
     found = _await(arguments, cluster_id, lambda status: len(status.members) == count) or found
     files.finish()
@@ -107,8 +108,8 @@ def _change_over(arguments: Namespace, files: AdoptionFiles) -> int:
     facts = {"cluster_name": found.cluster_name, "members": len(here), "absent": absent}
     if absent:
         text += (
-            f"\n{printable(', '.join(absent))} did not come along yet. The others do without; there: totemctl cluster "
-            "adopt --finish"
+            f"\nNot switched over yet: {printable(', '.join(absent))}. The cluster continues without them; on each, "
+            "run totemctl cluster adopt --finish"
         )
     say(arguments, text, **facts, without_quorum_s=round(stood_still_s, 1))
     return 0
@@ -152,8 +153,8 @@ def _restart(arguments: Namespace) -> None:
     )
     if done.returncode:
         raise CommandError(
-            f"{command} failed with status {done.returncode}: see the daemon's log, then repeat this command. The way "
-            "back is totemctl cluster adopt --undo"
+            f"{command} failed with status {done.returncode}: see the daemon's log, then repeat this command. To go "
+            "back, run totemctl cluster adopt --undo"
         )
 
 
@@ -163,25 +164,26 @@ def _restart(arguments: Namespace) -> None:
 def _undo(arguments: Namespace, files: AdoptionFiles) -> int:
     before = files.before
     if before is None:
-        raise CommandError(f"{files.state_dir} has nothing of a ring that this node was in before")
+        raise CommandError(f"{files.state_dir} has no backup of a previous ring: there is nothing to undo")
     committed = committed_change(files.state_dir)
     if committed is not None:
         old, now = (read_configuration(arguments.config, files.nodeid, text=text) for text in (before, committed.text))
         if not can_go_back(now, old):
             raise CommandError(
-                "nodes, votes or quorum options have changed since: nodes that go back and nodes that do not could "
-                "both have quorum. Change that first: totemctl cluster config edit, totemctl cluster remove"
+                "nodes, votes or quorum options have changed since the adoption, so reverted and unreverted nodes "
+                "could both have quorum. Revert those changes first with totemctl cluster config edit or totemctl "
+                "cluster remove"
             )
     check_pacemaker()
-    question = "This node leaves the managed cluster for the ring that it was in before. Go on? [y/N] "
+    question = "This node will leave the managed cluster and return to its previous ring. Continue? [y/N] "
     if not arguments.yes and not asked(question):
-        raise CommandError("nothing was changed; without a terminal say --yes")
+        raise CommandError("nothing was changed; without a terminal, use --yes")
     files.restore()
     _restart(arguments)
     found = _await(arguments, None, lambda status: True)
     if found is None:
-        raise CommandError(f"the daemon does not answer after {arguments.timeout:g} s: see its log")
+        raise CommandError(f"the daemon is not responding after {arguments.timeout:g} s: see its log")
     files.forget()
-    text = "This node is back in the ring that it was in before. Now the next one: quorum is where most nodes are."
+    text = "This node is back in its previous ring. Continue with the next node: the side with most nodes has quorum."
     say(arguments, text, undone=True)
     return 0

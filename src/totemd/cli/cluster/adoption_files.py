@@ -141,7 +141,7 @@ class AdoptionFiles:
     def _read(self, file: Path) -> bytes:
         data = read_file(file, FILE_SIZE_MAX)
         if data is None:
-            raise MachineError(f"{file} is missing; run totemctl cluster adopt anew on all nodes")
+            raise MachineError(f"{file} is missing; run totemctl cluster adopt again on all nodes")
         return data
 
 

@@ -74,7 +74,7 @@ class _Party:
         try:
             return decode(self.secret, event.nodeid, event.data)
         except BadPacket as error:
-            progress(self.arguments, f"node {event.nodeid} says what cannot be read ({error}), which is passed over")
+            progress(self.arguments, f"ignoring an invalid message from node {event.nodeid} ({error})")
             return None
 
     def store(self, offer: Offer, *, same_file: bool) -> None:
@@ -103,7 +103,9 @@ class Led(_Party):
         """Run until the leader orders the switch. Raise CommandError on failure."""
         deadline = time.monotonic() + LEADER_PATIENCE_S
         leader, digest = self._meet(deadline)
-        progress(self.arguments, f"{self.machine.name_of(leader)} leads; waiting until all nodes are ready")
+        progress(
+            self.arguments, f"{self.machine.name_of(leader)} is leading the adoption; waiting until all nodes are ready"
+        )
         for event in self.group:
             if isinstance(event, Delivered):
                 message = self.read(event) if event.nodeid == leader else None
@@ -115,12 +117,12 @@ class Led(_Party):
                 name = self.machine.name_of(leader)
                 if gone[0].reason == "nodedown":
                     raise CommandError(
-                        f"{name} is not heard any more; nothing was changed here. If the other nodes have changed "
-                        "over: totemctl cluster adopt --finish"
+                        f"lost contact with {name}; nothing was changed on this node. If the other nodes have "
+                        "switched over, run totemctl cluster adopt --finish"
                     )
                 # The leader left cleanly, so an order to switch would have been delivered before this event.
                 self.files.forget()
-                raise CommandError(f"{name} has called it off; nothing was changed")
+                raise CommandError(f"{name} cancelled the adoption; nothing was changed")
 
     def _meet(self, deadline: float) -> tuple[NodeId, bytes]:
         """Wait for the leader's announcement and reply. Return its node id and its configuration's digest."""
@@ -131,14 +133,14 @@ class Led(_Party):
                 message = self.read(event)
             except WrongCode:
                 raise CommandError(
-                    f"this is not the code that {self.machine.name_of(event.nodeid)} has printed"
+                    f"wrong code: it is not the one that {self.machine.name_of(event.nodeid)} printed"
                 ) from None
             if isinstance(message, Here):
                 self.send(self.machine.card)
                 return event.nodeid, message.digest
         raise CommandError(
-            "no other node of this ring leads. Run totemctl cluster adopt without a code on one node, and leave it "
-            "running; then with the code that it prints on the others"
+            "no other node of this ring is leading an adoption. Run totemctl cluster adopt without a code on one "
+            "node and leave it running, then run it on the others with the code that it prints"
         )
 
 
@@ -162,7 +164,7 @@ class Leading(_Party):
     def run(self) -> None:
         """Run until all nodes are ordered to switch. Raise CommandError on failure."""
         if not self.arguments.yes and not sys.stdin.isatty():
-            raise CommandError("there is nobody to ask whether to begin once all nodes are ready: say --yes")
+            raise CommandError("cannot ask for confirmation without a terminal: use --yes")
         if len(self.machine.names) > 1:
             self._tell_code()
         deadline = time.monotonic() + OTHERS_PATIENCE_S
@@ -201,7 +203,7 @@ class Leading(_Party):
         self._waits_for = missing
         offer = self._leader.next_offer()
         if offer is not None:
-            progress(self.arguments, "all nodes are there, and get what they need")
+            progress(self.arguments, "all nodes have connected; sending the configuration and keys")
             self.send(offer)
 
     def _take(self, event: Delivered | MembersChanged | None) -> bool:
@@ -220,14 +222,16 @@ class Leading(_Party):
             message = self.read(event)
         except WrongCode:
             raise CommandError(
-                f"{self.machine.name_of(event.nodeid)} leads already: run this command here with the code that it "
-                "printed"
+                f"{self.machine.name_of(event.nodeid)} is already leading an adoption: run this command here with the "
+                "code that it printed"
             ) from None
         if message is None:
             return False
         self._leader.receive(event.nodeid, message)
         for nodeid, reason in self._leader.unfit.items():
-            raise CommandError(f"{self.machine.name_of(nodeid)} cannot change over, so no node does: {reason}")
+            raise CommandError(
+                f"adoption cancelled because {self.machine.name_of(nodeid)} cannot switch over: {reason}"
+            )
         if isinstance(message, Offer):
             self.store(message, same_file=True)
         return self.goes(message)
@@ -238,8 +242,8 @@ class Leading(_Party):
         for nodeid, card in cards.items():
             if card.version != own:
                 raise CommandError(
-                    f"{self.machine.name_of(nodeid)} has totemd {card.version}, and this node {own}: "
-                    "install the same version on all, and restart the daemons one by one"
+                    f"{self.machine.name_of(nodeid)} runs totemd {card.version} but this node runs {own}: install the "
+                    "same version on all nodes and restart the daemons one by one"
                 )
         nodes = {nodeid: AdoptedNode(card.name, card.uuid, card.public_key) for nodeid, card in cards.items()}
         text, self._left_out = adopted_text(
@@ -258,8 +262,8 @@ class Leading(_Party):
         code = code_of(self.secret)
         others = [self.machine.name_of(nodeid) for nodeid in self.machine.names if nodeid != self.machine.nodeid]
         text = (
-            f"Leave this running. Now on each other node ({', '.join(others)}):\n  totemctl cluster adopt {code}\n"
-            "Nothing changes before all of them are ready and you have agreed here."
+            f"Leave this running. On each other node ({', '.join(others)}), run:\n  totemctl cluster adopt {code}\n"
+            "Nothing changes until all of them are ready and you confirm here."
         )
         say(self.arguments, text, code=code, nodes=others)
 
@@ -270,18 +274,19 @@ class Leading(_Party):
         if transport is not configuration.transport.kind:
             lines.append(f"The transport will be {transport.value} instead of {configuration.transport.kind.value}.")
         if self._left_out:
-            lines.append(f"Left out, for no managed cluster has it: {', '.join(self._left_out)}.")
+            lines.append(f"Settings removed because managed clusters do not use them: {', '.join(self._left_out)}.")
         differing = [
             self.machine.name_of(nodeid)
             for nodeid, card in self._leader.cards.items()
             if card.digest != self.machine.card.digest
         ]
         if differing:
-            lines.append(f"The file of this node replaces another one on: {', '.join(differing)}.")
+            lines.append(f"This node's configuration will replace a different one on: {', '.join(differing)}.")
         lines.append(
-            f"All daemons are restarted now, and what requires them (pacemaker). Messages stand still for {STANDSTILL}."
+            "All daemons will restart now, along with services that require them (pacemaker). Messages pause for "
+            f"{STANDSTILL}."
         )
         if not self.arguments.json:
             print("\n".join(lines), flush=True)
-        if not self.arguments.yes and not asked("Change over? [y/N] "):
-            raise CommandError("called off; nothing was changed")
+        if not self.arguments.yes and not asked("Switch over? [y/N] "):
+            raise CommandError("cancelled; nothing was changed")

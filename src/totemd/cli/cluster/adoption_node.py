@@ -38,11 +38,9 @@ class AdoptedMachine:
         self.configuration = read_configuration(arguments.config, str(self.nodeid))
         _check_quorum(status, sum(self.configuration.votes.values()), self.configuration.quorum)
         _check_nodes(client, prepared=files.prepared)
-        differing = [
-            warning.text for warning in status.warnings if warning.kind in ("nodelist", "options", "transport")
-        ]
+        differing = [warning.text for warning in status.warnings if warning.kind in DIFFERENCES]
         if differing:
-            raise CommandError(f"the nodes' files differ, which is to be put right first: {'; '.join(differing)}")
+            raise CommandError(f"the nodes' configuration files differ; fix that first: {'; '.join(differing)}")
         check_pacemaker()
         self.text = read_text(Path(arguments.config))
         self.names = {node.nodeid: printable(node.name or node.address) for node in self.configuration.nodes}
@@ -81,15 +79,15 @@ class AdoptedMachine:
 def _check_daemon(arguments: Namespace, status: Status) -> None:
     running = status.configuration
     if running is None or status.version != __version__:
-        raise CommandError(f"the daemon is totemd {status.version}, and this is {__version__}: restart the daemon")
+        raise CommandError(f"the daemon is totemd {status.version} but totemctl is {__version__}: restart the daemon")
     if running.cluster_id is not None:
-        raise CommandError(f"{status.cluster_name} is a managed cluster already: totemctl cluster status")
+        raise CommandError(f"{status.cluster_name} is already a managed cluster: see totemctl cluster status")
     if Path(running.file).absolute() != Path(arguments.config).absolute():
-        raise CommandError(f"the daemon has its configuration from {running.file}: say --config {running.file}")
+        raise CommandError(f"the daemon reads its configuration from {running.file}: use --config {running.file}")
     if not status.cluster_name:
-        raise CommandError("the cluster has no name: write cluster_name into section totem of all files, and restart")
+        raise CommandError("the cluster has no name: set totem.cluster_name on all nodes and restart the daemons")
     if arguments.restart is None and not has_unit():
-        raise CommandError("no unit of systemd runs the daemon here: say how it is restarted, with --restart COMMAND")
+        raise CommandError("the daemon is not run by a systemd unit: use --restart COMMAND to restart it")
 
 
 def check_pacemaker() -> None:
@@ -106,11 +104,11 @@ def _check_nodes(client: BlockingClient, *, prepared: bool) -> None:
     if not absent:
         return
     text = f"not all nodes are in the ring: {printable(', '.join(absent))} "
-    text += "missing. Start them, or take them out of the nodelist of all files (and totemctl reload)"
+    text += "missing. Start them, or remove them from the nodelist on all nodes and run totemctl reload"
     if prepared:
         text += (
-            ". This node was ready to change over, and was interrupted: if the others have done it (totemctl cluster "
-            "status there), totemctl cluster adopt --finish brings it after them"
+            ". An adoption was interrupted on this node: if the others have switched over (see totemctl cluster "
+            "status there), run totemctl cluster adopt --finish here"
         )
     raise CommandError(text)
 
@@ -118,25 +116,25 @@ def _check_nodes(client: BlockingClient, *, prepared: bool) -> None:
 def _check_quorum(status: Status, votes: int, quorum: QuorumSettings) -> None:
     """Raise CommandError if the quorum settings could give both the old and the new ring quorum."""
     if quorum.provider is None:
-        raise CommandError("there is no quorum without provider: corosync_votequorum in section quorum; write it there")
+        raise CommandError("no quorum provider is configured: set provider: corosync_votequorum in the quorum section")
     unsafe = {
         "last_man_standing": quorum.last_man_standing,
         "allow_downscale": quorum.allow_downscale,
-        "two_node and without wait_for_all": quorum.two_node and not quorum.wait_for_all,
+        "two_node but without wait_for_all": quorum.two_node and not quorum.wait_for_all,
         # A freshly restarted node does not know about nodes that precede it in the list.
-        "a list in auto_tie_breaker_node and without wait_for_all": (
+        "a list in auto_tie_breaker_node but without wait_for_all": (
             quorum.tie_breaker is TieBreaker.LIST and not quorum.wait_for_all
         ),
     }
     for option in (name for name, given in unsafe.items() if given):
         raise CommandError(
-            f"with {option}, nodes that have changed over and nodes that have not could both have quorum: take it out "
-            "of section quorum of all files and restart the daemons one by one; it may come back afterwards "
-            "(totemctl cluster config edit)"
+            f"with {option}, nodes that have switched over and nodes that have not could both have quorum: remove it "
+            "from the quorum section on all nodes and restart the daemons one by one. You can restore it afterwards "
+            "with totemctl cluster config edit"
         )
     if status.votes.expected < votes:
         raise CommandError(
-            f"{status.votes.expected} votes are expected, and the nodes have {votes}: nodes that have changed over and "
-            f"nodes that have not could both have quorum. Have all expected first: totemctl expected {votes}, and no "
-            "expected_votes in section quorum"
+            f"expected votes is {status.votes.expected} but the nodes have {votes}, so nodes that have switched over "
+            f"and nodes that have not could both have quorum. Run totemctl expected {votes} and remove expected_votes "
+            "from the quorum section first"
         )

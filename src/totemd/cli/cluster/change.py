@@ -43,7 +43,7 @@ def apply(arguments: Namespace) -> int:
         text = read_text(path)
         base = _base_version(text, path, now, force=arguments.force)
         if digest(text) == digest(now.text or ""):
-            return _nothing_to_do(arguments, f"{path} means the same as version {now.version}", now.version)
+            return _nothing_to_do(arguments, f"{path} is equivalent to version {now.version}", now.version)
         warnings = new_warnings(client, text, path)
         if arguments.dry_run:
             outcome = client.config_validate(text)
@@ -66,7 +66,7 @@ def renew_session(arguments: Namespace) -> int:
     """Run `totemctl cluster renew-session`."""
     with connect(arguments) as client:
         client.renew_session()
-    say(arguments, "This node seals in a new session.", renewed=True)
+    say(arguments, "This node started a new encryption session.", renewed=True)
     return EXIT_OK
 
 
@@ -75,7 +75,7 @@ def edit(arguments: Namespace) -> int:
     with connect(arguments) as client:
         now = client.config_show()
     if now.text is None:
-        raise CommandError("the daemon does not give the text of the version in force")
+        raise CommandError("the daemon did not return the text of the current version")
     directory = Path(tempfile.mkdtemp(prefix="totemctl-"))
     copy = directory / "corosync.conf"
     copy.write_text(now.text, encoding="utf-8")
@@ -87,13 +87,13 @@ def edit(arguments: Namespace) -> int:
         if _is_unchanged(copy, now.text):
             raise
         told = True
-        raise CommandError(f"{error}; what you wrote is kept in {copy}") from None
+        raise CommandError(f"{error}; your edits are saved in {copy}") from None
     finally:
         # Keep the user's edits after any failure: a rejection, a lost connection, Ctrl-C and so on.
         if status == EXIT_OK or _is_unchanged(copy, now.text):
             shutil.rmtree(directory)
         elif not told:
-            print(f"totemctl: what you wrote is kept in {copy}", file=sys.stderr)
+            print(f"totemctl: your edits are saved in {copy}", file=sys.stderr)
     return status
 
 
@@ -126,13 +126,13 @@ def _base_version(text: str, path: str, now: ConfigurationVersion, *, force: boo
     try:
         version = now.committed_version if number is None else int(number)
     except ValueError:
-        raise CommandError(f"{path}: config_version is {number!r}, which is no number") from None
+        raise CommandError(f"{path}: invalid config_version {number!r}: expected a number") from None
     if version >= now.committed_version or force:
         return now.committed_version
     raise CommandError(
-        f"{path} was made from version {version} of the configuration, and version {now.committed_version} is in "
-        "force: it would undo what was changed since. See the difference (config diff), make the change in the newer "
-        "text (config edit), or say --force"
+        f"{path} is based on configuration version {version} but the current version is {now.committed_version}, so "
+        "applying it would undo later changes. Compare them (config diff), edit the current version (config edit), "
+        "or use --force"
     )
 
 
@@ -176,7 +176,7 @@ def _edited(copy: Path, now: ConfigurationVersion, arguments: Namespace) -> str 
         if problem is None:
             # With --json, standard output is reserved for the result object.
             told = sys.stderr if arguments.json else sys.stdout
-            told.write(shown(difference(now.text, text, f"version {now.version}", "what you wrote")))
+            told.write(shown(difference(now.text, text, f"version {now.version}", "your edits")))
             told.flush()
             with connect(arguments) as client:
                 new_warnings(client, text, str(copy))
@@ -206,7 +206,7 @@ def _run_editor(copy: Path) -> None:
     except (OSError, ValueError) as error:
         raise CommandError(f"cannot run the editor {editor!r}: {error}; set VISUAL or EDITOR") from None
     if ended.returncode != 0:
-        raise CommandError(f"the editor {editor!r} ended with status {ended.returncode}; nothing was applied")
+        raise CommandError(f"the editor {editor!r} exited with status {ended.returncode}; nothing was applied")
 
 
 # Progress of a change
@@ -234,11 +234,12 @@ class _Change:
             outcome = await self._followed(client)
             if not outcome.accepted:
                 return self._tell_refusal(outcome)
-            self._say(f"Version {outcome.version} is in force on all members.")
+            self._say(f"Version {outcome.version} is active on all members.")
             for reason in outcome.reasons:
                 name = printable(reason.name or f"node {reason.nodeid}")
                 self._say(
-                    f"{name} cannot store it, and has no vote on changes until it has: {printable(reason.reason)}."
+                    f"{name} cannot store this version and cannot vote on changes until it does: "
+                    f"{printable(reason.reason)}."
                 )
             confirmed = await self._confirmed(client, outcome.version)
         if self._arguments.json:
@@ -246,12 +247,12 @@ class _Change:
             waiting = {"after_restart": outcome.after_restart, "not_stored": outcome.reasons}
             print_json({**facts, **waiting, "warnings": self._warnings})
         elif confirmed:
-            print("It is confirmed: there is quorum with it.")
+            print("Confirmed: the cluster has quorum with this version.")
             tell_restart(outcome)
         else:
             print(
-                "totemctl: there is no quorum with it (yet); nodes go back to the version before by themselves where "
-                "that is safe. totemctl cluster config history tells",
+                "totemctl: no quorum with this version yet; nodes roll back to the previous version automatically "
+                "where that is safe. See totemctl cluster config history",
                 file=sys.stderr,
             )
         return 0 if confirmed else NOT_QUORATE
@@ -309,9 +310,9 @@ class _Change:
         if self._arguments.json:
             print_json({"accepted": False, "undecided": outcome.undecided, **_reasons(outcome)})
         elif outcome.undecided:
-            print_refusal("it is not known yet what becomes of it (totemctl cluster config history)", outcome)
+            print_refusal("the outcome is not known yet (see totemctl cluster config history)", outcome)
         else:
-            print_refusal("refused, and nothing was changed", outcome)
+            print_refusal("refused; nothing was changed", outcome)
         return status
 
     def _say(self, text: str) -> None:

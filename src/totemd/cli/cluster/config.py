@@ -36,7 +36,7 @@ def show(arguments: Namespace) -> int:
     with connect(arguments) as client:
         found = client.config_show(arguments.version)
     if found.text is None:
-        raise CommandError(f"the text of version {found.version} is not kept any more")
+        raise CommandError(f"the text of version {found.version} is no longer kept")
     if arguments.json:
         print_json(found)
     else:
@@ -51,7 +51,7 @@ def diff(arguments: Namespace) -> int:
     with connect(arguments) as client:
         found = client.config_show(arguments.version)
     if found.text is None:
-        raise CommandError(f"the text of version {found.version} is not kept any more")
+        raise CommandError(f"the text of version {found.version} is no longer kept")
     path = arguments.file or found.file
     text = read_text(path)
     lines = difference(found.text, text, f"version {found.version}", path)
@@ -62,7 +62,7 @@ def diff(arguments: Namespace) -> int:
     elif lines:
         sys.stdout.write(shown(lines))
         if not different:
-            print("Both mean the same.")
+            print("The two are equivalent.")
     else:
         print(f"{path} is version {found.version}.")
     return DIFFERENT if different else SAME
@@ -80,10 +80,10 @@ def validate(arguments: Namespace) -> int:
         facts = {"file": path, "valid": outcome.accepted, "reasons": outcome.reasons, "why": outcome.why}
         print_json({**facts, "after_restart": outcome.after_restart, "warnings": warnings})
     elif outcome.accepted:
-        print(f"{path} would do: every node that is present accepts it. Nothing was changed.")
+        print(f"{path} is valid: every node that is present accepts it. Nothing was changed.")
         tell_restart(outcome)
     else:
-        print_refusal(f"{path} would not do", outcome)
+        print_refusal(f"{path} would be refused", outcome)
     return 0 if outcome.accepted else REFUSED if outcome.quorate else NOT_QUORATE
 
 
@@ -111,7 +111,7 @@ def history_text(entries: tuple[HistoryEntry, ...], now: ConfigurationVersion) -
         lines.append(f"{mark}{entry.version:>6}  {when:<19}  {entry.kind:<10}  {entry.outcome:<11}  {what}")
         lines += [f"{'':>9}{printable(entry.why)}"] if entry.why else []
         lines += [f"{'':>9}{printable(r.name or f'node {r.nodeid}')}: {printable(r.reason)}" for r in entry.reasons]
-    lines.append("* in force" if now.confirmed else "* in force, not confirmed yet")
+    lines.append("* current" if now.confirmed else "* current, not confirmed yet")
     return "\n".join(lines) + "\n"
 
 
@@ -131,15 +131,15 @@ def keygen(arguments: Namespace) -> int:
             os.close(descriptor)
     except FileExistsError:
         raise CommandError(
-            f"{file} exists, and is left as it is: whoever has it could read the ring no more without it. Move it away "
-            "first, or name another file"
+            f"{file} already exists and was not overwritten, because nodes that use it would lose access to the ring. "
+            "Move it away first, or choose another file"
         ) from None
     except OSError as error:
         raise CommandError(f"cannot write {file}: {error.strerror}") from None
     if arguments.json:
         print_json({"file": str(file), "size": KEY_SIZE})
     else:
-        print(f"{file} has a new key of {KEY_SIZE} bytes. All nodes of the ring need the same, readable by root alone.")
+        print(f"Wrote a new {KEY_SIZE}-byte key to {file}. Copy it to all nodes of the ring, readable only by root.")
     return 0
 
 
@@ -160,7 +160,7 @@ def read_text(path: str) -> str:
             with open(path, "rb") as opened:
                 data = opened.read(FILE_SIZE_MAX + 1)
         if len(data) > FILE_SIZE_MAX:
-            raise CommandError(f"{path} has more than {FILE_SIZE_MAX} bytes, which no configuration has")
+            raise CommandError(f"{path} is too large for a configuration: more than {FILE_SIZE_MAX} bytes")
     except OSError as error:
         raise CommandError(f"cannot read {path}: {error.strerror}") from None
     if not data.strip():
@@ -170,7 +170,7 @@ def read_text(path: str) -> str:
         if legible(line) != line:
             # Reject the text rather than guess its encoding and send the guess to all nodes.
             raise ConfigError(
-                f'"{legible(line).strip()}" is not UTF-8, which a text for all nodes must be; save the file as '
+                f'"{legible(line).strip()}" is not UTF-8, which a replicated configuration requires; save the file as '
                 f"UTF-8, or convert it, for example: iconv -f WINDOWS-1252 -t UTF-8 {path} > new.conf",
                 file=path,
                 line=number,
@@ -210,9 +210,9 @@ def tell_restart(outcome: ChangeOutcome) -> None:
     """Print the settings that take effect only after a restart."""
     if outcome.after_restart:
         print(
-            f"Only when the daemons are started anew: {', '.join(map(printable, outcome.after_restart))}.\n"
-            "What concerns the packets (transport, ciphers, sizes) must change on all nodes at once: stop all daemons,"
-            "\nthen start them. A node that is restarted by itself is not with the others any more."
+            f"Takes effect only after a restart: {', '.join(map(printable, outcome.after_restart))}.\n"
+            "Packet settings (transport, ciphers, sizes) must change on all nodes at once: stop all daemons,"
+            "\nthen start them. A node that is restarted alone loses contact with the others."
         )
 
 

@@ -76,13 +76,13 @@ def _report(arguments: Namespace, files: NodeFiles, name: str, addresses: list[s
     lines = [f"warning: {warning}" for warning in warnings]
     lines += [
         f"The cluster {arguments.name} has one node: {arguments.node_id}, {name}, {', '.join(addresses)}.",
-        f"  {files.config}  its configuration, which is the same on all nodes",
-        f"  {files.key}  its key, which nobody else may see",
-        f"  {files.identity}  who this node is",
+        f"  {files.config}  the configuration, identical on all nodes",
+        f"  {files.key}  the cluster key; keep it secret",
+        f"  {files.identity}  this node's identity",
         "Next:",
         f"  {files.start_hint()}",
-        *([f"  {copy_hint:<28} keeps the cluster's files, beside the daemon"] if copy_hint else []),
-        "  totemctl cluster status      has it quorum?",
+        *([f"  {copy_hint:<28} runs a replica of the shared files"] if copy_hint else []),
+        "  totemctl cluster status      shows whether it has quorum",
         "  totemctl cluster invite      prints a ticket for the next node",
     ]
     return "\n".join(lines)
@@ -92,13 +92,13 @@ def _own_addresses(arguments: Namespace) -> list[str]:
     """Return this host's address on each network. Raise CommandError if the given addresses are unusable."""
     given = given_addresses(arguments)
     if len(given) > LINKS_MAX:
-        raise CommandError(f"{len(given)} addresses are given; a cluster has up to {LINKS_MAX} networks")
+        raise CommandError(f"{len(given)} addresses given, but a cluster has at most {LINKS_MAX} links")
     found = [_own_address(address) for address in given] or [_own_address(None)]
     for address in found:
         if found.count(address) > 1:
-            raise CommandError(f"{address} is given twice; each network needs an address of its own")
+            raise CommandError(f"{address} is given twice; each link needs its own address")
         if (":" in address) != (":" in found[0]):
-            raise CommandError(f"{found[0]} and {address} are of different IP versions; all networks need the same")
+            raise CommandError(f"{found[0]} and {address} have different IP versions; all links must use the same")
     return found
 
 
@@ -110,24 +110,24 @@ def _own_address(given: str | None) -> str:
     if given is not None:
         parsed = numeric(given)
         if parsed is None:
-            raise CommandError(f'"{given}" is no IP address')
+            raise CommandError(f'"{given}" is not an IP address')
         if needs_zone(given):
             raise CommandError(
-                f"{given} is a link-local address, over which no node could join; choose a routable or unique local "
+                f"{given} is a link-local address, which nodes cannot join over; choose a routable or unique local "
                 "(fd00::/8) address"
             )
         if str(parsed) not in own and not parsed.is_loopback:
-            raise CommandError(f"no interface has the address {given}; this machine has {', '.join(own)}")
+            raise CommandError(f"no interface has the address {given}; this host has {', '.join(own)}")
         return str(parsed)
     usable = [address for address in own if not is_loopback(address) and not ip_address(address).is_link_local]
     found = [address for address in _resolved_hostname() if address in usable] or usable
     if len(found) == 1:
         return found[0]
     if not found:
-        raise CommandError("this machine has no address but the loopback one; give it one, or say --address A")
+        raise CommandError("this host has only a loopback address; configure another, or use --address A")
     raise CommandError(
-        f"this machine has several addresses: {', '.join(found)}; choose the one that the other nodes shall use with "
-        "--address A"
+        f"this host has several addresses: {', '.join(found)}; use --address A to choose the one that other nodes "
+        "should use"
     )
 
 
@@ -148,7 +148,8 @@ def _subnet_warnings(addresses: list[str]) -> list[str]:
     for one, other in combinations(filter(subnets.__contains__, addresses), 2):
         if subnets[one] == subnets[other]:
             found[other] = (
-                f"{one} and {other} are in one subnet, {subnets[one]}: if that is one network, both fail with it"
+                f"{one} and {other} are in the same subnet, {subnets[one]}: if they share a network, both links fail "
+                "together"
             )
     return list(found.values())
 
@@ -165,8 +166,8 @@ def _multicast_warnings(arguments: Namespace, address: str) -> list[str]:
         found += _name_warnings(arguments.name, group, ipv6)
     if heard := _heard(group, port, address):
         found.append(
-            f"somebody ({heard}) sends to {group} port {port} already. If this machine is to belong to that cluster: "
-            "totemctl cluster join --replace, with a ticket of it. If not, better choose --mcast-addr or --mcast-port "
+            f"another host ({heard}) is already sending to {group} port {port}. To join that cluster, get a ticket "
+            "from it and run totemctl cluster join --replace. Otherwise choose another --mcast-addr or --mcast-port "
             "before you start the daemon"
         )
     return found
@@ -179,7 +180,7 @@ def _name_warnings(name: str, group: str, ipv6: bool) -> list[str]:
     last = int(multicast_address(name, ipv6=True).rpartition(":")[2] or "0", 16) & 0xFF
     if last not in (0, 0xFF):
         return []
-    text = f"twice as many names as usual have the multicast address {group} of the name {name}; if there are other "
+    text = f"twice as many names as usual map to {group}, the multicast address of {name}; if there are other "
     return [text + "clusters in this network, compare them with totemctl cluster mcast-addr"]
 
 

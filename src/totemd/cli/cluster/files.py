@@ -86,8 +86,8 @@ class NodeFiles:
         if self.joining.exists() and [file for _, file in pieces] == [self.identity]:
             # The identity is from a join that was killed before it received anything from the cluster.
             pieces = []
-        found = [f"there is {what}: {file}" for what, file in pieces]
-        found += [f"there are replicated changes: {path}" for path in self._histories()]
+        found = [f"found {what}: {file}" for what, file in pieces]
+        found += [f"found a configuration history: {path}" for path in self._histories()]
         return found
 
     def check_unused(self, command: str) -> None:
@@ -95,8 +95,9 @@ class NodeFiles:
         found = self.leftovers()
         if found:
             raise CommandError(
-                f"this machine is a node already, so {command} would destroy something: {'; '.join(found)}. To take it "
-                "out of its cluster: totemctl cluster leave; to put the files aside: totemctl cluster separate"
+                f"this host is already a node, and {command} would overwrite its files: {'; '.join(found)}. Run "
+                "totemctl cluster leave to remove it from its cluster, or totemctl cluster separate to move the "
+                "files aside"
             )
 
     def put_aside(self) -> None:
@@ -111,8 +112,8 @@ class NodeFiles:
                     self._moved.append(path)
         except OSError as error:
             raise MachineError(
-                f"cannot put everything into {self.aside}: {error.strerror or error}; what is there already is out of "
-                "the way, run the command again for the rest"
+                f"cannot move all files to {self.aside}: {error.strerror or error}; run the command again to move the "
+                "rest"
             ) from error
 
     def check_text(self, text: str, node: str) -> Configuration:
@@ -158,18 +159,18 @@ class NodeFiles:
         if configuration.seal is not None and self.keyfile_setting is None:
             keyfile = configuration.seal.keyfile
             if keyfile != DEFAULT_KEYFILE:
-                found.append(f"its key in {keyfile}: if that is right, say --keyfile {keyfile}")
+                found.append(f"its key in {keyfile}: if that is intended, use --keyfile {keyfile}")
         state_dir = configuration.system.state_dir
         if state_dir is not None and Path(state_dir) != self.state_dir and not state_dir_given:
-            found.append(f"its state in {state_dir}: if that is right, say --state-dir {state_dir}")
+            found.append(f"its state in {state_dir}: if that is intended, use --state-dir {state_dir}")
         found += [
-            f"its log in {path}: only files under {LOG_DIRECTORY} can be given by a cluster that is joined"
+            f"its log in {path}: a cluster may only set log files under {LOG_DIRECTORY}"
             for path in log_files(configuration)
             if not is_below_log_directory(path)
         ]
         if found:
             raise CommandError(
-                "nothing is written, for the cluster's configuration would have this machine keep "
+                "nothing was written, because the cluster's configuration would make this host store "
                 + "; and ".join(found)
             )
 
@@ -224,7 +225,7 @@ class NodeFiles:
             if self._moved:
                 self.aside.rmdir()
         except OSError as error:
-            raise MachineError(f"cannot put back what is in {self.aside}: {error.strerror or error}") from error
+            raise MachineError(f"cannot restore the files from {self.aside}: {error.strerror or error}") from error
 
     def start_hint(self) -> str:
         """Return the command that starts the daemon."""

@@ -49,7 +49,7 @@ def begin(config: str | Path, state: Path = Path(STATE)) -> str:
     try:
         put_aside(state)
     except OSError as error:
-        return f"the files of an earlier cluster are in the way, and cannot be put aside: {state}: {error.strerror}"
+        return f"cannot move a previous cluster's shared files aside: {state}: {error.strerror}"
     return switch_on(config, state)
 
 
@@ -64,7 +64,8 @@ def switch_on(config: str | Path, state: Path = Path(STATE)) -> str:
         done = systemctl("enable", FILES_UNIT)
         if done.returncode:
             return (
-                f"there is no copy of the cluster's files: systemctl enable {FILES_UNIT} failed: {done.stderr.strip()}"
+                f"this node has no replica of the shared files: systemctl enable {FILES_UNIT} failed: "
+                f"{done.stderr.strip()}"
             )
         # If this fails, the service creates the directory. systemd sets its owner in either case.
         with suppress(OSError):
@@ -108,4 +109,4 @@ def about_secrets(found: list[str]) -> str:
     listed = "".join(f"\n  {printable(path)}" for path in found[:NAMED_MAX]) + (
         f"\n  and {more} more" if more > 0 else ""
     )
-    return f"\nIt may have seen these secrets in the cluster's files: replace them.{listed}"
+    return f"\nThe node may have seen these secrets in the shared files: replace them.{listed}"

@@ -89,16 +89,14 @@ def _join(arguments: Namespace, signals: Signals) -> int:
     if begun and (running := _running_node(arguments)) is not None:
         nodeid, cluster = running
         if cluster != ticket.cluster:
-            raise CommandError(
-                f'a daemon of the cluster "{cluster}" runs on this machine, and the ticket is of another'
-            )
+            raise CommandError(f'this host runs a daemon of cluster "{cluster}", but the ticket is for another cluster')
         # An earlier attempt completed everything but the final wait.
         return _finish(arguments, files, Finish(nodeid, 0), deadline, name, ticket.cluster, None)
     replaces = _check_free(arguments, files, begun)
     identity = (load_identity(files.state_dir) if begun else None) or new_identity(os.urandom)
     attempt = _Attempt(arguments, ticket, identity, name, files)
     with (
-        telling(arguments, lambda: _PLACE if attempt.reported else "the cluster has nothing of this machine"),
+        telling(arguments, lambda: _PLACE if attempt.reported else "the cluster has no record of this host"),
         _undone_unless_listed(attempt, begun),
     ):
         with signals.held():
@@ -107,9 +105,7 @@ def _join(arguments: Namespace, signals: Signals) -> int:
         finish = _join_in_time(attempt, deadline)
         hint = _start(arguments, files)
     if hint is not None:
-        text = (
-            f"This machine is node {finish.nodeid} ({name}) of {ticket.cluster}, without votes until it is a member.\n"
-        )
+        text = f"This host is node {finish.nodeid} ({name}) of {ticket.cluster}, without votes until it is a member.\n"
         text += f"Start its daemon within {finish.patience_s} s:\n  {hint}{_about_copy(files)}"
         facts = {"nodeid": finish.nodeid, "name": name, "cluster_name": ticket.cluster, "put_aside": aside}
         say(arguments, text, **facts, counted=False, start=hint)
@@ -118,12 +114,10 @@ def _join(arguments: Namespace, signals: Signals) -> int:
 
 
 _PLACE: Final = (
-    "this machine may have its place in the cluster, without votes, and its daemon may have been started: totemctl "
-    "cluster join with the same ticket (without --replace) goes on from here, totemctl cluster leave takes it back"
+    "this host may already be in the nodelist, without votes, and its daemon may have been started. To resume, run "
+    "totemctl cluster join with the same ticket (without --replace); to undo, run totemctl cluster leave"
 )
-_DAEMON: Final = (
-    "the daemon runs, and this machine becomes a member all the same. To take that back: totemctl cluster leave"
-)
+_DAEMON: Final = "the daemon is running, and this host will become a member anyway. To undo, run totemctl cluster leave"
 
 
 def _finish(
@@ -134,7 +128,7 @@ def _finish(
         _wait_until_counted(arguments, finish.nodeid, deadline)
     files.end_joining()
     facts = {"nodeid": finish.nodeid, "name": name, "cluster_name": cluster, "put_aside": aside}
-    text = f"This machine is node {finish.nodeid} ({name}) of {cluster}.{_about_copy(files)}"
+    text = f"This host is node {finish.nodeid} ({name}) of {cluster}.{_about_copy(files)}"
     say(arguments, text, **facts, counted=True)
     return 0
 
@@ -142,7 +136,7 @@ def _finish(
 def _about_copy(files: NodeFiles) -> str:
     """Return instructions for starting the replica of the shared files, if the user has to do that."""
     hint = files_copy.start_hint(files.config)
-    return f"\nBeside the daemon, for the cluster's files:\n  {hint}" if hint else ""
+    return f"\nTo run a replica of the shared files:\n  {hint}" if hint else ""
 
 
 def _check_wishes(arguments: Namespace, ticket: Ticket) -> None:
@@ -152,11 +146,11 @@ def _check_wishes(arguments: Namespace, ticket: Ticket) -> None:
             ip_address(address)
         except ValueError:
             option = "--address" if address == arguments.address else "--link"
-            raise WrongUsage(f'{option}: "{address}" is no IP address; names are not looked up') from None
+            raise WrongUsage(f'{option}: "{address}" is not an IP address; host names are not resolved') from None
     if arguments.votes is not None and arguments.votes > ticket.votes:
         raise WrongUsage(
-            f"--votes: this ticket is for a node with {ticket.votes} vote{'' if ticket.votes == 1 else 's'} at most, "
-            f"not {arguments.votes}; invite --votes {arguments.votes} makes another"
+            f"--votes: this ticket allows at most {ticket.votes} vote{'' if ticket.votes == 1 else 's'}, not "
+            f"{arguments.votes}; get another with invite --votes {arguments.votes}"
         )
 
 
@@ -167,14 +161,15 @@ def _check_free(arguments: Namespace, files: NodeFiles, begun: bool) -> bool:
     """
     if (running := _running_node(arguments)) is not None:
         raise CommandError(
-            f'this machine is node {running[0]} of the cluster "{running[1]}" already, and its daemon runs: the ticket '
-            "is for a new machine. To have this one join anew: totemctl cluster leave (or, if it was removed already: "
-            f"systemctl stop {daemon_unit()}), then totemctl cluster join --replace"
+            f'this host is already node {running[0]} of cluster "{running[1]}" and its daemon is running; tickets are '
+            f"for new hosts. To join again, run totemctl cluster leave (or systemctl stop {daemon_unit()} if the node "
+            "was already removed), then totemctl cluster join --replace"
         )
     found = [] if begun else files.leftovers()
     if found and not arguments.replace:
         raise CommandError(
-            f"this machine is a node already: {'; '.join(found)}. To put that aside and join as a new node: --replace"
+            f"this host is already a node: {'; '.join(found)}. Use --replace to move these files aside and join as a "
+            "new node"
         )
     return bool(found)
 
@@ -182,7 +177,9 @@ def _check_free(arguments: Namespace, files: NodeFiles, begun: bool) -> bool:
 def _put_aside(arguments: Namespace, files: NodeFiles) -> str:
     """Move the old files away and return their new directory."""
     files.put_aside()
-    progress(arguments, f"keeping the earlier cluster's files in {files.aside}; they come back if this fails early")
+    progress(
+        arguments, f"moving the previous cluster's files to {files.aside}; they are restored if the join fails early"
+    )
     return str(files.aside)
 
 
@@ -249,7 +246,7 @@ class _Attempt:
                 votes=self._ticket.votes if self._arguments.votes is None else self._arguments.votes,
                 nodeid=self._arguments.node_id,
             )
-            progress(self._arguments, "connected to the member that gave the ticket")
+            progress(self._arguments, "connected to the member that issued the ticket")
             actions = joiner.connected()
             while True:
                 for action in actions:
@@ -259,9 +256,9 @@ class _Attempt:
                 try:
                     actions = joiner.receive(_receive(connection))
                 except BadPacket as error:
-                    raise JoinFailed(f"the member sent what is no message of ours: {error}") from None
+                    raise JoinFailed(f"the member sent an invalid message: {error}") from None
                 except OSError as error:
-                    text = f"the connection to the member broke: {error.strerror or error}"
+                    text = f"the connection to the member was lost: {error.strerror or error}"
                     raise JoinFailed(text, again=True) from None
 
     def _perform(
@@ -277,11 +274,13 @@ class _Attempt:
             try:
                 connection.sendall(encode(action.message))
             except OSError as error:
-                raise JoinFailed(f"the connection to the member broke: {error.strerror or error}", again=True) from None
+                raise JoinFailed(
+                    f"the connection to the member was lost: {error.strerror or error}", again=True
+                ) from None
         elif isinstance(action, Probe):
             more += joiner.probed(*self._probe(action.order, address))
         elif isinstance(action, Store):
-            progress(self._arguments, f"storing what node {action.reservation.nodeid} needs")
+            progress(self._arguments, f"writing the files for node {action.reservation.nodeid}")
             self._store(action)
             more += joiner.stored()
         elif isinstance(action, Finish):
@@ -299,7 +298,7 @@ class _Attempt:
             links = choose_links(order, given_addresses(self._arguments)[1:], machine_subnets())
         except OperatorError as error:
             raise JoinFailed(str(error)) from None
-        progress(self._arguments, "probing the members at their addresses of the ring")
+        progress(self._arguments, "probing the members at their ring addresses")
         problems, proofs = cluster_probing.probe(order, address)
         for further, (number, own) in zip(order.further, links, strict=True):
             progress(self._arguments, f"probing them on link {number}, from {own}")
@@ -312,7 +311,7 @@ class _Attempt:
         try:
             text = Change.decode(reservation.record).text
         except BadPacket as error:
-            raise JoinFailed(f"the member sent no configuration: {error}") from None
+            raise JoinFailed(f"the member sent an invalid configuration: {error}") from None
         self.reported = True
         keys = b""
         if reservation.keys:
@@ -321,14 +320,14 @@ class _Attempt:
             try:
                 keys = KeyRing.parse(reservation.keys).for_newcomer().to_bytes()
             except OperatorError as error:
-                raise JoinFailed(f"the member sent no keys: {error}") from None
+                raise JoinFailed(f"the member sent invalid keys: {error}") from None
         configuration = self.files.check_text(text, str(reservation.nodeid))
         self.files.check_paths(configuration, state_dir_given=self._arguments.state_dir is not None)
         self.files.write_joined(reservation.record, text, keys)
 
 
 def _failure(fail: Fail) -> JoinFailed:
-    text = "\n  ".join([f"the cluster did not take this machine ({fail.code}):", *fail.reasons])
+    text = "\n  ".join([f"the cluster rejected this host ({fail.code}):", *fail.reasons])
     if fail.code == "no_quorum":
         return JoinLacksQuorum(text)
     return JoinFailed(text, again=fail.again)
@@ -361,8 +360,8 @@ def _connect(ticket: Ticket, tell: Callable[[str], None]) -> ssl.SSLSocket:
         if sha256(connection.getpeercert(binary_form=True) or b"").digest() != ticket.fingerprint:
             connection.close()
             raise JoinFailed(
-                f"who answers at {address} TCP port {port} is not the member that gave the ticket: its certificate is "
-                "another one. Nothing was told to it"
+                f"the server at {address} TCP port {port} is not the member that issued the ticket: its certificate "
+                "does not match. Nothing was sent to it"
             )
         connection.settimeout(ANSWER_TIMEOUT_S)
         return connection
@@ -373,8 +372,8 @@ def _connect(ticket: Ticket, tell: Callable[[str], None]) -> ssl.SSLSocket:
             "(totemctl cluster invite)"
         )
     raise JoinFailed(
-        f"cannot reach the member that gave the ticket: {'; '.join(failures)}. Is its daemon stopped, the ticket "
-        "revoked or used, or a firewall between?",
+        f"cannot reach the member that issued the ticket: {'; '.join(failures)}. Check that its daemon is running, "
+        "the ticket is not revoked or used, and no firewall blocks the port",
         again=True,
     )
 
@@ -391,7 +390,7 @@ def _exactly(connection: ssl.SSLSocket, size: int) -> bytes:
     while len(data) < size:
         part = connection.recv(min(65536, size - len(data)))
         if not part:
-            raise ConnectionResetError(104, "it was closed")
+            raise ConnectionResetError(104, "closed by the peer")
         data += part
     return bytes(data)
 
@@ -428,7 +427,7 @@ def _running_node(arguments: Namespace) -> tuple[NodeId, str] | None:
 
 def _wait_until_counted(arguments: Namespace, nodeid: NodeId, deadline: float) -> None:
     """Wait until the local daemon reports that this node is a voting member. Raise JoinFailed on timeout."""
-    problem = "its daemon does not answer"
+    problem = "its daemon is not responding"
     while time.monotonic() < deadline:
         try:
             with blocking.connect(arguments.socket, name="totemctl") as client:
@@ -438,12 +437,11 @@ def _wait_until_counted(arguments: Namespace, nodeid: NodeId, deadline: float) -
         except JoinFailed:
             raise
         except TotemdClientError as error:
-            problem = f"its daemon does not answer ({error})"
+            problem = f"its daemon is not responding ({error})"
         time.sleep(LOOK_S)
     raise JoinFailed(
-        f"this machine has its place as node {nodeid}, but does not count yet: {problem}. See the daemon's log. The "
-        f"place is kept for {PATIENCE_S} s; totemctl cluster join with the same ticket (without --replace) goes on "
-        "from here"
+        f"this host was added as node {nodeid} but has no votes yet: {problem}. See the daemon's log. The reservation "
+        f"lasts {PATIENCE_S} s; to resume, run totemctl cluster join with the same ticket (without --replace)"
     )
 
 
@@ -453,8 +451,8 @@ def _uncounted(client: blocking.BlockingClient, nodeid: NodeId) -> str:
     if any(refusal.reason == Reason.UNLISTED for refusal in status.refused_by):
         # A node that rejects us as unlisted has a newer configuration than the one this host received.
         raise JoinFailed(
-            f"the cluster has given up the place of this machine, whose daemon was no member within {PATIENCE_S} s of "
-            f"its join. Stop the daemon (systemctl stop {daemon_unit()}), and run totemctl cluster join again"
+            "the cluster dropped this host's reservation because its daemon did not become a member within "
+            f"{PATIENCE_S} s. Stop the daemon (systemctl stop {daemon_unit()}) and run totemctl cluster join again"
         )
     if len(status.members) < 2:
         return "it has found no other node"
@@ -464,4 +462,4 @@ def _uncounted(client: blocking.BlockingClient, nodeid: NodeId) -> str:
     for key, value in entries.items():
         if key.endswith(".nodeid") and value == nodeid:
             return "its votes do not count yet" if key[: -len("nodeid")] + JOINING_VOTES in entries else ""
-    return "the configuration does not list it any more"
+    return "the configuration no longer lists it"

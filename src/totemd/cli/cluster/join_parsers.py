@@ -6,7 +6,7 @@ from typing import Final
 from totemd.cli.command_line import Commands, add_file_options, number, seconds, time_up_to
 from totemd.limits import TICKET_TTL_MAX_S
 
-_QUORUM_EXIT: Final = "Exit status: 0 done, 1 refused or error, 2 no quorum, 64 wrong usage, 130 ended with Ctrl-C."
+_QUORUM_EXIT: Final = "Exit status: 0 done, 1 refused or error, 2 no quorum, 64 usage error, 130 interrupted."
 
 
 def add(commands: Commands, common: argparse.ArgumentParser) -> None:
@@ -23,21 +23,21 @@ def _add_create(commands: Commands) -> None:
     create = commands.add(
         "create",
         "cli.cluster.create:create",
-        "make this machine the first node of a new cluster",
-        "Make a new cluster whose only node is this machine: its configuration, its key, and who this node is.\n"
-        "Nothing is started. Refused where a configuration, a key or an identity exists.",
+        "make this host the first node of a new cluster",
+        "Create a cluster with this host as its only node: write the configuration, the key and the node's identity. "
+        "Nothing is started. Refused if a configuration, key or identity already exists.",
         """\
-NAME has 1 to 15 letters, digits and inner hyphens. It cannot be changed later, and the default multicast address
-follows from it: clusters in one network need different names.
+NAME consists of 1 to 15 letters, digits and inner hyphens, and cannot be changed later. The default multicast address
+is derived from it, so clusters on the same network need different names.
 
 examples:
   totemctl cluster create sea
   totemctl cluster create sea --link 192.0.2.1 --link 198.51.100.1
-                              on two networks: when one fails the other goes on
+                              two links: if one fails, the other takes over
   totemctl cluster create sea --address 192.0.2.1 --transport udpu --dry-run""",
     )
     create.add_argument("name", metavar="NAME", help="the cluster's name, 1 to 15 characters")
-    create.add_argument("--node-name", metavar="N", help="this node's name (default: the host's)")
+    create.add_argument("--node-name", metavar="N", help="this node's name (default: the host name)")
     create.add_argument("--node-id", metavar="I", type=number(1, "node id"), default=1, help="default: 1")
     create.add_argument("--votes", metavar="V", type=number(1, "number of votes"), default=1, help="default: 1")
     _add_address(create)
@@ -51,7 +51,7 @@ examples:
         type=number(100, "time-out"),
         help="totem.token in ms, which then also sets the failure timeout (default: 1 s, 5 s in guests)",
     )
-    create.add_argument("--transport", choices=("udp", "udpu"), default="udp", help="multicast (udp), or one by one")
+    create.add_argument("--transport", choices=("udp", "udpu"), default="udp", help="multicast (udp) or unicast (udpu)")
     create.add_argument("--dry-run", action="store_true", help="print the configuration and write nothing")
     _add_files(create)
 
@@ -60,12 +60,12 @@ def _add_invite(commands: Commands) -> None:
     invite = commands.add(
         "invite",
         "cli.cluster.members:invite",
-        "print a ticket with which one new node can join",
-        "Print a ticket. One machine can join with it, once, until it expires: `totemctl cluster join` there.",
+        "issue a ticket that lets one new node join",
+        "Print a single-use ticket. Until it expires, one host can join with it by running `totemctl cluster join`.",
         f"""\
-The ticket is as good as a key: whoever has it can become a node. It names this node's address and the fingerprint of
-its certificate; this node listens on TCP port 5406 (totem.join_port) while a ticket is valid.
-With --list and --revoke: the tickets that this node gave; each node knows its own.
+Keep the ticket secret: anyone who has it can become a node. It contains this node's address and certificate
+fingerprint. This node listens on TCP port 5406 (totem.join_port) while a ticket is valid. --list and --revoke apply
+only to tickets that this node issued.
 {_QUORUM_EXIT}
 
 examples:
@@ -74,9 +74,7 @@ examples:
   totemctl cluster invite --revoke 3f9a0c21""",
     )
     about = invite.add_mutually_exclusive_group()
-    about.add_argument(
-        "--list", action="store_true", help="print no ticket, but which there are, and who came with them"
-    )
+    about.add_argument("--list", action="store_true", help="list issued tickets and who used them")
     about.add_argument(
         "--revoke", metavar="ID", help='revoke a ticket: its id, the ticket, "-" for standard input, or "all"'
     )
@@ -85,7 +83,7 @@ examples:
         metavar="SECONDS",
         type=time_up_to(TICKET_TTL_MAX_S, 1),
         default=600.0,
-        help="how long it is valid (default: 600)",
+        help="how long the ticket is valid (default: 600)",
     )
     invite.add_argument("--node-name", metavar="N", help="only a node of this name may use it")
     invite.add_argument(
@@ -93,7 +91,7 @@ examples:
         metavar="V",
         type=number(0, "number of votes"),
         default=1,
-        help="of the new node, at most (default: 1)",
+        help="maximum votes of the new node (default: 1)",
     )
 
 
@@ -101,38 +99,42 @@ def _add_join(commands: Commands) -> None:
     join = commands.add(
         "join",
         "cli.cluster.join:join",
-        "make this machine a node of the cluster that gave a ticket",
-        "Join the cluster that gave the ticket: be checked, prove that this machine and all members reach each other\n"
-        "on the ring's own addresses, get configuration and key, start the daemon, and wait until its votes count.",
+        "join this host to a cluster, using a ticket",
+        "Join the cluster that issued the ticket: verify that this host and all members can reach each other on the "
+        "ring addresses, fetch the configuration and key, start the daemon and wait until its votes count.",
         """\
-Nothing of the cluster changes before this machine has been checked, and it has no votes before it is a member: a join
-that fails on its way costs the others nothing, and can be tried again with the same ticket.
-The ticket is asked for, or read from standard input if that is no terminal or TICKET is "-". It may be given as an
-argument, too; but then whoever is on this machine can see it for a moment, in the list of processes.
-In a cluster with several networks this machine needs an address on each. Where it has just one in the members' subnet
-that is taken; else name them with --link, in the order of the networks (totemctl cluster link shows them on a member).
+The cluster does not change until this host has been checked, and the host has no votes until it is a member. A failed
+join therefore does not affect the other nodes and can be retried with the same ticket. The command prompts for the
+ticket, or reads it from standard input if that is not a terminal or TICKET is "-". A ticket given as an argument is
+briefly visible to other users in the process list. If the cluster has several links, this host needs an address on
+each. If it has exactly one address in the members' subnet, that one is used; otherwise give the addresses with --link,
+in link order (run totemctl cluster link on a member to see them).
 
-Exit status: 0 this node is a member and counts (with --no-start, or where there is no systemd: it has its place, and
-its daemon is to be started), 1 refused or error, 2 the cluster has no quorum, 64 wrong usage, 130 ended with Ctrl-C.
+Exit status: 0 this node is a voting member (with --no-start or without systemd: it was added, and you must start its
+daemon), 1 refused or error, 2 the cluster has no quorum, 64 usage error, 130 interrupted.
 
 examples:
   totemctl cluster join
   totemctl cluster join --address 192.0.2.2 --node-name ling < ticket
   totemctl cluster join --link 192.0.2.2 --link 198.51.100.2""",
     )
-    join.add_argument("ticket", metavar="TICKET", nargs="?", help="what invite has printed (default: asked for)")
-    join.add_argument("--node-name", metavar="N", help="this node's name (default: the host's)")
+    join.add_argument("ticket", metavar="TICKET", nargs="?", help="the ticket that invite printed (default: prompt)")
+    join.add_argument("--node-name", metavar="N", help="this node's name (default: the host name)")
     join.add_argument("--node-id", metavar="I", type=number(1, "node id"), help="default: the lowest never used")
     join.add_argument("--votes", metavar="V", type=number(0, "number of votes"), help="default: what the ticket allows")
     _add_address(join)
     start = join.add_mutually_exclusive_group()
-    start.add_argument("--start", metavar="COMMAND", help="how to start the daemon (default: systemctl, if it can)")
-    start.add_argument("--no-start", action="store_true", help="do not start the daemon, and say how to")
+    start.add_argument("--start", metavar="COMMAND", help="how to start the daemon (default: systemctl, if available)")
+    start.add_argument("--no-start", action="store_true", help="do not start the daemon; print how to start it")
     join.add_argument(
-        "--replace", action="store_true", help="put the files of an earlier cluster aside and join as a new node"
+        "--replace", action="store_true", help="move a previous cluster's files aside and join as a new node"
     )
     join.add_argument(
-        "--timeout", metavar="SECONDS", type=seconds, default=120.0, help="for becoming a member (default: 120)"
+        "--timeout",
+        metavar="SECONDS",
+        type=seconds,
+        default=120.0,
+        help="how long to wait for membership (default: 120)",
     )
     _add_files(join)
 
@@ -141,37 +143,43 @@ def _add_adopt(commands: Commands) -> None:
     adopt = commands.add(
         "adopt",
         "cli.cluster.adopt:adopt",
-        "make a managed cluster of a ring that was configured by hand",
-        "Make the ring in which this node is, configured by hand, pcs or crmsh, a managed and sealed cluster\n"
-        "of the same nodes, with the settings of this node's corosync.conf. Begin on one node; it prints a code for\n"
-        "the others.",
+        "convert a manually configured ring to a managed cluster",
+        "Convert this node's ring, configured by hand or with pcs or crmsh, to a managed, encrypted cluster with the "
+        "same nodes and the settings of this node's corosync.conf. Start on one node; it prints a code for the "
+        "others.",
         """\
-All nodes must run totemd, of one version, and be in the ring. They prepare themselves, and nothing changes before all
-are ready and you have agreed on the first one. Then all daemons are restarted at once; messages stand still for 2 to 5
-seconds. pacemaker is restarted with the daemon: have it in maintenance mode before.
-Old and new ring expect the same votes, so never do both have quorum. A node that was interrupted can come after
-(--finish), and all can go back (--undo). If the file sets neither `token` nor `silence`, the failure timeout changes
-from the token timeout to the default of a managed cluster: 1 s, 5 s in guests.
+All nodes must run the same version of totemd and be in the ring. Nothing changes until all nodes are ready and you
+confirm on the first one. Then all daemons restart at once, and messages pause for 2 to 5 seconds. pacemaker restarts
+with the daemon, so put it in maintenance mode first. The old and new rings expect the same votes, so they can never
+both have quorum. An interrupted node can catch up (--finish), and all nodes can go back (--undo). If the file sets
+neither `token` nor `silence`, the failure timeout changes from the token timeout to the default of a managed cluster: 1
+s, 5 s in guests.
 
-Exit status: 0 done, 1 refused or error, 2 no quorum, 64 wrong usage, 130 ended with Ctrl-C.
+Exit status: 0 done, 1 refused or error, 2 no quorum, 64 usage error, 130 interrupted.
 
 examples:
   totemctl cluster adopt            on the first node
   totemctl cluster adopt CODE       on each other node""",
     )
-    adopt.add_argument("code", metavar="CODE", nargs="?", help='what the first node has printed ("-": standard input)')
+    adopt.add_argument(
+        "code", metavar="CODE", nargs="?", help='the code that the first node printed ("-": standard input)'
+    )
     adopt.add_argument(
         "--transport",
         choices=("udp", "udpu"),
-        help="default: as it is, but udpu instead of knet",
+        help="default: unchanged, except that knet becomes udpu",
     )
-    adopt.add_argument("--yes", action="store_true", help="do not ask")
+    adopt.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     way = adopt.add_mutually_exclusive_group()
-    way.add_argument("--finish", action="store_true", help="on a node that was interrupted: come after the others")
-    way.add_argument("--undo", action="store_true", help="go back to the ring that was, on each node")
+    way.add_argument("--finish", action="store_true", help="complete an interrupted adoption on this node")
+    way.add_argument("--undo", action="store_true", help="return to the previous ring (run on each node)")
     adopt.add_argument("--restart", metavar="COMMAND", help="how to restart the daemon (default: systemctl restart)")
     adopt.add_argument(
-        "--timeout", metavar="SECONDS", type=seconds, default=60.0, help="for quorum after the restart (default: 60)"
+        "--timeout",
+        metavar="SECONDS",
+        type=seconds,
+        default=60.0,
+        help="how long to wait for quorum after the restart (default: 60)",
     )
     _add_files(adopt)
 
@@ -180,11 +188,12 @@ def _add_leave(commands: Commands) -> None:
     leave = commands.add(
         "leave",
         "cli.cluster.members:leave",
-        "take this node out of its cluster, for good",
-        "Take this node out of the cluster: its votes go first, then its daemon ends, then the others take it out for\n"
-        "good and, if the ring is sealed, get a new key. To come back it needs a new ticket, and is a new node then.",
+        "permanently remove this node from its cluster",
+        "Remove this node from the cluster: it gives up its votes and stops its daemon, then the others remove it "
+        "permanently and, if the ring is encrypted, rotate the key. It can return only as a new node, with a new "
+        "ticket.",
         f"""\
-To stop for a while only, stop the daemon. If the others cannot be reached: totemctl cluster separate.
+To leave temporarily, just stop the daemon. If the other nodes are unreachable, use totemctl cluster separate.
 {_QUORUM_EXIT}""",
     )
     leave.add_argument("--timeout", metavar="SECONDS", type=seconds, default=60.0, help="default: 60")
@@ -194,35 +203,35 @@ def _add_remove(commands: Commands) -> None:
     remove = commands.add(
         "remove",
         "cli.cluster.members:remove",
-        "take another node out of the cluster, for good",
-        "Take NODE out of the cluster: its id and identity are never accepted again, and the remaining nodes of a\n"
-        "sealed ring get a new key in the same change. Whatever that machine does afterwards with its old disk, it is\n"
-        "not heard.",
+        "permanently remove another node from the cluster",
+        "Remove NODE from the cluster. Its id and identity are never accepted again, and the remaining nodes of an "
+        "encrypted ring get a new key in the same change, so the removed host cannot use its old files to reach the "
+        "cluster.",
         f"""\
-The node is to be off. One that runs is refused, unless --force ends its daemon first.
+The node must be stopped. A running node is refused unless --force is given, which stops its daemon first.
 {_QUORUM_EXIT}
 
 example:
   totemctl cluster remove pike""",
     )
     remove.add_argument("node", metavar="NODE", help="node id or name")
-    remove.add_argument("--force", action="store_true", help="if it runs, end its daemon first")
+    remove.add_argument("--force", action="store_true", help="stop the node's daemon first if it is running")
     remove.add_argument("--timeout", metavar="SECONDS", type=seconds, default=60.0, help="default: 60")
 
 
 def _add_address(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--address", metavar="A", help="this node's address in the ring (default: found)")
+    parser.add_argument("--address", metavar="A", help="this node's ring address (default: detected)")
     parser.add_argument(
         "--link",
         metavar="A",
         action="append",
         default=[],
-        help="this node's address on one more network, or on the first if there is no --address; up to eight",
+        help="this node's address on an additional link, or on the first link without --address; up to eight",
     )
 
 
 def _add_files(parser: argparse.ArgumentParser) -> None:
     add_file_options(parser)
     parser.add_argument(
-        "--keyfile", metavar="FILE", help="where the cluster's key is on this node (default: /etc/corosync/authkey)"
+        "--keyfile", metavar="FILE", help="path of the key file on this node (default: /etc/corosync/authkey)"
     )

@@ -29,7 +29,10 @@ def show(arguments: Namespace) -> int:
         lines.append(f"Link {number}")
         lines += [f"  {printable(node.name):<15} {link.address:<15}  {_state(node, link)}" for node, link in there]
     if len(networks) == 1:
-        lines.append("When it fails, so does the cluster. One more: totemctl cluster link add NODE=ADDRESS ...")
+        lines.append(
+            "This is the only link: if it fails, so does the cluster. Add one: totemctl cluster link add "
+            "NODE=ADDRESS ..."
+        )
     say(arguments, "\n".join(lines), links=render.network_facts(networks))
     return 0
 
@@ -39,14 +42,14 @@ def add(arguments: Namespace) -> int:
     from totemd.client import requests
 
     addresses = _by_node(arguments.addresses)
-    progress(arguments, "having all members try the network")
+    progress(arguments, "testing the link on all members")
     with telling_what_goes_on(arguments):
         found = ask(arguments, requests.cluster_add_link(addresses, force=arguments.force), arguments.timeout)
     if not found["problems"]:
         _wait_until_seen(arguments)
-    lines = [f"The cluster has link {found['number']}: version {found['version']} of the configuration."]
+    lines = [f"Added link {found['number']} in configuration version {found['version']}."]
     if found["problems"]:
-        lines += ["What does not work there yet:", *(f"  {printable(problem)}" for problem in found["problems"])]
+        lines += ["Remaining problems on this link:", *(f"  {printable(problem)}" for problem in found["problems"])]
     else:
         lines.append("All members reach each other on it.")
     say(arguments, "\n".join(lines), **found)
@@ -69,7 +72,7 @@ def remove(arguments: Namespace) -> int:
 
     with telling_what_goes_on(arguments):
         found = ask(arguments, requests.cluster_remove_link(arguments.number, force=arguments.force), arguments.timeout)
-    text = f"Link {found['number']} is not used any more: version {found['version']} of the configuration."
+    text = f"Removed link {found['number']} in configuration version {found['version']}."
     say(arguments, text, **found)
     return 0
 

@@ -26,7 +26,7 @@ def invite(arguments: Namespace) -> int:
 
     if arguments.list:
         found = ask(arguments, requests.cluster_tickets(), INVITE_TIMEOUT_S)
-        text = "\n".join(map(_ticket_text, found["tickets"])) or "This node has given no ticket of late."
+        text = "\n".join(map(_ticket_text, found["tickets"])) or "This node has not issued any tickets recently."
         say(arguments, text, **found)
         return 0
     if arguments.revoke is not None:
@@ -36,9 +36,9 @@ def invite(arguments: Namespace) -> int:
     until = _local_time(found["expires"])
     address, port = found["contacts"][0]
     text = (
-        f"{found['ticket']}\n\nOn the new machine, until {until}:\n  totemctl cluster join\n"
-        f"It asks for the ticket, and must reach {address} at TCP port {port}. Whoever has the ticket can join with "
-        f"it, once. To take it back: totemctl cluster invite --revoke {found['id']}"
+        f"{found['ticket']}\n\nOn the new host, before {until}, run:\n  totemctl cluster join\nIt prompts for the "
+        f"ticket and must be able to reach {address} at TCP port {port}. Anyone who has the ticket can join with it, "
+        f"once. To revoke it: totemctl cluster invite --revoke {found['id']}"
     )
     say(arguments, text, **found)
     return 0
@@ -50,13 +50,13 @@ def _revoke(arguments: Namespace) -> int:
     found = ask(arguments, requests.cluster_revoke(_ticket_id(arguments.revoke)), INVITE_TIMEOUT_S)
     lines = []
     for ticket in found["tickets"]:
-        lines.append(f"Nobody can join with the ticket {ticket['id']} any more.")
+        lines.append(f"Revoked ticket {ticket['id']}.")
         lines += [
-            f"{use['who']} {use['what']} with it: totemctl cluster remove {use['nodeid']} takes it out."
+            f"{use['who']} {use['what']} with it: totemctl cluster remove {use['nodeid']} removes it."
             for use in ticket["uses"]
             if use["nodeid"] is not None
         ]
-    say(arguments, "\n".join(lines) or "No ticket of this node was open.", **found)
+    say(arguments, "\n".join(lines) or "This node has no open tickets.", **found)
     return 0
 
 
@@ -68,8 +68,8 @@ def _ticket_id(given: str) -> str:
 
 
 def _ticket_text(ticket: dict[str, Any]) -> str:
-    whom = f"for {ticket['node_name']}" if ticket["node_name"] else "for anybody"
-    until = f"{'until' if ticket['state'] == 'open' else 'was good until'} {_local_time(ticket['expires'])}"
+    whom = f"for {ticket['node_name']}" if ticket["node_name"] else "for any node"
+    until = f"{'until' if ticket['state'] == 'open' else 'was valid until'} {_local_time(ticket['expires'])}"
     lines = [f"{ticket['id']}  {ticket['state']}, {until}, {whom}, {counted(ticket['votes'], 'vote')}"]
     lines += [f"          {_local_time(use['when'])}  {use['who']} {use['what']}" for use in ticket["uses"]]
     return "\n".join(lines)
@@ -82,13 +82,13 @@ def _local_time(unix_s: int) -> str:
 def remove(arguments: Namespace) -> int:
     from totemd.client import requests
 
-    what = "ending its daemon, then taking it" if arguments.force else "taking it"
-    progress(arguments, f"{what} out of the configuration, for up to {arguments.timeout:g} s")
+    what = "stopping the node's daemon, then removing it" if arguments.force else "removing the node"
+    progress(arguments, f"{what} from the configuration, waiting up to {arguments.timeout:g} s")
     with telling_what_goes_on(arguments):
         found = ask(arguments, requests.cluster_remove(arguments.node, force=arguments.force), arguments.timeout)
-    text = f"Node {found['nodeid']} ({found['name']}) is removed: version {found['version']} of the configuration. "
+    text = f"Removed node {found['nodeid']} ({found['name']}) in configuration version {found['version']}. "
     text += "The others have a new key. " if found["sealed"] else ""
-    text += "It may come back with a new ticket only, as a new node."
+    text += "It can return only as a new node, with a new ticket."
     _tell(arguments, text, found)
     return 0
 
@@ -97,14 +97,14 @@ def leave(arguments: Namespace) -> int:
     from totemd.client import requests
 
     with telling_what_goes_on(arguments), connect(arguments) as client:
-        progress(arguments, "giving the votes back")
+        progress(arguments, "giving up this node's votes")
         found = _call(client, requests.cluster_leave(), arguments.timeout)
-        progress(arguments, "waiting for the daemon's end")
+        progress(arguments, "waiting for the daemon to stop")
         ended = client.wait_closed(arguments.timeout) is not None
     text = (
-        f"This node, {found['nodeid']} ({found['name']}), has given its votes back, and its daemon "
-        f"{'has ended' if ended else 'has not ended yet: stop it'}. The others take it out for good"
-        f"{' and change the key' if found['sealed'] else ''} now. To join a cluster again: "
+        f"This node, {found['nodeid']} ({found['name']}), has given up its votes, and its daemon "
+        f"{'has stopped' if ended else 'is still running: stop it'}. The others will remove it permanently"
+        f"{' and rotate the key' if found['sealed'] else ''} now. To join a cluster again: "
         "totemctl cluster join --replace"
     )
     _tell(arguments, text, found, ended=ended)

@@ -18,10 +18,10 @@ def expected(arguments: Namespace) -> int:
     with connect(arguments) as client:
         status, nodes = client.status(), client.nodes()
         if status.provider is None:
-            raise CommandError("nobody counts votes here: the configuration has no quorum.provider")
+            raise CommandError("votes are not counted: the configuration has no quorum.provider")
         present = status.votes.total
         if votes < max(present, 1):
-            raise CommandError(f"{counted(present, 'vote')} present: fewer cannot be expected, not {votes}")
+            raise CommandError(f"cannot set expected votes to {votes}: {counted(present, 'vote')} present")
         if status.quorate and votes // 2 + 1 > present and "2Node" not in status.flags:
             # The daemon would reject this, so report it even without --yes.
             raise CommandError(
@@ -43,7 +43,7 @@ def expected(arguments: Namespace) -> int:
         print(f"Done: all present members expect {counted(votes, 'vote')} for {_duration(seconds)} at most.")
     else:
         wanted = "" if seconds == FORCED_S else f" --for {seconds}"
-        print(f"Nothing was changed. If that is what you want: totemctl cluster expected {votes}{wanted} --yes")
+        print(f"Nothing was changed. To proceed: totemctl cluster expected {votes}{wanted} --yes")
     return 0
 
 
@@ -56,17 +56,16 @@ def _explain(status: Status, nodes: tuple[Node, ...], votes: int, configured: in
     if votes < configured:
         absent = [node for node in nodes if node.state not in ("member", "leaving")]
         names = {node.nodeid: node.name or node.address for node in absent}
-        yield "RISK: if these nodes run, and only cannot be reached, they may have quorum as well, and both halves"
-        yield "change the same data. Make sure that they are off, and stay off:"
+        yield "RISK: if these nodes are running but unreachable, they may have quorum as well, and both sides may"
+        yield "change the same data. Make sure that they are powered off and stay off:"
         for node in absent:
             yield f"  {render.node_label(node.nodeid, names)}, {counted(node.votes, 'vote')}, {node.address}"
         if not absent:
-            yield "  (no node is absent: this cluster only survives the loss of more nodes then)"
+            yield "  (no node is absent: this only lets the cluster survive the loss of more nodes)"
     yield (
-        f"It lasts until nodes return with which there is quorum anyway, until a daemon's restart, or "
-        f"{_duration(seconds)}; then"
+        f"This lasts until enough nodes return for quorum, until a daemon restarts, or for {_duration(seconds)}; then"
     )
-    yield f"{configured} votes are expected again. To go on without a node for good: totemctl cluster remove NODE."
+    yield f"{configured} votes are expected again. To remove a node permanently: totemctl cluster remove NODE."
 
 
 def _duration(seconds: int) -> str:

@@ -24,7 +24,7 @@ def readmit(arguments: Namespace) -> int:
             client.readmit(node.nodeid)
         except Refused as refusal:
             if refusal.code == "not_exist":
-                raise CommandError(f"node {label} is not quarantined; totemctl why says why it is absent") from None
+                raise CommandError(f"node {label} is not quarantined; totemctl why explains its absence") from None
             if refusal.code == "bad_request":
                 raise CommandError("the running daemon is an older totemd, which has no quarantine") from None
             raise

@@ -29,21 +29,21 @@ def separate(arguments: Namespace) -> int:
     found = [path for path in (configuration, keyfile) if path.is_file() and path not in kept]
     name = value_of(document, "totem", "cluster_name") or "its cluster"
     if not found and not kept:
-        raise CommandError(f"there is nothing to put aside: no {configuration}, nothing in {state_dir}")
+        raise CommandError(f"there is nothing to move aside: no {configuration}, nothing in {state_dir}")
     _check_stopped(arguments.socket)
     files = NodeFiles(configuration, state_dir, str(keyfile))
     if not arguments.i_know:
         listed = "\n".join(f"  {path}" for path in (*found, *kept))
-        text = f"To leave {name} these would be put into {files.aside}:\n{listed}\n{_about_key(document, keyfile)}"
-        text += f"{_elsewhere()}\n"
-        text += (
-            f"Nothing was changed. If that is what you want: totemctl cluster separate{_options(arguments)} --i-know"
+        text = (
+            f"To leave {name}, these files would be moved to {files.aside}:\n{listed}\n{_about_key(document, keyfile)}"
         )
+        text += f"{_elsewhere()}\n"
+        text += f"Nothing was changed. To proceed: totemctl cluster separate{_options(arguments)} --i-know"
         say(arguments, text, done=False, aside=str(files.aside), files=[str(path) for path in (*found, *kept)])
         return 0
     files.put_aside()
     moved = [str(files.aside / path.name) for path in (*kept, *found)]
-    text = f"This node is no member of {name} any more; what made it one is in {files.aside}.\n{_elsewhere()}"
+    text = f"This node is no longer a member of {name}; its files are in {files.aside}.\n{_elsewhere()}"
     say(arguments, text, done=True, aside=str(files.aside), files=moved)
     return 0
 
@@ -59,16 +59,16 @@ def _about_key(document: Section, keyfile: Path) -> str:
     if keyfile.is_file() or value_of(document, "totem", "crypto_cipher") in (None, "none"):
         return ""
     return (
-        f"There is no key {keyfile}. If the daemon has it from its option --keyfile, say --keyfile FILE here as well.\n"
+        f"There is no key file {keyfile}. If the daemon is started with --keyfile, use --keyfile FILE here as well.\n"
     )
 
 
 def _elsewhere() -> str:
     return f"""\
-The others still expect its vote. On one of them run `totemctl cluster remove {socket.gethostname()}` (or the name or id
-that they know it by); it changes the key as well, so that the old one is worth nothing. If they have no quorum without
-this node: `totemctl cluster expected N --yes` before. Do not start this node with the old files again, and separate
-storage that both use."""
+The other nodes still expect its vote. On one of them run `totemctl cluster remove {socket.gethostname()}` (or use the
+name or id that they know it by), which also rotates the key. If they have no quorum without this node, run `totemctl
+cluster expected N --yes` first. Do not start this node with the old files again, and separate any storage that it
+shares with them."""
 
 
 def _read(path: Path) -> Section:
@@ -88,4 +88,6 @@ def _check_stopped(where: str | None) -> None:
             probe.connect(path)
         except OSError:
             return
-    raise CommandError(f"the daemon runs ({path}): stop it first, for example with systemctl stop {daemon_unit()}")
+    raise CommandError(
+        f"the daemon is running ({path}): stop it first, for example with systemctl stop {daemon_unit()}"
+    )

@@ -76,7 +76,7 @@ def status_text(status: Status, nodes: Iterable[Node], version: ConfigurationVer
     names = names_of(known or status.members)
     lines += [("Warning", with_names(text, names)) for text in warning_texts(status)]
     lines += [
-        ("" if number else "Kept out", line) for number, line in enumerate(render.kept_out_lines(status.kept_out))
+        ("" if number else "Excluded", line) for number, line in enumerate(render.kept_out_lines(status.kept_out))
     ]
     lines += [*_refusal_lines(status), *_ring_lines(status, known), *detector_lines(status), *_version_lines(status)]
     text = "".join(f"{label + ':' if label else '':<{_LABEL_WIDTH}}{value}\n" for label, value in lines)
@@ -94,15 +94,15 @@ def change_lines(version: ConfigurationVersion | None, *, quorate: bool) -> Iter
         return
     if version.pending is not None:
         change = version.pending
-        doing = "is taken back" if change.withdrawn else "is being decided"
-        waits = f", waits for node {', '.join(map(str, change.waiting))}" if change.waiting else ""
+        doing = "is being withdrawn" if change.withdrawn else "is being decided"
+        waits = f", waiting for node {', '.join(map(str, change.waiting))}" if change.waiting else ""
         yield "", f"version {change.version} {doing}{waits}: {change.what} ({change.who})"
     if version.committed_version > version.version:
-        yield "", f"version {version.committed_version} gave no quorum: this node has gone back"
+        yield "", f"version {version.committed_version} had no quorum: this node has rolled back"
     elif not version.confirmed and not quorate:
-        yield "", "no quorate ring has worked with it yet"
+        yield "", "not confirmed by a quorate ring yet"
     if version.edited:
-        yield "", f"{version.file} was edited and says something else: totemctl cluster config diff"
+        yield "", f"{version.file} was edited and differs: see totemctl cluster config diff"
     if version.problem:
         yield "", f"problem: {version.problem}"
 
@@ -120,7 +120,7 @@ def cluster_lines(status: Status, changes: Iterable[tuple[str, str]]) -> Iterabl
         yield from (("", line) for line in render.waiting_lines(configuration))
         where = f"{configuration.address} " if configuration.address else ""
         yield "Transport", f"{configuration.transport}, {where}port {configuration.port}"
-        yield "Sealed", configuration.sealed or "no: whoever is in the network can read and forge packets"
+        yield "Encryption", configuration.sealed or "none: anyone on the network can read and forge packets"
     own = next((member for member in status.members if member.local), None)
     at = f", {own.address}" if own is not None and own.address else ""
     yield "This node", f"{render.node_label(status.nodeid, {status.nodeid: status.name})}{at}"
@@ -129,7 +129,7 @@ def cluster_lines(status: Status, changes: Iterable[tuple[str, str]]) -> Iterabl
 def quorum_lines(status: Status) -> Iterable[tuple[str, str]]:
     """Yield lines about quorum, the votes and the quorum options."""
     if status.provider is None:
-        yield "Quorum", "nobody counts votes: the configuration has no quorum.provider"
+        yield "Quorum", "votes are not counted: the configuration has no quorum.provider"
         return
     votes = status.votes
     word = "yes" if status.quorate else "NO"
@@ -174,10 +174,10 @@ def _refusal_lines(status: Status) -> Iterable[tuple[str, str]]:
 
 def _ring_lines(status: Status, nodes: list[Node]) -> Iterable[tuple[str, str]]:
     if status.ring is None:
-        yield "Ring", "none yet: this node looks for others"
+        yield "Ring", "none yet: this node is looking for others"
         return
     listed = f" of {len(nodes)}" if nodes else ""
-    state = ", its services are agreeing" if status.syncing else ""
+    state = ", services are synchronizing" if status.syncing else ""
     yield "Ring", f"{status.ring}, {len(status.members)}{listed} nodes{state}"
     if status.last_change is not None and status.last_change.reason:
         change, names = status.last_change, names_of(nodes or status.members)

@@ -40,7 +40,9 @@ DISK_NEEDED_BYTES: Final = 1024 * 1024
 """The space that a large configuration takes with its history."""
 DISK_LOW_MIB: Final = 64
 
-SEE_RULES: Final = "as root, with nft(8): totemctl cluster doctor; or look at the rules: nft list ruleset, iptables -S"
+SEE_RULES: Final = (
+    "run totemctl cluster doctor as root with nft(8) installed, or check the rules: nft list ruleset, iptables -S"
+)
 
 
 def trap(*, ipv6: bool) -> str:
@@ -49,9 +51,9 @@ def trap(*, ipv6: bool) -> str:
     IPv6 uses MLD instead of IGMP, with the same timers (RFC 3810).
     """
     return (
-        f"a switch that snoops {'MLD' if ipv6 else 'IGMP'} forgets who listens about {duration(IGMP_TIMEOUT_S)} after "
-        "the last question of a querier, and then multicast stops: a cluster without a querier works at first, and "
-        "falls apart after some minutes"
+        f"a switch with {'MLD' if ipv6 else 'IGMP'} snooping stops forwarding multicast about "
+        f"{duration(IGMP_TIMEOUT_S)} after the last query, so a cluster without a querier works at first and splits "
+        "after a few minutes"
     )
 
 
@@ -67,7 +69,7 @@ def check_configuration(configuration: Configuration) -> Iterator[Finding]:
 def check_service() -> Iterator[Finding]:
     """Check that the units that require corosync.service can start."""
     if units := left_without_corosync():
-        text = f"{', '.join(units)} cannot start: that needs corosync.service, and here the daemon is totemd.service"
+        text = f"{', '.join(units)} cannot start: corosync.service is required, but the daemon runs as totemd.service"
         yield problem("service", text, "on a stopped node: totemctl replace-corosync")
 
 
@@ -82,15 +84,15 @@ def check_names(configuration: Configuration) -> Iterator[Finding]:
             found = resolve(name, family)
         except OSError as error:
             failed = True
-            yield problem("names", f"{name} cannot be resolved: {error}", "add it to /etc/hosts, or write its address")
+            yield problem("names", f"{name} cannot be resolved: {error}", "add it to /etc/hosts, or use its address")
             continue
         address = choose(found, family)
         if address is not None and is_loopback(address) and len(configuration.nodes) > 1:
             failed = True
-            text = f"{name} is {address}, an address of this machine alone"
-            yield problem("names", text, f"take {name} out of the loopback line of /etc/hosts, or write its address")
+            text = f"{name} resolves to the loopback address {address}"
+            yield problem("names", text, f"remove {name} from the loopback line of /etc/hosts, or use its address")
     if not by_name:
-        yield ok("names", "all nodes are listed by address, so that no name needs to be resolved")
+        yield ok("names", "all nodes are listed by address; no names need to be resolved")
     elif not failed:
         yield ok("names", f"{len(by_name)} names are resolved")
 
@@ -101,15 +103,15 @@ def check_address(configuration: Configuration) -> Iterator[Finding]:
     try:
         interface = interface_of(address)
     except OSError as error:
-        yield unknown("address", f"the kernel does not say which interface has {address}: {error.strerror}")
+        yield unknown("address", f"cannot determine which interface has {address}: {error.strerror}")
         return
     if interface is None:
-        remedy = "give it to an interface (ip address add), or correct ring0_addr"
-        yield problem("address", f"no interface of this machine has {address}", remedy)
+        remedy = "assign it to an interface (ip address add), or correct ring0_addr"
+        yield problem("address", f"no interface on this host has {address}", remedy)
         return
     if interface.flags & IFF_LOOPBACK and len(configuration.nodes) > 1:
-        text = f"{address} is on {interface.name}: only nodes of this machine can be reached"
-        yield advice("address", text, "fine for trying; else use an address of the network")
+        text = f"{address} is on {interface.name}: only nodes on this host can be reached"
+        yield advice("address", text, "fine for testing; otherwise use a network address")
     else:
         yield ok("address", f"{address} is on {interface.name}")
     yield from _check_interface(configuration, interface)
@@ -120,16 +122,16 @@ def _check_interface(configuration: Configuration, interface: Interface) -> Iter
     if not interface.flags & IFF_UP:
         yield problem("interface", f"{name} is down", f"ip link set {name} up")
     elif not interface.flags & IFF_RUNNING:
-        yield problem("interface", f"{name} is up and has no link", "look at the cable, the switch, or the bond")
+        yield problem("interface", f"{name} is up but has no carrier", "check the cable, switch or bond")
     else:
         yield ok("interface", f"{name} is up")
     transport = configuration.transport
     if transport.kind is TransportKind.UDP and not transport.broadcast and not interface.flags & IFF_LOOPBACK:
         if interface.flags & IFF_MULTICAST:
-            yield ok("interface", f"{name} can do multicast")
+            yield ok("interface", f"{name} supports multicast")
         else:
             remedy = f"ip link set {name} multicast on, or transport: udpu"
-            yield problem("interface", f"{name} cannot do multicast", remedy)
+            yield problem("interface", f"{name} does not support multicast", remedy)
         yield from _check_bridge(name, ipv6=transport.ipv6)
     yield _check_mtu(configuration, interface)
 
@@ -141,11 +143,11 @@ def _check_mtu(configuration: Configuration, interface: Interface) -> Finding:
     """
     netmtu, mtu = configuration.totem.netmtu_bytes, interface.mtu_bytes
     needed = full_datagram_bytes(configuration) + IP_UDP_HEADERS[configuration.transport.ipv6]
-    text = f"{interface.name} carries {mtu} bytes, a full packet has {needed}"
+    text = f"{interface.name} has MTU {mtu}; a full packet needs {needed} bytes"
     if mtu >= needed:
         return ok("mtu", text)
     remedy = f"totem.netmtu: {mtu - (needed - netmtu)} on all nodes, or an MTU of {needed} on all of them"
-    text += ": it leaves in fragments, which costs speed, and what nodes with a larger MTU send whole is lost here"
+    text += ": packets are fragmented, which is slower, and full packets from nodes with a larger MTU are lost"
     # A raised netmtu implies a jumbo-frame network, so an interface with a smaller MTU is misconfigured.
     return problem("mtu", text, remedy) if mtu < netmtu > NET_MTU_DEFAULT else advice("mtu", text, remedy)
 
@@ -156,11 +158,11 @@ def _check_bridge(interface: str, *, ipv6: bool = False) -> Iterator[Finding]:
         return
     found = snooping(bridge)
     if found is None:
-        yield unknown("igmp", f"the bridge {bridge} does not say whether it snoops")
+        yield unknown("igmp", f"cannot determine whether bridge {bridge} uses snooping")
     elif found == (True, False):
         where = f"/sys/class/net/{bridge}/bridge"
         remedy = f"echo 1 > {where}/multicast_querier (one querier in the network is enough), or transport: udpu"
-        yield advice("igmp", f"the bridge {bridge} snoops and is no querier: {trap(ipv6=ipv6)}", remedy)
+        yield advice("igmp", f"the bridge {bridge} uses snooping but is not a querier: {trap(ipv6=ipv6)}", remedy)
     else:
         yield ok("igmp", f"the bridge {bridge} {'is a querier' if found[1] else 'does not snoop'}")
 
@@ -180,7 +182,7 @@ def check_timeouts(configuration: Configuration, status: Status | None = None) -
     elif timeout.ring_seconds is None:
         yield advice("time-outs", text, "run this version of totemd on all nodes, without silence: 0")
     elif timeout.failover_seconds > FAILOVER_LONG_S:
-        remedy = "if that is too slow, set totem.silence (ms) on all nodes; keep watchdog timeouts in step with it"
+        remedy = "if that is too slow, set totem.silence (ms) on all nodes; keep watchdog timeouts consistent with it"
         yield advice("time-outs", text, remedy)
     else:
         yield ok("time-outs", text)
@@ -190,18 +192,18 @@ def check_quorum(configuration: Configuration) -> Iterator[Finding]:
     """Report how many nodes may fail without loss of quorum."""
     quorum = configuration.quorum
     if quorum.provider is None:
-        yield advice("quorum", "nobody counts votes", "quorum { provider: corosync_votequorum }")
+        yield advice("quorum", "votes are not counted", "quorum { provider: corosync_votequorum }")
         return
     votes = [node.quorum_votes for node in configuration.nodes]
     any_of_them = may_fail(votes, sum(votes) - quorum.expected_votes // 2 - 1)
     if len(votes) == 2 and not quorum.two_node and quorum.device_model is None:
         remedy = "a third node, a quorum device, or two_node with fencing (votequorum(5))"
-        yield advice("quorum", "two nodes: when one fails the other has no quorum", remedy)
+        yield advice("quorum", "two nodes: if one fails, the other loses quorum", remedy)
         return
     text = f"{counted(quorum.expected_votes, 'vote')} expected; any {counted(any_of_them, 'node')} may fail"
     if quorum.two_node:
-        text = "two_node: either node may fail, and the other goes on; so do both when they only lose sight of each "
-        text += "other: have a node fenced that is missed"
+        text = "two_node: if either node fails, the other continues; both continue if they only lose contact with each "
+        text += "other, so configure fencing"
     yield ok("quorum", text)
 
 
@@ -221,18 +223,18 @@ def check_ports(configuration: Configuration, status: Status | None, *, refused:
     for port in ports:
         free = port_is_free(transport.local_address, port)
         if free is None:
-            yield unknown("ports", f"UDP {port} on {transport.local_address} cannot be tried")
+            yield unknown("ports", f"UDP {port} on {transport.local_address} cannot be tested")
         elif free == (status is None):
             yield ok("ports", f"UDP {port} is {'free' if free else 'used by the daemon'}")
         elif refused:
-            text = f"UDP {port} on {transport.local_address} is used; by whom, this user is not told"
+            text = f"UDP {port} on {transport.local_address} is in use by a process that this user cannot see"
             yield unknown("ports", text, "run as root")
         elif free:
-            text = f"the daemon runs, and nobody uses UDP {port} on {transport.local_address}"
-            yield problem("ports", text, "does it run with another configuration? totemctl cluster status")
+            text = f"the daemon is running, but nothing is bound to UDP {port} on {transport.local_address}"
+            yield problem("ports", text, "check whether it uses another configuration: totemctl cluster status")
         else:
-            text = f"UDP {port} on {transport.local_address} is used, and no totemd answers here"
-            yield problem("ports", text, f"stop what uses it (corosync?): ss -ulpn 'sport = {port}'")
+            text = f"UDP {port} on {transport.local_address} is in use, but no totemd responds on this host"
+            yield problem("ports", text, f"stop the process that uses it (corosync?): ss -ulpn 'sport = {port}'")
     yield _check_firewall(configuration, status, " and ".join(map(str, ports)))
 
 
@@ -251,14 +253,14 @@ def _check_firewall(configuration: Configuration, status: Status | None, ports: 
     needed = f"{wanted} must be open to {'nodes that join' if whole else 'the other nodes'}"
     filters = input_filters()
     if filters is None:
-        return unknown("firewall", "; ".join(filter(None, (text, f"{needed}, which was not tried"))), SEE_RULES)
+        return unknown("firewall", "; ".join(filter(None, (text, f"{needed}, which was not tested"))), SEE_RULES)
     if not filters:
-        return ok("firewall", "; ".join(filter(None, (text, f"nothing here drops what comes to {wanted}"))))
+        return ok("firewall", "; ".join(filter(None, (text, f"no local rule drops traffic to {wanted}"))))
     rules = [f"udp dport {{ {ports.replace(' and ', ', ')} }}"] if not whole else []
     rules += [f"tcp dport {configuration.join_port}"] if join else []
     remedy = "; ".join(f"nft insert rule {filters[0]} {rule} accept" for rule in rules)
-    found = f"{filters[0]} drops some of what comes in, and {needed}"
-    return advice("firewall", "; ".join(filter(None, (text, found))), f"unless a rule lets it in already: {remedy}")
+    found = f"{filters[0]} drops some incoming traffic, and {needed}"
+    return advice("firewall", "; ".join(filter(None, (text, found))), f"unless a rule already allows it: {remedy}")
 
 
 def check_key(configuration: Configuration) -> Iterator[Finding]:
@@ -266,7 +268,7 @@ def check_key(configuration: Configuration) -> Iterator[Finding]:
     how = protection(configuration)
     settings = configuration.seal or configuration.transport.knet
     if settings is None or how == "open":
-        text = "packets are open: whoever is in the network can read them, and join or stop the cluster"
+        text = "packets are unencrypted: anyone on the network can read them, and join or stop the cluster"
         yield advice("key", text, "totem { crypto_cipher: aes256 } and one key file for all (totemctl cluster keygen)")
         return
     if settings.keyfile is None:
@@ -276,13 +278,13 @@ def check_key(configuration: Configuration) -> Iterator[Finding]:
     try:
         status = path.stat()
     except PermissionError as error:
-        yield unknown("key", f"{path} cannot be looked at: {error.strerror}", "run as root")
+        yield unknown("key", f"{path} cannot be accessed: {error.strerror}", "run as root")
         return
     except OSError as error:
         yield problem("key", f"{path}: {error.strerror}", "copy it from another node, or join again")
         return
     if stat.S_IMODE(status.st_mode) & 0o077:
-        yield problem("key", f"others than its owner have access to {path}", f"chmod 600 {path}")
+        yield problem("key", f"{path} is accessible to users other than its owner", f"chmod 600 {path}")
     elif not os.access(path, os.R_OK):
         yield unknown("key", f"{path} cannot be read by this user", "run as root")
     else:
@@ -309,58 +311,61 @@ def _check_key_content(path: Path, configuration: Configuration, how: str) -> Fi
 
 def check_disk(directory: Path) -> Iterator[Finding]:
     """Check that the state directory has room for ring numbers and configuration changes."""
-    remedy = f"make room: df -h {directory}; df -i {directory}"
+    remedy = f"free up space: df -h {directory}; df -i {directory}"
     try:
         with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
             written = file.write(bytes(DISK_NEEDED_BYTES))
             os.fsync(file.fileno())
             found = os.fstatvfs(file.fileno())
     except FileNotFoundError:
-        yield unknown("disk", f"there is no {directory}: no daemon has been started with it")
+        yield unknown("disk", f"{directory} does not exist: no daemon has been started with it")
         return
     except PermissionError as error:
         yield unknown("disk", f"{directory} cannot be written by this user: {error.strerror}", "run as root")
         return
     except OSError as error:
         if error.errno not in (errno.ENOSPC, errno.EDQUOT):
-            remedy = "look at the kernel's messages: dmesg"
-        text = f"{directory} cannot be written: {error.strerror}; this node can store no change of the configuration"
+            remedy = "check the kernel log: dmesg"
+        text = f"{directory} cannot be written: {error.strerror}; this node cannot store configuration changes"
         yield problem("disk", text, remedy)
         return
     free_mib = found.f_bavail * found.f_frsize // 2**20
     if written < DISK_NEEDED_BYTES:
-        yield problem("disk", f"{directory} is full: this node can store no change of the configuration", remedy)
+        yield problem("disk", f"{directory} is full: this node cannot store configuration changes", remedy)
     elif free_mib < DISK_LOW_MIB:
-        yield advice("disk", f"{directory} can be written, and has {free_mib} MiB left", remedy)
+        yield advice("disk", f"{directory} is writable and has {free_mib} MiB left", remedy)
     else:
-        yield ok("disk", f"{directory} can be written, and has {free_mib} MiB left")
+        yield ok("disk", f"{directory} is writable and has {free_mib} MiB left")
 
 
 def check_clock() -> Iterator[Finding]:
     """Check that this host's clock is synchronized."""
     kept = clock_is_kept()
-    remedy = "run chrony, ntpd or systemd-timesyncd; the ring needs no clock, but logs, tickets and certificates do"
+    remedy = (
+        "run chrony, ntpd or systemd-timesyncd: logs, tickets and certificates need the correct time, though the "
+        "ring does not"
+    )
     if kept is None:
-        yield unknown("clock", "the kernel does not say whether the clock is kept")
+        yield unknown("clock", "cannot determine whether the clock is synchronized")
     elif kept:
-        yield ok("clock", "something keeps it at the right time")
+        yield ok("clock", "the clock is synchronized")
     else:
-        yield advice("clock", "nothing keeps it at the right time", remedy)
+        yield advice("clock", "the clock is not synchronized", remedy)
 
 
 def check_daemon(configuration: Configuration, status: Status | None, reason: str) -> Iterator[Finding]:
     """Check that the daemon is running with this configuration version and has quorum."""
     if status is None:
-        yield unknown("daemon", f"what only a running daemon knows was not asked: {reason}")
+        yield unknown("daemon", f"skipped the checks that need a running daemon: {reason}")
         return
     in_force = status.configuration
     if in_force is not None and in_force.version != configuration.config_version:
-        text = f"it runs with version {in_force.version}, the file is version {configuration.config_version}"
+        text = f"running with version {in_force.version}, but the file is version {configuration.config_version}"
         yield problem("daemon", text, "totemctl cluster config diff shows the difference; then apply or reload")
     elif status.quorate:
-        yield ok("daemon", f"it runs and has quorum: {status.votes.total} of {status.votes.expected} votes")
+        yield ok("daemon", f"running with quorum: {status.votes.total} of {status.votes.expected} votes")
     elif lease := lease_text(status):
-        yield problem("daemon", f"it runs without quorum: {lease}", "wait, then check again")
+        yield problem("daemon", f"running without quorum: {lease}", "wait, then check again")
     else:
-        text = f"it runs without quorum: {status.votes.total} of {status.votes.expected} votes are present"
-        yield problem("daemon", text, "start the nodes that are missing; see `network` below, if they run")
+        text = f"running without quorum: {status.votes.total} of {status.votes.expected} votes are present"
+        yield problem("daemon", text, "start the missing nodes; if they are running, see `network` below")

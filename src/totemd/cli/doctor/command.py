@@ -86,17 +86,21 @@ def examine(
     except (OperatorError, MachineError) as error:
         in_force = _in_force(arguments)
         if in_force is None:
-            yield problem("configuration", str(error), "totemd -t checks it; what depends on it was not checked")
+            yield problem("configuration", str(error), "check it with totemd -t; checks that depend on it were skipped")
             yield from check_clock()
             yield from check_links(networks)
             return
-        yield problem("configuration", str(error), "totemd -t checks it; all below is about what is in force instead")
+        yield problem(
+            "configuration",
+            str(error),
+            "check it with totemd -t; the checks below use the active configuration instead",
+        )
         configuration = in_force
     links = list(each_link(configuration, status))
     last = links[-1][0]
     if arguments.port and link_port(arguments.port, last) > PORT_MAX:
         most = PORT_MAX - link_port(0, last)
-        raise WrongUsage(f"--port {arguments.port} leaves none for the probes on link {last}; give up to {most}")
+        raise WrongUsage(f"--port {arguments.port} leaves no port for probes on link {last}; the maximum is {most}")
     yield from check_configuration(configuration)
     yield from check_names(configuration)
     for number, on_link, _ in links:
@@ -116,7 +120,7 @@ def examine(
         yield from named(configuration, number, check_ports(on_link, seen, refused=told.refused))
     for number, on_link, seen in links if sends else ():
         where = f" on link {number}" if len(links) > 1 else ""
-        progress(arguments, f"sending and hearing probes{where}, for up to {arguments.seconds:g} s")
+        progress(arguments, f"sending and receiving probes{where}, for up to {arguments.seconds:g} s")
         port = arguments.port and link_port(arguments.port, number)
         yield from named(configuration, number, check_network(on_link, seen, port, arguments.seconds))
 
@@ -168,11 +172,15 @@ def check_network(
         refused = probe(configuration.transport, where, exchange, seconds)
         lasted_s = time.monotonic() - began
     except (MachineError, OSError) as error:
-        yield unknown("network", f"no probes: {error}", "another doctor here? --port P, on all nodes alike")
+        yield unknown(
+            "network", f"no probes: {error}", "if another doctor is running here, use the same --port P on all nodes"
+        )
         return
     for text in refused:
-        remedy = "raise the MTU on the way, or lower totem.netmtu" if "bytes" in text else "look at routes and firewall"
-        yield problem("network", f"this machine does not send {text}", remedy)
+        remedy = (
+            "raise the MTU along the path, or lower totem.netmtu" if "bytes" in text else "check routes and firewall"
+        )
+        yield problem("network", f"this host cannot send {text}", remedy)
     multicast = configuration.transport.kind is TransportKind.UDP
     alone = [peer.address for peer in exchange.peers.values() if not peer.here]
     echoes = echo(configuration.transport.local_address, alone, exchange.full_bytes) if alone else {}
@@ -182,16 +190,18 @@ def check_network(
         if peer.here:
             yield from _check_peer(peer, names[peer.nodeid], multicast=multicast, port=where)
         elif peer.nodeid in in_ring:
-            yield ok("network", f"{names[peer.nodeid]} is in the ring: its packets come here, and ours there")
+            yield ok("network", f"{names[peer.nodeid]} is in the ring: packets pass in both directions")
         else:
             yield unknown(
                 "network",
-                f"{names[peer.nodeid]}: neither in the ring nor heard; no doctor runs there, or UDP {where} (of the "
-                "probes) is closed",
+                f"{names[peer.nodeid]}: not in the ring and no probes received; doctor is not running there, or the "
+                f"probe port UDP {where} is blocked",
                 "run `totemctl cluster doctor` there at the same time",
             )
     for source, count in exchange.strangers.items():
-        text = f"{count} probes from {source}, which is not listed under that id: another cluster, or another list"
+        text = (
+            f"{count} probes from {source}, which is not listed under that id: another cluster, or a different nodelist"
+        )
         yield advice("network", text, "compare the configurations; give the clusters other names or ports")
     if multicast and not configuration.transport.broadcast and not is_loopback(configuration.local.address):
         heard = any(peer.here for peer in exchange.peers.values())
@@ -202,24 +212,24 @@ def _check_peer(peer: Peer, name: str, *, multicast: bool, port: int) -> Iterato
     to_all_here = any(to_all for to_all, _ in peer.heard)
     to_all_there = peer.told is not None and any(to_all for to_all, _ in peer.told)
     if peer.told is None or not peer.told:
-        text = f"{name} is heard here, and does not hear this node"
+        text = f"this node receives probes from {name}, but not the other way round"
         yield problem(
             "network",
             text,
-            f"open the ring's UDP ports there, and {port} for these probes; look at the route from here to there",
+            f"open the ring's UDP ports there, and {port} for these probes; check the route from here to there",
         )
         return
     if multicast:
         lost = [way for way, passes in (("from", to_all_here), ("to", to_all_there)) if not passes]
         if lost:
             usual = trap(ipv6=":" in peer.address)
-            text = f"multicast {' and '.join(lost)} {name} is lost; single packets pass. Most often: {usual}"
-            remedy = "an IGMP querier, or no snooping, on the switches between; or transport: udpu"
+            text = f"multicast {' and '.join(lost)} {name} is lost; unicast works. Usual cause: {usual}"
+            remedy = "enable an IGMP querier or disable snooping on the switches, or use transport: udpu"
             yield problem("multicast", text, remedy)
         else:
-            yield ok("multicast", f"both ways between here and {name}")
+            yield ok("multicast", f"works both ways between this node and {name}")
     else:
-        yield ok("network", f"single packets pass both ways between here and {name}")
+        yield ok("network", f"unicast works both ways between this node and {name}")
     small_only = [
         way
         for way, counts in (("from", peer.heard), ("to", peer.told))
@@ -227,9 +237,9 @@ def _check_peer(peer: Peer, name: str, *, multicast: bool, port: int) -> Iterato
     ]
     if small_only:
         text = f"full packets {' and '.join(small_only)} {name} are lost, small ones pass"
-        yield problem("mtu", text, "raise the MTU on the way, or lower totem.netmtu")
+        yield problem("mtu", text, "raise the MTU along the path, or lower totem.netmtu")
     else:
-        yield ok("mtu", f"full packets pass between here and {name}")
+        yield ok("mtu", f"full packets pass between this node and {name}")
     yield from _check_offset(peer, name)
 
 
@@ -238,23 +248,23 @@ def _check_size(found: Echo, name: str) -> Finding:
     if found.full:
         return ok("mtu", f"full packets pass to {name} and back")
     text = f"full packets to {name} or back are lost, small ones pass"
-    return problem("mtu", text, "the same MTU on all nodes and between them, or lower totem.netmtu")
+    return problem("mtu", text, "use the same MTU on all nodes and between them, or lower totem.netmtu")
 
 
 def _check_offset(peer: Peer, name: str) -> Iterator[Finding]:
     if peer.offset is None:
-        yield unknown("clock", f"that of {name} was not compared: too few probes came")
+        yield unknown("clock", f"cannot compare with the clock of {name}: too few probes arrived")
         return
     ahead_s, round_trip_s = peer.offset.ahead_s, peer.offset.round_trip_s
     if abs(ahead_s) <= round_trip_s / 2:
-        difference = "the same, as far as packets can tell"
+        difference = "the same within measurement accuracy"
     else:
         difference = f"{duration(abs(ahead_s))} {'ahead' if ahead_s > 0 else 'behind'}"
-    text = f"that of {name} is {difference} (they take {duration(round_trip_s)} there and back)"
+    text = f"the clock of {name} is {difference} (round trip {duration(round_trip_s)})"
     if abs(ahead_s) >= CLOCK_PROBLEM_S:
-        yield problem("clock", text, "keep both at the right time (chrony, ntpd): tickets expire by it")
+        yield problem("clock", text, "synchronize both clocks (chrony, ntpd): ticket expiry depends on them")
     elif abs(ahead_s) >= CLOCK_ADVICE_S:
-        yield advice("clock", text, "keep both at the right time (chrony, ntpd): logs cannot be compared else")
+        yield advice("clock", text, "synchronize both clocks (chrony, ntpd) so that logs can be compared")
     else:
         yield ok("clock", text)
 
@@ -266,11 +276,11 @@ def _check_trap(
     if status is not None and members and status.last_change is not None:
         age_s = status.last_change.time_ago_s
         if age_s > IGMP_TIMEOUT_S:
-            return ok("igmp", f"the ring has been the same for {duration(age_s)}, longer than switches remember")
+            return ok("igmp", f"the ring has been stable for {duration(age_s)}, longer than the snooping timeout")
         if lasted_s <= IGMP_TIMEOUT_S:
             text = f"the ring is {duration(age_s)} old, too young to tell: {trap(ipv6=ipv6)}"
-            return unknown("igmp", text, f"again after {duration(IGMP_TIMEOUT_S)}")
+            return unknown("igmp", text, f"check again after {duration(IGMP_TIMEOUT_S)}")
     if heard and lasted_s > IGMP_TIMEOUT_S:
-        return ok("igmp", f"probes came for {duration(lasted_s)}, longer than switches remember")
-    text = f"not checked, it takes more than {duration(IGMP_TIMEOUT_S)}: {trap(ipv6=ipv6)}"
-    return unknown("igmp", text, "doctor --seconds 300 on two nodes at once, or again when the ring is old")
+        return ok("igmp", f"probes arrived for {duration(lasted_s)}, longer than the snooping timeout")
+    text = f"not checked, because that takes more than {duration(IGMP_TIMEOUT_S)}: {trap(ipv6=ipv6)}"
+    return unknown("igmp", text, "run doctor --seconds 300 on two nodes at once, or check again when the ring is older")

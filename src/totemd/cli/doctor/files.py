@@ -23,28 +23,28 @@ def check_files() -> Iterator[Finding]:
         with connect_store() as store:
             status = store.status()
     except TotemdClientError as error:
-        remedy = "systemctl restart totemd-files, and look at its log: journalctl -u totemd-files"
-        yield problem("files", f"the store of the cluster's files does not answer: {error}", remedy)
+        remedy = "systemctl restart totemd-files, and check its log: journalctl -u totemd-files"
+        yield problem("files", f"the shared files store is not responding: {error}", remedy)
         return
     try:
         yield from examine(status)
     except (KeyError, TypeError, ValueError):
-        yield unknown("files", "the store answers in another form", "restart it, so that it has this version")
+        yield unknown("files", "the store replied in an unknown format", "restart it to run this version")
 
 
 def examine(status: Mapping[str, Any]) -> Iterator[Finding]:
     """Yield findings from the store's status."""
     if status["disk_error"]:
-        text = f"this node's disk takes no changes, the other copies go on: {printable(status['disk_error'])}"
-        yield problem("files", text, "make room, or look at the kernel's messages: df -h, dmesg")
+        text = f"this node's disk cannot store changes; the other replicas continue: {printable(status['disk_error'])}"
+        yield problem("files", text, "free up space or check the kernel log: df -h, dmesg")
     absent = [printable(copy["name"]) for copy in status["copies"] if not copy["here"]]
-    back = f"have these nodes back, or totemd-files there: {', '.join(absent)}"
+    back = f"start these nodes, or totemd-files on them: {', '.join(absent)}"
     if status["reason"]:
-        remedy = back if status["reason"] == "no_majority" else "until then they can be read"
-        yield problem("files", f"they cannot be changed: {printable(status['text'])}", remedy)
+        remedy = back if status["reason"] == "no_majority" else "the files remain readable meanwhile"
+        yield problem("files", f"the shared files are read-only: {printable(status['text'])}", remedy)
     else:
         if status["behind"]:
-            yield advice("files", "this node is getting what it has missed", "wait for it, then ask again")
+            yield advice("files", "this node is catching up", "wait, then check again")
         yield _check_copies(len(status["copies"]), len(absent), back)
     yield from _check_limits(status)
 
@@ -54,13 +54,13 @@ def _check_copies(count: int, absent: int, back: str) -> Finding:
     text = f"{count - absent} of {_copies(count)}" if absent else _copies(count)
     may_fail = count - absent - count // 2 - 1
     if may_fail > 0:
-        return ok("files", f"they can be changed; {text}, of which {may_fail} may fail")
-    remedy = back if absent else "a copy on three nodes: systemctl enable --now totemd-files"
-    return advice("files", f"they can be changed; {text}, and with one less they cannot", remedy)
+        return ok("files", f"the shared files are writable; {text}, of which {may_fail} may fail")
+    remedy = back if absent else "run replicas on three nodes: systemctl enable --now totemd-files"
+    return advice("files", f"the shared files are writable; {text}, but read-only if one more fails", remedy)
 
 
 def _copies(count: int) -> str:
-    return "1 copy" if count == 1 else f"{count} copies"
+    return "1 replica" if count == 1 else f"{count} replicas"
 
 
 def _check_limits(status: Mapping[str, Any]) -> Iterator[Finding]:
@@ -70,5 +70,5 @@ def _check_limits(status: Mapping[str, Any]) -> Iterator[Finding]:
         ("bytes", status["bytes"], limits["total_bytes"]),
     ):
         if used > FULL * most:
-            text = f"{used} {what} of {most}: beyond that nothing is added"
-            yield advice("files", text, "remove what nobody needs, or raise the limit: totemctl files limits")
+            text = f"{used} {what} of {most}: nothing can be added beyond the limit"
+            yield advice("files", text, "delete unneeded files or raise the limit: totemctl files limits")

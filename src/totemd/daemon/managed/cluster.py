@@ -165,8 +165,8 @@ class ClusterFront:
             if problems and not force:
                 lines = "\n  ".join(problems)
                 raise OperatorError(
-                    f"nothing was changed, for link {plan.number} does not work everywhere (--force: add it all the "
-                    f"same):\n  {lines}"
+                    f"nothing was changed because link {plan.number} does not work everywhere (use --force to add it "
+                    f"anyway):\n  {lines}"
                 )
             what = f"link {plan.number} is added"
             outcome = await self._proposer.propose("edit", lambda base: plan.edit(base.text), who=who, what=what)
@@ -185,13 +185,13 @@ class ClusterFront:
         if early:
             raise OperatorError(
                 f"{', '.join(early)}: an earlier version of totemd runs there, which knows one network only; install "
-                "this one there first"
+                "this version there first"
             )
         trial = Trial(
             self._random_bytes(IDENT_SIZE), plan.number, {nodeid: plan.addresses[nodeid] for nodeid in members}
         )
         absent = [
-            f"{self._name_of(nodeid)} is not a member now, so its address {address} could not be tried"
+            f"{self._name_of(nodeid)} is not currently a member, so its address {address} could not be tested"
             for nodeid, address in sorted(plan.addresses.items())
             if nodeid not in members
         ]
@@ -208,8 +208,8 @@ class ClusterFront:
                 needed = self._not_reached_over(link_numbers(text))
                 if needed and not force:
                     raise OperatorError(
-                        f"nothing was changed, for no other network reaches {', '.join(needed)} now (totemctl cluster "
-                        "link shows them; --force: remove it all the same)"
+                        f"nothing was changed because no other link currently reaches {', '.join(needed)} (see "
+                        "totemctl cluster link; use --force to remove it anyway)"
                     )
                 return text
 
@@ -244,7 +244,7 @@ class ClusterFront:
     def _done(self, plan: Removal, outcome: Outcome) -> dict[str, object]:
         sealed = self.configuration.seal is not None
         unable = [
-            f"{self._name_of(nodeid)} cannot store that, and has no vote on changes until it has: {reason}"
+            f"{self._name_of(nodeid)} cannot store this version and cannot vote on changes until it does: {reason}"
             for nodeid, reason in sorted(outcome.reasons.items())
         ]
         advice = ". ".join(filter(None, (*unable, advice_without(self.configuration, plan.nodeid))))
@@ -278,7 +278,7 @@ class ClusterFront:
         try:
             return await self._take_out("remove", plan, who, f"{label} is removed")
         except (OperatorError, ServiceError) as error:
-            self._log("warning", f"{label} does not let itself be removed, and is told to end: {error}")
+            self._log("warning", f"{label} could not be removed gracefully and is being told to stop: {error}")
         self._node.set_time(trio.current_time())
         self._node.cfg.kill_node(plan.nodeid, "is removed from the cluster")
         self._pump()
@@ -290,8 +290,8 @@ class ClusterFront:
                     await news.wait()
         if self.configuration.node(plan.nodeid) is not None:
             raise OperatorError(
-                f"{plan.name} has no votes any more and was told to end, but is still there; switch the machine off: "
-                "it is taken out as soon as it is gone"
+                f"{plan.name} has no votes left and was told to stop, but is still a member; power off the host, and "
+                "it will be removed as soon as it is gone"
             )
         return self._done(plan, Outcome(True, self._changes.current().version))
 

@@ -76,7 +76,7 @@ class ConfigurationKeeper:
                 self._send.send_nowait(effect)
                 self._pending += 1
         except trio.WouldBlock:
-            self._log("err", "the disk does not answer; a change of the configuration is lost")
+            self._log("err", "the disk is not responding; a configuration change was lost")
             if isinstance(effect, StoreChange):
                 # Report the failure from another task, because the node must not be re-entered while it emits.
                 trio.lowlevel.spawn_system_task(self._refuse, effect)
@@ -135,7 +135,7 @@ class ConfigurationKeeper:
         self._pump()
 
     async def _refuse(self, effect: StoreChange) -> None:
-        self._node.change_stored(effect.ident, "the disk does not answer", trio.current_time())
+        self._node.change_stored(effect.ident, "the disk is not responding", trio.current_time())
         self._pump()
 
     async def _write(self, effect: WriteConfiguration | None) -> str:
@@ -149,17 +149,19 @@ class ConfigurationKeeper:
             kept = await trio.to_thread.run_sync(self._files.write, wanted.text, wanted.key_ring)
         except (MachineError, OSError) as error:
             if late is None:
-                self._log("err", f"{error}; it is tried again until it is written")
+                self._log("err", f"{error}; retrying until the write succeeds")
             self._delay_s = RETRY_S if late is None else min(2 * self._delay_s, RETRY_MAX_S)
             self._late = wanted
             return str(error)
         self._late = None
         if late is not None:
-            self._log("notice", "the configuration is written now")
+            self._log("notice", "the configuration has now been written")
         if self._files.keys.warning:
             self._log("warning", self._files.keys.warning)
         if kept is not None:
-            self._log("warning", f"the file was edited by hand and is replaced; it is kept as {kept}")
+            self._log(
+                "warning", f"the file was edited by hand and has been replaced; the edited file is saved as {kept}"
+            )
         return ""
 
     async def _watch(self) -> None:
@@ -176,14 +178,14 @@ class ConfigurationKeeper:
         if found.edited:
             self._log(
                 "warning",
-                f"{found.path} {found.problem}: this node goes on with the latter. 'totemctl cluster config diff' "
-                "shows the difference, 'config apply' proposes the file to the cluster, 'config show' prints what is "
-                "in force",
+                f"{found.path} {found.problem}: this node keeps using the current version. 'totemctl cluster config "
+                "diff' shows the difference, 'config apply' proposes the file to the cluster, and 'config show' "
+                "prints the current version",
             )
         elif found.problem:
             self._log("notice", f"{found.path} {found.problem}")
         elif before.edited:
-            self._log("notice", f"{found.path} says again what is in force")
+            self._log("notice", f"{found.path} matches the current version again")
 
     def _log(self, level: str, text: str) -> None:
         self._logger.log(level, "CONFIG", text)

@@ -88,8 +88,8 @@ def committed_change(state_dir: Path) -> Change | None:
         return Change.decode(data)
     except BadPacket as error:
         raise OperatorError(
-            f"{file} is damaged ({error}); move {file.parent} away and start again: the node then begins with its "
-            "corosync.conf, and fetches what is newer from the others"
+            f"{file} is damaged ({error}); move {file.parent} away and restart: the node then starts from its "
+            "corosync.conf and fetches any newer version from the other nodes"
         ) from None
 
 
@@ -149,7 +149,7 @@ class ConfigurationFiles:
     def store(self, name: str, data: bytes) -> None:
         """Write a record durably, or delete it if `data` is empty. Raises MachineError."""
         if not _RECORD_NAME.fullmatch(name):
-            raise MachineError(f"{name!r} is no name of a record")
+            raise MachineError(f"invalid record name {name!r}")
         objection = self._order.objection(name)
         if objection:
             raise MachineError(f"cannot write {self._directory / name}: {objection}")
@@ -222,7 +222,7 @@ class ConfigurationFiles:
             found = os.stat(self.file)
         except FileNotFoundError:
             self.write(committed.text, None)
-            return FileState(str(self.file), edited=False, problem="was gone, and has been written again")
+            return FileState(str(self.file), edited=False, problem="was missing and has been rewritten")
         except OSError as error:
             return FileState(str(self.file), edited=True, problem=f"cannot be read: {error.strerror}")
         seen = (found.st_mtime_ns, found.st_size, found.st_ino, committed.version)
@@ -238,12 +238,12 @@ class ConfigurationFiles:
         except MachineError as error:
             return FileState(path, edited=True, problem=str(error))
         if self._late:
-            return FileState(path, edited=False, problem=f"is of an earlier version: {self._late}")
+            return FileState(path, edited=False, problem=f"holds an earlier version: {self._late}")
         if sha256(data).digest() == self._written:
             return FileState(path, edited=False, problem="")
         if digest(_text(data)) == digest(committed.text):
             return FileState(path, edited=False, problem=self._number_put_right(data, committed.version))
-        problem = f"says something else than version {committed.version} of the configuration"
+        problem = f"differs from version {committed.version} of the configuration"
         return FileState(path, edited=True, problem=problem)
 
     def _number_put_right(self, data: bytes, version: int) -> str:
@@ -258,14 +258,14 @@ class ConfigurationFiles:
         try:
             replace_file(self.file, counted.encode(), *self._mode_and_owner())
         except MachineError as error:
-            return f"has another config_version than {version}, which is in force: {error}"
-        return f"had another config_version than {version}, which is in force; the cluster counts, so it has that again"
+            return f"has a config_version other than the current version {version}: {error}"
+        return f"had a config_version other than the current version {version}, and has been reset to it"
 
     def _adopt(self, configuration: Configuration) -> None:
         assert configuration.cluster_id is not None
         data = read_file(self.file, FILE_SIZE_MAX)
         if data is None:
-            raise MachineError(f"{self.file} is gone; start again when it is there")
+            raise MachineError(f"{self.file} is missing; restore it and start again")
         change = adopted(_text(data), configuration.config_version, configuration.cluster_id)
         self._note_written(data)
         # The local adoption time goes only into the history, because the change must be identical on all nodes.

@@ -45,8 +45,8 @@ def _made_from(base: int, text: str) -> Compose:
     def compose(current: Change) -> str:
         if current.version != base:
             raise _TooLate(
-                f"it was made from version {base}, and version {current.version} is in force; make it anew from "
-                "that one (totemctl cluster config show)"
+                f"the change is based on version {base} but the current version is {current.version}; redo it from "
+                "the current version (totemctl cluster config show)"
             )
         return text
 
@@ -62,14 +62,13 @@ def _check(current: str, text: str, remedy: str) -> None:
     if names:
         raise ServiceError(
             Code.INVALID_PARAM,
-            f"this text has no section removed for {', '.join(names)}: a node that was removed would be let in again. "
-            f"{remedy}",
+            f"the removed section has no entry for {', '.join(names)}, so a removed node could rejoin. {remedy}",
         )
     if gone:
         raise ServiceError(
             Code.INVALID_PARAM,
-            f"this text has no {', '.join(gone)} in its nodelist: a node is taken out by totemctl cluster remove, "
-            "so that it cannot come back and the others get a new key",
+            f"the nodelist no longer contains {', '.join(gone)}: use totemctl cluster remove to remove a node, so "
+            "that it cannot rejoin and the other nodes get a new key",
         )
 
 
@@ -156,13 +155,15 @@ class ConfigurationFront:
         base = self._changes.current().version
         entry = self._version(self._version_before() if version is None else version)
         if entry.text is None:
-            raise ServiceError(Code.NOT_EXIST, f"the text of version {entry.version} is not kept any more")
+            raise ServiceError(Code.NOT_EXIST, f"the text of version {entry.version} is no longer kept")
         text = entry.text
         # Pin the base: a change committed meanwhile, such as a removal, would bypass the check and be undone.
         compose = _made_from(base, text)
 
         async def propose() -> dict[str, object]:
-            await self._check(text, f"Version {entry.version} is older than that: make its changes in the present text")
+            await self._check(
+                text, f"Version {entry.version} predates the removal: make its changes in the current version instead"
+            )
             later = await self._after_restart(text)
             what = f"back to version {entry.version}"
             return self._outcome(await self._proposer.propose("rollback", compose, who=who, what=what), later)
@@ -172,7 +173,7 @@ class ConfigurationFront:
     def rotate_key(self, who: str, done: Done) -> None:
         if self._node.sealing is None:
             raise ServiceError(
-                Code.NOT_SUPPORTED, "this ring is open (crypto_cipher: none), so there is no key to rotate"
+                Code.NOT_SUPPORTED, "this ring is unencrypted (crypto_cipher: none), so there is no key to rotate"
             )
 
         async def propose() -> dict[str, object]:
@@ -214,7 +215,7 @@ class ConfigurationFront:
             return []
         return [change.key for change in compare(self._node.configuration, meaning).kept]
 
-    async def _check(self, text: str, remedy: str = "Keep what section removed has") -> None:
+    async def _check(self, text: str, remedy: str = "Keep the entries of the removed section") -> None:
         """Raise ServiceError if the text silently drops a node, undoes a removal, or cannot be parsed."""
         # Parse in a thread, so that a slow text does not hold up the ring.
         await trio.to_thread.run_sync(
@@ -234,7 +235,7 @@ class ConfigurationFront:
         current = self._changes.current().version
         versions = [e.version for e in self._changes.history() if e.outcome in VERSIONS_OF and e.version < current]
         if not versions:
-            raise ServiceError(Code.NOT_EXIST, "there is no version before this one")
+            raise ServiceError(Code.NOT_EXIST, "there is no previous version")
         return max(versions)
 
     def _outcome(self, outcome: Outcome, after_restart: Sequence[str] = ()) -> dict[str, object]:

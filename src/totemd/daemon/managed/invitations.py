@@ -90,7 +90,7 @@ class Invitations:
         revoked = self.tickets.revoke(ident, self._unix_now())
         if not revoked and ident != ALL:
             raise OperatorError(
-                f'this node gave no ticket "{ident}"; each node knows its own: totemctl cluster invite --list'
+                f'this node did not issue ticket "{ident}"; each node lists its own: totemctl cluster invite --list'
             )
         self._tell()
         await self.store()
@@ -139,7 +139,7 @@ class Invitations:
             context, lambda: self._new_sponsor(self.tickets, fingerprint), self._carry_and_store, self._log
         )
         address, port = self._where()
-        self._log("info", f"joining nodes may come to {address} TCP port {port} while a ticket is valid")
+        self._log("info", f"listening for joining nodes at {address} TCP port {port} while a ticket is valid")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(server.serve, listener)
             while (until := self.tickets.open_until(self._unix_now())) or server.busy:
@@ -147,7 +147,7 @@ class Invitations:
                 with trio.move_on_after(max(1, min(LOOK_S, until - self._unix_now()))):
                     await news.wait()
             nursery.cancel_scope.cancel()
-        self._log("info", f"no ticket is valid any more: TCP port {port} is closed")
+        self._log("info", f"no valid tickets remain: TCP port {port} is closed")
 
     async def _carry_and_store(self, sponsor: Sponsor, kind: str) -> list[SponsorAction]:
         # The ticket's holder must be on disk before the ticket admits anyone.
@@ -173,7 +173,7 @@ class Invitations:
         address, port = self._where()
         if needs_zone(address):
             raise OperatorError(
-                f"new nodes cannot join over the link-local address {address}; give the first network routable or "
+                f"new nodes cannot join over the link-local address {address}; give link 0 routable or "
                 "unique local (fd00::/8) addresses"
             )
         try:
@@ -181,7 +181,7 @@ class Invitations:
         except OSError as error:
             raise OperatorError(
                 f"cannot listen at {address} TCP port {port} for joining nodes: {error.strerror or error}; is the port "
-                "in use? totem.join_port chooses another"
+                "in use? Set totem.join_port to use another"
             ) from error
         return listeners[0]
 
@@ -191,5 +191,5 @@ class Invitations:
             data = read_file(file, FILE_SIZE_MAX)
             return Tickets() if data is None else Tickets.parse(data)
         except (MachineError, ValueError) as error:
-            self._log("err", f"{file} cannot be used, so all tickets are void: {error}")
+            self._log("err", f"{file} cannot be used, so all tickets are invalid: {error}")
             return Tickets()

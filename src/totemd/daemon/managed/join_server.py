@@ -102,8 +102,8 @@ class JoinServer:
                     await self._converse(visitor, secured)
                 except BadPacket as error:
                     # Omit the peer's data from the warning, so that the log can collapse a flood of identical lines.
-                    self._log("warning", f"a joining node at {source} is cut off: {error.reason}")
-                    self._log("debug", f"a joining node at {source} is cut off: {error}")
+                    self._log("warning", f"disconnected a joining node at {source}: {error.reason}")
+                    self._log("debug", f"disconnected a joining node at {source}: {error}")
                 except (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError, ssl.SSLError, OSError):
                     pass
         finally:
@@ -181,4 +181,4 @@ def _peer(stream: trio.SocketStream) -> str:
     try:
         return str(stream.socket.getpeername()[0])
     except OSError:
-        return "an address that is gone"
+        return "an unknown address"

@@ -98,10 +98,10 @@ class KeyFile:
             if found is None:
                 return f"there is no key file {path}; {remedy}"
             if self.path is not None and _sending(found) != _sending(self._read(self.path) or b""):
-                return f"{path} has not got this cluster's key; {remedy}"
+                return f"{path} does not contain this cluster's key; {remedy}"
             KeyRing.parse(found)
         except (MachineError, OperatorError) as error:
-            return f"{path} has no key ring ({error}); {remedy}"
+            return f"{path} is not a valid key file ({error}); {remedy}"
         return ""
 
     def _write_next(self, key_ring: bytes) -> None:
@@ -123,8 +123,8 @@ class KeyFile:
         if found is None or sha256(found).digest() in self._known or _idents(found) & _idents(key_ring):
             return
         raise MachineError(
-            f"{path}, which the configuration names as key file, has something else than this cluster's keys, and is "
-            "not overwritten: move it away and start this node's daemon again"
+            f"the configured key file {path} does not contain this cluster's keys and was not overwritten: move it "
+            "away and restart this node's daemon"
         )
 
     def _note_written(self, key_ring: bytes) -> None:

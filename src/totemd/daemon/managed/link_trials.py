@@ -76,8 +76,7 @@ class LinkTrier:
                     await trio.sleep(LOOK_S)
             if not self._is_current(trial):
                 raise OperatorError(
-                    "the network could not be tried: another one is being tried, or the membership changed meanwhile; "
-                    "try again"
+                    "the link could not be tested: another link test is running, or the membership changed; try again"
                 )
             return trial_problems(trial, self._trials.heard, _tried(self._node.configuration, trial.number), names)
         finally:

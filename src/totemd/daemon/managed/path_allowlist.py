@@ -55,7 +55,7 @@ class Places:
     def objections(self, configuration: Configuration) -> list[str]:
         """Return the reasons why a proposed configuration violates the allowlist."""
         found = [
-            f"logging.logfile: {path} is not below {LOG_DIRECTORY}, where all that a cluster has its nodes log must be"
+            f"logging.logfile: {path} is not below {LOG_DIRECTORY}, the only place where a cluster may set log files"
             for path in log_files(configuration)
             if not self._may_log_to(path)
         ]

@@ -104,7 +104,7 @@ class Proposer:
         if sealing is None or configuration.cluster_id is None:
             return change
         if self._identity is None:
-            raise OperatorError("this node has no identity, so it cannot hand a new key to the others")
+            raise OperatorError("this node has no identity, so it cannot send a new key to the others")
         # Leave out former keys: every listed node has the current key, but not all have had the earlier ones.
         keys = sealing.seal.keys.for_newcomer().sending_with(new_key(os.urandom))
         recipients: Mapping[NodeId, bytes] = {
@@ -120,7 +120,7 @@ class Proposer:
             )
         except BadPacket as error:
             raise OperatorError(
-                f"the nodelist has a public_key that is none, so there can be no new key for that node: {error}"
+                f"cannot send a new key to a node whose public_key in the nodelist is invalid: {error}"
             ) from None
         return replace(change, boxes=boxes)
 

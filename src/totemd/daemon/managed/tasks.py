@@ -67,8 +67,8 @@ class Managed:
             load(records)
         except BadPacket as error:
             raise OperatorError(
-                f"{directory / STATE_FILE} is damaged ({error}); move {directory} away and start again: the node then "
-                "begins with its corosync.conf, and fetches what is newer from the others"
+                f"{directory / STATE_FILE} is damaged ({error}); move {directory} away and restart: the node then "
+                "starts from its corosync.conf and fetches any newer version from the other nodes"
             ) from None
         try:
             decode_entries(records.get(HISTORY_FILE, encode_entries([])))
@@ -81,7 +81,7 @@ class Managed:
             except OSError as failure:
                 raise MachineError(f"cannot rename {file}, which is damaged: {failure.strerror}") from failure
             self._warnings.append(
-                f"{file} is damaged ({error}), so the history begins anew; the file is kept as {kept}"
+                f"{file} is damaged ({error}), so a new history is started; the file is kept as {kept}"
             )
         return records
 
@@ -130,7 +130,7 @@ class Managed:
     def _tell_of_log_file(self, logger: Logger) -> None:
         settings = self._configuration.logging
         if self.permitted(settings) != settings:
-            text = "which is not below /var/log: the cluster's configuration may have this machine write there alone"
+            text = "which is not below /var/log, the only place where the cluster's configuration may set log files"
             logger.log("warning", "CONFIG", f"nothing is logged to {settings.logfile}, {text}")
 
     def _end_joining(self, logger: Logger) -> None:
@@ -173,8 +173,8 @@ class Managed:
         found = self._files.look()
         if found.edited:
             raise OperatorError(
-                f"{found.path} {found.problem}, so nothing is reloaded: to make it a version of the cluster's "
-                "configuration, totemctl cluster config apply"
+                f"{found.path} {found.problem}, so nothing is reloaded: to apply it to the cluster, run totemctl "
+                "cluster config apply"
             )
         assert self._files.committed is not None, "opened"
         return self._files.committed.text
@@ -188,11 +188,11 @@ def check_identity(configuration: Configuration, identity: Identity | None) -> N
     name = f"node {local.nodeid}" + (f" ({local.name})" if local.name else "")
     if identity is None:
         raise OperatorError(
-            f"this machine has no identity, and {name} of the configuration has one: restore the state directory, or "
-            "remove the node from the cluster and let this machine join"
+            f"this host has no identity, but the configuration has one for {name}: restore the state directory, or "
+            "remove the node from the cluster and join this host again"
         )
     if identity.uuid.hex() != local.uuid:
         raise OperatorError(
-            f"this machine is not {name} of the configuration: their identities differ. If the disk is a copy of "
-            "another node's, let this machine join as a new node"
+            f"this host is not {name} of the configuration: their identities differ. If the disk is a copy of another "
+            "node's, join this host as a new node"
         )

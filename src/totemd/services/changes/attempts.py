@@ -87,7 +87,7 @@ class Attempts:
     def rejected(self, sender: NodeId, message: Rejected) -> None:
         """Record that a member rejects the change."""
         if self.current is not None and self.current.number == message.number:
-            self.current.reasons[sender] = clipped(message.reason) or "without a reason"
+            self.current.reasons[sender] = clipped(message.reason) or "no reason given"
 
     def withdrawn(self, sender: NodeId, message: Withdraw) -> None:
         """Handle the coordinator's withdrawal of the change by starting a no-change attempt."""
@@ -113,7 +113,7 @@ class Attempts:
         attempt = self.current
         if attempt is None or attempt.number != message.number or sender not in attempt.voters:
             return
-        reason = clipped(message.reason) or "without a reason"
+        reason = clipped(message.reason) or "no reason given"
         voters = tuple(nodeid for nodeid in attempt.voters if nodeid != sender)
         enough = can_decide_without_others(self._environment.configuration(), voters)
         if not enough and attempt.firm:
@@ -184,7 +184,7 @@ class Attempts:
         if listed:
             self._store.understand(change, lambda meaning: self._understood(attempt, change, meaning))
         elif empty and not attempt.firm:
-            self._refuse(attempt, "none of the nodes that are here would be left in the nodelist")
+            self._refuse(attempt, "none of the present nodes would remain in the nodelist")
         else:
             self._accept(attempt)
 
@@ -241,7 +241,7 @@ class Attempts:
         elif attempt.change is not None and not attempt.firm:
             self._send(Rejected(self._own_ring, attempt.number, clipped(f"{NOT_STORED}: {error}")))
         else:
-            self._host.log("err", f"what was decided cannot be stored, and is tried again: {error}")
+            self._host.log("err", f"the decided change cannot be stored, retrying: {error}")
             self._host.set_timer(_ACCEPT, AGAIN_S, lambda: self._accept_again(attempt))
 
     def _accept_again(self, attempt: Attempt) -> None:
@@ -259,7 +259,7 @@ class Attempts:
         attempt = self.current
         if attempt is not None and self._spares and self._host.now >= attempt.storing_since + SLOW_S:
             attempt.storing_since = inf
-            reason = f"the disk has not answered for {SLOW_S:g} s"
+            reason = f"the disk has not responded for {SLOW_S:g} s"
             self._send(Unable(self._own_ring, attempt.number, True, reason))
         if attempt is None or attempt.decision_sent or self._host.nodeid != self._members[0]:
             return

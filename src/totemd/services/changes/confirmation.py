@@ -134,7 +134,7 @@ class Confirmation:
         self._host.log(
             "err",
             f"no quorum within {ledger.current.rollback_after_s} s of configuration version {ledger.current.version}: "
-            f"version {ledger.previous.version} is in force again",
+            f"version {ledger.previous.version} is active again",
         )
         self._store.revert()
         self._since = self._host.now

@@ -109,7 +109,7 @@ class Ledger:
             case [1, bytes(current), bytes() | None as previous, bool(confirmed), bool(reverted), int(highest), last]:
                 pass
             case _:
-                raise _bad("not its fields")
+                raise _bad("unexpected fields")
         if not 0 <= highest <= VERSION_MAX or (reverted and previous is None):
             raise _bad("impossible values")
         return Ledger(
@@ -163,7 +163,7 @@ class WriteOrder:
 
     def objection(self, name: str) -> str:
         """Return why this file must not be written now; "" if it may be."""
-        return "what is in force is not written yet" if self._behind and name == STATE_FILE else ""
+        return "the current version has not been written yet" if self._behind and name == STATE_FILE else ""
 
     def written(self, name: str, *, stored: bool) -> None:
         """Record whether the write of a file succeeded."""
@@ -221,7 +221,7 @@ def decode_entries(data: bytes) -> list[HistoryEntry]:
     """Decode history entries. Raise BadPacket if `data` is invalid."""
     fields = _unpacked(data)
     if not isinstance(fields, list) or not all(isinstance(entry, bytes) for entry in fields):
-        raise _bad("no list of entries")
+        raise _bad("expected a list of entries")
     return [HistoryEntry.decode(entry) for entry in fields]
 
 
@@ -237,14 +237,14 @@ def decode_record(data: bytes) -> tuple[Ledger, list[HistoryEntry]]:
         case [bytes(ledger), bytes(entries)]:
             return replace(Ledger.decode(ledger), accepted=None), decode_entries(entries)
         case _:
-            raise _bad("no record")
+            raise _bad("expected a record")
 
 
 def _unpacked(data: bytes) -> Any:
     try:
         return msgpack.unpackb(data, max_array_len=PROCESSOR_COUNT_MAX, max_map_len=0)
     except (ValueError, TypeError, RecursionError, msgpack.exceptions.ExtraData, msgpack.exceptions.UnpackException):
-        raise _bad("no msgpack") from None
+        raise _bad("invalid msgpack") from None
 
 
 def _bad(text: str) -> BadPacket:

@@ -79,8 +79,8 @@ def problem(old: Configuration, new: Configuration, members: Collection[NodeId])
     total = after.total + sum(_to_come(new, node) for node in new.nodes)
     if new.quorum.provider is not None and "quorum.expected_votes" in new.entries and new.quorum.expected_votes < total:
         return (
-            f"quorum.expected_votes is {new.quorum.expected_votes}, fewer than the {total} votes of all: two "
-            "components could both have quorum; leave the key out: then the votes are counted"
+            f"quorum.expected_votes is {new.quorum.expected_votes}, fewer than the total of {total} votes, so two "
+            "partitions could both have quorum; remove the key to have the votes counted automatically"
         )
     if _other_tie_breaker(old.quorum, new.quorum):
         return (
@@ -90,15 +90,15 @@ def problem(old: Configuration, new: Configuration, members: Collection[NodeId])
         )
     if not overlap(before, after):
         return (
-            "changes too many votes at once: nodes that still have the old configuration could have quorum beside "
+            "changes too many votes at once: nodes that still have the old configuration could have quorum alongside "
             "those that have the new one; change one vote at a time"
         )
     had, needed = (1 if votes.options.two_node else votes.quorum for votes in (before, after))
     device = {DEVICE_NODEID}
     if before.present({*members, *device}) >= had and after.present({*members, *device}) < needed:
         return (
-            f"the {len(members)} nodes here would lose quorum by it: they would have "
-            f"{after.present(members)} of {after.total} votes, and {needed} are needed"
+            f"the {len(members)} present nodes would lose quorum: they would have {after.present(members)} of "
+            f"{after.total} votes, and {needed} are needed"
         )
     return None
 
@@ -127,9 +127,9 @@ def lacks_own_majority(configuration: Configuration, members: Collection[NodeId]
     if 2 * present > total:
         return ""
     return (
-        f"changing the configuration needs more than half of the nodes' own votes, {present} of {total} are here: the "
-        "quorum device's vote does not count for changes; if the other nodes are off for good, "
-        "totemctl cluster expected lets those that are left go on"
+        f"changing the configuration needs more than half of the nodes' own votes, but only {present} of {total} are "
+        "present: the quorum device's vote does not count for changes. If the other nodes are permanently off, use "
+        "totemctl cluster expected to let the remaining ones continue"
     )
 
 

@@ -14,7 +14,7 @@ WAIT_S: Final = 10.0
 DECIDE_S: Final = 40.0
 """How long to wait for a decision on a sent proposal before telling the client that the outcome is unknown."""
 
-NOBODY_WAITS: Final = "who asked for it is gone"
+NOBODY_WAITS: Final = "the requesting client has disconnected"
 
 
 @dataclass(slots=True, eq=False)
@@ -54,7 +54,7 @@ class Proposals:
         if len(self._queue) >= PROPOSALS_MAX:
             done(Outcome(False, why="too many changes are waiting; try again"))
         elif any(known.change.ident == change.ident for known in self._queue):
-            done(Outcome(False, why="this change is being decided on already"))
+            done(Outcome(False, why="this change is already being decided"))
         else:
             self._queue.append(Proposal(change, done, now + WAIT_S))
 

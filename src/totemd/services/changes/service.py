@@ -53,7 +53,7 @@ TICK_S: Final = 0.5
 TELL_AFTER_S: Final = 3.0
 """How long a client waits for a rejection to be committed once its reasons are known."""
 
-GONE: Final = "this node is not in the nodelist any more"
+GONE: Final = "this node is no longer in the nodelist"
 _TICK: Final = "tick"
 _SAFE: Final = (Propose, Commit, Withdraw, Confirm, Revert)
 
@@ -184,7 +184,7 @@ class ReplicatedConfiguration:
 
         def understood(meaning: Meaning) -> None:
             if version < self._store.ledger.current.version:
-                done(Outcome(False, why="this node has a newer version by now"))
+                done(Outcome(False, why="this node already has a newer version"))
             elif not isinstance(meaning, Configuration):
                 done(Outcome(False, why=meaning or GONE))
             else:
@@ -346,12 +346,12 @@ class ReplicatedConfiguration:
         self._store.commit(change, attempt.configuration, attempt.key_ring)
         self._confirmation.activated()
         by = f" by {clipped(change.who)}" if change.who else ""
-        self._host.log("notice", f"configuration version {change.version}{by} is in force: {clipped(change.what)}")
+        self._host.log("notice", f"configuration version {change.version}{by} is active: {clipped(change.what)}")
         for nodeid, reason in sorted(attempt.unable.items()):
             self._host.log(
                 "warning",
-                f"node {nodeid} cannot store configuration version {change.version}, and has no vote on changes until "
-                f"it has: {reason}",
+                f"node {nodeid} cannot store configuration version {change.version} and cannot vote on changes until "
+                f"it does: {reason}",
             )
         self._proposals.settle(change, Outcome(True, change.version, dict(attempt.unable)))
 
@@ -402,14 +402,14 @@ class ReplicatedConfiguration:
     def _give_up_waiting(self, attempt: Attempt) -> None:
         """Time out the proposals that are waiting for, or queued behind, an undecided attempt."""
         missing = sorted(set(attempt.voters) - attempt.prepared)
-        waits = f"version {attempt.subject.version} waits for node {', '.join(map(str, missing))}"
+        waits = f"version {attempt.subject.version} is waiting for node {', '.join(map(str, missing))}"
         # By then the reasons for the rejection are known, although not all members have stored it.
         late = attempt.change is None and self._host.now >= attempt.deadline - PATIENCE_S + TELL_AFTER_S
         for proposal in self._proposals.all():
             own = proposal.change.ident == attempt.subject.ident
             if self._host.now >= proposal.deadline or (own and late):
                 reasons = {**attempt.unable, **attempt.reasons}
-                why = f"nobody knows yet: {waits}" if own else f"another change is being decided on: {waits}"
+                why = f"the outcome is not known yet: {waits}" if own else f"another change is being decided: {waits}"
                 self._proposals.finish(proposal, Outcome(False, reasons=reasons, why=why, undecided=own))
 
     def _leads_doubt(self, holders: tuple[NodeId, ...]) -> bool:
@@ -421,27 +421,30 @@ class ReplicatedConfiguration:
         in_doubt = self._synchronization.in_doubt
         if proposal.on_its_way or (in_doubt is not None and in_doubt.ident == change.ident):
             if now >= proposal.deadline:
-                self._proposals.finish(proposal, Outcome(False, why="nobody knows yet", undecided=True))
+                self._proposals.finish(proposal, Outcome(False, why="the outcome is not known yet", undecided=True))
                 return True
             return False
         if proposal.abandoned:
             self._proposals.finish(proposal, Outcome(False, why=NOBODY_WAITS, undecided=proposal.uncertain))
             return True
         if change.base_version != ledger.current.version:
-            why = f"it was made from version {change.base_version}, and {ledger.current.version} is committed now"
+            why = (
+                f"the change is based on version {change.base_version} but the current version is "
+                f"{ledger.current.version}"
+            )
             self._proposals.finish(proposal, Outcome(False, why=why))
             return True
         obstacle = self._environment.obstacle()
         if in_doubt is not None or not ledger.confirmed or obstacle:
             if now < proposal.deadline:
                 return False
-            why = obstacle or "the version before is not confirmed yet"
+            why = obstacle or "the previous version is not confirmed yet"
             undecided = proposal.uncertain
             self._proposals.finish(proposal, Outcome(False, why=why, quorate=not obstacle, undecided=undecided))
             return True
         fits = change.version == self._synchronization.highest + 1
         if not fits and proposal.uncertain:
-            why = "the membership changed meanwhile; look at the history before you try again"
+            why = "the membership changed meanwhile; check the history before you try again"
             self._proposals.finish(proposal, Outcome(False, why=why, undecided=True))
             return True
         if not fits:

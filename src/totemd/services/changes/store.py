@@ -135,11 +135,11 @@ class ChangeStore:
     def _store_again(self, error: str | None) -> None:
         if error is not None:
             if not self._unstored:
-                self._host.log("err", f"the state of the configuration cannot be stored, and is tried again: {error}")
+                self._host.log("err", f"the configuration state cannot be stored, retrying: {error}")
             self._unstored = error
             self._host.set_timer(_STORE, STORE_AGAIN_S, self.store_all)
         elif self._unstored and not self._storing:
-            self._host.log("notice", "the state of the configuration is stored now")
+            self._host.log("notice", "the configuration state has now been stored")
             self._unstored = ""
 
     def accept(self, accepted: Accepted, done: Callable[[str | None], None]) -> None:
@@ -253,7 +253,7 @@ class ChangeStore:
             self._environment.switch_keys(key_ring)
         self._environment.write(active.text, key_ring)
         if error is not None:
-            self._host.shut_down(f"configuration version {active.version} takes a new start: {error}", status=1)
+            self._host.shut_down(f"configuration version {active.version} requires a restart: {error}", status=1)
 
     def end(self, change: Change) -> None:
         """Stop this node, because `change` removes it from the nodelist."""

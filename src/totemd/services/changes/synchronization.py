@@ -143,8 +143,8 @@ class Synchronization:
         if conclusion.conflict:
             self._host.log(
                 "err",
-                f"the members had different contents of configuration version {conclusion.version}, made in components "
-                "that both had quorum; one of them was taken over by all: look at the history",
+                f"the members had different contents for configuration version {conclusion.version}, created in "
+                "partitions that both had quorum; all members now use one of them: check the history",
             )
         if self._store.gone:
             return
@@ -164,7 +164,10 @@ class Synchronization:
         self._store.adopt(target, entries)
         if not news:
             return
-        self._host.log("notice", f"configuration version {target.current.version} was taken over, after {before}")
+        self._host.log(
+            "notice",
+            f"configuration version {target.current.version} was received from another member, replacing {before}",
+        )
         try:
             key_ring = self._environment.open_box(target.current)
         except BadPacket as error:
