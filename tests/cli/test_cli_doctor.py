@@ -130,13 +130,13 @@ def test_a_node_that_is_heard_and_does_not_hear() -> None:
     wire.run()
     (finding,) = wire.findings(1).values()
     assert finding.verdict == "PROBLEM"
-    assert "does not hear this node" in finding.text
+    assert "but not the other way round" in finding.text
 
 
 @pytest.mark.parametrize(
     ("ahead_s", "verdict", "said"),
     [
-        (0.0, "ok", "is the same, as far as packets can tell (they take 10 ms there and back)"),
+        (0.0, "ok", "is the same within measurement accuracy (round trip 10 ms)"),
         (0.02, "ok", "is 20 ms ahead"),
         (-2.0, "advice", "is 2 s behind"),
         (18000.0, "PROBLEM", "is 5 h ahead"),
@@ -298,7 +298,7 @@ def test_names_that_do_not_lead_here(monkeypatch: pytest.MonkeyPatch) -> None:
     first, second = doctor_checks.check_names(named)
     assert "unknown.1 cannot be resolved" in first.text
     assert "/etc/hosts" in first.remedy
-    assert "an address of this machine alone" in second.text
+    assert "resolves to the loopback address" in second.text
     assert verdicts(list(doctor_checks.check_names(found))) == {"names": "ok"}
 
 
@@ -326,8 +326,8 @@ def test_how_many_may_fail(nodes: int, text: str) -> None:
 def test_of_two_nodes_with_two_node_either_may_fail() -> None:
     found = configuration(nodes=2)
     (finding,) = doctor_checks.check_quorum(replace(found, quorum=replace(found.quorum, two_node=True)))
-    assert "either node may fail" in finding.text
-    assert "have a node fenced" in finding.text
+    assert "if either node fails, the other continues" in finding.text
+    assert "configure fencing" in finding.text
 
 
 def test_whether_the_disk_can_be_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -341,7 +341,7 @@ def test_whether_the_disk_can_be_written(tmp_path: Path, monkeypatch: pytest.Mon
 
     monkeypatch.setattr(os, "fsync", full)
     (found,) = doctor_checks.check_disk(tmp_path)
-    assert (found.verdict, found.remedy) == ("PROBLEM", f"make room: df -h {tmp_path}; df -i {tmp_path}")
+    assert (found.verdict, found.remedy) == ("PROBLEM", f"free up space: df -h {tmp_path}; df -i {tmp_path}")
     assert "No space left on device; this node can store no change" in found.text
 
 
@@ -432,7 +432,7 @@ def test_rules_that_cannot_be_read(output: str, tmp_path: Path, monkeypatch: pyt
 
 @pytest.mark.parametrize(
     ("filters", "verdict", "said"),
-    [(None, "unknown", "nft list ruleset"), ([], "ok", "nothing here drops"), (["inet f i"], "advice", "insert rule")],
+    [(None, "unknown", "nft list ruleset"), ([], "ok", "no local rule drops"), (["inet f i"], "advice", "insert rule")],
 )
 def test_the_firewall(filters: list[str] | None, verdict: str, said: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(doctor_checks, "input_filters", lambda: filters)
@@ -529,7 +529,7 @@ def test_the_last_ports_of_all(tmp_path: Path, capsys: pytest.CaptureFixture[str
     ]
     assert ctl.main([*words, "--node", "1", "--seconds", "0.1"]) in (0, 1)
     found = [finding["text"] for finding in json.loads(capsys.readouterr().out)["findings"]]
-    assert any("UDP 65520 (of the probes)" in text for text in found), found
+    assert any("probe port UDP 65520" in text for text in found), found
     assert ctl.main([*words, "--port", "70000"]) == 64
 
 
@@ -539,7 +539,7 @@ def test_a_port_that_leaves_none_for_another_network(tmp_path: Path, capsys: pyt
     (tmp_path / "two").write_text(f"totem {{\n version: 2\n cluster_name: a\n}}\nnodelist {{\n{listed}}}\n")
     words = ["--socket", f"{tmp_path}/none", "cluster", "doctor", "--config", f"{tmp_path}/two", "--node", "1"]
     assert ctl.main([*words, "--seconds", "0.1", "--port", "65534"]) == 64
-    assert "--port 65534 leaves none for the probes on link 1; give up to 65533" in capsys.readouterr().err
+    assert "--port 65534 leaves no port for probes on link 1; the maximum is 65533" in capsys.readouterr().err
 
 
 def test_a_broken_file_does_not_keep_from_examining_what_is_in_force(
@@ -562,10 +562,10 @@ def test_a_broken_file_does_not_keep_from_examining_what_is_in_force(
         words = ["--socket", str(daemon.path), "cluster", "doctor", "--config", str(tmp_path / "c"), "--seconds", "0.1"]
         assert ctl.main([*words, "--json"]) == 1
         findings = json.loads(capsys.readouterr().out)["findings"]
-        assert "in force instead" in findings[0]["remedy"]
+        assert "the active configuration instead" in findings[0]["remedy"]
         assert {"time-outs", "ports", "network"} <= {finding["check"] for finding in findings}
         assert ctl.main(words) == 1
-        assert "sending and hearing probes" in capsys.readouterr().err
+        assert "sending and receiving probes" in capsys.readouterr().err
 
 
 def way(number: int, nodeid: int, **figures: float) -> dict[str, object]:

@@ -160,4 +160,4 @@ def test_tickets_that_cannot_be_read_are_void(tmp_path: Path, content: bytes | N
         log=lambda level, text: logged.append(text),
     )
     assert invitations.tickets.open_until(0) == 0
-    assert "all tickets are void" in logged[0]
+    assert "all tickets are invalid" in logged[0]

@@ -108,7 +108,7 @@ def test_a_network_is_added_only_if_it_works(make_lab: LabMaker, tmp_path: Path)
     status, said = link_command(lab, "add", *words)
     assert status == 1, said
     assert "nothing was changed" in said
-    assert said.count("(10.78.1.3) do not reach each other") == 2
+    assert said.count("(10.78.1.3) cannot reach each other") == 2
     assert "Link 1" not in link_command(lab)[1]
     lab.plug(lab.node(3), up=True, link=1)
     status, said = link_command(lab, "add", *words)
@@ -119,5 +119,5 @@ def test_a_network_is_added_only_if_it_works(make_lab: LabMaker, tmp_path: Path)
     assert wait_until(lambda: links(lab, up=False) == 4, 10), lab.describe()
     status, said = link_command(lab, "remove", "1")
     assert status == 1, said
-    assert "no other network reaches" in said
+    assert "no other link currently reaches" in said
     assert lab.wait_formed() == ring

@@ -48,7 +48,7 @@ def test_a_code_is_read_as_it_was_printed() -> None:
     assert parse_code(f"On each other node:\n  totemctl cluster adopt {code_of(SECRET)}\nNothing changes") == SECRET
     assert parse_code(f'{{"code": "{code_of(SECRET)}", "nodes": []}}') == SECRET
     for text in ("", "totemd1-abc", code_of(SECRET)[:-1], code_of(SECRET) + "1"):
-        with pytest.raises(OperatorError, match="this is no code"):
+        with pytest.raises(OperatorError, match="invalid code"):
             parse_code(text)
 
 

@@ -252,7 +252,7 @@ def test_with_own_keys_an_open_parcel_is_refused(who: str) -> None:
     one, two = new_identity(random.Random(1).randbytes), new_identity(random.Random(2).randbytes)
     make = random.Random(3).randbytes
     if who == "asker":
-        with pytest.raises(BadPacket, match="not sealed"):
+        with pytest.raises(BadPacket, match="not encrypted"):
             unwrap(wrap(HANDED, None, None, b"c", make), one, two.public_key, b"c")
     else:
         with pytest.raises(BadPacket, match="no key"):

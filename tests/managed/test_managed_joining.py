@@ -323,7 +323,7 @@ def test_no_id_is_the_name_of_another_node() -> None:
         ({"uuid": identity(9).uuid}, "was removed as node 9"),
         ({"address": "2001:db8::2"}, "IPv4"),
         ({"address": "127.0.0.2"}, "loopback"),
-        ({"name": "n1\n}"}, "is no node name"),
+        ({"name": "n1\n}"}, "invalid node name"),
     ],
 )
 def test_r07_duplicates_are_refused_before_anything_changes(change: dict[str, object], told: str) -> None:
@@ -586,5 +586,5 @@ def test_a_ticket_whose_joins_are_broken_off_again_and_again_is_void() -> None:
 
 def test_a_key_for_which_there_can_be_no_box_does_not_come_in() -> None:
     hello = Hello(1, bytes(32), "sea", "x", b"u" * 16, bytes(32), "192.0.2.2", 1, None)
-    with pytest.raises(BadPacket, match="no boxes"):
+    with pytest.raises(BadPacket, match="unusable public key"):
         decode(encode(hello)[LENGTH_SIZE:])

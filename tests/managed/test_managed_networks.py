@@ -42,9 +42,9 @@ def test_a_newcomer_is_listed_with_its_address_on_each_network():
 @pytest.mark.parametrize(
     ("links", "told"),
     [
-        ((), "an address on each of the cluster's networks"),
+        ((), "an address on each of the cluster's links"),
         (((2, "198.51.100.2"),), "an address on each"),
-        ((FIRST,), "the address 198.51.100.1 on link 1 is that of node 1 (n1)"),
+        ((FIRST,), "the address 198.51.100.1 on link 1 is already used by node 1 (n1)"),
     ],
 )
 def test_a_newcomer_that_lacks_an_address_is_refused(links, told):
@@ -65,7 +65,7 @@ def test_what_members_answered_on_the_second_network_is_asked_for_too():
         talk.joiner.probed,
     )
     outcome = talk.run()
-    assert outcome == Fail("unreachable", ("the report lacks what node 1 answered to the probes",))
+    assert outcome == Fail("unreachable", ("the report has no probe results for node 1",))
 
 
 def test_a_network_that_comes_meanwhile_ends_the_join():
@@ -80,7 +80,7 @@ def test_a_network_that_comes_meanwhile_ends_the_join():
     world.carry = carry_later
     outcome = talk.run()
     assert outcome.code == "rejected"
-    assert "got or lost a network meanwhile" in outcome.reasons[0]
+    assert "a link was added or removed during the join" in outcome.reasons[0]
 
 
 @pytest.mark.parametrize(("text", "accepted"), [(cluster(), True), (cluster(FIRST), False)])
@@ -120,7 +120,7 @@ def test_the_only_address_in_the_members_subnet_is_taken():
     [
         ((), [*MACHINE, ("198.51.100.10", 24)], "several addresses in the members' subnet of link 1"),
         ((), MACHINE[:2], "no address in the members' subnet of link 1"),
-        (("198.51.100.9", "203.0.113.9"), MACHINE, "3 addresses are given"),
+        (("198.51.100.9", "203.0.113.9"), MACHINE, "3 addresses given"),
     ],
 )
 def test_where_it_is_not_plain_the_networks_and_own_addresses_are_told(given, machine, told):
@@ -130,7 +130,7 @@ def test_where_it_is_not_plain_the_networks_and_own_addresses_are_told(given, ma
     text = str(caught.value)
     assert told in text
     assert "link 0: n1 192.0.2.1\n  link 1: n1 198.51.100.1\n" in text
-    assert f"this machine has {', '.join(address for address, _ in machine)}" in text
+    assert f"this host has {', '.join(address for address, _ in machine)}" in text
 
 
 # a running cluster
@@ -154,12 +154,12 @@ def test_a_network_is_added_and_removed():
     ("given", "told"),
     [
         ({"n1": "198.51.100.1"}, "missing: n2=ADDRESS, n3=ADDRESS"),
-        ({"n9": "198.51.100.1"}, '"n9" is no node of this cluster'),
+        ({"n9": "198.51.100.1"}, '"n9" is not a node of this cluster'),
         ({"n1": "198.51.100.1", "1": "198.51.100.2"}, "n1 is named twice"),
         ({"n1": "198.51.100.1", "n2": "198.51.100.1"}, "given to two nodes"),
         ({"n1": "192.0.2.3"}, "the address of n3 on link 0 already"),
-        ({"n1": "hake.example"}, "is no IP address"),
-        ({"n1": "239.1.1.1"}, "is no IP address of a machine"),
+        ({"n1": "hake.example"}, "is not the IP address"),
+        ({"n1": "239.1.1.1"}, "is not the IP address of a host"),
         ({"n1": "2001:db8::1"}, "different IP versions"),
         ({"n1": "127.0.0.1"}, "loopback address"),
     ],
@@ -172,13 +172,13 @@ def test_what_no_network_can_be_made_of(given, told):
 
 def test_a_cluster_has_up_to_eight_networks():
     text = cluster(*((number, f"198.51.{number}.1") for number in range(1, 8)))
-    with pytest.raises(OperatorError, match="8 networks already"):
+    with pytest.raises(OperatorError, match="maximum of 8 links"):
         plan_link(loaded(text), {"n1": "203.0.113.1"})
 
 
 @pytest.mark.parametrize(
     ("links", "number", "told"),
-    [((), 0, "is the only one"), ((FIRST,), 0, "link 0 cannot go"), ((FIRST,), 4, "there is no link 4")],
+    [((), 0, "is the only one"), ((FIRST,), 0, "link 0 cannot be removed"), ((FIRST,), 4, "there is no link 4")],
 )
 def test_networks_that_stay(links, number, told):
     with pytest.raises(OperatorError, match=told):
@@ -216,10 +216,10 @@ def test_a_network_that_works_has_no_problems():
 def test_each_pair_that_does_not_work_is_named_with_its_direction():
     [one_way] = tried([(1, 2, False)])
     assert one_way.startswith(
-        "n1 (198.51.100.1) does not reach n2 (198.51.100.2), the other way works: let UDP ports 5406"
+        "n1 (198.51.100.1) cannot reach n2 (198.51.100.2), but the reverse works: allow UDP ports 5406"
     )
     [both] = tried([(1, 2, False), (2, 1, False), (2, 1, True)])
-    assert both.startswith("n1 (198.51.100.1) and n2 (198.51.100.2) do not reach each other")
+    assert both.startswith("n1 (198.51.100.1) and n2 (198.51.100.2) cannot reach each other")
     [to_all] = tried([(3, 2, True)])
     assert to_all.startswith("multicasts from n3 (198.51.100.3) to 239.192.1.1 port 5407 do not reach n2")
 

@@ -98,7 +98,7 @@ def test_adding_a_node_adds_that_node(text: str, votes: int, joining: int | None
     assert now.nodes[-1].quorum_votes == votes
     # And taken out again without a trace, it is the text that it was.
     assert drop_node(after, 9) == text
-    with pytest.raises(OperatorError, match="has a node 9 already"):
+    with pytest.raises(OperatorError, match="already has a node 9"):
         add_node(after, node)
 
 
@@ -182,7 +182,7 @@ def test_a_new_cluster_with_everything() -> None:
 
 @pytest.mark.parametrize(("name", "length"), [("", 0), ("a-name-17-chars-1", 17), ("abcdefghijklmnop", 16)])
 def test_cluster_names_have_a_length(name: str, length: int) -> None:
-    with pytest.raises(OperatorError, match=f"has {length} characters" if length else "is no cluster name"):
+    with pytest.raises(OperatorError, match=f"has {length} characters" if length else "invalid cluster name"):
         check_cluster_name(name)
     check_cluster_name("abcdefghijklmno")
 
@@ -220,7 +220,7 @@ def test_options_cannot_write_lines_of_their_own(value: str) -> None:
 
 @pytest.mark.parametrize("nodeid", [0, -1, 2**32])
 def test_ids_out_of_range(nodeid: int) -> None:
-    with pytest.raises(OperatorError, match="is no node id"):
+    with pytest.raises(OperatorError, match="invalid node id"):
         add_node(new_text(), ListedNode(nodeid, "n", "192.0.2.9", b"u" * 16, b"k" * 32))
 
 
@@ -232,7 +232,7 @@ def test_texts_that_are_no_configuration() -> None:
 
 def test_a_nodelist_that_is_full() -> None:
     nodes = "".join(f"node {{\nnodeid: {number}\n}}\n" for number in range(1, 385))
-    with pytest.raises(OperatorError, match="a ring has no more"):
+    with pytest.raises(OperatorError, match="the maximum for a ring"):
         add_node(f"nodelist {{\n{nodes}}}\n", listed(385 % 200))
 
 

@@ -102,7 +102,7 @@ def test_without_multicast_only_the_direct_ways_count() -> None:
         ({(OWN, "group"), ("192.0.2.2", "group")}, "pass neither way between 2 (192.0.2.2) and 192.0.2.9"),
         (
             {(OWN, "192.0.2.2"), ("192.0.2.2", OWN), ("192.0.2.2", "group")},
-            "2 (192.0.2.2) and 192.0.2.9 do not reach each other by UDP",
+            "2 (192.0.2.2) and 192.0.2.9 cannot reach each other by UDP",
         ),
     ],
 )

@@ -16,7 +16,7 @@ def test_the_last_node_with_a_vote_does_not_leave() -> None:
     text = add_node(new_text(), listed(2))
     assert plan_leaving(loaded(text)).nodeid == 1
     for alone in (new_text(), mark_leaving(text, 2), add_node(new_text(), listed(2, votes=0, joining=1))):
-        with pytest.raises(OperatorError, match="only node with a vote"):
+        with pytest.raises(OperatorError, match="only voting node"):
             plan_leaving(loaded(alone))
 
 
@@ -33,7 +33,7 @@ def test_a_cluster_from_which_a_thousand_nodes_went_lets_more_go() -> None:
 def test_two_nodes_of_one_name_are_told_apart() -> None:
     """Whoever edits the configuration may give them one."""
     text = add_node(add_node(new_text(), listed(2)), replace(listed(3), name="n2"))
-    with pytest.raises(OperatorError, match=r'"n2" could be n2 \(2\), n2 \(3\); give an id that only one has'):
+    with pytest.raises(OperatorError, match=r'"n2" is ambiguous: it matches n2 \(2\), n2 \(3\); give a unique id'):
         plan_removal(loaded(text), {1}, 1, "n2", force=False)
     assert plan_removal(loaded(text), {1}, 1, "3", force=False).nodeid == 3
 
@@ -41,5 +41,5 @@ def test_two_nodes_of_one_name_are_told_apart() -> None:
 def test_of_two_who_remove_a_node_one_is_told_of_the_other() -> None:
     text = add_node(new_text(), listed(2))
     removal = plan_removal(loaded(text), {1}, 1, "n2", force=False)
-    with pytest.raises(OperatorError, match="another change has taken it out"):
+    with pytest.raises(OperatorError, match="another change removed it"):
         removal.edit(remove_node(text, 2, 5), 6)

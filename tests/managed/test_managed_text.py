@@ -114,7 +114,7 @@ def test_config_version_elsewhere_is_another_key() -> None:
 def test_no_configuration_has_no_version() -> None:
     with pytest.raises(ConfigError, match="never closed"):
         with_version("totem {\n", 1)
-    with pytest.raises(ValueError, match="no version"):
+    with pytest.raises(ValueError, match="invalid version"):
         with_version(TEXT, VERSION_MAX + 1)
 
 

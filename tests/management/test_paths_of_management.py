@@ -56,7 +56,7 @@ def test_a_key_file_is_one_before_it_is_named_and_nothing_else_is_overwritten(tm
         moved = text.replace(str(node.keyfile), str(other))
         assert f"there is no key file {other}" in apply(node, moved, tmp_path / "new", EXIT_ERROR)
         other.write_bytes(b"precious, and longer than thirty-two bytes\n")
-        assert "has not got this cluster's key" in apply(node, moved, tmp_path / "new", EXIT_ERROR)
+        assert "does not contain this cluster's key" in apply(node, moved, tmp_path / "new", EXIT_ERROR)
         assert other.read_bytes().startswith(b"precious")
         shutil.copy(node.keyfile, other)
         apply(node, moved, tmp_path / "new")
@@ -68,7 +68,7 @@ def test_a_key_file_is_one_before_it_is_named_and_nothing_else_is_overwritten(tm
         node.stop()
         other.write_bytes(b"precious, and longer than thirty-two bytes\n")
         node.start()
-        wait(lambda: "is not overwritten" in node.logged(), "the reason")
+        wait(lambda: "was not overwritten" in node.logged(), "the reason")
         assert node.process is not None
         assert node.process.wait(10) == EXIT_ERROR
         assert other.read_bytes().startswith(b"precious")

@@ -96,7 +96,7 @@ def test_r12_while_a_member_is_stalled_for_any_time_no_two_members_have_differen
         cluster.wait(0.5)
         assert len(set(cluster.versions())) == 1
     assert cluster.outcomes[ident].accepted
-    assert cluster.outcomes[ident].reasons == {2: "the disk has not answered for 5 s"}
+    assert cluster.outcomes[ident].reasons == {2: "the disk has not responded for 5 s"}
     cluster.environment[2].disk.held = False
     cluster.wait(6)
     ident = cluster.propose(1, cluster.change(1, token="1600"))
@@ -167,7 +167,10 @@ def test_of_two_changes_at_once_one_is_made_and_the_other_says_from_which_versio
     cluster.settle()
     outcomes = [cluster.outcomes[ident] for ident in idents]
     assert sorted(outcome.accepted for outcome in outcomes) == [False, False, True]
-    assert {outcome.why for outcome in outcomes} == {"", "it was made from version 1, and 2 is committed now"}
+    assert {outcome.why for outcome in outcomes} == {
+        "",
+        "the change is based on version 1 but the current version is 2",
+    }
     assert cluster.versions() == [2, 2, 2]
 
 
@@ -388,7 +391,7 @@ def test_nothing_else_follows_before_what_is_in_doubt_is_decided() -> None:
     cluster, _ = decided_at_node_1_alone()
     other = cluster.propose(2, cluster.change(2, join="60"))
     cluster.settle()
-    assert cluster.outcomes[other].why == "it was made from version 1, and 2 is committed now"
+    assert cluster.outcomes[other].why == "the change is based on version 1 but the current version is 2"
     assert cluster.versions() == [2, 2, 2]
     assert cluster.service(2).current() == cluster.service(1).current()
 
@@ -451,7 +454,7 @@ def test_a_device_that_makes_quorum_decides_on_no_change() -> None:
     cluster.wait(12)
     outcome = cluster.outcomes[refused]
     assert (outcome.accepted, outcome.quorate) == (False, False)
-    assert "1 of 2 are here: the quorum device's vote does not count" in outcome.why
+    assert "1 of 2 are present: the quorum device's vote does not count" in outcome.why
     cluster.ring.form({1, 2})
     cluster.settle()
     made = cluster.propose(1, cluster.change(1, token="1500"))
@@ -466,7 +469,7 @@ def test_who_is_there_alone_does_not_take_itself_out() -> None:
     cluster.settle()
     ident = cluster.propose(1, cluster.change(1, remove_node(cluster.service(1).current().text, 1, 2)))
     cluster.settle()
-    assert "none of the nodes that are here" in cluster.outcomes[ident].reasons[1]
+    assert "none of the present nodes" in cluster.outcomes[ident].reasons[1]
     assert cluster.versions()[0] == 1
 
 
@@ -580,7 +583,7 @@ def test_what_is_on_its_way_when_its_client_goes_is_refused() -> None:
     cluster.propose(3, change)
     cluster.service(3).drop(change.ident)
     cluster.settle()
-    assert cluster.outcomes[change.ident].reasons == {3: "who asked for it is gone"}
+    assert cluster.outcomes[change.ident].reasons == {3: "the requesting client has disconnected"}
     # Also where the ring breaks before anybody has heard of it.
     lost = cluster.change(3, token="1600")
     cluster.propose(3, lost)

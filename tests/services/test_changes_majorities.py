@@ -21,7 +21,7 @@ FOUR = {1: 1, 2: 1, 3: 1, 4: 1}
 @pytest.mark.parametrize("expected", [1, 3])
 def test_fewer_expected_votes_than_there_are_votes_are_refused(expected: int) -> None:
     after = configuration(FOUR, f"expected_votes: {expected}")
-    assert "leave the key out" in (problem(configuration(FOUR), after, FOUR) or "")
+    assert "remove the key" in (problem(configuration(FOUR), after, FOUR) or "")
 
 
 def test_as_many_expected_votes_as_there_are_or_one_more_may_be_given() -> None:

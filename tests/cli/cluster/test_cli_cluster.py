@@ -61,7 +61,7 @@ def test_status(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
         "Cluster:        lab (id 00112233445566778899aabbccddeeff)\n"
         "Configuration:  version 7, /etc/corosync/corosync.conf\n"
         "Transport:      udp, 239.192.6.148 port 5405\n"
-        "Sealed:         aes256\n"
+        "Encryption:     aes256\n"
         "This node:      n1 (1), 192.0.2.1\n"
         "Quorum:         yes: 3 of 3 votes present, 2 needed\n"
         "Ring:           1.9, 3 of 4 nodes\n"
@@ -84,7 +84,7 @@ def test_status_says_what_is_not_as_it_should_be(
     assert run("status") == 2
     out = capsys.readouterr().out
     assert "Cluster:        lab (not managed: configured by hand)\n" in out
-    assert "Sealed:         no: whoever is in the network can read and forge packets\n" in out
+    assert "Encryption:     none: anyone on the network can read and forge packets\n" in out
     assert "Quorum:         NO: 1 of 3 votes present, 2 needed\n" in out
     assert "by force: 1 vote expected instead of 3, for 540 s more at most\n" in out
     assert "options: WaitForAll\n" in out
@@ -146,7 +146,7 @@ def test_status_tells_of_changes_of_the_configuration(
     assert run("status") == 0
     assert (
         "Configuration:  version 7, /etc/corosync/corosync.conf\n"
-        "                version 9 is being decided, waits for node 2, 3: longer token (uid 0 on node 1)\n"
+        "                version 9 is being decided, waiting for node 2, 3: longer token (uid 0 on node 1)\n"
         "                version 8 gave no quorum: this node has gone back\n"
         "                /c was edited and says something else: totemctl cluster config diff\n"
     ) in capsys.readouterr().out
@@ -262,7 +262,7 @@ def test_the_command_that_does_it_keeps_the_time_that_was_asked_for(run, daemon,
 def test_expected_of_more_needs_a_yes_as_well(run, daemon, capsys):
     daemon.on("force_expected", {})
     assert run("expected", "4") == 0
-    assert "Nothing was changed. If that is what you want: totemctl cluster expected 4 --yes" in capsys.readouterr().out
+    assert "Nothing was changed. To proceed: totemctl cluster expected 4 --yes" in capsys.readouterr().out
     assert "force_expected" not in [name for name, _ in daemon.seen]
     assert run("expected", "4", "--yes") == 0
     assert ("force_expected", {"votes": 4, "seconds": 600, "yes": True}) in daemon.seen
@@ -276,7 +276,7 @@ def test_expected_votes_that_would_cost_quorum_are_refused(run, daemon, capsys):
 
 def test_expected_below_the_votes_present_is_refused(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
     assert run("expected", "2", "--yes") == 1
-    assert "3 votes present: fewer cannot be expected" in capsys.readouterr().err
+    assert ": 3 votes present" in capsys.readouterr().err
 
 
 def test_expected_is_compared_with_what_is_configured(
@@ -473,7 +473,7 @@ def test_separate_needs_to_be_told_twice(
     out = capsys.readouterr().out
     assert "To leave sea" in out
     # With the files of another node it would take that one out.
-    assert f"Nothing was changed. If that is what you want: totemctl cluster {' '.join(node[3:])} --i-know" in out
+    assert f"Nothing was changed. To proceed: totemctl cluster {' '.join(node[3:])} --i-know" in out
     assert files_below(tmp_path) == before
 
 
@@ -488,7 +488,7 @@ def test_separate_puts_everything_aside(
     assert aside.stat().st_mode & 0o777 == 0o700
     assert files_below(tmp_path) == {str((aside / name).relative_to(tmp_path)) for name in files_below(aside)}
     assert ctl.main([*node, "--i-know"]) == 1
-    assert "nothing to put aside" in capsys.readouterr().err
+    assert "nothing to move aside" in capsys.readouterr().err
 
 
 def test_separate_finds_the_key_that_the_daemon_was_given(node, tmp_path, capsys):
@@ -496,7 +496,7 @@ def test_separate_finds_the_key_that_the_daemon_was_given(node, tmp_path, capsys
     conf.write_text(conf.read_text().replace("totem {", "totem {\n crypto_cipher: aes256"))
     (tmp_path / "etc" / "authkey").rename(own)
     assert ctl.main([*node]) == 0
-    assert f"There is no key {tmp_path}/etc/authkey. If the daemon has it from" in capsys.readouterr().out
+    assert f"There is no key {tmp_path}/etc/authkey. If the daemon is started with" in capsys.readouterr().out
     assert ctl.main([*node, "--keyfile", str(own)]) == 0
     out = capsys.readouterr().out
     assert "There is no key" not in out
@@ -590,7 +590,7 @@ def test_create_replaces_a_file_that_came_with_a_package(tmp_path, capsys):
     for own in ("transport: udpu", "interface {\n\t\tmcastport: 5405\n\t}"):
         conf.write_text(STOCK.replace("version: 2", f"version: 2\n\t{own}"))
         assert ctl.main(words) == 1
-        assert "this machine is a node already" in capsys.readouterr().err
+        assert "this host is already a node" in capsys.readouterr().err
     conf.write_text(STOCK)
     assert ctl.main(words) == 0
     assert "cluster_name: sea" in conf.read_text()

@@ -33,9 +33,9 @@ def test_halves_that_exclude_each_other_may() -> None:
         (replace(PLAIN, provider=None), 4, "provider: corosync_votequorum"),
         (replace(PLAIN, last_man_standing=True), 4, "last_man_standing"),
         (replace(PLAIN, allow_downscale=True), 4, "allow_downscale"),
-        (replace(PLAIN, two_node=True), 4, "two_node and without wait_for_all"),
+        (replace(PLAIN, two_node=True), 4, "two_node but without wait_for_all"),
         (replace(PLAIN, tie_breaker=TieBreaker.LIST), 4, "a list in auto_tie_breaker_node"),
-        (PLAIN, 3, "3 votes are expected, and the nodes have 4"),
+        (PLAIN, 3, "expected votes is 3 but the nodes have 4"),
     ],
 )
 def test_halves_that_could_both_have_quorum_may_not(quorum: QuorumSettings, expected: int, why: str) -> None:

@@ -108,7 +108,7 @@ def test_show_of_a_version_whose_text_is_gone(run: Run, daemon: FakeDaemon, caps
     daemon.on("config_show", {**SHOWN, "version": 3, "text": None})
     assert run("config", "show", "3") == 1
     assert asked(daemon, "config_show") == [{"version": 3}]
-    assert capsys.readouterr().err == "totemctl: the text of version 3 is not kept any more\n"
+    assert capsys.readouterr().err == "totemctl: the text of version 3 is no longer kept\n"
 
 
 def test_a_cluster_that_is_kept_by_hand(run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
@@ -129,7 +129,7 @@ def test_diff(run: Run, file: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run("config", "diff", file) == 0
     shown = capsys.readouterr().out
     assert "\x1b" not in shown
-    assert shown.endswith("Both mean the same.\n")
+    assert shown.endswith("The two are equivalent.\n")
     assert run("--json", "config", "diff", file) == 0
     assert json.loads(capsys.readouterr().out)["different"] is False
     Path(file).write_text(TEXT)
@@ -160,7 +160,7 @@ def test_what_was_doubtful_before_is_not_told_again(run, daemon, file, capsys):
 @pytest.mark.parametrize(
     ("data", "words"),
     [
-        ("# Süd\n{}".encode("latin-1"), r':1: "# S\xfcd" is not UTF-8, which a text for all nodes must be'),
+        ("# Süd\n{}".encode("latin-1"), r':1: "# S\xfcd" is not UTF-8, which a replicated configuration requires'),
         ("{}".encode("utf-16"), "this is UTF-16, not UTF-8"),
         (b"\xef\xbb\xbf{}", "every node that is present accepts it"),
     ],
@@ -180,7 +180,7 @@ def test_validate_says_what_each_node_says(
     daemon.on("config_validate", REFUSED)
     assert run("config", "validate", file) == 1
     told = capsys.readouterr().err
-    assert told == f"totemctl: {file} would not do:\n  n2: \\x1b[31mno such address\n  node 4: no\n"
+    assert told == f"totemctl: {file} would be refused:\n  n2: \\x1b[31mno such address\n  node 4: no\n"
     assert run("--json", "config", "validate", file) == 1
     assert json.loads(capsys.readouterr().out)["reasons"][0]["name"] == "n2"
 
@@ -222,8 +222,10 @@ def test_apply(run: Run, daemon: FakeDaemon, file: str, capsys: pytest.CaptureFi
         {"text": Path(file).read_text(), "base_version": 7, "what": "why not", "rollback_after_s": 5}
     ]
     told = capsys.readouterr().out
-    assert told.startswith("Version 8 is in force on all members.\nIt is confirmed: there is quorum with it.\n")
-    assert "Only when the daemons are started anew: totem.netmtu." in told
+    assert told.startswith(
+        "Version 8 is active on all members.\nConfirmed: the cluster has quorum with this version.\n"
+    )
+    assert "Takes effect only after a restart: totem.netmtu." in told
 
 
 def test_who_has_not_stored_a_change_is_named(
@@ -232,7 +234,7 @@ def test_who_has_not_stored_a_change_is_named(
     full = [{"nodeid": 3, "name": "tope", "reason": "No space left on device"}]
     accept(daemon, "config_propose", {**ACCEPTED, "reasons": full})
     assert run("config", "apply", file) == 0
-    told = "tope cannot store it, and has no vote on changes until it has: No space left on device.\n"
+    told = "tope cannot store this version and cannot vote on changes until it does: No space left on device.\n"
     assert told in capsys.readouterr().out
 
 
@@ -266,7 +268,7 @@ def test_nothing_is_proposed_that_changes_nothing(
 ) -> None:
     Path(file).write_text("# other words\n" + TEXT)
     assert run("config", "apply", file) == 0
-    assert capsys.readouterr().out == f"{file} means the same as version 7: there is nothing to do.\n".replace(
+    assert capsys.readouterr().out == f"{file} is equivalent to version 7: there is nothing to do.\n".replace(
         file[0], file[0].upper(), 1
     )
     assert asked(daemon, "config_propose") == []
@@ -277,7 +279,7 @@ def test_a_file_made_from_an_older_version_would_undo_something(
 ) -> None:
     Path(file).write_text(TEXT.replace("config_version: 7", "config_version: 6").replace("1000", "2000"))
     assert run("config", "apply", file) == 1
-    assert "it would undo what was changed since" in capsys.readouterr().err
+    assert "it would undo later changes" in capsys.readouterr().err
     accept(daemon, "config_propose")
     assert run("config", "apply", file, "--force") == 0
 
@@ -302,12 +304,12 @@ def test_dry_run_shows_the_difference_and_proposes_nothing(
 @pytest.mark.parametrize(
     ("outcome", "status", "text"),
     [
-        (REFUSED, 1, "totemctl: refused, and nothing was changed:\n  n2: "),
+        (REFUSED, 1, "totemctl: refused; nothing was changed:\n  n2: "),
         ({**REFUSED, "quorate": False, "reasons": [], "why": "there is no quorum"}, 2, "changed: there is no quorum\n"),
         (
             {**REFUSED, "undecided": True, "reasons": [], "why": "nobody knows yet"},
             1,
-            "not known yet what becomes of it",
+            "the outcome is not known yet (see",
         ),
     ],
     ids=["refused", "no quorum", "undecided"],
@@ -335,7 +337,7 @@ def test_a_version_that_the_ring_does_not_work_with(
 
     daemon.handlers["config_propose"] = gone_back
     assert run("config", "apply", file) == 2
-    assert "there is no quorum with it (yet)" in capsys.readouterr().err
+    assert "no quorum with this version yet" in capsys.readouterr().err
 
 
 def test_the_end_of_the_daemon_is_told_in_a_line(
@@ -374,8 +376,8 @@ def test_progress_of_each_node_is_shown(run: Run, daemon: FakeDaemon, capsys: py
     assert capsys.readouterr().out == (
         "Version 8, prepared by n1, waiting for n2, n3.\n"
         "Version 8, prepared by n1, n3, waiting for n2.\n"
-        "Version 8 is in force on all members.\n"
-        "It is confirmed: there is quorum with it.\n"
+        "Version 8 is active on all members.\n"
+        "Confirmed: the cluster has quorum with this version.\n"
     )
 
 
@@ -421,7 +423,7 @@ def test_history(
         "         node 4: no\n"
         "      9  2027-01-15 08:00:00  edit        aborted      x\n"
         "         not prepared within 10 s: node 3\n"
-        "* in force\n"
+        "* current\n"
     )
     assert run("config", "history", "--limit", "2") == 0
     assert "longer timeout" not in capsys.readouterr().out
@@ -462,7 +464,7 @@ def test_misspelt_keys_are_told_of_before_an_edit_is_applied(run, daemon, capsys
     ("program", "says"),
     [
         (editor("t + '}'"), "unexpected }"),
-        ("false", "ended with status 1"),
+        ("false", "exited with status 1"),
         ("/no/such/editor", "cannot run the editor"),
         ("'", "cannot run the editor"),
     ],
@@ -497,7 +499,7 @@ def test_a_refused_edit_is_kept(
     daemon.on("config_propose", REFUSED)
     assert run("config", "edit", "--yes") == 1
     (kept,) = tmp_path.glob("totemctl-*/corosync.conf")
-    assert f"what you wrote is kept in {kept}" in capsys.readouterr().err
+    assert f"your edits are saved in {kept}" in capsys.readouterr().err
     assert "1234" in kept.read_text()
 
 
@@ -521,7 +523,7 @@ def test_keygen(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert file.stat().st_mode & 0o777 == 0o600
     assert KeyRing.parse(data).sending.secret == data
     assert ctl.main(["cluster", "keygen", str(file)]) == 1
-    assert "exists, and is left as it is" in capsys.readouterr().err
+    assert "already exists and was not overwritten" in capsys.readouterr().err
     assert file.read_bytes() == data
     assert ctl.main(["cluster", "keygen", str(tmp_path / "none" / "key")]) == 1
     assert ctl.main(["--json", "cluster", "keygen", str(tmp_path / "other")]) == 0
@@ -554,7 +556,7 @@ def test_no_answer_to_the_question_is_no(
     assert run("config", "edit") == 1
     (kept,) = tmp_path.glob("totemctl-*/corosync.conf")
     told = capsys.readouterr().err
-    assert f"what you wrote is kept in {kept}" in told
+    assert f"your edits are saved in {kept}" in told
     assert "totemctl: not applied; " in told
     assert asked(daemon, "config_propose") == []
 
@@ -570,7 +572,7 @@ def test_the_copy_is_named_however_the_edit_ends(
     daemon.handlers["config_propose"] = end
     assert run("config", "edit", "--yes") == 1
     (kept,) = tmp_path.glob("totemctl-*/corosync.conf")
-    assert f"what you wrote is kept in {kept}" in capsys.readouterr().err
+    assert f"your edits are saved in {kept}" in capsys.readouterr().err
 
     def interrupted(*_: object) -> int:
         raise KeyboardInterrupt
@@ -706,7 +708,7 @@ def test_limits_and_lost_texts_are_the_same_for_programs(
     capsys.readouterr()
     daemon.on("config_show", {**SHOWN, "version": 3, "text": None})
     assert run("--json", "config", "show", "3") == 1
-    assert json.loads(capsys.readouterr().out) == {"error": "the text of version 3 is not kept any more", "code": 1}
+    assert json.loads(capsys.readouterr().out) == {"error": "the text of version 3 is no longer kept", "code": 1}
 
 
 @pytest.mark.parametrize("call", ["write", "fsync"])

@@ -33,14 +33,14 @@ def configuration(totem: str = "", more: str = "") -> Any:
 @pytest.mark.parametrize(
     ("totem", "more", "told"),
     [
-        ("  keyfile: /root/.ssh/authorized_keys", "", "say --keyfile /root/.ssh/authorized_keys"),
-        ("", "system {\n  state_dir: /etc/cron.d\n}\n", "say --state-dir /etc/cron.d"),
+        ("  keyfile: /root/.ssh/authorized_keys", "", "use --keyfile /root/.ssh/authorized_keys"),
+        ("", "system {\n  state_dir: /etc/cron.d\n}\n", "use --state-dir /etc/cron.d"),
         ("", "logging {\n  to_logfile: yes\n  logfile: /etc/cron.d/x\n}\n", "its log in /etc/cron.d/x"),
         ("", "logging {\n  to_logfile: yes\n  logfile: /var/log/../../etc/x\n}\n", "its log in"),
     ],
 )
 def test_a_given_configuration_chooses_no_place_to_write_to(tmp_path: Path, totem: str, more: str, told: str) -> None:
-    with pytest.raises(CommandError, match="nothing is written") as caught:
+    with pytest.raises(CommandError, match="nothing was written") as caught:
         files_in(tmp_path).check_paths(configuration(totem, more), state_dir_given=False)
     assert told in str(caught.value)
 
@@ -111,7 +111,7 @@ def test_from_the_good_report_on_it_may_be_listed(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("words", "told"),
-    [(("--address", "ling.example"), "is no IP address"), (("--votes", "3000000000"), "1 vote at most")],
+    [(("--address", "ling.example"), "is not an IP address"), (("--votes", "3000000000"), "at most 1 vote,")],
 )
 def test_wishes_that_nobody_can_have(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], words: tuple[str, ...], told: str
@@ -131,7 +131,7 @@ def test_a_daemon_of_another_cluster_is_not_what_was_joined(
     monkeypatch.setattr(cluster_join, "_running_node", lambda arguments: (2, "lake"))
     where = ["--config", f"{tmp_path}/corosync.conf", "--state-dir", f"{tmp_path}/state", "--keyfile", f"{tmp_path}/k"]
     assert ctl.main(["--socket", f"{tmp_path}/socket", "cluster", "join", ticket.to_text(), *where]) == 1
-    assert 'a daemon of the cluster "lake" runs' in capsys.readouterr().err
+    assert 'runs a daemon of cluster "lake"' in capsys.readouterr().err
 
 
 def interrupt(*_):
@@ -141,9 +141,9 @@ def interrupt(*_):
 @pytest.mark.parametrize(
     ("number", "reported", "told"),
     [
-        (signal.SIGINT, False, "the cluster has nothing of this machine"),
-        (signal.SIGTERM, False, "the cluster has nothing of this machine"),
-        (signal.SIGHUP, True, "join with the same ticket (without --replace) goes on"),
+        (signal.SIGINT, False, "the cluster has no record of this host"),
+        (signal.SIGTERM, False, "the cluster has no record of this host"),
+        (signal.SIGHUP, True, "To resume, run totemctl cluster join with the same ticket (without --replace)"),
     ],
 )
 def test_an_interrupted_join_says_what_is_left_of_it(tmp_path, monkeypatch, capsys, number, reported, told):
@@ -187,7 +187,7 @@ def test_a_machine_whose_daemon_runs_becomes_a_member_all_the_same(tmp_path, mon
     monkeypatch.setattr(cluster_join, "_wait_until_counted", interrupt)
     where = ["--config", f"{tmp_path}/corosync.conf", "--state-dir", f"{tmp_path}/state", "--keyfile", f"{tmp_path}/k"]
     assert ctl.main(["--socket", f"{tmp_path}/socket", "cluster", "join", ticket.to_text(), *where]) == 130
-    assert "becomes a member all the same. To take that back: totemctl cluster leave" in capsys.readouterr().err
+    assert "will become a member anyway. To undo, run totemctl cluster leave" in capsys.readouterr().err
 
 
 def test_a_place_that_was_given_up_is_not_waited_for(tmp_path, monkeypatch, capsys):
@@ -199,7 +199,7 @@ def test_a_place_that_was_given_up_is_not_waited_for(tmp_path, monkeypatch, caps
     with FakeDaemon(tmp_path / "socket") as daemon:
         daemon.on("status", {**STATUS, "refused_by": [refusal]})
         assert ctl.main(["--socket", str(daemon.path), "cluster", "join", ticket.to_text(), *where]) == 1
-    assert "has given up the place of this machine" in capsys.readouterr().err
+    assert "dropped this host's reservation" in capsys.readouterr().err
 
 
 def test_a_member_is_told_what_a_ticket_is_for(tmp_path, monkeypatch, capsys):
@@ -207,8 +207,8 @@ def test_a_member_is_told_what_a_ticket_is_for(tmp_path, monkeypatch, capsys):
     where = ["--config", f"{tmp_path}/corosync.conf", "--state-dir", f"{tmp_path}/state", "--keyfile", f"{tmp_path}/k"]
     assert ctl.main(["--socket", f"{tmp_path}/socket", "cluster", "join", World().issue().to_text(), *where]) == 1
     said = capsys.readouterr().err
-    assert 'this machine is node 2 of the cluster "sea" already' in said
-    assert "To have this one join anew: totemctl cluster leave" in said
+    assert 'this host is already node 2 of cluster "sea"' in said
+    assert "To join again, run totemctl cluster leave" in said
     assert "then totemctl cluster join --replace" in said
 
 
@@ -258,6 +258,6 @@ def test_who_replaces_files_has_them_back_if_nothing_comes_of_it(
     where = ["--config", f"{tmp_path}/corosync.conf", "--state-dir", f"{tmp_path}/state", "--keyfile", f"{tmp_path}/k"]
     words = ["--socket", f"{tmp_path}/socket", "cluster", "join", ticket.to_text(), *where, "--replace"]
     assert ctl.main(words) == 1
-    assert f"keeping the earlier cluster's files in {tmp_path}/state/separated-" in capsys.readouterr().err
+    assert f"moving the previous cluster's files to {tmp_path}/state/separated-" in capsys.readouterr().err
     assert {path: path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()} == before
     assert {path.name for path in (tmp_path / "state").iterdir()} == {"changes", "identity", "joining"}

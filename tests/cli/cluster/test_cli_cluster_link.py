@@ -52,7 +52,7 @@ def test_of_the_only_network_the_ring_tells(run, daemon, capsys):
     shown = capsys.readouterr().out
     assert "  n2              192.0.2.2        up\n" in shown
     assert "  n4              192.0.2.4        DOWN: the node is not in the ring\n" in shown
-    assert "One more: totemctl cluster link add" in shown
+    assert "Add one: totemctl cluster link add" in shown
 
 
 def test_a_network_is_added(run, daemon, capsys):
@@ -63,7 +63,7 @@ def test_a_network_is_added(run, daemon, capsys):
     assert "All members reach each other on it." in capsys.readouterr().out
     daemon.on("cluster_add_link", {"number": 1, "version": 7, "problems": ["n1 does not reach n2"]})
     assert run("add", "--force", "n1=198.51.100.1") == 0
-    assert "What does not work there yet:\n  n1 does not reach n2\n" in capsys.readouterr().out
+    assert "Remaining problems on this link:\n  n1 does not reach n2\n" in capsys.readouterr().out
 
 
 def test_a_network_that_was_added_is_not_shown_as_down(run, daemon, capsys):
@@ -82,7 +82,7 @@ def test_a_network_that_was_added_is_not_shown_as_down(run, daemon, capsys):
         (("add", "n1"), '"n1" is not NODE=ADDRESS'),
         (("add", "n1="), "is not NODE=ADDRESS"),
         (("add", "n1=198.51.100.1", "n1=198.51.100.2"), "n1 is named twice"),
-        (("remove", "8"), "is no number of a network"),
+        (("remove", "8"), "is no link number"),
         (("remove",), "NUMBER"),
     ],
 )
@@ -132,7 +132,7 @@ def test_a_cluster_begins_on_two_networks(create, tmp_path, capsys, words):
         (["192.0.2.1", "192.0.2.1"], "192.0.2.1 is given twice"),
         (["192.0.2.1", "203.0.113.1"], "no interface has the address 203.0.113.1"),
         (["192.0.2.1"] * 9, "up to 8 networks"),
-        (["127.0.0.1", "::1"], "of different IP versions"),
+        (["127.0.0.1", "::1"], "have different IP versions"),
     ],
 )
 def test_addresses_that_make_no_networks(create, tmp_path, capsys, addresses, told):
@@ -144,4 +144,4 @@ def test_addresses_that_make_no_networks(create, tmp_path, capsys, addresses, to
 def test_two_addresses_in_one_subnet_are_pointed_out(create, capsys):
     assert create("--link", "192.0.2.1", "--link", "192.0.2.7") == 0
     said = capsys.readouterr().out
-    assert "warning: 192.0.2.1 and 192.0.2.7 are in one subnet, 192.0.2.0/24: if that is one network, both fail" in said
+    assert "warning: 192.0.2.1 and 192.0.2.7 are in the same subnet, 192.0.2.0/24: if they share a network" in said

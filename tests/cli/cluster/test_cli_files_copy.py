@@ -181,7 +181,7 @@ def test_the_doctor_knows_whether_one_more_may_fail(here):
     [
         ({"reason": "no_quorum", "text": "the cluster has no quorum"}, PROBLEM, "the cluster has no quorum"),
         ({"disk_error": "/x: database or disk is full"}, PROBLEM, "database or disk is full"),
-        ({"behind": True}, "advice", "what it has missed"),
+        ({"behind": True}, "advice", "catching up"),
         ({"bytes": 2**27 * 9 // 10}, "advice", "bytes of 134217728"),
         ({"entries": 2**18}, "advice", "entries of 262144"),
     ],

@@ -52,7 +52,7 @@ def test_a_second_network_of_an_open_ring_can_go():
 
 
 @pytest.mark.parametrize(
-    ("gone", "told"), [(2, "no other network reaches n2 now"), (1, "there is no link 1 any more"), (None, "")]
+    ("gone", "told"), [(2, "no other link currently reaches n2"), (1, "link 1 no longer exists"), (None, "")]
 )
 def test_two_who_remove_networks_at_once_leave_one_that_works(gone, told):
     """Link 0 is out of order. When the other one's change was made first, ours is looked at anew."""

@@ -172,9 +172,9 @@ async def test_files_that_cannot_be_written_are_tried_again_and_told_once(world:
     await world.until(lambda: not world.keeper.busy)
     assert world.files.done == ["write kept"]
     logged = world.logged()
-    assert logged.count("Read-only file system; it is tried again until it is written") == 1
-    assert "the configuration is written now" in logged
-    assert "it is kept as f.edited" in logged
+    assert logged.count("Read-only file system; retrying until the write succeeds") == 1
+    assert "the configuration has now been written" in logged
+    assert "the edited file is saved as f.edited" in logged
 
 
 @pytest.mark.trio
@@ -228,14 +228,14 @@ async def test_what_this_machine_objects_to_goes_with_a_texts_meaning(world: Wor
 @pytest.mark.trio
 async def test_an_edit_is_told_once_and_so_is_its_end(world: World, nursery: trio.Nursery) -> None:
     nursery.start_soon(world.keeper.run)
-    world.files.state = FileState("f", edited=True, problem="says something else than version 1")
+    world.files.state = FileState("f", edited=True, problem="differs from version 1")
     await world.until(lambda: world.keeper.state.edited)
     await trio.sleep(0.05)
     world.files.state = FileState("f", edited=False, problem="")
     await world.until(lambda: not world.keeper.state.edited)
     logged = world.logged()
-    assert logged.count("f says something else than version 1: this node goes on with the latter") == 1
-    assert logged.count("f says again what is in force") == 1
+    assert logged.count("f differs from version 1: this node keeps using the current version") == 1
+    assert logged.count("f matches the current version again") == 1
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="root may write everywhere")

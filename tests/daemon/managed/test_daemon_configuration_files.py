@@ -226,7 +226,7 @@ def test_a_file_edited_by_hand_is_seen_kept_and_not_obeyed(disk: Disk) -> None:
     edited = TEXT.replace("transport: udpu", "transport: udpu\n    token: 1234")
     disk.config.write_text(edited)
     assert files.look().edited
-    assert "says something else than version 1" in files.look().problem
+    assert "differs from version 1" in files.look().problem
     again, _ = disk.open()
     assert disk.config.read_text() == edited, "a start leaves it, too"
     assert again.look().edited
@@ -251,7 +251,7 @@ def test_a_version_that_somebody_wrote_is_put_right(disk: Disk) -> None:
     disk.config.write_text("# mine\n" + with_version(TEXT, 6))
     state = files.look()
     assert not state.edited
-    assert "had another config_version than 1, which is in force" in state.problem
+    assert "had a config_version other than the current version 1" in state.problem
     assert disk.config.read_text() == "# mine\n" + TEXT
     assert not files.look().problem
 
@@ -270,7 +270,7 @@ def test_a_file_that_says_what_becomes_the_next_version_is_not_kept_twice(disk: 
 def test_a_file_that_is_gone_is_written_again(disk: Disk) -> None:
     files, _ = disk.open()
     disk.config.unlink()
-    assert "written again" in files.look().problem
+    assert "has been rewritten" in files.look().problem
     assert disk.config.read_text() == TEXT
     disk.config.unlink()
     disk.open()
@@ -369,4 +369,4 @@ def test_who_looks_waits_for_who_writes(disk: Disk, monkeypatch: pytest.MonkeyPa
         assert not wait([looked], timeout=0.2).done
         go_on.set()
         written.result(10)
-        assert not looked.result(10).problem.startswith("was gone")
+        assert not looked.result(10).problem.startswith("was missing")

@@ -82,7 +82,7 @@ async def test_going_back_does_not_undo_what_was_committed_meanwhile(nursery: tr
     assert proposer.proposed == [TEXT.format(2)]
     (result,) = results
     assert isinstance(result, ServiceError)
-    assert "it was made from version 3, and version 4 is in force" in str(result)
+    assert "the change is based on version 3 but the current version is 4" in str(result)
 
 
 @pytest.mark.trio

@@ -77,7 +77,7 @@ def test_the_port_is_closed_when_the_last_ticket_is_revoked(tmp_path: Path) -> N
             assert [ticket.ident for ticket in await place.invitations.revoke(first)] == [first]
             await trio.sleep(0.1)
             assert place.listens
-            with pytest.raises(OperatorError, match='no ticket "00000000"'):
+            with pytest.raises(OperatorError, match='did not issue ticket "00000000"'):
                 await place.invitations.revoke("00000000")
             assert [ticket.ident for ticket in await place.invitations.revoke(ALL)] == [second]
             await place.wait(lambda: not place.listens)

@@ -42,7 +42,7 @@ def place(tmp_path: Path) -> Place:
 
 def test_what_this_node_seals_with_is_replaced_whatever_it_missed(place: Place) -> None:
     file = place.start()
-    with pytest.raises(MachineError, match="has something else than this cluster's keys"):
+    with pytest.raises(MachineError, match="does not contain this cluster's keys"):
         file.write(FAR.to_bytes())
     file.use()
     file.write(FAR.to_bytes())
@@ -71,7 +71,7 @@ def test_a_key_ring_with_a_common_key_is_replaced_at_a_start(place: Place, raw: 
 @pytest.mark.parametrize("content", [PRECIOUS, b"", b"short", FAR.to_bytes(), random.Random(5).randbytes(64)])
 def test_nothing_else_is_overwritten_at_a_start(place: Place, content: bytes) -> None:
     place.other.write_bytes(content)
-    with pytest.raises(MachineError, match="other, which the configuration names as key file"):
+    with pytest.raises(MachineError, match="other does not contain this cluster's keys"):
         place.start(place.other).finish(SECOND.to_bytes())
     assert place.other.read_bytes() == content
     place.other.unlink()
@@ -95,7 +95,7 @@ def test_what_has_the_new_name_already_stays(place: Place) -> None:
     file = place.start()
     file.use()
     file.follow(place.text(place.other))
-    assert "is not overwritten" in file.warning
+    assert "was not overwritten" in file.warning
     file.write(SECOND.to_bytes())
     assert place.path.read_bytes() == SECOND.to_bytes()
     assert place.other.read_bytes() == PRECIOUS
@@ -120,9 +120,9 @@ def test_a_link_is_followed(place: Place) -> None:
     ("content", "told"),
     [
         (None, "there is no key file"),
-        (b"x" * 10, "has not got this cluster's key"),
-        (PRECIOUS, "has not got this cluster's key"),
-        (FAR.to_bytes(), "has not got this cluster's key"),
+        (b"x" * 10, "does not contain this cluster's key"),
+        (PRECIOUS, "does not contain this cluster's key"),
+        (FAR.to_bytes(), "does not contain this cluster's key"),
         (FIRST.to_bytes(), ""),
         (FIRST.sending.secret, ""),
     ],
@@ -144,4 +144,4 @@ def test_an_open_ring_has_none(place: Place) -> None:
     file.write(FIRST.to_bytes())
     file.follow("totem {\n version: 2\n crypto_cipher: none\n}\n")
     assert "put the cluster's key file there" in file.objection(SealSettings("aes256", str(place.other)))
-    assert "has no key ring" in file.objection(SealSettings("aes256", "/proc/self/comm"))
+    assert "is not a valid key file" in file.objection(SealSettings("aes256", "/proc/self/comm"))

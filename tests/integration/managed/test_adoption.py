@@ -221,16 +221,16 @@ def test_the_way_back(machines: Machines) -> None:
 def test_what_is_refused_changes_nothing(machines: Machines) -> None:
     hake, ling, tope = nodes = ring_by_hand(machines, "udpu")
     before = [machine.config.read_bytes() for machine in nodes]
-    assert "no other node of this ring leads" in end(begin(ling, code_of(bytes(16))), 1)["error"]
-    assert "nobody to ask" in end(begin(ling), 1)["error"]
+    assert "no other node of this ring is leading" in end(begin(ling, code_of(bytes(16))), 1)["error"]
+    assert "cannot ask for confirmation" in end(begin(ling), 1)["error"]
     first = Asked(hake)
-    assert "hake leads already" in end(begin(ling, "--yes"), 1)["error"]
-    assert "not the code" in end(begin(ling, code_of(bytes(16))), 1)["error"]
+    assert "hake is already leading" in end(begin(ling, "--yes"), 1)["error"]
+    assert "wrong code" in end(begin(ling, code_of(bytes(16))), 1)["error"]
     others = [begin(machine, first.code) for machine in (ling, tope)]
     first.wait_question()
     first.answer("n\n")
-    assert "called off" in end(first.process, 1)["error"]
-    assert ["has called it off" in end(process, 1)["error"] for process in others] == [True, True]
+    assert "cancelled; nothing was changed" in end(first.process, 1)["error"]
+    assert ["cancelled the adoption" in end(process, 1)["error"] for process in others] == [True, True]
     tope.stop()
     wait_until(lambda: len(hake.status()["members"]) == 2, 20, hake.log_tail())
     assert "not all nodes are in the ring: tope" in end(begin(hake, "--yes"), 1)["error"]

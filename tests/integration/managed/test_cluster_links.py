@@ -46,7 +46,7 @@ def test_networks_come_and_go_while_the_cluster_runs(machines: Machines) -> None
         wait_until(lambda machine=machine: all_up(machine, 2, 3), 10, machine.run("link"))
 
     assert f"1, {further(hake)}: up to 2 of 2 other members" in hake.run("status")
-    assert "link 0 cannot go" in hake.run("link", "remove", "0", status=1)
+    assert "link 0 cannot be removed" in hake.run("link", "remove", "0", status=1)
     assert hake.ask("link", "remove", "1")["number"] == 1
     settled(members)
     assert all_up(tope, 1, 3)
@@ -72,7 +72,7 @@ def test_networks_come_and_go_while_the_cluster_runs(machines: Machines) -> None
     tope.stop()
     wait_until(lambda: hake.is_settled(2) or len(hake.status()["members"]) == 2, 15, hake.log_tail())
     third = [f"{machine.name}={machine.address.replace('127.0.0.', '127.0.8.')}" for machine in members]
-    assert "tope is not a member now" in hake.run("link", "add", *third, status=1)
+    assert "tope is not currently a member" in hake.run("link", "add", *third, status=1)
     hake.run("remove", "tope")
     settled([hake, ling])
     assert hake.ask("link", "add", *third[:2])["number"] == 2

@@ -78,9 +78,9 @@ def test_the_life_of_a_cluster(machines: Machines) -> None:
     pike = machines.add("pike", 4)
     assert "has been used" in pike.join(first, status=1)
     assert "is this node" in hake.run("remove", "hake", status=1)
-    assert "is a member now" in hake.run("remove", "tope", status=1)
-    assert "no node of this cluster" in hake.run("remove", "cod", status=1)
-    assert "is a node already" in tope_joins_again(tope, hake)
+    assert "is currently a member" in hake.run("remove", "tope", status=1)
+    assert "not a node of this cluster" in hake.run("remove", "cod", status=1)
+    assert "is already a node" in tope_joins_again(tope, hake)
     assert unmoved([hake, ling, tope]) == before
     assert not pike.config.exists()
     assert not (pike.state / "identity").exists()
@@ -89,10 +89,10 @@ def test_the_life_of_a_cluster(machines: Machines) -> None:
     tope.stop()
     wait_until(lambda: len(hake.status()["members"]) == 2, 20, hake.log_tail())
     before_key = hake.key.read_bytes()
-    assert "is removed" in hake.run("remove", "tope")
+    assert "Removed node" in hake.run("remove", "tope")
     settled([hake, ling])
     wait_until(lambda: hake.key.read_bytes() != before_key, 10, hake.log_tail())
-    assert "removed already" in hake.run("remove", "tope", status=1)
+    assert "already removed" in hake.run("remove", "tope", status=1)
     before = unmoved([hake, ling])
     logged_before = [len(machine.log.read_text()) for machine in (hake, ling)]
     tope.start()
@@ -120,7 +120,7 @@ def test_the_life_of_a_cluster(machines: Machines) -> None:
     # Whoever makes another cluster at their multicast address is warned: the key keeps the two apart.
     group = hake.config.read_text().partition("mcastaddr: ")[2].split()[0]
     options = ["--address", pike.address, "--mcast-addr", group, "--mcast-port", str(machines.port), *pike.files]
-    assert f"sends to {group}" in pike.run("create", "lake", *options)
+    assert f"sending to {group}" in pike.run("create", "lake", *options)
 
 
 def tope_joins_again(tope: Machine, hake: Machine) -> str:
@@ -147,7 +147,7 @@ def test_remove_by_force_and_without_quorum(machines: Machines) -> None:
     ling.start()
     settled([hake, ling])
     lost = hake.log.read_text().count("non-primary")
-    assert "is removed" in hake.run("remove", "ling", "--force")
+    assert "Removed node" in hake.run("remove", "ling", "--force")
     settled([hake])
     wait_until(lambda: not ling.running, 10, ling.log_tail())
     # Its votes went before it did: of two nodes one could not have removed the other else.
@@ -209,7 +209,7 @@ def test_tickets_that_are_not_right(one: Machines) -> None:
         return ling.join(text, "--timeout", "1", status=1)
 
     forged = Ticket(right.contacts, bytes(32), right.secret, right.cluster, right.expires)
-    assert "its certificate is another one. Nothing was told to it" in joins(forged)
+    assert "its certificate does not match. Nothing was sent to it" in joins(forged)
     guessed = Ticket(right.contacts, right.fingerprint, os.urandom(32), right.cluster, right.expires)
     assert "not known here" in joins(guessed)
     assert "does not begin" in joins("totemd2-AAAA")
@@ -218,7 +218,7 @@ def test_tickets_that_are_not_right(one: Machines) -> None:
     time.sleep(1.2)
     assert "has expired" in joins(expired)
     revoked = ticket(hake)
-    assert "Nobody can join with" in hake.run("invite", "--revoke", "-", text=revoked)
+    assert "Revoked ticket" in hake.run("invite", "--revoke", "-", text=revoked)
     assert "was revoked" in joins(revoked)
     # `invite > file`, then `join < file`: all that invite prints, in either form.
     for form in ([], ["--json"]):
@@ -226,12 +226,12 @@ def test_tickets_that_are_not_right(one: Machines) -> None:
         assert 'is for the node "tope"' in ling.run(*ling.join_words("-", "--timeout", "1"), text=printed, status=1)
     [shown] = [one for one in hake.ask("invite", "--list")["tickets"] if one["state"] == "revoked"]
     assert [use["what"] for use in shown["uses"]] == ["was refused (revoked)"]
-    assert f"{shown['id']}  revoked, was good until" in hake.run("invite", "--list")
+    assert f"{shown['id']}  revoked, was valid until" in hake.run("invite", "--list")
     assert "cannot reach the member" in joins(
         Ticket((("127.0.0.1", 1),), right.fingerprint, right.secret, right.cluster, right.expires)
     )
     assert 'is for the node "tope"' in joins(ticket(hake, "--node-name", "tope"))
-    assert "is for a node with 0 votes at most" in joins(replace(parse_ticket(ticket(hake, "--votes", "0")), votes=5))
+    assert "allows at most 0 votes" in joins(replace(parse_ticket(ticket(hake, "--votes", "0")), votes=5))
     assert unmoved([hake]) == before
     assert not ling.config.exists()
 
@@ -264,7 +264,7 @@ def test_what_create_refuses_and_shows(tmp_path: Path) -> None:
     machine = Machine(tmp_path, "hake", 1)
     options = ["--address", "127.0.0.1", *machine.files]
     assert "has 17 characters; at most 15" in machine.run("create", "YOUR-CLUSTER-NAME", *options, status=1)
-    assert "is no cluster name" in machine.run("create", "sea_1", *options, status=1)
+    assert "invalid cluster name" in machine.run("create", "sea_1", *options, status=1)
     assert "no interface has" in machine.run("create", "sea", "--address", "192.0.2.77", *machine.files, status=1)
     machine.run("create", "sea", "--votes", "0", *options, status=64)
     shown = machine.run("create", "sea", "--dry-run", *options)
@@ -273,7 +273,7 @@ def test_what_create_refuses_and_shows(tmp_path: Path) -> None:
     assert not machine.state.exists()
     said = json.loads(machine.run("create", "x", "--transport", "udpu", *options, "--json"))
     assert (said["nodeid"], said["warnings"]) == (1, [])
-    assert "is a node already" in machine.run("create", "sea", *options, status=1)
+    assert "is already a node" in machine.run("create", "sea", *options, status=1)
 
 
 def test_strangers_at_the_door_cost_nothing(one: Machines) -> None:

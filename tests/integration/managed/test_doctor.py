@@ -87,7 +87,7 @@ def test_each_link_of_knet(make_lab: LabMaker) -> None:
             "link 1: UDP 5406 is used by the daemon",
         ]
         ways = [finding["text"].partition(" both ways")[0] for finding in findings["network"]]
-        assert ways == [f"link {link}: single packets pass" for link in (0, 0, 1, 1)]
+        assert ways == [f"link {link}: unicast works" for link in (0, 0, 1, 1)]
         told = [finding["text"].partition(" to ")[0] for finding in findings["link"]]
         assert told == ["link 0", "link 0", "link 1", "link 1"]
         assert all(finding["text"].endswith(" % lost") for finding in findings["link"])

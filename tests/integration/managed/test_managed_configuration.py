@@ -76,7 +76,7 @@ def test_a_change_made_on_one_node_is_in_force_on_all(
     assert "every node" in nodes[1].ctl("cluster", "config", "apply", file, "--dry-run").stdout.lower()
     assert version(nodes[0]) == before
     told = nodes[1].ctl("cluster", "config", "apply", file, "-m", "another timeout").stdout
-    assert f"Version {before + 1} is in force on all members." in told
+    assert f"Version {before + 1} is active on all members." in told
     cluster.wait_version(before + 1)
     for node in nodes:
         assert parse(node.text(), "f")
@@ -126,7 +126,7 @@ def test_one_full_disk_stops_no_change(cluster: ManagedCluster, full_disk: Manag
     waste = fill(full_disk)
     first, before = cluster.nodes[0], version(cluster.nodes[0])
     told = first.ctl("cluster", "config", "apply", write(tmp_path / "new.conf", token_changed(first.text()))).stdout
-    assert f"{full_disk.name} cannot store it" in told
+    assert f"{full_disk.name} cannot store this version" in told
     assert "No space left on device" in told
     options = ["--seconds", "1", "--config", str(full_disk.config), "--state-dir", str(full_disk.state)]
     found = full_disk.json("cluster", "doctor", *options, check=None)
@@ -149,7 +149,7 @@ def test_one_full_disk_stops_no_change(cluster: ManagedCluster, full_disk: Manag
     assert version(full_disk) == version(first)
 
     waste.unlink()
-    wait(lambda: "stored now" in full_disk.logged(), "the disk has it all")
+    wait(lambda: "has now been stored" in full_disk.logged(), "the disk has it all")
     full_disk.kill()
     full_disk.start()
     cluster.wait_quorate()
@@ -160,7 +160,7 @@ def test_what_cannot_be_is_refused_with_reasons_and_changes_nothing(nodes: list[
     before, text = version(nodes[0]), nodes[0].text()
     lost = text.replace("        nodeid: 2\n", "        nodeid: 2\n        quorum_votes: 5\n")
     refused = nodes[0].ctl("cluster", "config", "apply", write(tmp_path / "lost.conf", lost), check=1)
-    assert "refused, and nothing was changed" in refused.stderr
+    assert "refused; nothing was changed" in refused.stderr
     assert "votes" in refused.stderr
     broken = write(tmp_path / "broken.conf", text.replace("totem {", "totem [", 1))
     assert "broken.conf:1: " in nodes[0].ctl("cluster", "config", "apply", broken, check=1).stderr
@@ -171,10 +171,10 @@ def test_what_cannot_be_is_refused_with_reasons_and_changes_nothing(nodes: list[
     assert "totemctl cluster remove" in nodes[0].ctl("cluster", "config", "apply", without, check=1).stderr
     other = write(tmp_path / "other.conf", text.replace("aes256", "chacha20"))
     told = nodes[0].ctl("cluster", "config", "validate", other).stdout
-    assert "Only when the daemons are started anew: totem.crypto_cipher." in told
+    assert "Takes effect only after a restart: totem.crypto_cipher." in told
     old = text.replace(f"config_version: {before}\n", f"config_version: {before - 1}\n")
     stale = write(tmp_path / "old.conf", token_changed(old))
-    assert "undo what was changed since" in nodes[0].ctl("cluster", "config", "apply", stale, check=1).stderr
+    assert "undo later changes" in nodes[0].ctl("cluster", "config", "apply", stale, check=1).stderr
     assert version(nodes[0]) == before
     assert nodes[0].text() == text
 
@@ -186,7 +186,7 @@ def test_a_file_edited_by_hand_is_told_of_not_obeyed_and_proposed(
     edited = token_changed(node.text())
     node.config.write_text(edited)
     wait(lambda: node.json("cluster", "config", "show")["edited"], "the edit to be seen")
-    assert "says something else than version" in node.logged()
+    assert "differs from version" in node.logged()
     with node.client() as client, pytest.raises(Refused, match="nothing is reloaded"):
         client.reload()
     assert node.ctl("cluster", "config", "diff", check=1).stdout.count("token:") == 2
@@ -224,7 +224,7 @@ def test_edit_and_rollback(cluster: ManagedCluster, nodes: list[ManagedNode], tm
     edit = editor.format(change)
     assert "nothing to do" in nodes[0].ctl("cluster", "config", "edit", EDITOR="true", VISUAL="").stdout
     unasked = nodes[0].ctl("cluster", "config", "edit", check=1, VISUAL=edit)
-    assert "not applied; what you wrote is kept in" in unasked.stderr
+    assert "not applied; your edits are saved in" in unasked.stderr
     wrong = nodes[0].ctl("cluster", "config", "edit", "--yes", check=1, VISUAL=editor.format("t + '}'"))
     assert "unexpected }" in wrong.stderr
     assert version(nodes[0]) == before
@@ -387,7 +387,7 @@ def test_a_node_that_was_asked_to_leave_stays_after_ctrl_c(tmp_path: Path) -> No
         third.pause()
         with second.command("cluster", "leave") as leaving:
             assert leaving.stderr is not None
-            assert "giving the votes back" in leaving.stderr.readline()
+            assert "giving up this node's votes" in leaving.stderr.readline()
             # The daemon takes requests in turn: it has read the other one when it answers this.
             second.json("status")
             leaving.send_signal(signal.SIGINT)

@@ -137,7 +137,7 @@ def adopt(machines: list[BootedMachine]) -> None:
         return all(output.exists() and '"members": 3' in output.read_text() for output in outputs)
 
     assert wait_until(is_done, 90), [output.read_text() for output in outputs]
-    assert all("Sealed:         aes256" in told(machine, "totemctl", "cluster", "status") for machine in machines)
+    assert all("Encryption:     aes256" in told(machine, "totemctl", "cluster", "status") for machine in machines)
 
 
 def go_back(machines: list[BootedMachine]) -> None:
