@@ -342,7 +342,7 @@ def test_whether_the_disk_can_be_written(tmp_path: Path, monkeypatch: pytest.Mon
     monkeypatch.setattr(os, "fsync", full)
     (found,) = doctor_checks.check_disk(tmp_path)
     assert (found.verdict, found.remedy) == ("PROBLEM", f"free up space: df -h {tmp_path}; df -i {tmp_path}")
-    assert "No space left on device; this node can store no change" in found.text
+    assert "No space left on device; this node cannot store configuration changes" in found.text
 
 
 def test_key_files(tmp_path: Path) -> None:

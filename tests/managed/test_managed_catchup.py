@@ -216,7 +216,7 @@ def test_the_key_of_the_ring_alone_makes_nobody_a_member() -> None:
     stale.machine.behind(2, 8, net.now)
     net.run(3)
     assert stale.taken == []
-    assert any("cannot be used" in line for line in stale.logged)
+    assert any("cannot use the configuration" in line for line in stale.logged)
 
 
 def test_an_answer_to_an_old_question_is_no_answer() -> None:

@@ -94,7 +94,7 @@ def test_a_joiner_of_an_earlier_version_joins_where_there_is_one_network(text, a
         assert not isinstance(action.message, Refused)
     else:
         assert action.message.code == "version"
-        assert "this cluster has 2 networks" in action.message.reasons[0]
+        assert "this cluster has 2 links" in action.message.reasons[0]
         assert "install the member's version here, then join with the same ticket" in action.message.reasons[0]
 
 
@@ -157,7 +157,7 @@ def test_a_network_is_added_and_removed():
         ({"n9": "198.51.100.1"}, '"n9" is not a node of this cluster'),
         ({"n1": "198.51.100.1", "1": "198.51.100.2"}, "n1 is named twice"),
         ({"n1": "198.51.100.1", "n2": "198.51.100.1"}, "given to two nodes"),
-        ({"n1": "192.0.2.3"}, "the address of n3 on link 0 already"),
+        ({"n1": "192.0.2.3"}, "already the address of n3 on link 0"),
         ({"n1": "hake.example"}, "is not the IP address"),
         ({"n1": "239.1.1.1"}, "is not the IP address of a host"),
         ({"n1": "2001:db8::1"}, "different IP versions"),

@@ -33,7 +33,7 @@ def test_a_node_joins_only_if_its_votes_to_come_are_expected() -> None:
     five = {**FOUR, 5: 0}
     before = configuration(FOUR, "expected_votes: 4")
     after = configuration(five, "expected_votes: 4", "joining_votes: 1")
-    assert "fewer than the 5 votes" in (problem(before, after, FOUR) or "")
+    assert "fewer than the total of 5 votes" in (problem(before, after, FOUR) or "")
     assert problem(configuration(FOUR), configuration(five, node="joining_votes: 1"), FOUR) is None
 
 

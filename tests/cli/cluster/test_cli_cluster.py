@@ -147,8 +147,8 @@ def test_status_tells_of_changes_of_the_configuration(
     assert (
         "Configuration:  version 7, /etc/corosync/corosync.conf\n"
         "                version 9 is being decided, waiting for node 2, 3: longer token (uid 0 on node 1)\n"
-        "                version 8 gave no quorum: this node has gone back\n"
-        "                /c was edited and says something else: totemctl cluster config diff\n"
+        "                version 8 had no quorum: this node has rolled back\n"
+        "                /c was edited and differs: see totemctl cluster config diff\n"
     ) in capsys.readouterr().out
     assert run("status", "--json") == 0
     found = json.loads(capsys.readouterr().out)["replication"]
@@ -276,7 +276,7 @@ def test_expected_votes_that_would_cost_quorum_are_refused(run, daemon, capsys):
 
 def test_expected_below_the_votes_present_is_refused(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
     assert run("expected", "2", "--yes") == 1
-    assert ": 3 votes present" in capsys.readouterr().err
+    assert "cannot set expected votes to 2: 3 votes present" in capsys.readouterr().err
 
 
 def test_expected_is_compared_with_what_is_configured(
@@ -496,7 +496,7 @@ def test_separate_finds_the_key_that_the_daemon_was_given(node, tmp_path, capsys
     conf.write_text(conf.read_text().replace("totem {", "totem {\n crypto_cipher: aes256"))
     (tmp_path / "etc" / "authkey").rename(own)
     assert ctl.main([*node]) == 0
-    assert f"There is no key {tmp_path}/etc/authkey. If the daemon is started with" in capsys.readouterr().out
+    assert f"There is no key file {tmp_path}/etc/authkey. If the daemon is started with" in capsys.readouterr().out
     assert ctl.main([*node, "--keyfile", str(own)]) == 0
     out = capsys.readouterr().out
     assert "There is no key" not in out
@@ -597,7 +597,7 @@ def test_create_replaces_a_file_that_came_with_a_package(tmp_path, capsys):
     assert (tmp_path / "corosync.conf.package").read_text() == STOCK
     conf.write_text(STOCK)
     assert ctl.main(words) == 1
-    assert "there is a key" in capsys.readouterr().err
+    assert "found a key" in capsys.readouterr().err
 
 
 def test_a_create_that_fails_leaves_nothing_that_makes_a_node(tmp_path, capsys):

@@ -131,7 +131,7 @@ def test_a_cluster_begins_on_two_networks(create, tmp_path, capsys, words):
     [
         (["192.0.2.1", "192.0.2.1"], "192.0.2.1 is given twice"),
         (["192.0.2.1", "203.0.113.1"], "no interface has the address 203.0.113.1"),
-        (["192.0.2.1"] * 9, "up to 8 networks"),
+        (["192.0.2.1"] * 9, "at most 8 links"),
         (["127.0.0.1", "::1"], "have different IP versions"),
     ],
 )

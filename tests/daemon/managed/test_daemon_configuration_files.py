@@ -313,7 +313,7 @@ def test_a_damaged_record_is_told_and_kept(disk: Disk, data: bytes) -> None:
 @pytest.mark.parametrize("name", ["", "../identity", "a/b", ".new", "x" * 80])
 def test_records_have_plain_names(disk: Disk, name: str) -> None:
     files, _ = disk.open()
-    with pytest.raises(MachineError, match="no name"):
+    with pytest.raises(MachineError, match="invalid record name"):
         files.store(name, b"x")
 
 

@@ -35,7 +35,7 @@ def test_networks_come_and_go_while_the_cluster_runs(machines: Machines) -> None
     machines.create(hake, "--link", further(hake), token_ms=3000)
     # Where its own address is not plain it is asked for, and nothing is left of the try.
     refused = ling.join(ticket(hake), status=1)
-    assert "the cluster has 2 networks" in refused
+    assert "the cluster has 2 links" in refused
     assert f"link 1: hake {further(hake)}" in refused
     assert not ling.config.exists()
     for machine in (ling, tope):

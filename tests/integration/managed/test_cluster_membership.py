@@ -195,7 +195,7 @@ def test_a_third_node_replaces_a_dead_one_of_two(machines: Machines) -> None:
 
 def test_the_last_node_cannot_leave(one: Machines) -> None:
     hake = one.all["hake"]
-    assert "only node" in hake.run("leave", status=1)
+    assert "only voting node" in hake.run("leave", status=1)
     assert hake.is_settled(1)
 
 

@@ -111,7 +111,7 @@ def test_a_way_that_is_too_narrow_and_an_interface_that_is_down(make_lab: LabMak
     found = examine(lab)
     assert any("full packets to" in finding["text"] for finding in found[1]["mtu"]), found[1]
     assert any("full packets from" in finding["text"] for finding in found[2]["mtu"]), found[2]
-    assert any("eth0 carries 1400 bytes" in finding["text"] for finding in found[2]["mtu"])
+    assert any("eth0 has MTU 1400;" in finding["text"] for finding in found[2]["mtu"])
     assert any(finding["remedy"] == "ip link set eth0 up" for finding in found[3]["interface"])
     assert verdicts(found[1], "network") == {"unknown"}
 
