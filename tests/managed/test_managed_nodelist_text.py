@@ -107,7 +107,7 @@ def test_adding_a_node_adds_that_node(text: str, votes: int, joining: int | None
 def test_removing_a_node_leaves_its_tombstone(text: str, which: int) -> None:
     before = loaded(text)
     if which > len(before.nodes):
-        with pytest.raises(OperatorError, match=f"no node {which}"):
+        with pytest.raises(OperatorError, match=f"node {which} is no longer in the nodelist"):
             remove_node(text, which, 12)
         return
     after = remove_node(text, which, 12)
@@ -130,7 +130,7 @@ def test_removing_a_node_leaves_its_tombstone(text: str, which: int) -> None:
 def test_setting_votes_sets_votes(text: str, which: int, votes: int) -> None:
     before = loaded(text)
     if which > len(before.nodes):
-        with pytest.raises(OperatorError, match=f"no node {which}"):
+        with pytest.raises(OperatorError, match=f"node {which} is no longer in the nodelist"):
             set_votes(text, which, votes)
         return
     after = set_votes(text, which, votes)
