@@ -216,7 +216,7 @@ def test_the_key_of_the_ring_alone_makes_nobody_a_member() -> None:
     stale.machine.behind(2, 8, net.now)
     net.run(3)
     assert stale.taken == []
-    assert any("cannot be used" in line for line in stale.logged)
+    assert any("cannot use the configuration" in line for line in stale.logged)
 
 
 def test_an_answer_to_an_old_question_is_no_answer() -> None:
@@ -252,7 +252,7 @@ def test_with_own_keys_an_open_parcel_is_refused(who: str) -> None:
     one, two = new_identity(random.Random(1).randbytes), new_identity(random.Random(2).randbytes)
     make = random.Random(3).randbytes
     if who == "asker":
-        with pytest.raises(BadPacket, match="not sealed"):
+        with pytest.raises(BadPacket, match="not encrypted"):
             unwrap(wrap(HANDED, None, None, b"c", make), one, two.public_key, b"c")
     else:
         with pytest.raises(BadPacket, match="no key"):

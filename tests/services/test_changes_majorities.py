@@ -21,7 +21,7 @@ FOUR = {1: 1, 2: 1, 3: 1, 4: 1}
 @pytest.mark.parametrize("expected", [1, 3])
 def test_fewer_expected_votes_than_there_are_votes_are_refused(expected: int) -> None:
     after = configuration(FOUR, f"expected_votes: {expected}")
-    assert "leave the key out" in (problem(configuration(FOUR), after, FOUR) or "")
+    assert "remove the key" in (problem(configuration(FOUR), after, FOUR) or "")
 
 
 def test_as_many_expected_votes_as_there_are_or_one_more_may_be_given() -> None:
@@ -33,7 +33,7 @@ def test_a_node_joins_only_if_its_votes_to_come_are_expected() -> None:
     five = {**FOUR, 5: 0}
     before = configuration(FOUR, "expected_votes: 4")
     after = configuration(five, "expected_votes: 4", "joining_votes: 1")
-    assert "fewer than the 5 votes" in (problem(before, after, FOUR) or "")
+    assert "fewer than the total of 5 votes" in (problem(before, after, FOUR) or "")
     assert problem(configuration(FOUR), configuration(five, node="joining_votes: 1"), FOUR) is None
 
 

@@ -87,7 +87,7 @@ def test_each_link_of_knet(make_lab: LabMaker) -> None:
             "link 1: UDP 5406 is used by the daemon",
         ]
         ways = [finding["text"].partition(" both ways")[0] for finding in findings["network"]]
-        assert ways == [f"link {link}: single packets pass" for link in (0, 0, 1, 1)]
+        assert ways == [f"link {link}: unicast works" for link in (0, 0, 1, 1)]
         told = [finding["text"].partition(" to ")[0] for finding in findings["link"]]
         assert told == ["link 0", "link 0", "link 1", "link 1"]
         assert all(finding["text"].endswith(" % lost") for finding in findings["link"])
@@ -111,7 +111,7 @@ def test_a_way_that_is_too_narrow_and_an_interface_that_is_down(make_lab: LabMak
     found = examine(lab)
     assert any("full packets to" in finding["text"] for finding in found[1]["mtu"]), found[1]
     assert any("full packets from" in finding["text"] for finding in found[2]["mtu"]), found[2]
-    assert any("eth0 carries 1400 bytes" in finding["text"] for finding in found[2]["mtu"])
+    assert any("eth0 has MTU 1400;" in finding["text"] for finding in found[2]["mtu"])
     assert any(finding["remedy"] == "ip link set eth0 up" for finding in found[3]["interface"])
     assert verdicts(found[1], "network") == {"unknown"}
 
