@@ -16,7 +16,7 @@ def item(nodeid: str, *, fixtures: tuple[str, ...] = (), root: bool = False) -> 
     return SimpleNamespace(nodeid=nodeid, fixturenames=fixtures, get_closest_marker=lambda name: marker)
 
 
-def test_one_worker_computes_and_the_others_have_daemons_until_nothing_else_is_left() -> None:
+def test_one_worker_runs_cpu_bound_tests_and_the_others_daemon_tests() -> None:
     units = ["tests/daemon/test_a.py", "tests/cli/test_b.py", "tests/sim/test_c.py", "tests/wire/test_d.py"]
     assert lanes.next_unit(units, computes=False) == units[0]
     assert lanes.next_unit(units, computes=True) == units[2]
@@ -24,19 +24,19 @@ def test_one_worker_computes_and_the_others_have_daemons_until_nothing_else_is_l
     assert lanes.next_unit(units[:2], computes=True) == units[0]
 
 
-def test_daemons_come_first_and_then_what_takes_long() -> None:
+def test_daemon_tests_run_first_then_slow_tests() -> None:
     flood = "tests/integration/test_flood.py::a"
     names = ["tests/wire/a.py::a", "tests/sim/a.py::a", "tests/daemon/a.py::a", "tests/integration/a.py::a", flood]
     assert sorted(names, key=lambda name: lanes.turn(item(name))) == names[::-1]
 
 
 @pytest.mark.parametrize("needs", [{"root": True}, {"fixtures": ("make_loopback_lab",)}])
-def test_daemons_that_are_not_listed_are_refused(needs: dict[str, Any]) -> None:
+def test_unlisted_daemon_tests_are_rejected(needs: dict[str, Any]) -> None:
     with pytest.raises(pytest.UsageError, match="list its directory"):
         lanes.turn(item("tests/wire/a.py::a", **needs))
     lanes.turn(item("tests/integration/a.py::a", **needs))
 
 
-def test_every_beginning_belongs_to_a_test() -> None:
+def test_every_listed_path_exists() -> None:
     assert [name for name in lanes.DAEMONS if not (ROOT / name).exists()] == []
     assert [name for name in lanes.LONG if not (ROOT / name).exists()] == []

@@ -82,13 +82,13 @@ def test_the_constructor_takes_fields_in_order_or_by_name() -> None:
             wrong()
 
 
-def test_has_slots_alone() -> None:
+def test_has_slots_and_no_dict() -> None:
     with pytest.raises(AttributeError):
         Pair(1).more = 1  # type: ignore[attr-defined] # there is none
     assert not hasattr(Longer(1), "__dict__")
 
 
-def test_the_tools_for_dataclasses_take_it() -> None:
+def test_works_with_the_dataclasses_functions() -> None:
     assert is_dataclass(Single)
     assert [field.name for field in fields(Longer)] == ["first", "second", "third"]
     assert replace(Longer(1), second="2") == Longer(1, "2")

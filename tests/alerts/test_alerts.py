@@ -52,7 +52,7 @@ def told(directory, alert=None):
     return {outcome.program: outcome for outcome in outcomes}
 
 
-def test_only_what_is_roots_alone_is_run(directory):
+def test_only_handlers_that_only_root_can_write_are_run(directory):
     shell(directory, "good", "true")
     shell(directory, "shared", "true").chmod(0o775)
     add(directory, "README", "read me", 0o644)
@@ -76,7 +76,7 @@ def test_only_what_is_roots_alone_is_run(directory):
             programs.programs(directory)
 
 
-def test_each_program_is_told_whatever_the_others_do(directory, monkeypatch):
+def test_each_handler_runs_even_if_others_fail(directory, monkeypatch):
     monkeypatch.setattr(programs, "TIME_MAX_S", 1.0)
     secret = "'; touch /tmp/x; '"
     shell(directory, "deaf", "exec <&-; sleep 0.1; echo done")
@@ -114,7 +114,7 @@ def run(*words):
 
 
 @pytest.mark.skipif(OWN != 0, reason="programs have to be root's")
-def test_the_command_lists_and_tries_them(directory, tmp_path, capsys):
+def test_the_command_lists_and_tests_handlers(directory, tmp_path, capsys):
     given = ("--socket", tmp_path / "none", "--directory", directory)
     assert run(*given) == 0
     assert "No alert handlers in" in capsys.readouterr().out
@@ -134,7 +134,7 @@ def test_the_command_lists_and_tries_them(directory, tmp_path, capsys):
     assert "systemctl enable --now totemd-alerts" in capsys.readouterr().err
 
 
-def test_a_service_of_their_own_runs_them(directory, tmp_path):
+def test_handlers_run_in_a_socket_activated_service(directory, tmp_path):
     """As behind a socket of systemd's: one process for each connection."""
     shell(directory, "good", "cat")
 
@@ -162,7 +162,7 @@ def test_a_service_of_their_own_runs_them(directory, tmp_path):
     assert b"error" in trio.run(handing.run, b"[1", directory)
 
 
-def test_it_follows_a_daemon_and_remembers_what_it_told(tmp_path, monkeypatch):
+def test_alerter_follows_the_daemon_and_remembers_sent_alerts(tmp_path, monkeypatch):
     monkeypatch.setattr(judging, "SETTLE_S", 0.2)
     monkeypatch.setattr(judging, "JOIN_S", 0.1)
     monkeypatch.setattr(following, "AGAIN_S", 0.1)
@@ -253,7 +253,7 @@ def ran(path):
     return subprocess.run([sys.executable, path], input=told, capture_output=True, check=False, timeout=60)
 
 
-def test_the_example_that_mails(tmp_path):
+def test_mail_example(tmp_path):
     sent = tmp_path / "sent"
     sendmail = shell(tmp_path, "sendmail", f'echo "$@" >{sent}; cat >>{sent}')
     assert ran(example(tmp_path, "mail", TO="ops@example.org", SENDMAIL=str(sendmail))).returncode == 0
@@ -266,7 +266,7 @@ def test_the_example_that_mails(tmp_path):
     assert ran(tmp_path / "mail").returncode == 75
 
 
-def test_the_example_that_posts(tmp_path, server):
+def test_webhook_example(tmp_path, server):
     url = f"http://127.0.0.1:{server.server_port}"
     assert ran(example(tmp_path, "webhook", URL=f"{url}/good")).returncode == 0
     assert server.posted == [ALERT]
@@ -276,5 +276,5 @@ def test_the_example_that_posts(tmp_path, server):
     assert b"Traceback" not in done.stderr
 
 
-def test_examples_can_be_run():
+def test_examples_are_executable():
     assert all(path.stat().st_mode & stat.S_IXUSR for path in EXAMPLES.iterdir())

@@ -78,7 +78,7 @@ def test_a_partition_is_one_alert_on_each_side(cluster):
 
 
 @pytest.mark.parametrize("away_s", [0.0, 40.0])
-def test_a_rescued_file_is_told_once_also_after_a_partition(cluster, away_s, monkeypatch):
+def test_a_rescued_file_alerts_once_even_after_a_partition(cluster, away_s, monkeypatch):
     monkeypatch.setattr("totemd.diagnosis.incidents.RECENT_S", 30.0)
     text = "node 3 could not commit /f (no quorum); its content is saved in /rescued/f"
     if away_s:
@@ -94,7 +94,7 @@ def test_a_rescued_file_is_told_once_also_after_a_partition(cluster, away_s, mon
     assert tellers == ([3, 1] if away_s else [1])
 
 
-def test_who_is_back_at_once_is_told_of_once(cluster):
+def test_a_node_that_returns_at_once_causes_one_alert(cluster):
     cluster.crash(3)
     cluster.watch(1.0)
     cluster.start(3)
@@ -104,7 +104,7 @@ def test_who_is_back_at_once_is_told_of_once(cluster):
     assert cluster.take() == []
 
 
-def test_another_one_tells_for_who_is_gone(cluster):
+def test_another_node_takes_over_alerting_from_a_failed_one(cluster):
     cluster.crash(1)
     cluster.watch(10.0)
     assert [(teller, state) for teller, state, _ in cluster.take()] == [(2, "firing")]
@@ -120,7 +120,7 @@ def test_another_one_tells_for_who_is_gone(cluster):
     assert {state for _, state, _ in cluster.take()} == {"resolved"}
 
 
-def test_who_left_in_order_has_time_to_come_back(cluster):
+def test_a_clean_leave_has_a_grace_period(cluster):
     cluster.leave(3)
     cluster.watch(60.0)
     assert cluster.take() == []
@@ -132,7 +132,7 @@ def test_who_left_in_order_has_time_to_come_back(cluster):
     assert LEFT_S > 70.0
 
 
-def test_an_announced_pause_is_no_news(cluster):
+def test_an_announced_pause_raises_no_alert(cluster):
     for announced in (True, False):
         if announced:
             cluster.lives[3].node.pauses.announce(10, lambda: None)
@@ -144,7 +144,7 @@ def test_an_announced_pause_is_no_news(cluster):
         assert bool(cluster.take()) is not announced
 
 
-def test_what_comes_and_goes_is_told_less_and_less(cluster):
+def test_flapping_alerts_back_off(cluster):
     status, nodes, events = cluster.facts(1)
     warnings = (ClusterWarning("link down", (1, 2), "link 1 to node 2 is down"),)
     alerts = []
@@ -177,7 +177,7 @@ def test_a_restart_repeats_nothing_and_loses_nothing(cluster):
     assert [(teller, state) for teller, state, _ in cluster.take()] == [(1, "resolved")]
 
 
-def test_who_comes_later_leaves_what_is_old_to_the_others():
+def test_a_late_joiner_does_not_repeat_old_alerts():
     cluster = Watched(2)
     cluster.crash(3)
     cluster.watch(10.0)
@@ -191,7 +191,7 @@ def test_who_comes_later_leaves_what_is_old_to_the_others():
     assert [(teller, state) for teller, state, _ in cluster.take()] == [(2, "resolved")]
 
 
-def test_a_stall_is_told_again_only_if_there_is_another_one(cluster):
+def test_each_stall_alerts_once(cluster):
     def stall():
         cluster.lives[2].node.stood_still(2.5, "was not scheduled", {"cpu": 97.0}, cluster.now)
 

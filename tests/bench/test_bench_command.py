@@ -17,7 +17,7 @@ def options(*words: str) -> Options:
     return command.options_of(command._parser().parse_args(words))
 
 
-def test_quick_is_changed_by_what_is_given_beside_it() -> None:
+def test_explicit_options_override_quick() -> None:
     found = options("--quick", "--nodes", "4,2,4", "--rounds", "1")
     assert (found.nodes, found.rounds, found.budget_s) == ([2, 4], 1, QUICK["budget_s"])
 
@@ -31,7 +31,7 @@ def test_quick_is_changed_by_what_is_given_beside_it() -> None:
         (["--client-scheduling", "other"], 0),
     ],
 )
-def test_clients_are_scheduled_as_the_daemons_unless_it_is_said(words: list[str], priority: int) -> None:
+def test_client_priority_defaults_to_that_of_the_daemons(words: list[str], priority: int) -> None:
     assert options(*words).client_priority == priority
 
 
@@ -42,7 +42,7 @@ def test_engines_are_corosync_and_those_that_are_named() -> None:
     assert [engine.label for engine in options("--without-corosync").engines] == ["totemd"]
 
 
-def test_engines_may_be_sealed() -> None:
+def test_engines_may_be_encrypted() -> None:
     named = options("--engine", "t=/a", "--engine", "sealed+t=/a", "--engine", "chacha20+t=/a").engines[1:]
     found = [(engine.label, engine.python, engine.cipher) for engine in named]
     assert found == [("t", "/a", ""), ("sealed+t", "/a", "aes256"), ("chacha20+t", "/a", "chacha20")]
@@ -64,7 +64,7 @@ def test_an_engine_may_be_an_earlier_commit() -> None:
         ["--idle", "0"],
     ],
 )
-def test_what_makes_no_sense_is_refused(words: list[str]) -> None:
+def test_invalid_options_are_rejected(words: list[str]) -> None:
     with pytest.raises(ValueError, match=r"wanted|own|positive|stands before"):
         options(*words)
 
@@ -73,7 +73,7 @@ def test_what_makes_no_sense_is_refused(words: list[str]) -> None:
     "words",
     [["--nodes", "0"], ["--nodes", "x"], ["--work", "speed"], ["--clients", "x"], ["--client-scheduling", "100"]],
 )
-def test_a_word_that_is_not_known_ends_with_usage(words: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_unknown_argument_is_a_usage_error(words: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as ended:
         options(*words)
     assert ended.value.code == command.EXIT_USAGE

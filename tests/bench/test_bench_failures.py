@@ -26,7 +26,7 @@ def test_deliveries_are_read_up_to_the_last_whole_line() -> None:
     assert parse_deliveries("5 1\n6 2\n7") == [(5, 1), (6, 2)]
 
 
-def test_silence_counts_from_the_last_message_before_the_failure() -> None:
+def test_outage_counts_from_the_last_message_before_the_failure() -> None:
     deliveries = [(0, 1), (50, 1), (60, 1), (90, 1), (100, 1)]
     assert longest_silence_ns(deliveries, 70) == 30
     assert longest_silence_ns(deliveries, 95) == 10
@@ -54,7 +54,7 @@ def test_needless_changes_are_seen_in_the_views() -> None:
     assert threw_out(views | {2: [View(1, 0, (2,), 8)]}, (1, 2))
 
 
-def test_everybody_fails_in_turn() -> None:
+def test_each_node_fails_in_turn() -> None:
     nodes: list[Any] = [SimpleNamespace(nodeid=nodeid) for nodeid in range(1, 9)]
     who = [[node.nodeid for node in victims_of(CELLS["fail-kill"], nodes, number)] for number in range(4)]
     assert who == [[8], [1], [2], [8]]
@@ -87,7 +87,7 @@ def shown(count: int) -> str:
     return " ".join(report.text(run, []).split())
 
 
-def test_a_percentile_is_told_only_where_there_are_enough_failures() -> None:
+def test_a_percentile_is_reported_only_with_enough_failures() -> None:
     assert "p99, s | totemd | 98 |" in shown(100)
     assert "failures measured | totemd | 100 |" in shown(100)
     assert "p99, s" not in shown(99)

@@ -20,7 +20,7 @@ SHARES = st.sampled_from([0.5, 0.99, 0.999])
 
 
 @given(LATENCIES, SHARES)
-def test_a_percentile_has_its_share_at_or_below_it_and_no_smaller_value_has(values: list[int], share: float) -> None:
+def test_percentile_matches_its_definition(values: list[int], share: float) -> None:
     found = percentile(values, share)
     if found is None:
         return
@@ -29,7 +29,7 @@ def test_a_percentile_has_its_share_at_or_below_it_and_no_smaller_value_has(valu
 
 
 @pytest.mark.parametrize(("count", "share", "told"), [(99, 0.99, False), (100, 0.99, True), (999, 0.999, False)])
-def test_a_percentile_is_told_only_if_something_is_beyond_it(count: int, share: float, told: bool) -> None:
+def test_a_percentile_is_reported_only_with_enough_samples(count: int, share: float, told: bool) -> None:
     assert (percentile(range(count), share) is not None) == told
 
 
@@ -46,7 +46,7 @@ def test_latency_is_taken_at_each_messages_own_sender_and_at_its_last_delivery()
     assert "own_p99" not in found
 
 
-def test_nodes_with_other_messages_give_no_latency() -> None:
+def test_latency_requires_the_same_order_on_all_nodes() -> None:
     with pytest.raises(ValueError, match="same order"):
         latency_figures([records((0, 1, 2), (0, 2, 3)), records((0, 2, 3), (0, 1, 2))], range(2))
 
@@ -55,18 +55,18 @@ def report(*, delivered: int = 100, first: int = 0, last: int = 10**9, cpu: int 
     return ClientReport(delivered, first, last, cpu, order)
 
 
-def test_a_rate_is_that_of_the_slowest_node_from_the_first_sending_on() -> None:
+def test_rate_is_that_of_the_slowest_node_since_the_first_send() -> None:
     found = load_figures([report(first=5, last=10**9, cpu=300_000), report(last=4 * 10**9, cpu=100_000)], 1000)
     assert found == {"rate": 25.0, "throughput": 0.025, "cpu_per_message": 2.0}
 
 
 @pytest.mark.parametrize("other", [report(order=2), report(delivered=99)])
-def test_nodes_that_differ_give_no_rate(other: ClientReport) -> None:
+def test_rate_requires_the_same_order_on_all_nodes(other: ClientReport) -> None:
     with pytest.raises(ValueError, match="same order"):
         load_figures([report(), other], 64)
 
 
-def test_nothing_delivered_is_no_rate() -> None:
+def test_rate_requires_at_least_one_delivery() -> None:
     with pytest.raises(ValueError, match="nothing"):
         load_figures([report(delivered=0)], 64)
 
@@ -77,7 +77,7 @@ def test_a_clients_last_line_is_read() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "not all was delivered in time (sent 3, refused 0, delivered 2)\n"])
-def test_a_client_without_a_report_is_told_apart(text: str) -> None:
+def test_missing_client_report_is_an_error(text: str) -> None:
     with pytest.raises(ValueError, match=r"no report|length"):
         parse_client(text)
 

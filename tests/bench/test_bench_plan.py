@@ -50,13 +50,13 @@ def test_cold_starts_have_a_number_of_their_own_for_corosync() -> None:
     assert all(task.cold and len(task.steps) == 1 for task in tasks)
 
 
-def test_totemds_own_clients_measure_totemd_alone() -> None:
+def test_native_clients_are_used_only_with_totemd() -> None:
     options = Options(engines=ENGINES, nodes=(3,), cells=choose(["latency"]), clients=(LIBCPG, "native"), rounds=1)
     clients = {task.engine.label: [step.client for step in task.steps] for task in schedule(options)}
     assert clients == {"corosync": [LIBCPG] * 2, "totemd": [LIBCPG, "native"] * 2}
 
 
-def test_files_are_written_beside_etcd_and_by_totemd_alone_where_etcd_has_nothing_like_it() -> None:
+def test_file_benchmarks_use_etcd_where_it_has_an_equivalent() -> None:
     options = Options(engines=(*ENGINES, ETCD), nodes=(3,), cells=choose(["files", "latency-100"]), clients=(LIBCPG,))
     cells = {task.engine.label: {step.cell.name for step in task.steps} for task in schedule(options)}
     assert cells["corosync"] == {"latency-100"}
@@ -64,13 +64,13 @@ def test_files_are_written_beside_etcd_and_by_totemd_alone_where_etcd_has_nothin
     assert cells["totemd"] > cells["etcd"] | {"file-mount", "latency-100"}
 
 
-def test_what_is_measured_once_is_not_in_a_second_round() -> None:
+def test_one_off_measurements_run_only_in_the_first_round() -> None:
     options = Options(engines=ENGINES, nodes=(3,), cells=choose(["idle", "rate"]), rounds=2, once=("idle",))
     names = [[step.cell.name for step in task.steps if step.client == LIBCPG] for task in schedule(options)]
     assert names == [["idle", "rate-64"]] * 2 + [["rate-64"]] * 2
 
 
-def test_what_says_nothing_about_one_node_is_left_out_and_told() -> None:
+def test_multi_node_cells_are_skipped_and_reported_for_one_node() -> None:
     options = Options(engines=ENGINES, nodes=(1,), cells=choose(["loss", "latency-100"]))
     assert {step.cell.name for task in schedule(options) for step in task.steps} == {"latency-100"}
     (reason,) = skipped(options)
@@ -78,20 +78,20 @@ def test_what_says_nothing_about_one_node_is_left_out_and_told() -> None:
     assert "latency-100," not in reason.replace("loss-latency-100,", "")
 
 
-def test_cells_are_chosen_by_work_by_name_and_by_numbers_in_the_rings_order() -> None:
+def test_cells_are_selected_by_workload_name_or_parameters() -> None:
     names = [cell.name for cell in choose(["kill", "all:512@0", "latency", "idle", "latency-100"])]
     assert names[0] == "idle"
     assert names.index("latency-100") < names.index("latency-1000") < names.index("kill")
     assert set(names) == {"idle", "latency-100", "latency-1000", "kill", "all:512@0"}
 
 
-def test_a_cell_by_its_numbers() -> None:
+def test_a_cell_is_parsed_from_size_and_rate() -> None:
     cell = cell_named("all:512@2000")
     assert (cell.size_bytes, cell.rate_per_s, cell.everyone, cell.loads) == (512, 2000, True, True)
 
 
 @pytest.mark.parametrize("word", ["speed", "64", "23@100", "1048577@0", "64@", ""])
-def test_an_unknown_word_is_refused(word: str) -> None:
+def test_an_unknown_workload_is_rejected(word: str) -> None:
     with pytest.raises(ValueError, match="is no work"):
         choose([word])
 
@@ -108,6 +108,6 @@ def test_a_cell_lasts_long_enough_for_a_99th_percentile() -> None:
     assert CELLS["rate-64"].seconds(0.5) == 0.5
 
 
-def test_the_quick_run_fits_its_budget_about() -> None:
+def test_the_quick_run_roughly_fits_its_budget() -> None:
     options = Options(engines=ENGINES, **QUICK)  # type: ignore[arg-type]  # values by name, each of its own type
     assert sum(expected_s(options, task) for task in schedule(options)) < 330

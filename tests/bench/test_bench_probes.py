@@ -6,12 +6,12 @@ from totemd_bench.probes import cpu_ns, kilobytes, memory
 from totemd_bench.watch import View, parse_views, since
 
 
-def test_a_line_of_proc() -> None:
+def test_proc_status_lines_are_parsed() -> None:
     text = "VmHWM:\t    2048 kB\nVmRSS:\t     512 kB\n"
     assert (kilobytes(text, "VmRSS"), kilobytes(text, "VmHWM"), kilobytes(text, "Pss")) == (512 * 1024, 2048 * 1024, 0)
 
 
-def test_this_process_uses_something() -> None:
+def test_memory_and_cpu_of_this_process_are_measured() -> None:
     pid = os.getpid()
     before = cpu_ns(pid)
     found = memory(pid)
@@ -27,7 +27,7 @@ def test_views_are_read_up_to_the_last_whole_line() -> None:
     assert parse_views("") == []
 
 
-def test_a_view_counts_from_when_it_last_came_to_be() -> None:
+def test_a_view_counts_from_its_latest_installation() -> None:
     both, alone = (1, 2), (1,)
     views = [View(1, 0, both), View(2, 0, alone), View(3, 0, both), View(4, 0, both)]
     assert since(views, both) == View(3, 0, both)

@@ -35,7 +35,7 @@ def test_a_relative_target_is_judged_by_the_ratio_of_medians() -> None:
     assert "179 : 120 = 1.49 (!)" in report.table([found])
 
 
-def test_files_are_compared_with_etcd_also_where_they_are_written_by_a_mount() -> None:
+def test_writes_through_the_mount_are_compared_with_etcd() -> None:
     found: dict[tuple[str, int, str, str], list[Outcome]] = {
         ("rate-64", 3, "corosync", "libcpg"): [{"rate": 1.0}],
         ("file-100", 3, "etcd", "libcpg"): [{"write_p50": 2.0}],
@@ -70,7 +70,7 @@ def test_a_baseline_that_fails_leaves_the_target_unjudged() -> None:
     assert "2 of 2 rounds: aborted" in shown
 
 
-def test_some_failed_rounds_are_told_beside_the_figure() -> None:
+def test_failed_rounds_are_reported_beside_the_figure() -> None:
     run = results(rates(2, [{"rate": 5.0}, "lost a member"], [{"rate": 1.0}]))
     assert "5 : 1 = 5.00 (1 of 2 failed)" in report.table([row(run, "rate-64", "rate")])
 
@@ -93,7 +93,7 @@ def test_all_tries_have_to_form() -> None:
     assert "50%" in report.table([failed])
 
 
-def test_totemds_own_clients_have_rows_without_a_target() -> None:
+def test_native_client_rows_have_no_target() -> None:
     theirs: list[Outcome] = [{"rate": 3.0}]
     run = results({("rate-64", 2, "totemd", "native"): [{"rate": 9.0}], ("rate-64", 2, "corosync", "libcpg"): theirs})
     native = row(run, "rate-64", "rate", "totemd, native client")
@@ -106,7 +106,7 @@ def test_corosync_alone_is_shown_too() -> None:
     assert "| corosync |" in report.text(run, [])
 
 
-def test_without_corosync_the_first_engine_is_what_others_are_compared_with_and_nothing_is_judged() -> None:
+def test_without_corosync_the_first_engine_is_the_baseline() -> None:
     first: list[Outcome] = [{"rate": 4.0}]
     second: list[Outcome] = [{"rate": 6.0}]
     run = results({("rate-64", 2, "pure", "libcpg"): first, ("rate-64", 2, "compiled", "libcpg"): second})
@@ -116,7 +116,7 @@ def test_without_corosync_the_first_engine_is_what_others_are_compared_with_and_
     assert "daemon : pure = ratio" in report.text(run, [])
 
 
-def test_every_target_is_of_figures_that_are_shown() -> None:
+def test_every_target_refers_to_reported_figures() -> None:
     for target in TARGETS:
         for cell in target.cells:
             assert set(target.figures) <= set(report.figures_of(cell))
@@ -127,7 +127,7 @@ def test_numbers_have_three_digits_at_least(value: float | None, text: str) -> N
     assert report.number(value) == text
 
 
-def test_only_what_is_between_the_marks_is_replaced() -> None:
+def test_only_text_between_the_markers_is_replaced() -> None:
     document = f"before\n{BEGIN}\nold\n{END}\nafter\n"
     assert put_between_marks(document, "new\n") == f"before\n{BEGIN}\nnew\n{END}\nafter\n"
     assert put_between_marks(put_between_marks(document, "one\n"), "two\n") == put_between_marks(document, "two\n")
@@ -151,7 +151,7 @@ ASKED: dict[str, Any] = {
 }
 
 
-def test_a_run_comes_back_from_its_json() -> None:
+def test_a_run_round_trips_through_json() -> None:
     run = results(rates(2, [{"rate": 5.0}, "lost a member"], [{"rate": 1.0}]))
     run.notes.append("a remark")
     written = json.loads(json.dumps(record.to_json(run, WHERE, ASKED)))

@@ -34,7 +34,7 @@ def occupied(*, growth_bytes: int = 0, descriptors: int = 0, seconds: int = 200)
         (run(status=-6, asked=frozenset({9})), False),
     ],
 )
-def test_daemons_end_as_they_are_told_to(daemon: DaemonRun, good: bool) -> None:
+def test_daemon_exit_statuses_are_checked(daemon: DaemonRun, good: bool) -> None:
     assert (list(exit_faults([daemon])) == []) == good
 
 

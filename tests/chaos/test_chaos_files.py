@@ -64,12 +64,12 @@ def calls(draw):
 
 @given(calls())
 @settings(max_examples=200)
-def test_it_finds_an_order_where_there_is_one(history):
+def test_linearizability_checker_agrees_with_brute_force(history):
     explained = unexplained(history, ("", 0), file_after) is None
     assert explained == is_explained_by_trying(history, ("", 0), file_after)
 
 
-def test_a_long_history_of_many_programs_is_explained_and_one_wrong_answer_found():
+def test_checker_accepts_a_long_history_and_finds_one_wrong_reply():
     random = Random(1)
     state, history, free_at = ("", 0), [], [0.0] * 6
     for moment in range(1, 3000):
@@ -109,11 +109,11 @@ TOOK = Call(0.0, 1.0, Took(5))
         ([Call(2.0, 3.0, Freed(5)), Call(4.0, 5.0, Took(4))], False),
     ],
 )
-def test_a_lock_is_one_programs_at_a_time(rest, good):
+def test_checker_enforces_mutual_exclusion_of_locks(rest, good):
     assert (unexplained([TOOK, *rest], (0, 0), lock_after) is None) == good
 
 
-def test_what_cannot_be_is_told_with_what_came_before():
+def test_a_violation_is_reported_with_the_preceding_operations():
     histories = Histories()
     histories.files["/a"] = [Call(0.0, 1.0, Put("x", 1)), Call(2.0, 3.0, Put("y", 2)), Call(4.0, 5.0, Read("x", 1))]
     (text,) = histories.judge()

@@ -57,7 +57,7 @@ def test_other_messages_and_other_senders_are_not_torn() -> None:
     assert torn_messages(history(delivered(3.2, 3, 6)), frozenset()) == frozenset()
 
 
-def test_whoever_came_with_the_sender_has_no_excuse() -> None:
+def test_a_node_that_joined_with_the_sender_must_get_its_messages() -> None:
     events = history(delivered(3.2, 3, 6), came=(2, 3))
     assert torn_messages(events, frozenset({REAL})) == frozenset()
 

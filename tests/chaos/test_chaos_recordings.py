@@ -77,7 +77,7 @@ def test_an_unanswered_message_of_a_killed_daemon_counts_as_accepted(tmp_path: P
     assert (end.life, end.how) == (7, End.CRASH)
 
 
-def test_a_recorder_that_is_cut_off_is_reported_and_begins_a_life_without_ring(tmp_path: Path) -> None:
+def test_a_disconnected_recorder_is_reported_and_starts_a_new_incarnation(tmp_path: Path) -> None:
     text = ONE + "10.090000 X not read\n10.100000 L 8 8 1 aa\n10.110000 N regular 1.8 1,2 1,2 -\n"
     found = recordings(tmp_path, text)
     assert len(found.cuts) == 1
@@ -93,7 +93,7 @@ def test_real_nodes_configurations_are_given_on_demand(tmp_path: Path) -> None:
     assert [type(event) for event in wanted] == [Configured, Synchronized, Delivered]
 
 
-def test_a_real_node_may_be_all_that_links_two_quorate_rings(tmp_path: Path) -> None:
+def test_a_corosync_node_may_be_the_only_link_between_quorate_rings(tmp_path: Path) -> None:
     left_behind = "10.0 L 7 7 1 aa\n10.1 C regular 1.8 1,2 2 -\n10.2 Q 1 1.8 1,2\n"
     real = "10.0 L 8 8 2 -\n10.1 C regular 1.8 1,2 - -\n10.5 C regular 2.12 2,3 - -\n"
     ahead = "10.0 L 9 9 3 cc\n10.5 C regular 2.12 2,3 2 -\n10.6 Q 1 2.12 2,3\n"
@@ -104,7 +104,7 @@ def test_a_real_node_may_be_all_that_links_two_quorate_rings(tmp_path: Path) -> 
     assert "one quorate" in judged(recordings(tmp_path, *unlinked, kinds="TCT", real=True).events)
 
 
-def test_a_ring_that_a_real_node_tells_twice_is_one(tmp_path: Path) -> None:
+def test_a_ring_that_corosync_reports_twice_counts_once(tmp_path: Path) -> None:
     life = "{0}.0 L {0} 7 1 -\n{0}.1 C regular 1.8 1,2 - -\n{0}.2 G 1:7 1:7:join -\n{0}.3 C regular 1.8 1,2 - -\n"
     events = recordings(tmp_path, life.format(10) + "10.4 X gone\n" + life.format(11), kinds="C", real=True).events
     assert [event.life for event in events if isinstance(event, Configured)] == [10, 11]
@@ -114,7 +114,7 @@ def test_half_a_line_at_the_end_is_not_read(tmp_path: Path) -> None:
     assert len(recordings(tmp_path, ONE + "10.09 D 2 9").events) == len(recordings(tmp_path, ONE).events)
 
 
-def test_a_real_nodes_first_configuration_stands_before_the_own_join(tmp_path: Path) -> None:
+def test_first_corosync_configuration_is_ordered_before_its_own_join(tmp_path: Path) -> None:
     text = (
         "10.0 L 7 7 1 -\n10.1 G 1:7 1:7:join -\n10.2 C regular 1.8 1,2 - -\n10.3 D 1 7 7 0 0 50 0000000b\n"
         "10.4 X gone\n10.5 L 8 8 1 -\n10.6 G 1:8 1:8:join -\n10.7 X gone\n"

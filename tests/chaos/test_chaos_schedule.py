@@ -20,7 +20,7 @@ def test_a_schedule_is_drawn_from_its_seed_and_ends_in_time(seed: str, seconds: 
     assert all(set(action.nodes) <= set(TERRAIN.nodes) for action in schedule)
 
 
-def test_the_anchor_is_never_ended_and_real_nodes_keep_their_interface() -> None:
+def test_anchor_is_never_stopped_and_corosync_nodes_keep_their_interface() -> None:
     schedule = draw_schedule("long", 5000.0, TERRAIN)
     assert {action.fault for action in schedule} == set(Fault)
     for action in schedule:
@@ -38,7 +38,9 @@ def test_the_anchor_is_never_ended_and_real_nodes_keep_their_interface() -> None
         (Fault.PAUSE, (2,), {1: set(), 2: set(), 3: set()}),
     ],
 )
-def test_who_does_not_hear_whom(fault: Fault, nodes: tuple[int, ...], unheard: dict[int, set[int]]) -> None:
+def test_firewall_rules_block_the_expected_peers(
+    fault: Fault, nodes: tuple[int, ...], unheard: dict[int, set[int]]
+) -> None:
     action = Action(0.0, 1.0, fault, nodes)
     for node, peers in unheard.items():
         rules = " ".join(rules_of(node, ADDRESSES, [action]))

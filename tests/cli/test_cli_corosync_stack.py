@@ -57,7 +57,9 @@ def tool(directory: Path, name: str, text: str) -> None:
         (1, 1, "2Node Quorate ", False),
     ],
 )
-def test_whether_the_others_do_without_this_node(tools: Path, total: int, own: int, flags: str, spared: bool) -> None:
+def test_checks_whether_quorum_survives_without_this_node(
+    tools: Path, total: int, own: int, flags: str, spared: bool
+) -> None:
     tool(tools, "corosync-quorumtool", QUORUM.format(total=total, own=own, flags=flags))
     found = votes()
     assert found is not None
@@ -68,7 +70,7 @@ def test_whether_the_others_do_without_this_node(tools: Path, total: int, own: i
 
 
 @pytest.mark.parametrize(("maintenance", "here"), [("true", 2), ("false", 0), ("false", 1)])
-def test_whether_pacemaker_would_stop_something(tools: Path, maintenance: str, here: int) -> None:
+def test_checks_whether_pacemaker_would_stop_resources(tools: Path, maintenance: str, here: int) -> None:
     tool(tools, "corosync-quorumtool", QUORUM.format(total=3, own=1, flags="Quorate"))
     tool(tools, "crm_node", "n2\n")
     tool(tools, "crm_mon", PACEMAKER.format(maintenance=maintenance, here=here))
@@ -83,14 +85,14 @@ def test_whether_pacemaker_would_stop_something(tools: Path, maintenance: str, h
         _check_spared(ring, found)
 
 
-def test_who_does_not_answer(tools: Path) -> None:
+def test_votes_and_resources_are_none_without_a_reply(tools: Path) -> None:
     for name in ("corosync-quorumtool", "crm_node", "crm_mon"):
         tool(tools, name, "Cannot initialize\n")
     assert votes() is None
     assert resources() is None
 
 
-def test_who_holds_locks_is_not_cut_off(tmp_path: Path) -> None:
+def test_refuses_while_dlm_is_in_use(tmp_path: Path) -> None:
     check_no_locks(tmp_path / "none")
     check_no_locks(tmp_path)
     (tmp_path / "gfs").mkdir()

@@ -57,7 +57,7 @@ def test_status_not_quorate(ctl_run: Run, daemon: FakeDaemon, capsys: pytest.Cap
     assert "Quorum:           2 Activity blocked\n" in capsys.readouterr().out
 
 
-def test_status_keeps_warnings_from_scripts(ctl_run, daemon, capsys):
+def test_status_prints_warnings_to_stderr(ctl_run, daemon, capsys):
     ctl_run("status")
     usual = capsys.readouterr().out
     text = "node 4 is not in the nodelist of node 2"
@@ -143,7 +143,7 @@ def test_unknown_node(ctl_run: Run, capsys: pytest.CaptureFixture[str]) -> None:
     assert "n1 (1), n2 (2)" in error
 
 
-def test_node_that_two_could_be(ctl_run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
+def test_ambiguous_node_argument(ctl_run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
     node = {"address": "a", "votes": 1, "local": False, "state": "member"}
     daemon.on("nodes", {"nodes": [node | {"nodeid": 1, "name": "2"}, node | {"nodeid": 2, "name": "x"}]})
     assert ctl_run("votes", "2", "1") == 1
@@ -169,7 +169,7 @@ def track_then(daemon: FakeDaemon, do: str, *events: tuple[str, Frame]) -> None:
     daemon.handlers[do] = answer
 
 
-def test_kill_waits_for_the_leaving(ctl_run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
+def test_kill_waits_for_the_node_to_leave(ctl_run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
     change: Frame = {"kind": "transitional", "ring": RING, "members": [1, 3], "joined": [], "left": [2], "reason": "x"}
     track_then(daemon, "kill", ("membership", change), ("membership", change | {"kind": "regular"}))
     assert ctl_run("kill", "n2", "--reason", "test") == 0
@@ -188,7 +188,9 @@ def test_kill_of_a_dead_node(ctl_run: Run, capsys: pytest.CaptureFixture[str]) -
     assert "it is not a member" in capsys.readouterr().err
 
 
-def test_shutdown_waits_for_the_end(ctl_run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
+def test_shutdown_waits_for_the_daemon_to_exit(
+    ctl_run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]
+) -> None:
     def shutdown(connection: FakeConnection, ident: int, arguments: Frame) -> object:
         connection.send({"id": ident, "ok": {}})
         connection.close("the daemon ends")
@@ -237,7 +239,7 @@ def test_reload_names_what_is_not_in_effect(
     assert json.loads(capsys.readouterr().out) == {"reloaded": True, **keys, "refused": [], "silent": []}
 
 
-def test_reload_names_who_did_not_take_its_file(ctl_run, daemon, capsys):
+def test_reload_names_nodes_that_rejected_their_file(ctl_run, daemon, capsys):
     daemon.on("status", STATUS)
     refused = {"nodeid": 2, "reason": "corosync.conf:3: totem.token: no number"}
     daemon.on("reload", {"refused": [refused], "silent": [3]})
@@ -302,7 +304,9 @@ def test_cpg_send_that_does_not_come_back(ctl_run: Run, daemon: FakeDaemon, caps
     assert "not delivered back within 0.1 s" in capsys.readouterr().err
 
 
-def test_cpg_send_while_nothing_goes(ctl_run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
+def test_cpg_send_times_out_while_sending_is_blocked(
+    ctl_run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]
+) -> None:
     scripted_group(daemon)
     daemon.on("cpg_multicast", FakeRefusal("try_again", "synchronizing"))
     assert ctl_run("cpg", "send", "chat", "hello", "--timeout", "0.1") == 1
@@ -512,7 +516,7 @@ def test_ctrl_c_is_quiet_while_modules_are_imported(tmp_path, program):
     assert (done.returncode, done.stdout, done.stderr) == (-signal.SIGINT, "", "")
 
 
-def test_a_terminal_that_lacks_letters_is_no_traceback(daemon):
+def test_a_terminal_without_unicode_causes_no_traceback(daemon):
     scripted_group(daemon, data="Süd, 日本".encode())
     with run_process(daemon, "cpg", "join", "chat", "--count", "1", encoding="latin-1") as process:
         assert process.stdout is not None
@@ -547,17 +551,17 @@ def test_version(capsys):
 @pytest.mark.parametrize(
     ("text", "time_s"), [("90", 90), ("1.5", 1.5), ("90s", 90), ("15m", 900), ("1h", 3600), ("1d", 86400)]
 )
-def test_times(text, time_s):
+def test_durations_are_parsed(text, time_s):
     assert seconds(text) == time_s
 
 
 @pytest.mark.parametrize("text", ["", "h", "1w", "2d", "-1", "nan", "inf", "1e3"])
-def test_what_is_no_time(text):
+def test_invalid_durations_are_rejected(text):
     with pytest.raises(argparse.ArgumentTypeError, match="such as 90s, 15m or 1h"):
         seconds(text)
 
 
-def test_reader_that_goes_away_is_no_traceback(daemon: FakeDaemon) -> None:
+def test_broken_pipe_causes_no_traceback(daemon: FakeDaemon) -> None:
     daemon.on("cmap_list", {"entries": [{"key": f"key.{n}", "type": "u32", "value": n} for n in range(20_000)]})
     with run_process(daemon, "cmap", "list") as process:
         assert process.stdout is not None
@@ -587,7 +591,7 @@ def test_status_imports_nothing_that_is_slow(daemon: FakeDaemon) -> None:
         ("cluster", "separate", "--i-know", "--config", "{private}/corosync.conf", "--state-dir", "{private}/state"),
     ],
 )
-def test_missing_rights_are_one_line(common_path: Path, words: tuple[str, ...]) -> None:
+def test_permission_error_is_one_line(common_path: Path, words: tuple[str, ...]) -> None:
     done = without_rights(common_path, "totemd.cli.ctl", *words)
     assert done.returncode == 1
     assert "Traceback" not in done.stderr
@@ -596,7 +600,7 @@ def test_missing_rights_are_one_line(common_path: Path, words: tuple[str, ...]) 
 
 
 @pytest.mark.parametrize("words", [("-t",), ()])
-def test_missing_rights_of_the_daemon_are_one_line(common_path: Path, words: tuple[str, ...]) -> None:
+def test_daemon_permission_error_is_one_line(common_path: Path, words: tuple[str, ...]) -> None:
     conf = common_path / "corosync.conf"
     conf.write_text(
         "totem {\n version: 2\n cluster_name: a\n transport: udpu\n interface {\n bindnetaddr: 127.0.0.0\n }\n}\n"
@@ -644,7 +648,7 @@ with acting_as(65534):
     )
 
 
-def test_output_that_does_not_fit_and_streams_that_are_closed(daemon: FakeDaemon) -> None:
+def test_full_or_closed_output_streams(daemon: FakeDaemon) -> None:
     command = f"{sys.executable} -m totemd.cli.ctl --socket {daemon.path}"
     for end, status, error in (
         ("status >/dev/full", 1, "totemctl: No space left on device\n"),
@@ -690,7 +694,7 @@ def object_of_the_error(capsys):
         "simulate --schedule nothing.txt",
     ],
 )
-def test_an_error_is_an_object_for_programs(tmp_path, capsys, monkeypatch, words):
+def test_errors_are_json_objects_with_json_option(tmp_path, capsys, monkeypatch, words):
     monkeypatch.chdir(tmp_path)
     status = ctl.main(["--socket", "none", *words.split(), "--json"])
     told = object_of_the_error(capsys)
@@ -698,7 +702,7 @@ def test_an_error_is_an_object_for_programs(tmp_path, capsys, monkeypatch, words
     assert told["error"]
 
 
-def test_wrong_usage_is_an_object_for_programs(capsys):
+def test_usage_errors_are_json_objects_with_json_option(capsys):
     for command in manuals.programs()["totemctl"].walk():
         words = " ".join(command.words)
         assert ctl.main([*command.words[1:], "--json", "--no-such-option"]) == 64, words
@@ -707,6 +711,6 @@ def test_wrong_usage_is_an_object_for_programs(capsys):
         assert "--help" in told["error"]
 
 
-def test_the_words_of_another_program_ask_for_no_object(capsys):
+def test_json_option_of_a_wrapped_command_is_ignored(capsys):
     assert ctl.main(["cluster", "wait-quorum", "--no-such-option", "--", "show", "--json"]) == 64
     assert capsys.readouterr().err.startswith("usage: ")

@@ -57,7 +57,7 @@ def test_kinds_in_a_capture() -> None:
     }  # fmt: skip
 
 
-def test_a_recovery_message_in_two_ip_fragments_is_whole() -> None:
+def test_a_recovery_message_in_two_ip_fragments_is_reassembled() -> None:
     packet = next(p for p in decode_input(str(RECOVERY)) if p.description.get("encapsulated"))
     assert packet.size == 1500
     inner = packet.description["inner"]
@@ -82,7 +82,7 @@ def _knet(name: str) -> str:
     return str(FOLDER / f"knet-{name}.pcap.gz")
 
 
-def test_knet_is_shown_with_what_it_carries():
+def test_knet_packets_are_shown_with_their_payload():
     status, text = _text_of(_knet("clear"))
     assert status == 0
     assert "\n  knet_data  nodeid 2  seq 57  to_all no\n    packet  orf_token  nodeid 2  " in text
@@ -96,7 +96,7 @@ def test_compressed_packets_are_read():
     assert "\n  knet_data  nodeid 2  seq 9  compression 1 (zlib)  to_all yes\n    packet  mcast  nodeid 2  " in text
 
 
-def test_what_python_cannot_expand_is_shown_as_it_is():
+def test_unsupported_compression_is_shown_raw():
     status, text = _text_of("0100 0002 0000 0009 07 00 01 0100 00 28b52ffd00")
     assert status == 0
     assert "knet_data  nodeid 2  seq 9  compression 7 (zstd)  to_all yes  size 5  data 28b52ffd00" in text
@@ -105,13 +105,13 @@ def test_what_python_cannot_expand_is_shown_as_it_is():
 @pytest.mark.parametrize(
     ("capture", "words"), [("rekey", "cipher aes256  hash sha256"), ("hash", "cipher none  hash sha1")]
 )
-def test_the_key_opens_what_is_encrypted(capture, words):
+def test_the_key_decrypts_encrypted_packets(capture, words):
     status, text = _text_of(_knet(capture), keyfiles=KEYFILES)
     assert status == 0
     assert words in text
 
 
-def test_without_the_key_it_is_said_what_is_missing():
+def test_a_missing_or_wrong_key_is_reported():
     status, text = _text_of(_knet("rekey"))
     assert status == 1
     assert text.count("--key FILE") == 136
@@ -121,7 +121,7 @@ def test_without_the_key_it_is_said_what_is_missing():
     assert "knet_data" in text
 
 
-def test_what_is_not_encrypted_needs_no_key():
+def test_unencrypted_packets_need_no_key():
     """A hash alone hides nothing."""
     packets = list(decode_input(_knet("hash")))
     opened = list(decode_input(_knet("hash"), KEYS))
@@ -132,7 +132,7 @@ def test_what_is_not_encrypted_needs_no_key():
 
 
 @pytest.mark.parametrize(("content", "words"), [(None, "cannot be read"), (b"short", "128 to 4096 bytes")])
-def test_what_is_no_key_file(tmp_path, content, words):
+def test_invalid_key_file_is_rejected(tmp_path, content, words):
     path = tmp_path / "authkey"
     if content is not None:
         path.write_bytes(content)
@@ -232,7 +232,7 @@ SMALL_CAPTURE = gzip.decompress(RECOVERY.read_bytes())[:12000]
 
 @settings(suppress_health_check=[HealthCheck.too_slow])
 @given(st.lists(st.tuples(st.integers(0, 11999), st.integers(0, 255)), max_size=20), st.integers(0, 12000))
-def test_mutated_captures_end_or_say_why(changes: list[tuple[int, int]], size: int) -> None:
+def test_mutated_captures_parse_or_raise_a_clear_error(changes: list[tuple[int, int]], size: int) -> None:
     data = bytearray(SMALL_CAPTURE)
     for offset, value in changes:
         data[offset] = value

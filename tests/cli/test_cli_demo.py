@@ -111,7 +111,7 @@ def start_during_signal(signals: demo.Signals, started: list[str]) -> None:
         started.append("alpha")
 
 
-def test_signal_while_processes_are_started_waits() -> None:
+def test_a_signal_during_process_startup_is_deferred() -> None:
     with demo.Signals() as signals:
         started: list[str] = []
         with pytest.raises(demo.Interrupted) as caught:

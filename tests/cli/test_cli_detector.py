@@ -162,7 +162,7 @@ def test_a_node_without_a_ring_does_not_blame_a_member():
     assert (timeout.ring_seconds, timeout.without_lease) == (1.0, ())
 
 
-def test_the_longest_timeout_of_the_members_is_in_force():
+def test_the_longest_timeout_of_the_members_applies():
     first, _ = timeout_lines(FailureTimeout(1.0, "managed", 5.0, 5.6, ()))
     assert first.endswith("; the ring uses 5 s, the longest among its members")
 
@@ -176,7 +176,7 @@ def test_the_majority_names_the_node_the_evidence_and_the_next_attempt(run, loss
 
 
 @pytest.mark.parametrize("line", ["status", "cluster status", "why"])
-def test_the_excluded_node_says_who_keeps_it_out(run, lossy, line):
+def test_the_excluded_node_names_the_nodes_that_exclude_it(run, lossy, line):
     text = "".join(run(line, node_of(lossy, 3))[1:])
     assert "n3 (3) is kept in quarantine by n" in text
     assert "is quarantined" not in text
@@ -219,7 +219,7 @@ def test_summary_top_and_doctor_name_a_withheld_vote(restarted):
     assert [each.cause for each in restarted.explained(1)] == ["lease", "crash"]
 
 
-def test_lapsed_grants_are_the_reason_until_the_minority_has_its_own_ring():
+def test_a_lapsed_lease_is_the_reason_until_the_minority_forms_a_ring():
     world = World(5, totem=SILENCE)
     for nodeid in range(1, 6):
         world.start(nodeid)

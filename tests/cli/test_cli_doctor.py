@@ -84,7 +84,7 @@ class Wire:
         return {finding.check: finding for finding in found}
 
 
-def test_all_is_well() -> None:
+def test_healthy_network_passes_all_checks() -> None:
     wire = Wire()
     wire.run()
     assert {check: finding.verdict for check, finding in wire.findings().items()} == {
@@ -95,7 +95,7 @@ def test_all_is_well() -> None:
     assert "network" in wire.findings(multicast=False)
 
 
-def test_there_is_an_end_when_all_is_known() -> None:
+def test_probing_completes_once_all_results_are_known() -> None:
     wire = Wire()
     wire.run(1)
     assert not wire.doctors[1].complete(multicast=True)
@@ -125,7 +125,7 @@ def test_full_packets_that_are_lost() -> None:
     assert wire.findings(2)["mtu"].text == "full packets to ling (2) are lost, small ones pass"
 
 
-def test_a_node_that_is_heard_and_does_not_hear() -> None:
+def test_one_way_connectivity_is_a_problem() -> None:
     wire = Wire(*((1, to_all, full) for to_all in (True, False) for full in (True, False)))
     wire.run()
     (finding,) = wire.findings(1).values()
@@ -166,12 +166,12 @@ def test_clocks_are_compared(ahead_s: float, verdict: str, said: str) -> None:
         (100_000_000, "1157 d 10 h"),
     ],
 )
-def test_times_are_said_as_people_say_them(seconds: float, text: str) -> None:
+def test_durations_are_human_readable(seconds: float, text: str) -> None:
     assert duration(seconds) == text
 
 
 @given(st.floats(0.01, 1e9))
-def test_what_is_said_is_true(seconds: float) -> None:
+def test_formatted_durations_are_accurate(seconds: float) -> None:
     """To one part in 23, which is the least that two neighbouring units tell."""
     units = {"ms": 0.001, "s": 1, "min": 60, "h": 3600, "d": 86400}
     words = duration(seconds).split()
@@ -180,7 +180,7 @@ def test_what_is_said_is_true(seconds: float) -> None:
     assert said == pytest.approx(seconds, rel=1 / 23)
 
 
-def test_strangers_are_counted_and_believed_nothing() -> None:
+def test_unknown_senders_are_counted_and_ignored() -> None:
     wire = Wire()
     probe = wire.doctors[2].probe(5.0, to_all=True, full=False)
     wire.doctors[1].receive(probe, "192.0.2.77", 5.0)
@@ -244,9 +244,7 @@ def test_interfaces(interface: Interface | None, check: str, verdict: str, monke
 
 
 @pytest.mark.parametrize(("mtu", "verdict"), [(1500, "PROBLEM"), (8982, "PROBLEM"), (8983, "ok")])
-def test_an_interface_that_is_not_set_to_the_large_frames_of_the_file(
-    mtu: int, verdict: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_interface_mtu_below_netmtu(mtu: int, verdict: str, monkeypatch: pytest.MonkeyPatch) -> None:
     interface = Interface("eth0", IFF_UP | IFF_RUNNING | IFF_MULTICAST, mtu)
     monkeypatch.setattr(doctor_checks, "interface_of", lambda address: interface)
     found = list(doctor_checks.check_address(configuration(totem=" netmtu: 9000\n")))
@@ -268,7 +266,7 @@ def test_bridges_that_snoop(tmp_path: Path) -> None:
     assert snooping("br0", tmp_path) == (True, False)
 
 
-def test_the_trap_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snooping_without_a_querier_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(doctor_checks, "bridge_of", lambda interface: "br0")
     monkeypatch.setattr(doctor_checks, "snooping", lambda bridge: (True, False))
     (finding,) = doctor_checks._check_bridge("eth0")
@@ -277,7 +275,7 @@ def test_the_trap_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "/sys/class/net/br0/bridge/multicast_querier" in finding.remedy
 
 
-def test_names_that_do_not_lead_here(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_names_that_are_unresolvable_or_resolve_to_loopback(monkeypatch: pytest.MonkeyPatch) -> None:
     def resolve(name: str, version: str) -> list[str]:
         if name == "unknown.1":
             raise OSError("no such host")
@@ -318,7 +316,7 @@ def test_the_failover_time_of_a_file(nodes: int, totem: str, verdict: str, text:
 
 
 @pytest.mark.parametrize(("nodes", "text"), [(3, "any 1 node may fail"), (5, "any 2 nodes"), (2, "two nodes")])
-def test_how_many_may_fail(nodes: int, text: str) -> None:
+def test_failure_tolerance_is_reported(nodes: int, text: str) -> None:
     (finding,) = doctor_checks.check_quorum(configuration(nodes=nodes))
     assert text in finding.text
 
@@ -361,7 +359,7 @@ def test_key_files(tmp_path: Path) -> None:
     assert readable.remedy == f"chmod 600 {tmp_path}/key"
 
 
-def test_keys_of_a_ring_on_knet(tmp_path: Path) -> None:
+def test_key_file_checks_with_knet(tmp_path: Path) -> None:
     """It is encrypted, though nothing is sealed."""
     encrypted = "transport: knet\n crypto_cipher: aes256\n crypto_hash: sha256\n"
     told = []
@@ -375,12 +373,12 @@ def test_keys_of_a_ring_on_knet(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("free", "verdict"), [(True, "ok"), (False, "PROBLEM")])
-def test_ports_that_somebody_else_uses(free: bool, verdict: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ports_in_use_by_another_process(free: bool, verdict: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(doctor_checks, "port_is_free", lambda address, port: free)
     assert verdicts(list(doctor_checks.check_ports(configuration(), None)))["ports"] == verdict
 
 
-def test_ports_of_a_daemon_that_does_not_answer_this_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ports_of_a_daemon_that_denies_this_user_access(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "closed").mkdir(0o000)
     with nullcontext() if os.geteuid() else acting_as(NOBODY):
         told = cluster_doctor.ask_daemon(Namespace(socket=str(tmp_path / "closed" / "socket")))
@@ -443,7 +441,7 @@ def test_the_firewall(filters: list[str] | None, verdict: str, said: str, monkey
     assert "5405" in str(found[0])
 
 
-def test_a_clock_that_nobody_keeps(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unsynchronized_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     for kept, verdict in ((True, "ok"), (False, "advice"), (None, "unknown")):
         monkeypatch.setattr(doctor_checks, "clock_is_kept", lambda kept=kept: kept)
         assert verdicts(list(doctor_checks.check_clock())) == {"clock": verdict}
@@ -475,7 +473,9 @@ def ring_of(age_s: float) -> Status:
         (None, False, 300.0, "unknown"),
     ],
 )
-def test_only_time_tells_of_the_trap(status: Status | None, heard: bool, lasted_s: float, verdict: str) -> None:
+def test_snooping_check_depends_on_the_probe_duration(
+    status: Status | None, heard: bool, lasted_s: float, verdict: str
+) -> None:
     members = {2} if status is not None else set()
     assert cluster_doctor._check_trap(status, members, heard, lasted_s).verdict == verdict
 
@@ -517,7 +517,7 @@ def doctor_file(tmp_path: Path, port: int) -> str:
     return str(tmp_path / "c")
 
 
-def test_the_last_ports_of_all(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_highest_port_numbers(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     words = [
         "--socket",
         str(tmp_path / "none"),
@@ -533,7 +533,7 @@ def test_the_last_ports_of_all(tmp_path: Path, capsys: pytest.CaptureFixture[str
     assert ctl.main([*words, "--port", "70000"]) == 64
 
 
-def test_a_port_that_leaves_none_for_another_network(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_port_too_high_for_a_second_link_is_rejected(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     node = "node {{\n nodeid: {0}\n name: n{0}\n ring0_addr: 127.0.0.{0}\n ring1_addr: 127.0.1.{0}\n}}\n"
     listed = node.format(1) + node.format(2)
     (tmp_path / "two").write_text(f"totem {{\n version: 2\n cluster_name: a\n}}\nnodelist {{\n{listed}}}\n")
@@ -542,7 +542,7 @@ def test_a_port_that_leaves_none_for_another_network(tmp_path: Path, capsys: pyt
     assert "--port 65534 leaves no port for probes on link 1; the maximum is 65533" in capsys.readouterr().err
 
 
-def test_a_broken_file_does_not_keep_from_examining_what_is_in_force(
+def test_a_broken_file_falls_back_to_the_active_configuration(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     text = Path(doctor_file(tmp_path, 15445)).read_text()
@@ -604,7 +604,7 @@ def test_latency_and_loss_of_each_link(tmp_path: Path, capsys: pytest.CaptureFix
     assert figures == [[(0.213, 0.0), (1.0, 2.0)], [(12.34, 41.7), (None, None)]]
 
 
-def test_daemons_that_tell_less_of_links(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_daemons_that_report_fewer_link_statistics(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Older ones, and those that have one network and do not look after it."""
     lines, found = shown_of_links({2: [way(0, 2, latency_ms=0.26)]}, tmp_path, capsys)
     assert lines == ["ok       link            link 0 to n2 (2) is up: 0.3 ms"]
@@ -612,7 +612,7 @@ def test_daemons_that_tell_less_of_links(tmp_path: Path, capsys: pytest.CaptureF
     assert (lines, found.keys()) == ([], {"findings"})
 
 
-def test_each_network_is_looked_at_as_if_it_was_the_only_one() -> None:
+def test_each_link_is_checked_independently() -> None:
     listed = "".join(
         f"node {{\n nodeid: {i}\n name: n{i}\n ring0_addr: 192.0.2.{i}\n ring1_addr: 198.51.100.{i}\n}}\n"
         for i in (1, 2)

@@ -34,7 +34,7 @@ def test_a_line_for_each_event(daemon, capsys):
     assert capsys.readouterr().out == f"{when[0]}  n1: n3 (3) left in order\n{when[1]}  9: \\x1b[31m\n"
 
 
-def test_what_is_asked_for(daemon, capsys):
+def test_filters_are_passed_to_the_daemon(daemon, capsys):
     assert run(daemon, "--json", "--node", "n2", "--node", "17", "--kind", "started", "--since", "2001-01-01") == 0
     assert json.loads(capsys.readouterr().out) == {"events": EVENTS}
     (asked,) = [given for do, given in daemon.seen if do == "history"]
@@ -44,7 +44,7 @@ def test_what_is_asked_for(daemon, capsys):
     assert "'nobody' is not a node of this cluster" in capsys.readouterr().err
 
 
-def test_it_goes_on_with_what_happens(daemon, capsys):
+def test_follow_prints_new_events(daemon, capsys):
     def history(connection, ident, arguments):
         for event in (EVENTS[1], EVENTS[0] | {"number": 8}):
             connection.event(ident - 1, "history", event)

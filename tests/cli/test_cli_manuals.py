@@ -21,7 +21,7 @@ def needs(program: str) -> pytest.MarkDecorator:
     return pytest.mark.skipif(shutil.which(program) is None, reason=f"{program} is not installed")
 
 
-def test_all_is_written(made: Path) -> None:
+def test_all_man_pages_and_completions_are_generated(made: Path) -> None:
     assert {path.name for path in (made / "man").iterdir()} == set(manuals.PAGES)
     assert {path.name for path in (made / "completion").iterdir()} == set(manuals.COMPLETIONS)
 
@@ -40,17 +40,17 @@ def test_every_command_and_option_is_in_a_page_and_in_all_completions(program: s
 
 @needs("man")
 @pytest.mark.parametrize("page", manuals.PAGES)
-def test_man_has_no_complaint(made: Path, page: str) -> None:
+def test_man_renders_without_warnings(made: Path, page: str) -> None:
     command = ["man", "--warnings", "-E", "UTF-8", "-l", "-Tutf8", "-Z", str(made / "man" / page)]
     done = subprocess.run(command, capture_output=True, text=True, check=True)
     assert done.stderr == ""
 
 
-def test_lines_that_troff_would_take_for_requests() -> None:
+def test_troff_control_characters_are_escaped() -> None:
     assert manuals.escaped(".so x\n'x -a\\n") == "\\&.so x\n\\(aqx \\-a\\en"
 
 
-def test_examples_stay_lines() -> None:
+def test_examples_keep_their_line_breaks() -> None:
     assert manuals.prose("some text\nthat flows\n\nexamples:\n  a b\n  c d\nmore") == [
         *("some text", "that flows", ".PP", "examples:", ".nf", "  a b", "  c d", ".fi", "more")
     ]
@@ -61,7 +61,7 @@ def test_examples_stay_lines() -> None:
     [pytest.param(shell, suffix, marks=needs(shell)) for shell, suffix in (("bash", ".bash"), ("fish", ".fish"))]
     + [pytest.param("zsh", "", marks=needs("zsh"))],
 )
-def test_shells_can_parse_it(made: Path, shell: str, suffix: str) -> None:
+def test_completion_scripts_are_valid_shell(made: Path, shell: str, suffix: str) -> None:
     for program in manuals.PROGRAMS:
         name = f"{program}{suffix}" if suffix else f"_{program}"
         subprocess.run([shell, "-n", str(made / "completion" / name)], check=True, capture_output=True)
@@ -104,11 +104,11 @@ def test_bash_completes_files(made: Path, tmp_path: Path) -> None:
     assert done.stdout.strip() == str(tmp_path / "new.conf")
 
 
-def test_an_option_of_one_command_alone_is_told_of_there() -> None:
+def test_subcommand_options_appear_in_the_man_page() -> None:
     assert manuals.escaped("--socket") in manuals.man_pages()["totemd-files.8"]
 
 
-def test_they_are_made_before_any_library_is_installed(tmp_path):
+def test_generation_needs_no_third_party_library(tmp_path):
     root = Path(__file__).parents[2]
     # pip builds the package where there is nothing but Python.
     argv = [sys.executable, "-S", root / "packaging/manuals.py", tmp_path]

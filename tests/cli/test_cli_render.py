@@ -98,7 +98,7 @@ def test_before_the_first_ring() -> None:
     assert "\nNodes:            0\n" in render.status_text(status(ring=None, members=[]), DATE)
 
 
-def test_members_are_ascending_and_long_cells_push() -> None:
+def test_members_are_sorted_and_long_cells_shift_columns() -> None:
     members = [
         {"nodeid": 4294967295, "name": "z", "address": "192.0.2.9", "votes": 4294967295, "local": False},
         {"nodeid": 7, "name": "a", "address": "192.0.2.7", "votes": 1, "local": False},
@@ -181,7 +181,7 @@ def test_links_of_each_node() -> None:
     )
 
 
-def test_how_many_nodes_links_reach() -> None:
+def test_link_summary_counts_reachable_nodes() -> None:
     assert list(render.link_lines(status(members=LINKED).members)) == [
         "0, 10.78.0.1: up to 2 of 2 other members, 0.2 to 12.3 ms, MTU 1500, up to 12 % lost",
         "2, 10.78.2.1: up to 1 of 2 other members, 3.0 ms, MTU 1500, up to 3 % lost",

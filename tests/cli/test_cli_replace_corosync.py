@@ -40,7 +40,7 @@ def run(*, undo=False):
     return module.replace_corosync(Namespace(undo=undo, now=True, force=True, json=False))
 
 
-def test_what_was_stopped_is_started_though_nobody_listens_any_more(machine, monkeypatch):
+def test_stopped_units_are_restarted_even_if_output_is_closed(machine, monkeypatch):
     said = []
 
     def progress(arguments, text):
@@ -63,7 +63,7 @@ def test_a_change_that_fails_leaves_nothing_stopped(machine, monkeypatch):
     assert machine[-1] == ("start", *UNITS)
 
 
-def test_a_daemon_that_does_not_come_up_names_the_way_back_and_it_works(machine, monkeypatch):
+def test_failed_daemon_start_suggests_a_working_undo(machine, monkeypatch):
     def systemctl(*words):
         machine.append(words)
         if words[0] == "start" and ("give",) not in machine:

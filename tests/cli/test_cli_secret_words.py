@@ -21,7 +21,7 @@ def started(code: str, *words: str, **more: int) -> subprocess.Popen[str]:
     return subprocess.Popen(command, text=True, start_new_session=True, **streams)  # type: ignore[call-overload,no-any-return] # of its many forms
 
 
-def test_an_argument_is_not_seen_for_long() -> None:
+def test_a_secret_argument_is_masked_in_the_process_list() -> None:
     ticket = World().issue().to_text()
     code = "print(secret_word(sys.argv[2], 'Ticket', 99) == sys.argv[2], flush=True); time.sleep(60)"
     with started(code, "join", ticket, "--timeout") as process:
@@ -51,7 +51,7 @@ def test_a_pipe_is_read_only_as_far_as_the_secret() -> None:
 
 
 @pytest.mark.parametrize("words", [("join",), ("adopt", "-")])
-def test_what_is_no_text_is_no_secret(tmp_path: Path, words: tuple[str, ...]) -> None:
+def test_binary_input_is_rejected(tmp_path: Path, words: tuple[str, ...]) -> None:
     """The wrong file behind `<`."""
     files = ["--config", str(tmp_path / "c"), "--state-dir", str(tmp_path / "s")]
     command = [sys.executable, "-m", "totemd.cli.ctl", "cluster", *words, *files]
@@ -60,7 +60,7 @@ def test_what_is_no_text_is_no_secret(tmp_path: Path, words: tuple[str, ...]) ->
     assert (done.returncode, done.stderr[:20]) == (1, b"totemctl: this is no")
 
 
-def test_at_a_terminal_it_is_asked_for_and_not_shown() -> None:
+def test_a_terminal_prompts_without_echo() -> None:
     ours, theirs = pty.openpty()
     with started("print(secret_word(None, 'Ticket', 99))", stdin=theirs, stderr=theirs) as process:
         os.close(theirs)
@@ -75,7 +75,7 @@ def test_at_a_terminal_it_is_asked_for_and_not_shown() -> None:
     assert b"AAAA" not in seen + rest
 
 
-def test_keys_passwords_and_tickets_are_taken_out_of_a_text() -> None:
+def test_keys_passwords_and_tickets_are_redacted() -> None:
     ticket = World().issue().to_text()
     text = f"""totem {{
  key: one two

@@ -23,21 +23,21 @@ def stats(daemon):
     return lambda *words: ctl.main(["--socket", str(daemon.path), "stats", *words])
 
 
-def test_for_people_and_for_programs(stats, capsys):
+def test_text_and_json_output(stats, capsys):
     assert stats() == 0
     assert capsys.readouterr().out == "ring.laps = 7\n"
     assert stats("--json") == 0
     assert json.loads(capsys.readouterr().out) == {"ring": {"laps": 7}}
 
 
-def test_for_prometheus(stats, capsysbinary):
+def test_prometheus_output(stats, capsysbinary):
     assert stats("--prometheus") == 0
     out = capsysbinary.readouterr().out
     assert b"\ntotemd_ring_laps_total 7.0\n" in out
     assert b'\ntotemd_member{node="n4",node_id="4"} 0.0\n' in out
 
 
-def test_a_file_is_replaced_and_readable_for_others(stats, tmp_path):
+def test_textfile_is_replaced_and_world_readable(stats, tmp_path):
     file = tmp_path / "totemd.prom"
     file.write_text("old")
     file.chmod(0o600)
@@ -47,7 +47,7 @@ def test_a_file_is_replaced_and_readable_for_others(stats, tmp_path):
     assert {path.name for path in tmp_path.iterdir()} == {"socket", "totemd.prom"}
 
 
-def test_a_daemon_that_is_away_is_told_of(stats, daemon, tmp_path, capsysbinary):
+def test_an_unreachable_daemon_is_reported_as_down(stats, daemon, tmp_path, capsysbinary):
     daemon.stop()
     file = tmp_path / "totemd.prom"
     assert stats("--textfile", str(file)) == 0
@@ -63,7 +63,7 @@ def test_a_file_that_cannot_be_written(stats, tmp_path, capsys):
     assert capsys.readouterr().err.endswith("none/totemd.prom: No such file or directory\n")
 
 
-def test_a_daemon_from_before_an_update_tells_what_it_can(stats, daemon, capsysbinary):
+def test_an_older_daemon_yields_partial_metrics(stats, daemon, capsysbinary):
     daemon.on("metrics", FakeRefusal("bad_request", 'unknown request "metrics"'))
     assert stats("--prometheus") == 0
     assert b"\nha_cluster_corosync_quorate 1.0\n" in capsysbinary.readouterr().out
@@ -72,5 +72,5 @@ def test_a_daemon_from_before_an_update_tells_what_it_can(stats, daemon, capsysb
 
 
 @pytest.mark.parametrize("words", [("--prometheus", "--json"), ("--prometheus", "--textfile", "x")])
-def test_forms_that_do_not_go_together(stats, words):
+def test_conflicting_output_formats_are_rejected(stats, words):
     assert stats(*words) == 64

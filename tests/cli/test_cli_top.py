@@ -39,7 +39,7 @@ def test_rates():
     assert rates(sample(2.0, incarnation="b2"), sample()) is None
 
 
-def test_a_page_has_eighty_columns():
+def test_the_screen_fits_eighty_columns():
     links = (NodeLink(0, "a", up=True, latency_ms=12345.6, loss_percent=100.0), NodeLink(1, "b", up=False))
     nodes = tuple(replace(node, name="long" * 20, links=links) for node in decode_nodes(NODES))
     warning = ClusterWarning("link", (1,), "node 3 does not hear node 1, \x1b[2J and so on: " * 3)
@@ -51,7 +51,7 @@ def test_a_page_has_eighty_columns():
     assert sum(line.endswith("  1/2") for line in lines) == 3
 
 
-def test_what_is_wrong_is_said():
+def test_problems_are_displayed():
     lines = "\n".join(text(page(sample(quorate=False), None)))
     assert "NO QUORUM: 3 of 3 votes, 2 needed  ring 1.9" in lines
     assert "4 s ago: n3 joined" in lines
@@ -59,7 +59,7 @@ def test_what_is_wrong_is_said():
     assert row.split() == ["n4", "4", "absent", "1", *"----"]
 
 
-def test_how_well_a_node_is_heard():
+def test_link_quality_per_node():
     """By what members say, in the worse direction; else by the best link."""
     links = (NodeLink(0, "a", True, "", 5.0, None, 40.0, 0.1), NodeLink(1, "b", True, "", 7.0, None, 0.0, 0.2))
     told = Hearing(0.25, lost_from_percent=3.0, lost_to_percent=31.4, heard_ago_s=1.23, asked_again=42)
@@ -70,7 +70,7 @@ def test_how_well_a_node_is_heard():
     assert " ".join(rows[1].split()) == "n3 3 member 1 7.0 ms 0 % 0.2 s - 2/2"
 
 
-def test_times():
+def test_ages_are_formatted():
     assert [ago(seconds) for seconds in (0.4, 119, 120, 7199, 7200, 172800)] == [
         *("0 s", "119 s", "2 min", "119 min", "2 h", "2 days")
     ]
@@ -92,7 +92,7 @@ def test_once(daemon, capsys):
     assert (found["status"]["quorate"], len(found["nodes"]), found["rates"]["rotations"]) == (True, 4, 0)
 
 
-def test_for_programs_it_goes_on_when_the_daemon_is_away(daemon, capsys, monkeypatch):
+def test_json_mode_continues_while_the_daemon_is_down(daemon, capsys, monkeypatch):
     def sleep(seconds):
         if not daemon.seen:
             raise KeyboardInterrupt
@@ -106,7 +106,7 @@ def test_for_programs_it_goes_on_when_the_daemon_is_away(daemon, capsys, monkeyp
     assert second["error"]
 
 
-def test_in_a_terminal_it_ends_with_q(daemon):
+def test_q_quits_in_a_terminal(daemon):
     ours, theirs = pty.openpty()
     command = [sys.executable, "-m", "totemd.cli.ctl", "--socket", str(daemon.path), "top"]
     environment = {**os.environ, "TERM": "xterm", "LINES": "24", "COLUMNS": "80"}

@@ -110,7 +110,7 @@ def test_json_for_a_wrong_file_and_without_the_test_option(check, capsys):
     assert "--json needs -t" in result.err
 
 
-def test_doubtful_file_is_valid_with_a_warning(check: Check, tmp_path: Path) -> None:
+def test_questionable_file_is_valid_with_a_warning(check: Check, tmp_path: Path) -> None:
     result = check(small_text("127.0.0.1", totem="tokn: 1000"))
     assert result.status == 0
     assert (
@@ -137,7 +137,7 @@ def test_doubtful_file_is_valid_with_a_warning(check: Check, tmp_path: Path) -> 
         ("x" * 2_000_000, "too large: the limit is 1048576 bytes"),
     ],
 )
-def test_mistake_costs_one_line_that_says_where(check: Check, tmp_path: Path, text: str, complaint: str) -> None:
+def test_an_error_is_one_line_with_its_location(check: Check, tmp_path: Path, text: str, complaint: str) -> None:
     result = check(text)
     assert result.status == 1
     assert result.out == ""
@@ -146,7 +146,7 @@ def test_mistake_costs_one_line_that_says_where(check: Check, tmp_path: Path, te
     assert complaint in line
 
 
-def test_node_that_is_not_listed_is_told_what_was_compared(check: Check) -> None:
+def test_unlisted_node_error_shows_the_compared_addresses(check: Check) -> None:
     (line,) = check(small_text(*ABSENT)).err.splitlines()
     for address in (*ABSENT, "127.0.0.1"):
         assert address in line
@@ -183,9 +183,7 @@ def test_uidgid_file_that_cannot_be_read(check: Check, tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("name", "content"), [(".pcmk.swp", b"b0VIM 9.0\0\0\0\0"), ("pcmk~", b"uidgid {\n uid: who_has_gone\n}\n")]
 )
-def test_what_an_editor_keeps_beside_uidgid_files_lets_nobody_in(
-    check: Check, tmp_path: Path, name: str, content: bytes
-) -> None:
+def test_editor_backups_of_uidgid_files_are_ignored(check: Check, tmp_path: Path, name: str, content: bytes) -> None:
     """Nor does it keep the daemon from starting."""
     (tmp_path / "uidgid.d").mkdir()
     (tmp_path / "uidgid.d" / name).write_bytes(content)
@@ -205,7 +203,7 @@ WORDS = st.sampled_from(
     st.lists(st.tuples(st.integers(0, len(LINES)), WORDS | st.text(max_size=30)), max_size=4),
     st.sets(st.integers(0, len(LINES)), max_size=3),
 )
-def test_no_file_gives_a_traceback(
+def test_no_config_file_causes_a_traceback(
     check: Check, monkeypatch: pytest.MonkeyPatch, inserted: list[tuple[int, str]], removed: set[int]
 ) -> None:
     def nobody(*arguments: object) -> list[object]:
@@ -225,7 +223,7 @@ def test_no_file_gives_a_traceback(
         assert all(line.startswith("totemd: ") for line in said)
 
 
-def test_help_teaches(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_covers_the_essentials(capsys: pytest.CaptureFixture[str]) -> None:
     result = in_process(capsys, "--help")
     assert result.status == 0
     for word in ("examples:", "SIGTERM", "SIGHUP", "Exit status:", "--state-dir", "--run-dir", "totemd.sock"):
@@ -330,7 +328,7 @@ def refused(daemon: Totemd) -> str:
     return line
 
 
-def test_life_of_a_daemon(make: MakeTotemd) -> None:
+def test_daemon_lifecycle(make: MakeTotemd) -> None:
     """Started, asked, a wrong reload, a good one, stopped: and nothing but its log and its number is left."""
     daemon = make().start()
     daemon.wait_quorate()
@@ -377,7 +375,7 @@ def test_reload_under_a_name_that_no_longer_resolves_to_us(make: MakeTotemd) -> 
     assert daemon.running()
 
 
-def test_a_node_stays_at_one_of_its_names_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_address_stays_stable_with_round_robin_dns(monkeypatch: pytest.MonkeyPatch) -> None:
     """Name servers give them in turns: a reload would be refused every other time."""
     addresses = ["192.0.2.1", "198.51.100.1"]
 
@@ -449,7 +447,7 @@ def heard(manager: socket.socket) -> bytes:
 
 
 @pytest.mark.parametrize("abstract", [False, True])
-def test_service_manager_hears_of_start_and_stop(make: MakeTotemd, abstract: bool) -> None:
+def test_service_manager_is_notified_of_start_and_stop(make: MakeTotemd, abstract: bool) -> None:
     daemon = make()
     name = f"totemd-cli-{os.getpid()}" if abstract else str(daemon.path / "notify")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:

@@ -54,7 +54,7 @@ def machine(tmp_path: Path) -> Machine:
     return Machine(tmp_path)
 
 
-def test_a_check_says_that_the_file_is_not_what_is_in_force(
+def test_config_check_warns_if_the_file_differs_from_the_active_version(
     machine: Machine, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert machine.run("-t") == 0
@@ -67,9 +67,7 @@ def test_a_check_says_that_the_file_is_not_what_is_in_force(
     assert "differs from version 4 of the cluster's configuration" in capsys.readouterr().err
 
 
-def test_a_version_that_cannot_work_here_is_told_with_the_way_out(
-    machine: Machine, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_an_unusable_version_is_reported_with_a_remedy(machine: Machine, capsys: pytest.CaptureFixture[str]) -> None:
     machine.commit(machine.text.replace("127.9.8.1", "192.0.2.1"), 4)
     assert machine.run() == 1
     told = capsys.readouterr().err
@@ -78,7 +76,7 @@ def test_a_version_that_cannot_work_here_is_told_with_the_way_out(
     assert f"move {machine.state / 'changes'} away" in told
 
 
-def test_a_machine_that_was_removed_is_told_how_to_come_back_and_stays_down(machine, capsys):
+def test_a_removed_node_stays_down_and_explains_how_to_rejoin(machine, capsys):
     other = new_identity(os.urandom)
     machine.commit(
         machine.text.replace("127.9.8.1", "192.0.2.1").replace(machine.identity.uuid.hex(), other.uuid.hex()), 4
@@ -105,7 +103,7 @@ def test_a_damaged_record(machine: Machine, capsys: pytest.CaptureFixture[str]) 
 
 
 @pytest.mark.parametrize(("kind", "says"), [("none", "has no identity"), ("other", "their identities differ")])
-def test_a_machine_that_is_not_the_node(
+def test_a_host_without_the_node_identity_is_rejected(
     machine: Machine, capsys: pytest.CaptureFixture[str], kind: str, says: str
 ) -> None:
     """A copied configuration does not make a machine the node; a copied disk is refused by the others."""
@@ -119,7 +117,7 @@ def test_a_machine_that_is_not_the_node(
     assert not (machine.state / "changes" / "committed").exists()
 
 
-def test_a_damaged_state_is_told_with_the_way_out(machine: Machine, capsys: pytest.CaptureFixture[str]) -> None:
+def test_damaged_state_is_reported_with_a_remedy(machine: Machine, capsys: pytest.CaptureFixture[str]) -> None:
     machine.commit(machine.text, 4)
     (machine.state / "changes" / "state").write_bytes(b"junk")
     assert machine.run() == 1
@@ -128,7 +126,7 @@ def test_a_damaged_state_is_told_with_the_way_out(machine: Machine, capsys: pyte
     assert f"move {machine.state}/changes away" in told
 
 
-def test_a_damaged_history_is_put_aside(machine: Machine) -> None:
+def test_a_damaged_history_is_moved_aside(machine: Machine) -> None:
     machine.commit(machine.text, 4)
     history = machine.state / "changes" / "history"
     history.write_bytes(b"junk")
@@ -145,7 +143,7 @@ def test_a_damaged_history_is_put_aside(machine: Machine) -> None:
 
 
 @pytest.mark.parametrize("content", [b"?", b"x" * (256 * 1024 + 1), None])
-def test_tickets_that_cannot_be_read_are_void(tmp_path: Path, content: bytes | None) -> None:
+def test_unreadable_tickets_are_invalidated(tmp_path: Path, content: bytes | None) -> None:
     file = tmp_path / "tickets"
     if content is None:
         file.mkdir()

@@ -49,7 +49,7 @@ def run(tmp_path, monkeypatch):
         yield lambda *words: ctl.main(["--socket", str(daemon.path), "watch", *words])
 
 
-def test_for_people(run, capsys):
+def test_text_output(run, capsys):
     assert run() == 130
     once = [
         "members   ring 1.d: n1 (1), n2 (2); reason: n3 (3) left",
@@ -64,7 +64,7 @@ def test_for_people(run, capsys):
     assert lines == [*once, "daemon    back: it was restarted", *once]
 
 
-def test_for_programs(run, capsys):
+def test_json_output(run, capsys):
     assert run("--json") == 130
     found = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
     once = ["membership", "quorum", "membership", "quorum", "expected_votes", "synchronized", "daemon_lost"]
@@ -72,7 +72,7 @@ def test_for_programs(run, capsys):
     assert found[7]["restarted"] is True
 
 
-def test_reasons_keep_numbers_that_are_no_nodes():
+def test_reasons_keep_numbers_that_are_not_node_ids():
     names = {1: "one", 2: "two"}
     reason = "heard a join of node 2 in ring 1.2c; joined: 1, 2; no longer answers: 3"
     assert reason_text(reason, names) == (
@@ -89,7 +89,7 @@ def test_reasons_keep_numbers_that_are_no_nodes():
         ("node 2 crashed (it); crashed: 2; no longer answers: 3", "two (2) crashed (it); no longer answers: node 3"),
     ],
 )
-def test_nobody_is_told_of_twice(reason, text):
+def test_no_node_is_mentioned_twice(reason, text):
     assert reason_text(reason, {2: "two"}) == text
 
 
@@ -103,7 +103,7 @@ class Terminal(io.StringIO):
         return True
 
 
-def test_colour_where_a_terminal_has_it(monkeypatch):
+def test_colour_only_on_a_terminal(monkeypatch):
     monkeypatch.delenv("NO_COLOR", raising=False)
     monkeypatch.setenv("TERM", "xterm")
     assert Painter(Terminal())("LOST", Colour.BAD) == "\x1b[1;31mLOST\x1b[0m"

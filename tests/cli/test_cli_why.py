@@ -49,7 +49,7 @@ def run(tmp_path):
     return lambda command, *words: ctl.main(["--socket", str(tmp_path / "socket"), command, *files, *words])
 
 
-def test_the_reason_its_evidence_and_what_to_do(run, daemon, capsys):
+def test_prints_reason_evidence_and_remedy(run, daemon, capsys):
     daemon.on("status", {**STATUS, "warnings": [{"kind": "link", "nodes": [2], "text": "node 2 is slow; hurry"}]})
     assert run("why") == 0
     when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(1e9))
@@ -75,7 +75,7 @@ Other findings:
     assert [other["remedy"] for other in told["others"]] == ["hurry"]
 
 
-def test_a_daemon_of_before_has_no_history(run, daemon, capsys):
+def test_an_older_daemon_has_no_history(run, daemon, capsys):
     def refuse(connection, ident, arguments):
         raise FakeRefusal("unknown_request")
 
@@ -84,7 +84,7 @@ def test_a_daemon_of_before_has_no_history(run, daemon, capsys):
     assert capsys.readouterr().out.startswith("n4 (4) has not been seen since")
 
 
-def test_a_daemon_that_does_not_answer_has_not_crashed(run, monkeypatch, capsys):
+def test_an_unresponsive_daemon_is_not_reported_as_crashed(run, monkeypatch, capsys):
     def connect(arguments):
         try:
             raise TimeoutError
@@ -96,7 +96,7 @@ def test_a_daemon_that_does_not_answer_has_not_crashed(run, monkeypatch, capsys)
     assert capsys.readouterr().out.startswith("The daemon is running but does not answer")
 
 
-def test_the_last_word_of_a_daemon_that_does_not_run(run, tmp_path, capsys):
+def test_last_event_of_a_stopped_daemon_is_reported(run, tmp_path, capsys):
     assert run("why") == 1
     assert capsys.readouterr().out.startswith("The daemon is not running: ")
     log = NodeLog(3)
@@ -110,13 +110,13 @@ def test_the_last_word_of_a_daemon_that_does_not_run(run, tmp_path, capsys):
     assert "node 3 has stopped" in told["sentence"]
 
 
-def test_a_file_with_which_no_daemon_starts(run, tmp_path, capsys):
+def test_a_config_file_that_prevents_startup_is_reported(run, tmp_path, capsys):
     (tmp_path / "corosync.conf").write_text("totme")
     assert run("why") == 1
     assert "cannot start: " in capsys.readouterr().out
 
 
-def test_a_report_has_all_but_secrets(run, daemon, tmp_path, capsys):
+def test_a_report_contains_everything_except_secrets(run, daemon, tmp_path, capsys):
     for request, answer in (
         ("stats", {"ring": {}}),
         ("flight_record", {"seconds": []}),

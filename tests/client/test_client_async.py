@@ -66,7 +66,7 @@ async def test_many_requests_at_once(daemon: FakeDaemon) -> None:
     assert found == {f"key{number}": f"key{number}" * 2 for number in range(50)}
 
 
-async def test_refusals_come_out_bare(daemon: FakeDaemon) -> None:
+async def test_rejections_are_not_wrapped_in_exception_groups(daemon: FakeDaemon) -> None:
     daemon.on("expected", FakeRefusal("invalid_param", "too few"))
     with pytest.raises(Refused, match="too few"):
         async with open_client(daemon.path) as client:
@@ -101,7 +101,7 @@ async def test_refused_join(daemon: FakeDaemon) -> None:
         assert (await client.status()).quorate
 
 
-async def test_cancelled_join_is_taken_back(daemon: FakeDaemon) -> None:
+async def test_cancelled_join_leaves_the_group(daemon: FakeDaemon) -> None:
     daemon.on("cpg_join", SILENCE)
     async with open_client(daemon.path) as client:
         with anyio.move_on_after(0.05) as scope:
@@ -145,7 +145,7 @@ async def test_multicast_waits_for_ready(daemon: FakeDaemon, monkeypatch: pytest
     assert refusals == 0
 
 
-async def test_posts_are_not_waited_for_and_refusals_are_told(daemon: FakeDaemon) -> None:
+async def test_posts_do_not_block_and_rejections_are_reported(daemon: FakeDaemon) -> None:
     hello = {"protocol": 1, "server": "totemd", "version": "1", "nodeid": 1, "cluster_name": "lab"}
     daemon.greet = lambda _: {"hello": {**hello, "incarnation": "a1", "features": ["quiet"]}}
     daemon.on("ping", {"time": 1.0})
@@ -165,7 +165,7 @@ async def test_posts_are_not_waited_for_and_refusals_are_told(daemon: FakeDaemon
         await client.settle()
 
 
-async def test_who_listens_is_told_of_all_events_as_they_come(daemon: FakeDaemon) -> None:
+async def test_a_listener_gets_all_events_as_they_arrive(daemon: FakeDaemon) -> None:
     heard: list[object] = []
     is_told = anyio.Event()
 
@@ -201,7 +201,7 @@ async def test_multicast_has_the_callers_deadline(daemon: FakeDaemon) -> None:
         assert (await client.status()).quorate
 
 
-async def test_cut_off_shows_its_reason_after_the_events_before_it(daemon: FakeDaemon) -> None:
+async def test_disconnect_reason_follows_earlier_events(daemon: FakeDaemon) -> None:
     async with open_client(daemon.path) as client, client.join("g") as group:
         await group.multicast(b"x")
         daemon.connections[0].close("client does not read: 9 bytes queued")
@@ -213,14 +213,14 @@ async def test_cut_off_shows_its_reason_after_the_events_before_it(daemon: FakeD
     assert len(events) == 2
 
 
-async def test_reply_in_flight_when_the_daemon_goes(daemon: FakeDaemon) -> None:
+async def test_pending_request_fails_when_the_daemon_exits(daemon: FakeDaemon) -> None:
     daemon.handlers["status"] = lambda connection, ident, arguments: connection.close()
     async with open_client(daemon.path) as client:
         with pytest.raises(ConnectionLost):
             await client.status()
 
 
-async def test_unread_events_stop_the_reading(daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unread_events_apply_backpressure(daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_connection, "QUEUED_BYTES_PAUSE", 2_000)
     sent = threading.Event()
 
@@ -254,7 +254,7 @@ async def test_awaited_reply_is_found_behind_unread_events(daemon: FakeDaemon, m
     assert len(events) == 101
 
 
-async def test_events_that_nobody_takes_end_the_connection(daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_event_queue_overflow_closes_the_connection(daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_connection, "QUEUED_BYTES_MAX", 50_000)
     async with open_client(daemon.path) as client, client.join("g") as group:
         with pytest.raises(ConnectionLost, match="not read"):
@@ -315,7 +315,7 @@ async def test_group_that_cannot_be_joined_again_fails_alone(tmp_path: Path) -> 
                 assert (await client.status()).quorate
 
 
-async def test_end_of_the_client_while_reconnecting(daemon: FakeDaemon) -> None:
+async def test_client_closes_while_reconnecting(daemon: FakeDaemon) -> None:
     async with open_client(daemon.path, reconnect=True) as client, client.join("g") as group:
         daemon.stop()
         assert isinstance(await group.next_event(), MembersChanged)

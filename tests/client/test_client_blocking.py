@@ -138,7 +138,7 @@ def test_multicast_waits_for_ready(client: BlockingClient, daemon: FakeDaemon) -
     assert not answers
 
 
-def test_posts_are_not_waited_for(daemon: FakeDaemon) -> None:
+def test_posts_do_not_wait_for_replies(daemon: FakeDaemon) -> None:
     offer_quiet(daemon)
     with blocking.connect(daemon.path, timeout_s=5.0) as client, client.join(b"g") as group:
         for number in range(50):
@@ -149,7 +149,7 @@ def test_posts_are_not_waited_for(daemon: FakeDaemon) -> None:
     assert [number for number, given in enumerate(posted) if given["guarantee"] == "safe"] == [7]
 
 
-def test_refused_post_is_told_later_and_once(daemon: FakeDaemon) -> None:
+def test_rejected_post_is_reported_later_and_once(daemon: FakeDaemon) -> None:
     offer_quiet(daemon)
     with blocking.connect(daemon.path, timeout_s=5.0) as client:
         group = client.join(b"g")
@@ -219,7 +219,7 @@ def test_multicast_gives_up_at_its_timeout(client: BlockingClient, daemon: FakeD
         group.multicast(b"x", timeout_s=0.05)
 
 
-def test_cut_off_shows_its_reason_after_the_events_before_it(client: BlockingClient, daemon: FakeDaemon) -> None:
+def test_disconnect_reason_follows_earlier_events(client: BlockingClient, daemon: FakeDaemon) -> None:
     echo_group(daemon)
     group = client.join(b"g")
     daemon.connections[0].close("client does not read: 9 bytes queued")
@@ -230,13 +230,13 @@ def test_cut_off_shows_its_reason_after_the_events_before_it(client: BlockingCli
         client.status()
 
 
-def test_loss_without_a_word(client: BlockingClient, daemon: FakeDaemon) -> None:
+def test_connection_lost_without_a_reason(client: BlockingClient, daemon: FakeDaemon) -> None:
     daemon.stop()
     with pytest.raises(ConnectionLost):
         client.status()
 
 
-def test_silent_daemon(daemon: FakeDaemon) -> None:
+def test_unresponsive_daemon(daemon: FakeDaemon) -> None:
     daemon.on("status", SILENCE)
     with blocking.connect(daemon.path) as client:
         # Only now: it has answered the hello.
@@ -245,7 +245,7 @@ def test_silent_daemon(daemon: FakeDaemon) -> None:
             client.status()
 
 
-def test_events_that_nobody_takes_end_the_connection(
+def test_event_queue_overflow_closes_the_connection(
     client: BlockingClient, daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(_blocking_connection, "QUEUED_BYTES_MAX", 10_000)
@@ -255,7 +255,9 @@ def test_events_that_nobody_takes_end_the_connection(
         multicast_often(group)
 
 
-def test_taken_events_make_room(client: BlockingClient, daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_consumed_events_free_queue_space(
+    client: BlockingClient, daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(_blocking_connection, "QUEUED_BYTES_MAX", 10_000)
     echo_group(daemon)
     group = client.join(b"g")
@@ -282,7 +284,7 @@ def test_path_too_long_for_a_socket(tmp_path: Path) -> None:
         blocking.connect(tmp_path / ("x" * 200))
 
 
-def test_somebody_else_listens(daemon: FakeDaemon) -> None:
+def test_socket_of_another_program_is_a_protocol_error(daemon: FakeDaemon) -> None:
     daemon.greet = lambda hello: {"id": 1, "ok": "?"}
     with pytest.raises(ProtocolError):
         blocking.connect(daemon.path)

@@ -97,7 +97,7 @@ def daemon(tmp_path: Path) -> Iterator[FakeDaemon]:
 
 
 @pytest.mark.parametrize(("call", "name", "asked", "answer", "record"), CALLS)
-def test_both_clients_ask_and_read_alike(
+def test_both_clients_send_and_decode_the_same(
     daemon: FakeDaemon, call: Call, name: str, asked: Frame, answer: Frame, record: object
 ) -> None:
     daemon.on(name, answer)
@@ -112,14 +112,14 @@ def test_both_clients_ask_and_read_alike(
     assert daemon.seen == [(name, asked)] * 2
 
 
-def test_a_refusal_in_a_line() -> None:
+def test_a_rejection_is_explained_in_one_line() -> None:
     assert REFUSED.explained() == "y; n2: no"
     assert ChangeOutcome(False, 0, (NodeReason(4, "", "r"),), "", False, True).explained() == "node 4: r"
     assert ChangeOutcome(False, 0, (), "", False, True).explained() == "it was refused"
 
 
 @pytest.mark.parametrize("key", ["version", "confirmed", "edited", "when"])
-def test_an_answer_of_another_shape(daemon: FakeDaemon, key: str) -> None:
+def test_a_malformed_reply_is_a_protocol_error(daemon: FakeDaemon, key: str) -> None:
     daemon.on("config_show", {**SHOWN, key: "wrong"})
     with blocking.connect(daemon.path) as client, pytest.raises(ProtocolError, match=key):
         client.config_show()

@@ -23,7 +23,7 @@ def asked(port: int) -> int:
     return connection.getresponse().status
 
 
-def test_a_load_balancer_is_told_of_quorum(tmp_path: Path) -> None:
+def test_load_balancer_example_reports_quorum(tmp_path: Path) -> None:
     with FakeDaemon(tmp_path / "socket") as daemon:
         daemon.on("track", {"membership": None, "quorum": quorum(True)})
         command = [sys.executable, str(EXAMPLE), str(daemon.path), "0"]

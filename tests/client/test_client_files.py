@@ -45,7 +45,7 @@ def methods(kind):
     return {name: one for name, one in inspect.getmembers(kind, inspect.isfunction) if not name.startswith("_")}
 
 
-def test_both_clients_can_do_the_same():
+def test_both_clients_have_the_same_api():
     ours, theirs = methods(Files), methods(AsyncFiles)
     only = {"open", "close", "has_ended", "call", "copy", "persist", "lock", "watch"}
     assert set(ours) - only == set(theirs) - only
@@ -54,7 +54,7 @@ def test_both_clients_can_do_the_same():
         assert inspect.getdoc(ours[name]) == inspect.getdoc(theirs[name]) != "", name
 
 
-def test_a_change_is_made_as_a_whole_or_not_at_all(files):
+def test_a_change_is_atomic(files):
     version = files.change([{"do": "put", "path": "/a", "data": b"1"}, {"do": "directory", "path": "/d"}])
     assert files.stat("/d").version == version
     with pytest.raises(Refused) as caught:
@@ -68,7 +68,7 @@ def test_a_change_is_made_as_a_whole_or_not_at_all(files):
     assert files.put("/a", b"2", if_version=files.stat("/a").version) == files.barrier() - 1
 
 
-def test_two_who_count_at_once_lose_nothing(lonely, files):
+def test_concurrent_increments_lose_no_update(lonely, files):
     files.put("/sum", b"0")
 
     def count():
@@ -91,7 +91,7 @@ def test_two_who_count_at_once_lose_nothing(lonely, files):
     assert files.get("/sum").data == b"30"
 
 
-def test_a_lost_connection_is_made_again(lonely, files):
+def test_client_reconnects_after_connection_loss(lonely, files):
     lonely.stop()
     with pytest.raises(ConnectionLost, match="totemd-files"):
         files.status()
@@ -101,7 +101,7 @@ def test_a_lost_connection_is_made_again(lonely, files):
     assert files.status()["writable"]
 
 
-def test_an_answer_that_did_not_come_in_time_can_be_asked_for(tmp_path):
+def test_a_timed_out_change_has_an_id_to_query_its_outcome(tmp_path):
     with FakeDaemon(tmp_path / "s") as store:
         refusal = {"code": "open", "message": "no answer in time", "change": "00ff-7"}
         store.handlers["files_change"] = lambda connection, ident, _: (
@@ -112,7 +112,7 @@ def test_an_answer_that_did_not_come_in_time_can_be_asked_for(tmp_path):
     assert (caught.value.code, caught.value.change) == ("open", "00ff-7")
 
 
-def test_a_lock_is_one_s_at_a_time(lonely, files):
+def test_a_lock_is_exclusive(lonely, files):
     with files.lock("web", lease_s=1) as first:
         with pytest.raises(Refused) as caught, files.lock("web"):
             raise AssertionError
@@ -132,7 +132,7 @@ def test_a_lock_outlives_a_restart_of_the_store(lonely, files):
         assert [one.token for one in open_files().locks()] == [lock.token]
 
 
-def test_who_has_lost_a_lock_is_told(lonely, files):
+def test_a_lost_lock_raises_lock_lost(lonely, files):
     def lose():
         with files.lock("web", lease_s=0.5) as lock:
             lonely.set_quorate(False)
@@ -174,7 +174,7 @@ def run(request):
     return trio.run if request.param == "trio" else lambda main: asyncio.run(main())
 
 
-def test_the_same_from_an_event_loop(lonely, run):
+def test_async_client_does_the_same(lonely, run):
     async def main():
         async with open_files_async() as files:
             version = await files.put("/a", b"x")
@@ -196,7 +196,7 @@ def test_the_same_from_an_event_loop(lonely, run):
     run(main)
 
 
-def test_what_a_lock_guards_is_cancelled_when_it_is_lost(lonely, run):
+def test_the_guarded_block_is_cancelled_when_the_lock_is_lost(lonely, run):
     async def main():
         async with open_files_async() as files, files.lock("web", lease_s=0.5) as lock:
             lonely.set_quorate(False)
@@ -209,7 +209,7 @@ def test_what_a_lock_guards_is_cancelled_when_it_is_lost(lonely, run):
         run(main)
 
 
-def test_what_fails_under_a_lock_comes_out_bare(lonely, run):
+def test_exceptions_under_a_lock_are_not_wrapped(lonely, run):
     async def main():
         async with open_files_async() as files, files.lock("web"):
             raise ValueError("ours")

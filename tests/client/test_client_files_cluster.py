@@ -29,7 +29,7 @@ def nodes(tmp_path_factory):
             yield found
 
 
-def test_what_was_answered_is_read_everywhere(nodes):
+def test_acknowledged_writes_are_visible_on_all_nodes(nodes):
     with open_files(nodes[0].socket) as first, open_files(nodes[1].socket) as second:
         for number in range(20):
             first.put("/a", b"%d" % number)
@@ -40,7 +40,7 @@ def test_what_was_answered_is_read_everywhere(nodes):
                 raise AssertionError
 
 
-def test_all_copies_are_equal(nodes):
+def test_all_replicas_are_equal(nodes):
     with open_files(nodes[0].socket) as files:
         copies = files.verify()
     assert [(copy.name, copy.problem) for copy in copies] == [("alpha", ""), ("beta", ""), ("gamma", "")]

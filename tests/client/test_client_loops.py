@@ -80,7 +80,7 @@ def test_trio(daemon: FakeDaemon) -> None:
 
 
 @pytest.mark.parametrize("run", [lambda main: asyncio.run(main()), trio.run], ids=["asyncio", "trio"])
-def test_exceptions_come_out_bare(daemon: FakeDaemon, run) -> None:  # type: ignore[no-untyped-def]
+def test_exceptions_are_not_wrapped_in_groups(daemon: FakeDaemon, run) -> None:  # type: ignore[no-untyped-def]
     daemon.on("expected", FakeRefusal("invalid_param", "too few"))
 
     def stop(connection: FakeConnection, ident: int, arguments: Frame) -> object:

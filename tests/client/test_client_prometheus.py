@@ -33,7 +33,7 @@ def world():
     return world
 
 
-def test_all_that_a_node_counts_is_there(world):
+def test_all_node_counters_are_exported(world):
     node = world.lives[1].node
     node.machine_statistics = lambda: {"send_errors": {"Network is down": 2}, "stalls": {"count": 1, "longest_ms": 9.5}}
     metrics = decode_metrics({"metrics": node.metrics()})
@@ -53,7 +53,7 @@ def test_a_daemon_that_does_not_answer():
     assert read(prometheus.text(None)) == {("totemd_up",): 0}
 
 
-def test_names_and_labels_of_the_exporter_for_corosync():
+def test_metrics_match_ha_cluster_exporter():
     """As its own documentation has them."""
     status = decode_status(STATUS)
     ours, other, third = status.members
@@ -83,7 +83,7 @@ words = st.text(st.characters(exclude_categories=["Cs"]), min_size=1)
 
 
 @given(names=st.lists(words, min_size=4, max_size=4), kind=words, cluster=words)
-def test_users_text_stays_text(names, kind, cluster):
+def test_user_supplied_text_is_escaped(names, kind, cluster):
     """Also where it looks like a line of the format."""
     status = replace(decode_status(STATUS), cluster_name=cluster, warnings=(ClusterWarning(kind, (1,), "text"),) * 2)
     nodes = [replace(node, name=name) for node, name in zip(decode_nodes(NODES), names, strict=True)]

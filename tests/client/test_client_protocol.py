@@ -64,7 +64,7 @@ def test_hello_names_protocol_and_client() -> None:
     assert frame == {"hello": {"protocol": 1, "client": "me"}}
 
 
-def test_a_daemon_that_stops_says_so_before_it_is_greeted() -> None:
+def test_daemon_shutdown_before_the_hello_reply_is_reported() -> None:
     protocol = ClientProtocol("me")
     protocol.append(encode_frame({"event": "closing", "data": {"reason": "the daemon ends"}}))
     with pytest.raises(CutOff, match="the daemon ends"):
@@ -87,7 +87,7 @@ def test_too_large_request_is_refused_here() -> None:
     assert caught.value.code == "too_big"
 
 
-def test_number_that_no_frame_can_hold_is_refused_here() -> None:
+def test_unencodable_number_is_rejected_locally() -> None:
     with pytest.raises(Refused) as caught:
         greeted().request(requests.expected(2**70))
     assert caught.value.code == "bad_request"
@@ -145,7 +145,7 @@ def test_current_state_of_track_reads_as_events() -> None:
     assert decode_current({"membership": None, "quorum": None}) == ()
 
 
-def test_unknown_events_and_keys_are_for_newer_clients() -> None:
+def test_unknown_events_and_keys_are_ignored() -> None:
     protocol = greeted()
     protocol.append(
         encode_frame({"event": "novelty", "of": 3, "data": {}}) + encode_frame({"id": 1, "ok": 0, "new": 1})
@@ -153,7 +153,7 @@ def test_unknown_events_and_keys_are_for_newer_clients() -> None:
     assert take_all(protocol) == [Reply(1, 0, None)]
 
 
-def test_end_without_a_word_and_with_one() -> None:
+def test_disconnect_with_and_without_a_reason() -> None:
     protocol = greeted()
     lost = protocol.ended()
     assert isinstance(lost, ConnectionLost)
@@ -190,7 +190,7 @@ def test_bad_answers_to_hello(answer: dict[str, Any], expected: type[TotemdClien
 
 
 @given(st.binary(max_size=200))
-def test_nonsense_is_a_protocol_error(data: bytes) -> None:
+def test_garbage_is_a_protocol_error(data: bytes) -> None:
     protocol = greeted()
     protocol.append(data)
     with suppress(ProtocolError, CutOff):
@@ -205,7 +205,7 @@ values = st.recursive(
 
 
 @given(st.dictionaries(st.sampled_from(sorted(STATUS)), values))
-def test_status_of_another_shape_is_a_protocol_error(damage: dict[str, Any]) -> None:
+def test_malformed_status_is_a_protocol_error(damage: dict[str, Any]) -> None:
     with suppress(ProtocolError):
         decode_status({**STATUS, **damage})
 

@@ -77,15 +77,13 @@ def test_the_gap_is_an_event_and_groups_are_joined_again(client: BlockingClient,
         assert second.seen[-1] == ("cpg_leave", {"group": b"h"})
 
 
-def test_a_loss_while_the_program_did_something_else_costs_no_request(
-    client: BlockingClient, first: FakeDaemon
-) -> None:
+def test_connection_loss_while_idle_fails_no_request(client: BlockingClient, first: FakeDaemon) -> None:
     with restart(first) as second:
         assert client.status().quorate
         assert [do for do, _ in second.seen] == ["status"]
 
 
-def test_a_request_under_way_is_lost_and_not_sent_twice(client: BlockingClient, first: FakeDaemon) -> None:
+def test_an_in_flight_request_fails_and_is_not_resent(client: BlockingClient, first: FakeDaemon) -> None:
     def end(connection: FakeConnection, ident: int, arguments: Frame) -> object:
         connection.close()
         return SILENCE
@@ -99,7 +97,7 @@ def test_a_request_under_way_is_lost_and_not_sent_twice(client: BlockingClient, 
         assert [do for do, _ in second.seen] == ["cpg_join", "status"]
 
 
-def test_without_a_daemon_calls_end_in_time_and_the_next_ones_go_on(client: BlockingClient, first: FakeDaemon) -> None:
+def test_calls_time_out_without_a_daemon_and_recover_later(client: BlockingClient, first: FakeDaemon) -> None:
     group = client.join("g")
     assert isinstance(group.next_event(5.0), MembersChanged)
     first.stop()
@@ -133,7 +131,7 @@ def test_groups_are_joined_once_the_members_have_synchronized(client: BlockingCl
         assert second.seen[-1] == ("cpg_join", {"group": b"g"})
 
 
-def test_a_hello_that_is_late_is_waited_for_by_several_calls(client: BlockingClient, first: FakeDaemon) -> None:
+def test_a_late_hello_reply_is_awaited_across_calls(client: BlockingClient, first: FakeDaemon) -> None:
     group = client.join("g")
     assert isinstance(group.next_event(5.0), MembersChanged)
     with restart(first) as second:
@@ -185,7 +183,7 @@ def test_a_group_that_cannot_be_joined_again_fails_alone(client: BlockingClient,
         assert found[0] is tracker
 
 
-def test_posts_that_may_be_lost_are_told_once(first: FakeDaemon, path: Path) -> None:
+def test_possibly_lost_posts_are_reported_once(first: FakeDaemon, path: Path) -> None:
     hello = {"protocol": 1, "server": "totemd", "version": "1", "nodeid": 1, "cluster_name": "lab"}
     first.greet = lambda _: {"hello": {**hello, "incarnation": "a1", "features": ["quiet"]}}
     first.handlers["cpg_multicast"] = lambda connection, ident, arguments: SILENCE
@@ -202,7 +200,7 @@ def test_posts_that_may_be_lost_are_told_once(first: FakeDaemon, path: Path) -> 
             group.post(b"z")
 
 
-def test_who_closes_the_client_is_not_connected_again(client: BlockingClient, first: FakeDaemon) -> None:
+def test_a_closed_client_does_not_reconnect(client: BlockingClient, first: FakeDaemon) -> None:
     group = client.join("g")
     client.close()
     assert isinstance(group.next_event(), MembersChanged)
@@ -213,7 +211,7 @@ def test_who_closes_the_client_is_not_connected_again(client: BlockingClient, fi
     assert len(first.connections) == 1
 
 
-def test_it_is_off_by_default(first: FakeDaemon, path: Path) -> None:
+def test_reconnecting_is_off_by_default(first: FakeDaemon, path: Path) -> None:
     with blocking.connect(path, timeout_s=5.0) as client, restart(first):
         with pytest.raises(CutOff, match="the daemon ends"):
             client.status()
@@ -221,7 +219,7 @@ def test_it_is_off_by_default(first: FakeDaemon, path: Path) -> None:
             client.next_event(timeout_s=5.0)
 
 
-def test_events_of_several_come_in_their_order(client: BlockingClient) -> None:
+def test_events_of_several_subscriptions_keep_their_order(client: BlockingClient) -> None:
     one, two, three = (client.join(name) for name in ("1", "2", "3"))
     for group, text in ((two, b"a"), (one, b"b"), (three, b"c"), (two, b"d")):
         group.multicast(text)

@@ -52,7 +52,7 @@ def rows(title: str) -> dict[str, list[str]]:
     return {first: others for first, *others in cells}
 
 
-def test_the_chapter_has_the_requests_of_the_table_with_their_arguments() -> None:
+def test_docs_list_all_requests_with_their_arguments() -> None:
     written = {name: re.findall(r"(\w+)(\??)(?: \((.*?)\))?", cells[0]) for name, cells in rows("request").items()}
     assert list(written) == list(REQUESTS), "the chapter's table has a row for each request, in the order of the code's"
     for name, request in REQUESTS.items():
@@ -64,7 +64,7 @@ def test_the_chapter_has_the_requests_of_the_table_with_their_arguments() -> Non
                 assert said.startswith(str(argument.default).lower()), (name, argument.name)
 
 
-def test_the_chapter_says_which_requests_are_for_administrators() -> None:
+def test_docs_list_the_administrative_requests() -> None:
     (said,) = re.findall(r"this: the requests (.*?); and\s+changes", CHAPTER, re.DOTALL)
     patterns = [word.replace("*", r"\w+") for word in re.findall(r"`([\w*]+)`", said)]
     assert [name for name, request in REQUESTS.items() if request.administrative] == [
@@ -72,12 +72,12 @@ def test_the_chapter_says_which_requests_are_for_administrators() -> None:
     ]
 
 
-def test_the_chapter_says_which_requests_are_for_readers() -> None:
+def test_docs_list_the_read_only_requests() -> None:
     (said,) = re.findall(r"They may\s+send (.*?), and by\s+corosync's", CHAPTER, re.DOTALL)
     assert {name for name, request in REQUESTS.items() if request.for_readers} == set(re.findall(r"`(\w+)`", said))
 
 
-def test_the_clients_know_the_events_of_the_chapter() -> None:
+def test_clients_know_all_documented_events() -> None:
     assert set(rows("event")) - set(EVENTS_FOR_OTHERS) == set(records._EVENTS)
 
 
@@ -88,7 +88,7 @@ def keys_in(answer: object) -> set[str]:
     return set().union(*map(keys_in, answer)) if isinstance(answer, list) else set()
 
 
-def test_the_chapter_has_all_that_a_node_says_of_itself() -> None:
+def test_docs_list_all_status_keys() -> None:
     world = World(1)
     world.start(1)
     world.run(2.0)
@@ -98,7 +98,7 @@ def test_the_chapter_has_all_that_a_node_says_of_itself() -> None:
 
 
 @pytest.mark.parametrize("name", METHODS)
-def test_both_clients_have_the_request_s_method(name: str) -> None:
+def test_both_clients_have_a_method_for_each_request(name: str) -> None:
     awaited, answered = getattr(Client, name), getattr(BlockingClient, name)
     ours, theirs = inspect.signature(awaited), inspect.signature(answered)
     # A trio program has cancel scopes instead.
@@ -149,7 +149,7 @@ def sent_by(method: Callable[..., Any]) -> Request[Any]:
 
 
 @pytest.mark.parametrize("name", [name for name in METHODS if name not in SUBSCRIBING])
-def test_the_method_sends_what_the_table_takes(name: str) -> None:
+def test_methods_send_the_arguments_in_the_request_table(name: str) -> None:
     request = sent_by(getattr(Mute(), name))
     assert repr(sent_by(getattr(MuteTrio(), name))) == repr(request)
     assert OTHER_NAMES.get(request.do, request.do) == name
@@ -188,13 +188,13 @@ def told() -> set[type]:
     return {kind for annotation in [*returned, *events] for kind in classes_in(annotation)}
 
 
-def test_what_clients_are_told_can_be_imported() -> None:
+def test_result_types_are_exported() -> None:
     names = {kind.__name__ for kind in told()}
     assert {"Status", "NodeState", "RingId", "NodeReason", "BlockingGroup"} <= names
     assert names <= {*totemd.client.__all__, *blocking.__all__}
 
 
-def test_the_chapter_has_the_fields_of_what_clients_are_told() -> None:
+def test_docs_list_the_fields_of_all_result_types() -> None:
     words = set(re.findall(r"\w+", CHAPTER))
     sent = [kind for kind in told() if is_dataclass(kind) and kind is not records.DaemonRestarted]
     assert {(kind.__name__, field.name) for kind in sent for field in fields(kind) if field.name not in words} == set()
@@ -206,7 +206,7 @@ def test_every_exported_name_is_there() -> None:
         assert all(getattr(module, name) is not None for name in module.__all__)
 
 
-def test_help_shows_what_is_imported_late() -> None:
+def test_help_shows_lazily_imported_names() -> None:
     """In a process of its own, where nothing has been used yet."""
     script = "import totemd.client; help(totemd.client)"
     shown = subprocess.run(

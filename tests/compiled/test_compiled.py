@@ -71,7 +71,7 @@ class Place:
 """
 
 
-def test_a_record_is_spelled_out() -> None:
+def test_record_decorator_is_expanded() -> None:
     plain: dict[str, type] = {}
     spelled: dict[str, type] = {}
     exec(RECORDS, plain)
@@ -112,14 +112,14 @@ def test_without_a_compiler_the_package_is_plain_and_says_why(tmp_path: Path, co
     assert version(tmp_path / "unpacked") == f"totemctl {__version__} (plain Python: {why})\n"
 
 
-def test_who_insists_on_compiling_gets_no_plain_package(tmp_path: Path) -> None:
+def test_required_compilation_fails_without_a_compiler(tmp_path: Path) -> None:
     done = build_wheel(tmp_path, CC="false", TOTEMD_COMPILE="1")
     assert done.returncode != 0
     assert "cannot compile: the C compiler (false) fails" in done.stdout + done.stderr
     assert not list(tmp_path.iterdir())
 
 
-def test_who_wants_plain_python_gets_it(tmp_path: Path) -> None:
+def test_plain_python_build_can_be_requested(tmp_path: Path) -> None:
     done = build_wheel(tmp_path, TOTEMD_COMPILE="0")
     assert done.returncode == 0, done.stderr
     assert version(tmp_path / "unpacked") == f"totemctl {__version__} (plain Python)\n"
@@ -147,7 +147,7 @@ def play(python: str) -> list[str]:
     return done.stdout.splitlines()
 
 
-def test_what_is_plain_derives_from_nothing_compiled() -> None:
+def test_no_plain_class_inherits_from_a_compiled_class() -> None:
     """An object of such a class cannot be made."""
     require_compiled()
     done = subprocess.run([PYTHON, "-c", WHOLE], capture_output=True, text=True)
@@ -155,7 +155,7 @@ def test_what_is_plain_derives_from_nothing_compiled() -> None:
 
 
 @pytest.mark.slow
-def test_what_people_get_is_compiled_and_plays_the_same() -> None:
+def test_default_build_is_compiled_and_behaves_the_same() -> None:
     require_compiled()
     (their_file, *theirs), (our_file, *ours) = play(PYTHON), play(sys.executable)
     assert "MIT" in Path(their_file).parents[1].joinpath("mypyc-LICENSE.txt").read_text()

@@ -16,7 +16,7 @@ Conf = Callable[..., str]
 
 
 @given(st.binary(max_size=200))
-def test_bytes_become_text_and_bytes_again_or_have_a_cause(data: bytes) -> None:
+def test_decoding_round_trips_or_fails_with_a_reason(data: bytes) -> None:
     try:
         text = decode(data, "f")
     except ConfigError:
@@ -71,7 +71,7 @@ def test_line_ends(load_conf: Load, conf: Conf) -> None:
             load_conf(text.replace("\n", "\r"))
 
 
-def test_what_a_crash_left_behind_the_last_line(load_conf: Load, conf: Conf) -> None:
+def test_trailing_nul_bytes_are_ignored(load_conf: Load, conf: Conf) -> None:
     assert load_conf(decode(conf().encode() + bytes(500), "f")).entries == load_conf(conf()).entries
 
 
@@ -86,7 +86,9 @@ def test_what_a_crash_left_behind_the_last_line(load_conf: Load, conf: Conf) -> 
         ("lab;", "no line ends with a semicolon"),
     ],
 )
-def test_what_is_overlooked_in_a_clusters_name(load_conf: Load, conf: Conf, name: str, words: str) -> None:
+def test_easily_missed_characters_in_cluster_name_are_warned_of(
+    load_conf: Load, conf: Conf, name: str, words: str
+) -> None:
     found = load_conf(conf(totem=f"transport: udp\ncluster_name: {name}"))
     (warning,) = found.warnings
     assert (warning.line, warning.key) == (4, "totem.cluster_name")
@@ -106,7 +108,7 @@ def test_what_is_overlooked_in_a_clusters_name(load_conf: Load, conf: Conf, name
         ("interface { # the only one", "a comment needs a line of its own"),
     ],
 )
-def test_errors_name_what_is_overlooked(load_conf: Load, conf: Conf, line: str, words: str) -> None:
+def test_errors_name_easily_missed_characters(load_conf: Load, conf: Conf, line: str, words: str) -> None:
     with pytest.raises(ConfigError) as caught:
         load_conf(conf(totem=f"transport: udpu\n{line}"))
     assert caught.value.line == 4

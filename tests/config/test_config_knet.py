@@ -16,7 +16,7 @@ PVECM = (
 
 
 @pytest.mark.parametrize(("totem", "priority"), [(PCS, 1), (PVECM, 10)], ids=["pcs", "pvecm"])
-def test_files_of_other_tools_are_taken_as_they_are(load_conf, conf, totem, priority):
+def test_files_from_other_tools_load_unchanged(load_conf, conf, totem, priority):
     loaded = load_conf(conf(totem=totem, nodes=TWO_LINKS))
     knet = loaded.transport.knet
     assert (loaded.transport.kind, loaded.warnings, loaded.seal) == (TransportKind.KNET, (), None)
@@ -28,7 +28,7 @@ def test_files_of_other_tools_are_taken_as_they_are(load_conf, conf, totem, prio
     assert loaded.totem.netmtu_bytes == 65536
 
 
-def test_a_machine_that_has_another_address_of_its_node_is_that_node(load_conf, conf):
+def test_local_node_is_found_by_any_link_address(load_conf, conf):
     assert load_conf(conf(totem="link_mode: rr", nodes=TWO_LINKS), local=["10.0.1.2"]).local.nodeid == 2
     assert load_conf(conf(totem="link_mode: rr", nodes=TWO_LINKS)).transport.knet.mode is LinkMode.RR
 
@@ -40,7 +40,7 @@ def test_link_0_need_not_exist(load_conf, conf):
     assert loaded.local.address == "10.0.1.1"
 
 
-def test_the_key_may_be_in_the_file_and_is_shown_to_nobody(load_conf, conf):
+def test_an_inline_key_is_accepted_and_hidden(load_conf, conf):
     loaded = load_conf(conf(totem="crypto_hash: sha1\nkey: tell nobody"))
     assert (loaded.transport.knet.cipher, loaded.transport.knet.key) == ("none", b"tell nobody")
     assert "tell nobody" not in str(loaded.entries)
@@ -66,7 +66,7 @@ def test_a_hash_alone_is_warned_of(load_conf, conf):
         ),
     ],
 )
-def test_a_node_does_more_than_to_ping(load_conf, conf, interface, times, told):
+def test_extreme_ping_timers_are_clamped(load_conf, conf, interface, times, told):
     """Somebody has written seconds, or very large numbers."""
     loaded = load_conf(conf(totem="transport: knet\nsecauth: off", interface=interface))
     (link,) = loaded.transport.knet.links
@@ -111,13 +111,13 @@ def test_errors_name_file_line_and_key(load_conf, conf, marker, key, words, argu
     assert words in caught.value.text
 
 
-def test_other_transports_say_what_only_knet_uses(load_conf, conf):
+def test_other_transports_warn_of_knet_only_keys(load_conf, conf):
     (warning,) = load_conf(conf(totem="transport: udpu\nknet_compression_model: zlib")).warnings
     assert warning.key == "totem.knet_compression_model"
     assert "only transport knet" in warning.text
 
 
-def test_link_0_may_be_taken_out_by_a_reload(load_conf, conf):
+def test_link_0_may_be_removed_by_a_reload(load_conf, conf):
     """The daemon looks from then on whether the address on another link is up."""
     before = load_conf(conf(totem="transport: knet", nodes=TWO_LINKS))
     left = TWO_LINKS.replace("ring0_addr: 10.0.0", "# was: 10.0.0")

@@ -108,7 +108,7 @@ def test_a_whole_sample(load_conf: Load) -> None:
         ("", "debug: trace", ("debug", "debug")),
     ],
 )
-def test_a_subsystem_has_the_general_levels_but_for_its_own(
+def test_a_subsystem_inherits_log_levels_unless_overridden(
     load_conf: Load, general: str, own: str, levels: tuple[str, str]
 ) -> None:
     text = SAMPLE[: SAMPLE.index("logging {")] + SAMPLE[SAMPLE.index("quorum {") :]
@@ -143,7 +143,7 @@ def test_the_cmap_image(load_conf: Load, conf: Conf) -> None:
     assert "totem.token_coefficient" not in entries
 
 
-def test_values_that_corosync_takes(load_conf: Load, conf: Conf) -> None:
+def test_values_that_corosync_accepts(load_conf: Load, conf: Conf) -> None:
     text = conf(
         totem="transport: udpu\nsecauth: no\ncluster_uuid: 00112233445566778899aabbccddeeff",
         interface="ringnumber: 0",
@@ -170,7 +170,7 @@ def test_values_that_corosync_takes(load_conf: Load, conf: Conf) -> None:
         (("nodeid: 1", "nodeid: 2", "nodeid: 3"), 3650),
     ],
 )
-def test_nodes_of_which_only_the_address_is_given_count_twice_for_the_token(load_conf, conf, nodes, token_ms):
+def test_address_only_nodes_count_twice_for_the_token_timeout(load_conf, conf, nodes, token_ms):
     listed = "".join(f"node {{\nring0_addr: 10.0.0.{n}\n{more}\n}}\n" for n, more in enumerate(nodes, 1))
     loaded = load_conf(conf(nodes=listed))
     assert loaded.totem.token_timeout_s * 1000 == token_ms
@@ -242,7 +242,7 @@ def test_busy_poll(load_conf: Load, conf: Conf) -> None:
             load_conf(conf(rest=f"system {{\nbusy_poll_us: {wrong}\n}}"))
 
 
-def test_front_for_corosyncs_libraries(load_conf: Load, conf: Conf) -> None:
+def test_libqb_ipc_settings(load_conf: Load, conf: Conf) -> None:
     defaults = load_conf(conf()).system
     assert (defaults.qb_ipc, defaults.qb_ipc_type) == (True, "native")
     loaded = load_conf(conf(rest="system {\nqb_ipc: no\nqb_ipc_type: socket\n}"))
@@ -327,7 +327,7 @@ def test_errors_name_file_line_and_key(
 
 
 @pytest.mark.parametrize("text", ["", "totem {\n}", "nodelist {\n}", "#"])
-def test_a_file_that_says_too_little(load_conf: Load, text: str) -> None:
+def test_missing_version_is_an_error(load_conf: Load, text: str) -> None:
     with pytest.raises(ConfigError, match=r"totem\.version: missing"):
         load_conf(text)
 
@@ -344,7 +344,7 @@ def test_errors_in_uidgid_files_name_that_file(load_conf: Load, conf: Conf) -> N
         load_conf(conf(), files={"uidgid.d/x": "uidgid {\nuid: nobody9\n}"})
 
 
-def test_readers(load_conf: Load, conf: Conf) -> None:
+def test_read_only_users_and_groups(load_conf: Load, conf: Conf) -> None:
     """One that this machine does not have lets nobody in, and keeps no daemon from starting."""
     section = "readers {\nuid: hacluster 1001 prometheus\ngid: haclient 4294967295\n}\nuidgid {\nuid: 5\n}"
     loaded = load_conf(conf(rest=section))
@@ -357,7 +357,7 @@ def test_readers(load_conf: Load, conf: Conf) -> None:
 
 
 @pytest.mark.corosync
-def test_corosync_takes_a_file_with_readers(conf: Conf, tmp_path: Path) -> None:
+def test_corosync_accepts_a_file_with_readers(conf: Conf, tmp_path: Path) -> None:
     """Unlike an unknown key in uidgid: a node can go back."""
     node = "node {\nring0_addr: 127.0.0.1\nnodeid: 1\n}\n"
     for rest, status in (("readers {\nuid: a 7\ngid: b\n}", 0), ("uidgid {\nreader: 7\n}", 8)):
@@ -452,7 +452,7 @@ def test_warnings_name_line_and_key(
 
 
 @pytest.mark.parametrize("section", ["pload", "resources", "service", "amf"])
-def test_sections_of_others_get_one_warning(load_conf: Load, conf: Conf, section: str) -> None:
+def test_foreign_sections_get_one_warning(load_conf: Load, conf: Conf, section: str) -> None:
     loaded = load_conf(conf(rest=f"{section} {{\ncount: 1\nsystem {{\nsize: 2\nx: 3\n}}\n}}"))
     assert [warning.key for warning in loaded.warnings] == [section]
     assert loaded.entries[f"{section}.system.size"] == CmapEntry(CmapType.STRING, "2")

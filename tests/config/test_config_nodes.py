@@ -111,7 +111,7 @@ def test_long_lists_are_cut(load_conf: Load, conf: Conf) -> None:
         load_conf(conf(count=100), local=["192.0.2.1"])
 
 
-def test_several_local_nodes_need_a_choice(load_conf: Load, conf: Conf) -> None:
+def test_several_local_nodes_need_the_node_option(load_conf: Load, conf: Conf) -> None:
     text = conf(nodes=LOOPBACK)
     with pytest.raises(ConfigError, match=r"3 nodes have an address of this host .* --node"):
         load_conf(text)
@@ -120,16 +120,16 @@ def test_several_local_nodes_need_a_choice(load_conf: Load, conf: Conf) -> None:
 
 
 @pytest.mark.parametrize("override", ["n2", "2", "127.0.0.2"])
-def test_the_choice(load_conf: Load, conf: Conf, override: str) -> None:
+def test_node_option_selects_the_local_node(load_conf: Load, conf: Conf, override: str) -> None:
     assert load_conf(conf(nodes=LOOPBACK), node=override).local.nodeid == 2
 
 
-def test_a_choice_that_is_no_node(load_conf: Load, conf: Conf) -> None:
+def test_node_option_with_an_unknown_node(load_conf: Load, conf: Conf) -> None:
     with pytest.raises(ConfigError, match=r'--node "n9" is not in the nodelist, .*n1 \(127\.0\.0\.1\)'):
         load_conf(conf(nodes=LOOPBACK), node="n9")
 
 
-def test_a_choice_must_be_this_machine(load_conf: Load, conf: Conf) -> None:
+def test_node_option_must_name_this_host(load_conf: Load, conf: Conf) -> None:
     with pytest.raises(ConfigError, match=r"according to --node, but no interface has the address 10\.0\.0\.3"):
         load_conf(conf(), node="n3")
 
@@ -145,7 +145,7 @@ def test_the_host_name_against_longer_names(load_conf: Load, conf: Conf) -> None
     assert load_conf(conf(nodes=nodes), hostname="n2.b.org").local.nodeid == 2
 
 
-def test_the_address_decides_against_the_host_name(load_conf: Load, conf: Conf) -> None:
+def test_the_address_takes_precedence_over_the_host_name(load_conf: Load, conf: Conf) -> None:
     loaded = load_conf(conf(), hostname="n3")
     assert loaded.local.nodeid == 1
     (warning,) = loaded.warnings

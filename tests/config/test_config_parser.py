@@ -143,7 +143,7 @@ def _settings(section: Section) -> int:
     return len(section.settings) + sum(_settings(inner) for inner in section.sections)
 
 
-def test_the_last_line_counts() -> None:
+def test_the_last_duplicate_key_wins() -> None:
     root = parse("totem {\n  a: 1\n  b: 2\n}\ntotem {\n  a: 3\n}\nnodelist {\n  a: 4\n}\n", "file")
     assert (value_of(root, "totem", "a"), value_of(root, "totem", "b")) == ("3", "2")
     assert value_of(root, "totem", "c") is None

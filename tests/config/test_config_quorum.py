@@ -61,7 +61,7 @@ def test_two_node_gives_way_to_a_third_node() -> None:
     assert "3 nodes" in warnings["quorum.two_node"]
 
 
-def test_a_two_node_that_is_not_obeyed_still_makes_nodes_wait() -> None:
+def test_an_ignored_two_node_still_implies_wait_for_all() -> None:
     settings, warnings = _settings("two_node: 1", (1, 1, 1))
     assert settings.wait_for_all
     assert "wait_for_all" in warnings["quorum.two_node"]
@@ -165,13 +165,15 @@ def test_device_votes_are_derived() -> None:
         ("expected_votes: 3", (1, 1), "model: net\nvotes: 2", "quorum.device.votes"),
     ],
 )
-def test_what_a_device_excludes(quorum: str, votes: tuple[int, ...], device: str, key: str) -> None:
+def test_options_incompatible_with_a_quorum_device(quorum: str, votes: tuple[int, ...], device: str, key: str) -> None:
     with pytest.raises(ConfigError) as caught:
         _settings(quorum, votes, device)
     assert caught.value.key == key
 
 
-def test_a_devices_own_keys_are_not_judged(load_conf: Callable[..., Configuration], conf: Callable[..., str]) -> None:
+def test_quorum_device_keys_are_not_validated(
+    load_conf: Callable[..., Configuration], conf: Callable[..., str]
+) -> None:
     device = "provider: corosync_votequorum\ndevice {\nmodel: net\nnet {\nhost: q\ntls: on\n}\n}"
     text = conf(quorum=device)
     configuration = load_conf(text)
@@ -186,7 +188,7 @@ def test_without_a_provider_there_is_no_quorum(
     assert load_conf(conf(quorum="")).quorum.provider is None
 
 
-def test_a_managed_cluster_that_has_grown_from_two_nodes_waits_for_nobody() -> None:
+def test_managed_cluster_grown_from_two_nodes_drops_wait_for_all() -> None:
     document = Document(f"quorum {{\n{PROVIDER}two_node: 1\n}}\n", "f")
     nodes = [NodeEntry(i, i + 1, None, (f"10.0.0.{i}",), f"10.0.0.{i}", uuid=f"{i:032x}") for i in range(3)]
     found = read_quorum(document, nodes, nodes[0])

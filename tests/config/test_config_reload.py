@@ -65,7 +65,7 @@ def test_timeouts_and_log_level_take_effect(load_conf: Load, conf: Conf) -> None
     assert plan.configuration.logging.level == "debug"
 
 
-def test_what_is_read_at_start_only_is_kept(load_conf: Load, conf: Conf) -> None:
+def test_startup_only_settings_are_kept(load_conf: Load, conf: Conf) -> None:
     new = load_conf(
         conf(
             totem="transport: udpu\ncluster_name: other\nnetmtu: 9000\nblock_unlisted_ips: no",
@@ -96,7 +96,7 @@ def test_what_is_read_at_start_only_is_kept(load_conf: Load, conf: Conf) -> None
     assert "udp stays in effect until all nodes change it at once: stop the daemons of all nodes" in transport.text
 
 
-def test_what_waits_is_remembered_until_the_file_is_as_before(load_conf: Load, conf: Conf) -> None:
+def test_pending_restart_keys_are_tracked_until_the_file_is_reverted(load_conf: Load, conf: Conf) -> None:
     old = load_conf(conf(rest="system {\nstate_dir: /old\n}"))
     new = load_conf(conf(totem="transport: udp\ncluster_name: other", interface="mcastport: 6000"))
     now = compare(old, new).configuration
@@ -108,7 +108,7 @@ def test_what_waits_is_remembered_until_the_file_is_as_before(load_conf: Load, c
     assert compare(again, old).configuration.after_restart == ()
 
 
-def test_nodes_come_and_go(load_conf: Load, conf: Conf) -> None:
+def test_nodes_are_added_and_removed(load_conf: Load, conf: Conf) -> None:
     plan = compare(load_conf(conf(count=3)), load_conf(conf(count=4)))
     assert plan.accepted
     assert [node.nodeid for node in plan.added] == [4]
@@ -130,7 +130,7 @@ def test_an_address_may_be_written_differently_but_not_change(load_conf: Load, c
     assert "10.0.0.2 and now has 10.0.0.9" in error.text
 
 
-def test_a_running_node_keeps_its_id_in_the_eyes_of_all(load_conf: Load, conf: Conf) -> None:
+def test_a_running_node_cannot_change_its_id(load_conf: Load, conf: Conf) -> None:
     text = conf(count=3)
     edited = text.replace("nodeid: 1", "nodeid: 7")
     for local, who in (("10.0.0.1", "this node"), ("10.0.0.2", r"node n1 \(10\.0\.0\.1\)")):
@@ -189,13 +189,13 @@ def test_a_kept_tie_breaker_still_excludes_two_node(load_conf: Load, conf: Conf)
     assert {"quorum.auto_tie_breaker", "quorum.two_node"} == {warning.key for warning in plan.warnings}
 
 
-def test_a_new_tie_breaker_waits_and_two_node_goes_on(load_conf: Load, conf: Conf) -> None:
+def test_a_new_tie_breaker_needs_a_restart_and_two_node_stays(load_conf: Load, conf: Conf) -> None:
     plan = _quorum_change(load_conf, conf, "two_node: 1", "two_node: 1\nauto_tie_breaker: 1")
     assert plan.configuration.quorum.two_node
     assert plan.configuration.quorum.tie_breaker.name == "NONE"
 
 
-def test_kept_options_that_contradict_the_new_nodelist_are_not_obeyed(load_conf: Load, conf: Conf) -> None:
+def test_kept_options_that_contradict_the_new_nodelist_are_ignored(load_conf: Load, conf: Conf) -> None:
     options = "auto_tie_breaker: 1\nlast_man_standing: 1"
     plan = _quorum_change(load_conf, conf, options, f"{options}\nwait_for_all: 1", (2, 3))
     assert plan.accepted
@@ -217,7 +217,7 @@ DEVICE = "device {\nmodel: net\nvotes: 1\n}\n"
         ("", "expected_votes: 4\ndevice {\nmodel: net\n}\n", None, False, 4),
     ],
 )
-def test_what_keeps_a_daemon_from_starting_does_not_end_one_nor_refuse_the_file(
+def test_startup_only_errors_are_warnings_on_reload(
     load_conf: Load, conf: Conf, start: str, then: str, device: str | None, two_node: bool, expected: int
 ) -> None:
     provider = "provider: corosync_votequorum\n"
@@ -238,14 +238,14 @@ def test_an_older_version_is_a_warning(load_conf: Load, conf: Conf) -> None:
     assert [warning.key for warning in plan.warnings] == ["totem.config_version"]
 
 
-def test_what_is_doubtful_is_said_once(load_conf: Load, conf: Conf) -> None:
+def test_a_warning_is_not_repeated_on_reload(load_conf: Load, conf: Conf) -> None:
     old, new = load_conf(conf()), load_conf(conf(totem=f"{TOTEM}\ntokn: 2000"))
     (warning,) = compare(old, new).warnings
     assert (warning.key, warning.line) == ("totem.tokn", 5)
     assert compare(new, load_conf(conf(totem=f"\n{TOTEM}\ntokn: 2000"))).warnings == ()
 
 
-def test_a_node_that_breaks_ties_may_be_taken_out(load_conf: Load, conf: Conf) -> None:
+def test_the_tie_breaker_node_may_be_removed(load_conf: Load, conf: Conf) -> None:
     options = "auto_tie_breaker: 1\nauto_tie_breaker_node: 4 1\nwait_for_all: 1"
     plan = _quorum_change(load_conf, conf, options, options, (4, 3))
     assert plan.accepted
@@ -265,7 +265,7 @@ def test_a_node_that_breaks_ties_may_be_taken_out(load_conf: Load, conf: Conf) -
         ("wait_for_all: 0", "two_node: 1", False),
     ],
 )
-def test_wait_for_all_is_that_of_the_start_or_follows_two_node(
+def test_wait_for_all_keeps_its_startup_value_or_follows_two_node(
     load_conf: Load, conf: Conf, count: int, start: str, then: str, waits: bool
 ) -> None:
     assert _quorum_change(load_conf, conf, start, then, (count, count)).configuration.quorum.wait_for_all is waits

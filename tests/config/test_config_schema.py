@@ -7,7 +7,7 @@ from totemd.config.model import CmapEntry, CmapType
 from totemd.config.schema import INTEGER_RANGES, Directive, Status, typed
 
 
-def test_places_are_unique() -> None:
+def test_directive_paths_are_unique() -> None:
     places = [(directive.section, directive.key) for directive in SCHEMA.directives]
     assert len(places) == len(set(places))
 
@@ -38,7 +38,7 @@ def test_other_texts_are_no_integers(text: str) -> None:
         _integer(text)
 
 
-def test_advice() -> None:
+def test_nearest_key_is_suggested() -> None:
     assert SCHEMA.nearest_key("totem", "tokem") == "did you mean token?"
     assert SCHEMA.nearest_key("quorum", "two_nodes") == "did you mean two_node?"
     assert SCHEMA.nearest_key("totem", "two_node") == "this key belongs in section quorum"

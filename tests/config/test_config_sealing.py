@@ -45,7 +45,7 @@ def tomb(*lines: str) -> str:
         (f"cluster_id: {CLUSTER_ID}\ncrypto_cipher: none", None),
     ],
 )
-def test_what_seals_a_ring(load_conf: Load, conf: Conf, lines: str, suite: str | None) -> None:
+def test_options_that_enable_encryption(load_conf: Load, conf: Conf, lines: str, suite: str | None) -> None:
     loaded = load_conf(conf(totem=TOTEM + lines))
     assert loaded.seal == (None if suite is None else SealSettings(suite, "/etc/corosync/authkey"))
 
@@ -56,7 +56,7 @@ def test_the_key_file_is_named(load_conf: Load, conf: Conf) -> None:
     assert loaded.warnings == ()
 
 
-def test_a_hash_beside_a_cipher_means_nothing_and_is_warned_of(load_conf: Load, conf: Conf) -> None:
+def test_a_hash_beside_a_cipher_is_ignored_with_a_warning(load_conf: Load, conf: Conf) -> None:
     loaded = load_conf(conf(totem=TOTEM + "crypto_cipher: aes256\ncrypto_hash: sha256"))
     assert loaded.seal is not None
     (warning,) = loaded.warnings
@@ -64,7 +64,7 @@ def test_a_hash_beside_a_cipher_means_nothing_and_is_warned_of(load_conf: Load, 
     assert "also authenticates" in warning.text
 
 
-def test_an_inline_key_is_warned_of_and_shown_to_nobody(load_conf: Load, conf: Conf) -> None:
+def test_an_inline_key_is_warned_of_and_hidden(load_conf: Load, conf: Conf) -> None:
     loaded = load_conf(conf(totem=TOTEM + "secauth: on\nkey: geheim"))
     (warning,) = loaded.warnings
     assert warning.key == "totem.key"
@@ -134,7 +134,7 @@ def test_a_managed_cluster(load_conf: Load, conf: Conf) -> None:
     assert loaded.warnings == ()
 
 
-def test_a_hand_made_cluster_has_none_of_it(load_conf: Load, conf: Conf) -> None:
+def test_an_unmanaged_cluster_has_no_managed_settings(load_conf: Load, conf: Conf) -> None:
     loaded = load_conf(conf())
     assert (loaded.cluster_id, loaded.seal, loaded.removed, loaded.join_port) == (None, None, (), 5406)
     assert loaded.local.uuid is None
@@ -145,7 +145,7 @@ def test_managed_nodes_without_uuids_are_warned_of(load_conf: Load, conf: Conf) 
     assert [(warning.key, warning.line) for warning in loaded.warnings] == [("nodelist.node.0.uuid", 8)]
 
 
-def test_no_votes_are_no_votes(load_conf: Load, conf: Conf) -> None:
+def test_zero_quorum_votes_are_honoured(load_conf: Load, conf: Conf) -> None:
     loaded = load_conf(conf(nodes=nodes(second="quorum_votes: 0\n")))
     assert [node.quorum_votes for node in loaded.nodes] == [1, 0]
     assert (loaded.quorum.expected_votes, loaded.quorum.votes) == (1, 1)
@@ -155,7 +155,7 @@ def test_no_votes_are_no_votes(load_conf: Load, conf: Conf) -> None:
 
 
 @pytest.mark.parametrize("name", ["4", "pike"])
-def test_a_removed_node_is_told_so(load_conf: Load, conf: Conf, name: str) -> None:
+def test_a_removed_node_gets_a_clear_error(load_conf: Load, conf: Conf, name: str) -> None:
     text = conf(rest=tomb("nodeid: 4\nname: pike\nversion: 12"))
     with pytest.raises(ConfigError, match=r"removed\.node\.0\.nodeid: this node, 4 \(pike\), .* in version 12"):
         load_conf(text, node=name)

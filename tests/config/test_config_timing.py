@@ -28,7 +28,7 @@ def test_defaults_by_number_of_nodes(nodes: int, token: int, retransmit: int, ho
     assert list(timing.problems(values, {})) == []
 
 
-def test_defaults_are_those_of_the_records() -> None:
+def test_defaults_match_totem_parameters() -> None:
     assert timing.parameters(timing.derive({}, 2)) == TotemParameters()
 
 
@@ -46,7 +46,7 @@ def test_zero_means_the_default(key: str) -> None:
 
 
 @pytest.mark.parametrize("key", sorted(timing.ZERO_IS_ZERO))
-def test_some_zeros_are_meant(key: str) -> None:
+def test_zero_is_literal_for_some_keys(key: str) -> None:
     assert timing.derive({key: 0}, 3)[key] == 0
 
 
@@ -78,13 +78,13 @@ def test_a_short_derived_timeout_says_what_to_raise() -> None:
     assert "raise token" in problems["token_retransmit"]
 
 
-def test_consensus_below_token_is_doubtful_only_for_three_and_more() -> None:
+def test_consensus_below_token_warns_only_from_three_nodes() -> None:
     assert [key for key, _ in timing.warnings(timing.derive({"consensus": 2000}, 3), 1500, 3)] == ["consensus"]
     assert list(timing.warnings(timing.derive({"consensus": 2000}, 2), 1500, 2)) == []
 
 
 @given(st.dictionaries(st.sampled_from(sorted(timing.DEFAULTS)), st.integers(0, 2**32 - 1)), st.integers(1, 384))
-def test_what_has_no_problem_keeps_the_order_of_the_timeouts(raw: dict[str, int], nodes: int) -> None:
+def test_valid_settings_keep_the_timeouts_ordered(raw: dict[str, int], nodes: int) -> None:
     values = timing.derive(raw, nodes)
     if not list(timing.problems(values, raw)):
         parameters = timing.parameters(values)

@@ -22,7 +22,7 @@ REFUSED_ON_PURPOSE = {
 
 
 @pytest.mark.corosync
-def test_no_word_that_corosync_accepts_is_refused(load_conf, conf, tmp_path):
+def test_every_value_that_corosync_accepts_is_accepted(load_conf, conf, tmp_path):
     def text(section, key, word):
         line = f"{key}: {word}\n"
         lines = {"logging": "to_syslog: no\n", "system": "sched_rr: no\nmove_to_root_cgroup: no\n", "totem": ""}

@@ -30,11 +30,11 @@ class Machine:
 
 
 @pytest.mark.parametrize(("waits", "busy", "wakes"), [(0.5, True, False), (0.1, True, True), (0.9, False, True)])
-def test_it_takes_several_senders_and_a_short_processor(waits, busy, wakes):
+def test_batching_needs_several_senders_and_cpu_contention(waits, busy, wakes):
     assert Machine().run(0.1, waits=waits, busy=busy) == wakes
 
 
-def test_it_ends_at_once_with_the_rotations_and_later_with_the_waiting():
+def test_batching_stops_at_once_when_idle_and_later_without_contention():
     machine = Machine()
     assert not machine.run(0.1, waits=0.5, busy=True)
     assert machine.run(0.001, waits=0.5, busy=False)
@@ -42,5 +42,5 @@ def test_it_ends_at_once_with_the_rotations_and_later_with_the_waiting():
     assert machine.run(0.2, waits=0, busy=True)
 
 
-def test_where_tokens_come_to_the_same_socket_nothing_changes():
+def test_no_batching_when_tokens_share_the_message_socket():
     assert Machine(can_choose=False).run(0.1, waits=0.5, busy=True)

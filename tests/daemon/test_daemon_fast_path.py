@@ -72,7 +72,7 @@ def line():
     longer=st.just(0) | st.integers(-len(LIKE), 3),
     seq=st.integers(0, (1 << 32) - 1),
 )
-def test_it_takes_just_the_next_messages(line, count, at, flip, longer, seq):
+def test_fast_path_takes_only_the_next_messages_in_sequence(line, count, at, flip, longer, seq):
     sent = bytearray(packed(seq, [bytes(DATA_SIZE)] * count))
     at %= len(sent)
     sent[at] ^= flip
@@ -88,7 +88,7 @@ def test_it_takes_just_the_next_messages(line, count, at, flip, longer, seq):
     assert (ready, error, states, passed) == ([], 0, [], None)
 
 
-def test_it_takes_what_comes_together(line):
+def test_fast_path_takes_a_batch_of_datagrams(line):
     """By the kernel in one piece, where it can, or one by one."""
     sent = [packed(seq, [bytes(DATA_SIZE)] * 3) for seq in range(50)]
     first = sent[:10] if can_segment(line.sender) else []
@@ -195,7 +195,7 @@ def group():
     return Group()
 
 
-def test_clients_get_the_same_by_either_way(group):
+def test_clients_get_the_same_events_on_fast_and_slow_path(group):
     random, sent, heard = Random(1), [], []
     size = group.node.alike.next_known().head.size
     for number in range(300):
@@ -230,7 +230,7 @@ def without_stream(client):
 
 
 @pytest.mark.parametrize("spoil", [without_semaphore, without_data, without_stream])
-def test_a_client_that_is_gone_is_found_out_and_nobody_else_notices(group, spoil):
+def test_a_dead_client_is_detected_without_affecting_others(group, spoil):
     spoiled, whole = group.clients
     spoil(spoiled)
     data = bytes(group.node.alike.next_known().head.size)
@@ -242,7 +242,7 @@ def test_a_client_that_is_gone_is_found_out_and_nobody_else_notices(group, spoil
             channel.announce()
 
 
-def test_the_token_goes_on_before_the_node_knows(group):
+def test_fast_path_forwards_the_token_before_the_node_processes_it(group):
     """With a message that it counts; the node finds that what it would send has gone."""
     core, transport = group.node.ring.core, group.transport
     usual, before, behind = core.emit, Line(), Line()

@@ -43,7 +43,7 @@ def wait_end(keeper: Keeper) -> int:
 
 
 @pytest.mark.parametrize("repeat", [True, False])
-def test_it_speaks_from_the_daemons_port_once_that_has_ended(
+def test_will_is_sent_from_the_daemon_port_after_the_daemon_exits(
     ring: tuple[socket.socket, socket.socket], repeat: bool, capfd: pytest.CaptureFixture[str]
 ) -> None:
     own, other = ring
@@ -66,7 +66,7 @@ def test_it_speaks_from_the_daemons_port_once_that_has_ended(
     assert capfd.readouterr().err == "totemd: the daemon ended without leaving its ring; the other nodes were told\n"
 
 
-def test_a_link_whose_address_is_away_does_not_keep_it_from_speaking_on_others(
+def test_a_link_without_its_address_does_not_block_the_others(
     ring: tuple[socket.socket, socket.socket],
 ) -> None:
     own, other = ring
@@ -82,7 +82,7 @@ def test_a_link_whose_address_is_away_does_not_keep_it_from_speaking_on_others(
     assert wait_end(keeper) == 0
 
 
-def test_it_says_nothing_when_the_will_was_taken_back(ring: tuple[socket.socket, socket.socket]) -> None:
+def test_a_revoked_will_is_not_sent(ring: tuple[socket.socket, socket.socket]) -> None:
     own, other = ring
     keeper = Keeper()
     keeper.hand_over([Words(own, [other.getsockname()], [b"will"])], repeat=True)
@@ -95,7 +95,7 @@ def test_it_says_nothing_when_the_will_was_taken_back(ring: tuple[socket.socket,
         other.recv(100)
 
 
-def test_it_says_nothing_where_another_daemon_has_the_port(ring: tuple[socket.socket, socket.socket]) -> None:
+def test_will_is_not_sent_if_another_daemon_has_the_port(ring: tuple[socket.socket, socket.socket]) -> None:
     own, other = ring
     keeper = Keeper()
     keeper.hand_over([Words(own, [other.getsockname()], [b"will"])], repeat=True)
@@ -108,7 +108,7 @@ def test_it_says_nothing_where_another_daemon_has_the_port(ring: tuple[socket.so
         other.recv(100)
 
 
-def test_signals_do_not_end_it(ring: tuple[socket.socket, socket.socket]) -> None:
+def test_crash_notifier_ignores_signals(ring: tuple[socket.socket, socket.socket]) -> None:
     """Neither a terminal's, nor those that a service manager sends to all processes of a unit."""
     own, other = ring
     keeper = Keeper()
@@ -122,7 +122,7 @@ def test_signals_do_not_end_it(ring: tuple[socket.socket, socket.socket]) -> Non
     assert wait_end(keeper) == 0
 
 
-def test_there_is_another_one_when_it_was_killed(ring: tuple[socket.socket, socket.socket]) -> None:
+def test_a_killed_crash_notifier_is_replaced(ring: tuple[socket.socket, socket.socket]) -> None:
     own, other = ring
     keeper = Keeper()
     os.kill(keeper._pid, signal.SIGKILL)
@@ -137,7 +137,7 @@ def test_there_is_another_one_when_it_was_killed(ring: tuple[socket.socket, sock
     assert wait_end(keeper) == 0
 
 
-def test_a_machine_that_allows_no_process_is_told_of(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failure_to_spawn_the_crash_notifier_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "executable", "/nowhere/python")
     keeper = Keeper()
     assert keeper.hindrance is not None
@@ -170,7 +170,7 @@ def children(process: Path) -> list[str]:
 
 @pytest.mark.root
 @pytest.mark.parametrize(("number", "said", "status"), [(signal.SIGTERM, ["told 15"], 7), (signal.SIGKILL, [], 137)])
-def test_as_process_1_it_hands_on_signals_and_the_exit_status(
+def test_as_pid_1_forwards_signals_and_the_exit_status(
     tmp_path: Path, number: signal.Signals, said: list[str], status: int
 ) -> None:
     """Of a container, say. What is killed there is the daemon."""

@@ -127,7 +127,9 @@ async def told_once(world: World, running: Running, text: str, enough: Callable[
 
 @pytest.mark.trio
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-async def test_signal_ends_it_and_nothing_is_left(world: World, nursery: trio.Nursery, number: signal.Signals) -> None:
+async def test_signal_stops_the_daemon_and_leaks_nothing(
+    world: World, nursery: trio.Nursery, number: signal.Signals
+) -> None:
     before = open_sockets()
     running = await start(world, nursery)
     signal.raise_signal(number)
@@ -161,7 +163,7 @@ async def test_a_token_is_read_whatever_else_is_ready(world: World, nursery: tri
 
 
 @pytest.mark.trio
-async def test_ring_number_that_cannot_be_stored_ends_it(
+async def test_failure_to_store_the_ring_number_stops_the_daemon(
     world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     running = Running(world.make())
@@ -201,7 +203,9 @@ async def test_disk_fails_after_a_stop_was_asked_for(
 
 
 @pytest.mark.trio
-async def test_no_ring_waits_for_a_disk(world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_ring_formation_does_not_wait_for_the_disk(
+    world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
     running = Running(world.make())
     answer = threading.Event()
     monkeypatch.setattr(StateDirectory, "store_ring_seq", lambda state, seq: answer.wait(WAIT_S))
@@ -221,7 +225,7 @@ def nothing_ahead(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.trio
 @pytest.mark.usefixtures("nothing_ahead")
-async def test_disk_that_hangs_cannot_keep_it_from_ending(
+async def test_a_hung_disk_does_not_block_shutdown(
     world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     answer = threading.Event()
@@ -240,7 +244,7 @@ async def test_disk_that_hangs_cannot_keep_it_from_ending(
 
 @pytest.mark.trio
 @pytest.mark.usefixtures("nothing_ahead")
-async def test_effects_behind_a_dead_disk_are_bounded(
+async def test_effects_queued_for_a_hung_disk_are_bounded(
     world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     answer = threading.Event()
@@ -271,9 +275,7 @@ async def test_newest_content_of_a_file_wins(world: World, nursery: trio.Nursery
     "error",
     [ConfigError("nonsense", file="f", line=3), MachineError("cannot read the configuration"), OSError(5, "I/O error")],
 )
-async def test_file_that_cannot_be_read_again_changes_nothing(
-    world: World, nursery: trio.Nursery, error: Exception
-) -> None:
+async def test_failed_reload_changes_nothing(world: World, nursery: trio.Nursery, error: Exception) -> None:
     def broken() -> Configuration:
         raise error
 
@@ -334,7 +336,7 @@ def service_manager(
 
 
 @pytest.mark.trio
-async def test_service_manager_is_told(
+async def test_service_manager_is_notified(
     world: World, nursery: trio.Nursery, service_manager: socket.socket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("WATCHDOG_USEC", "60000")
@@ -373,7 +375,7 @@ class Changes:
 
 
 @pytest.mark.trio
-async def test_the_first_network_is_opened_again_however_often_that_fails(
+async def test_reopening_the_first_link_is_retried_indefinitely(
     world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also while another network works, and nothing else happens to the machine's addresses."""
@@ -403,7 +405,7 @@ async def test_the_first_network_is_opened_again_however_often_that_fails(
 
 
 @pytest.mark.trio
-async def test_a_machine_that_makes_no_more_processes_is_told_of_once(
+async def test_crash_notifier_spawn_failure_is_logged_once(
     world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Though another keeper of the last will is tried for again and again."""
@@ -421,7 +423,7 @@ async def test_a_machine_that_makes_no_more_processes_is_told_of_once(
 
 
 @pytest.mark.trio
-async def test_a_way_that_is_closed_for_long_does_not_fill_the_log(
+async def test_persistent_send_errors_do_not_flood_the_log(
     world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A firewall may refuse what goes to another node, and that is tried for ever."""
@@ -439,7 +441,7 @@ async def test_a_way_that_is_closed_for_long_does_not_fill_the_log(
 
 
 @pytest.mark.trio
-async def test_a_pause_has_the_time_of_day_also_after_the_clock_was_set(
+async def test_pause_end_time_is_correct_after_a_clock_step(
     world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As it is after each pause of a virtual machine that was saved."""
@@ -496,7 +498,7 @@ class NewStart:
 
 
 @pytest.mark.trio
-async def test_a_new_start_in_the_same_process_is_no_stop(
+async def test_in_process_restart_does_not_notify_stopping(
     world: World, nursery: trio.Nursery, service_manager: socket.socket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The manager would wait for the end that was announced, and then bring it about."""

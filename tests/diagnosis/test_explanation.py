@@ -45,13 +45,13 @@ def test_a_crashed_daemon(cluster):
     assert [each.kind for each in found.evidence] == ["membership", "crashed", "membership"]
 
 
-def test_who_left_in_order(cluster):
+def test_a_clean_leave(cluster):
     cluster.leave(3)
     cluster.run(5.0)
     assert first(cluster).sentence == "node 3 left cleanly and has not been restarted"
 
 
-def test_a_cable_is_told_from_a_power_cut_only_later(cluster):
+def test_cable_fault_and_power_loss_look_the_same_at_first(cluster):
     NETWORK_ACTIONS["split"](cluster.network, "1,2|3")
     cluster.run(12.0)
     found = first(cluster)
@@ -68,7 +68,7 @@ def test_a_cable_is_told_from_a_power_cut_only_later(cluster):
     assert not found.undecided
 
 
-def test_a_power_cut_is_told_by_who_is_back(cluster):
+def test_a_power_loss_is_identified_when_the_node_returns(cluster):
     node = cluster.lives[1].node
     went = event(1, 5, "membership", nodes=(3,), left={"machine_silent": [3]})
     crashed = event(3, 9, "crashed", time=50.0, nodes=(3,), machine="restarted")
@@ -81,7 +81,7 @@ def test_a_power_cut_is_told_by_who_is_back(cluster):
     assert found.evidence == (went, crashed, back)
 
 
-def test_a_direction_that_is_cut(cluster):
+def test_a_one_way_link_failure(cluster):
     NETWORK_ACTIONS["oneway"](cluster.network, "3>1")
     cluster.run(20.0)
     sentence = "node 3 is excluded because its link is cut in one direction: node 1 does not hear node 3"
@@ -141,7 +141,7 @@ def test_an_overloaded_machine(cluster):
     assert last.cause == "quorum_gained"
 
 
-def test_who_is_back_brought_the_quorum(cluster):
+def test_a_returning_node_restores_quorum(cluster):
     cluster.crash(2)
     cluster.crash(3)
     cluster.run(8.0)
@@ -153,7 +153,7 @@ def test_who_is_back_brought_the_quorum(cluster):
     assert first(cluster).sentence.startswith("all is well again: node 2 is back; ")
 
 
-def test_a_full_disk_and_a_wrong_file_until_they_are_mended(cluster):
+def test_a_full_disk_and_a_bad_config_are_reported_until_fixed(cluster):
     node = cluster.lives[2].node
     node.disk_looked_at("No space left on device", cluster.now)
     node.configuration_read("line 3: no section totme", cluster.now)
@@ -203,7 +203,7 @@ def test_a_cold_start_without_quorum():
     )
 
 
-def test_who_is_refused_is_told_why(cluster):
+def test_a_rejected_node_learns_the_reason(cluster):
     status, nodes = cluster.seen(1)
     refusal = Refusal(2, "old", "speaks an older protocol", "update it")
     found = explain(replace(status, refused_by=(refusal,)), nodes, (), 0.0)[0]
@@ -219,7 +219,7 @@ def test_a_short_stall_that_cost_the_token(cluster):
     assert [found.cause for found in explain(status, nodes, (stall,), 110.0)] == ["nothing"]
 
 
-def test_a_link_between_two_others_is_known_by_their_word(cluster):
+def test_a_link_failure_between_two_other_nodes_is_reported(cluster):
     status, nodes = cluster.seen(1)
     words = [event(2, 1, "link_down", nodes=(2, 3), text="link 1 from node 2 to node 3 does not work", link=1, to=[3])]
     words.append(event(3, 1, "link_down", nodes=(2, 3), link=1, to=[2]))
@@ -231,7 +231,7 @@ def test_a_link_between_two_others_is_known_by_their_word(cluster):
     assert explain(status, nodes, words, 0.0)[0].cause == "link_up"
 
 
-def test_a_file_that_is_put_back_is_right_again(cluster):
+def test_a_restored_config_file_clears_the_problem(cluster):
     node = cluster.lives[2].node
     node.configuration_read("line 3: no section totme", cluster.now)
     cluster.run(1.0)

@@ -41,11 +41,11 @@ def name_of(path: Path) -> str:
 
 
 @pytest.mark.parametrize("name", pages.PAGES)
-def test_pages_are_what_the_code_says(name: str) -> None:
+def test_generated_pages_are_up_to_date(name: str) -> None:
     assert (ROOT / "docs" / name).read_text() == pages.PAGES[name](), "run `make pages`"
 
 
-def test_each_key_that_is_obeyed_has_a_meaning() -> None:
+def test_each_supported_key_is_documented() -> None:
     obeyed = {pages.place(directive) for directive in SCHEMA.directives if directive.status is not Status.IGNORED}
     assert set(pages.MEANINGS) == obeyed
     assert {directive.section for directive in SCHEMA.directives if pages.place(directive) in obeyed} == set(
@@ -66,7 +66,7 @@ def anchors(page: Path) -> set[str]:
 
 
 @pytest.mark.parametrize("page", MANUAL, ids=name_of)
-def test_links_lead_somewhere(page: Path) -> None:
+def test_links_resolve(page: Path) -> None:
     for link in LINK.findall(FENCE.sub("", page.read_text())):
         if "://" in link:
             continue
@@ -100,7 +100,7 @@ WITH_COMMANDS = [
 
 
 @pytest.mark.parametrize("page", WITH_COMMANDS, ids=name_of)
-def test_commands_are_understood(page: Path) -> None:
+def test_documented_commands_parse(page: Path) -> None:
     parsers: dict[str, argparse.ArgumentParser] = {"totemctl": ctl.build_parser(), "totemd": totemd._parser()}
     for program, *words in commands(page):
         words = ["1" if word in ("N", "NODE") else word for word in words]
@@ -124,7 +124,7 @@ def test_the_loop_of_the_architecture_page_forms_a_ring(capsys: pytest.CaptureFi
     assert "all have quorum in ring" in capsys.readouterr().out
 
 
-def test_the_wheel_brings_man_pages_and_examples(tmp_path: Path) -> None:
+def test_the_wheel_includes_man_pages_and_examples(tmp_path: Path) -> None:
     brought = {
         f"{place}/{file.name}"
         for source, place in documents(ROOT, tmp_path / "made").items()

@@ -22,7 +22,7 @@ def test_known_inputs_do_no_harm(target: str) -> None:
             raise
 
 
-def test_no_target_minds_an_empty_input() -> None:
+def test_all_targets_accept_an_empty_input() -> None:
     for target in TARGETS.values():
         target(b"")
 

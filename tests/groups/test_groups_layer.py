@@ -53,7 +53,7 @@ def test_safe_and_agreed_messages_travel_in_packets_of_their_own() -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1, 1395, 1396, 100_000, MESSAGE_SIZE_MAX])
-def test_a_message_of_any_size_goes_round(size: int) -> None:
+def test_a_message_of_any_size_round_trips(size: int) -> None:
     groups, ring, upper = synchronized_layer()
     body = bytes(range(256)) * (size // 256 + 1)
     assert groups.multicast(b"a", body[:size])
@@ -62,7 +62,7 @@ def test_a_message_of_any_size_goes_round(size: int) -> None:
     assert upper.messages == [(b"a", 1, body[:size])]
 
 
-def test_longer_messages_are_the_callers_mistake() -> None:
+def test_oversized_messages_raise_value_error() -> None:
     groups, _, _ = synchronized_layer()
     with pytest.raises(ValueError, match="1048577"):
         groups.multicast(b"a", bytes(MESSAGE_SIZE_MAX + 1))
@@ -186,7 +186,7 @@ def test_half_sent_message_is_sent_again_as_a_whole_after_synchronization() -> N
     assert newcomer.messages == upper.messages
 
 
-def test_nodes_that_left_are_heard_to_the_end_and_start_anew() -> None:
+def test_nodes_that_left_are_drained_and_then_start_afresh() -> None:
     groups, _, upper = synchronized_layer()
     head = encode_group_packet(1, 0, [b"\1\0\1\0ahead"])
     groups.packet_delivered(2, head)
@@ -225,7 +225,7 @@ def test_bad_input_is_counted_and_the_rest_delivered() -> None:
 
 @settings(max_examples=60)
 @given(st.lists(st.tuples(st.integers(1, 4), st.binary(max_size=60))))
-def test_any_packets_are_taken(packets: list[tuple[int, bytes]]) -> None:
+def test_arbitrary_packets_never_raise(packets: list[tuple[int, bytes]]) -> None:
     groups, _, _ = synchronized_layer()
     for sender, payload in packets:
         groups.packet_delivered(sender, payload)
@@ -247,7 +247,7 @@ def test_queue_level_has_hysteresis() -> None:
     assert [level(percent) for percent in (90, 10, 73)] == [QueueLevel.CRITICAL, QueueLevel.LOW, QueueLevel.HIGH]
 
 
-def test_ring_that_has_left_takes_nothing_and_nothing_breaks() -> None:
+def test_sending_after_leaving_the_ring_is_rejected_safely() -> None:
     class LeftRing(QueueRing):
         def submit(self, payload: bytes, safe: bool, goes_on: bool) -> bool:
             return False

@@ -30,7 +30,7 @@ packets = st.one_of(
 
 
 @given(heard=st.lists(st.tuples(st.integers(1, 3), packets, st.integers(-2, 2)), max_size=30))
-def test_any_packets_are_delivered_alike(heard: list[tuple[int, bytes, int]]) -> None:
+def test_batch_and_single_delivery_are_equivalent(heard: list[tuple[int, bytes, int]]) -> None:
     (one, _, by_one), (many, _, by_many) = synchronized_layer(), synchronized_layer()
     by_many.takes_many = True
     for sender, payload, cut in heard:
@@ -68,7 +68,7 @@ def test_a_batch_is_queued_as_one_by_one(messages: list[tuple[bytes, int]], capa
 
 
 @given(head=st.binary(max_size=300), data=st.binary(max_size=300), payload_size=st.integers(PAYLOAD_SIZE_MIN, 400))
-def test_where_a_message_is_divided_makes_no_difference(head: bytes, data: bytes, payload_size: int) -> None:
+def test_header_and_data_split_makes_no_difference(head: bytes, data: bytes, payload_size: int) -> None:
     parts, whole = Packer(payload_size), Packer(payload_size)
     if head or data:
         divided = [*parts.add(head, memoryview(data), False), parts.flush()]

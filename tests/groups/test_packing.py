@@ -197,7 +197,7 @@ def test_a_large_message_shares_no_packet() -> None:
     assert [payload.goes_on for payload in payloads] == [False, True, False, False]
 
 
-def test_mistakes_of_the_caller() -> None:
+def test_invalid_arguments_raise_value_error() -> None:
     with pytest.raises(ValueError, match="group header"):
         Packer(DEFAULT_PAYLOAD_SIZE).add(b"", b"", False)
     for size in (0, PAYLOAD_SIZE_MIN - 1, PAYLOAD_SIZE_MAX + 1):

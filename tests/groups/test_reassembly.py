@@ -95,7 +95,7 @@ def corosync_stream(items: list[tuple[list[int], bool]], payload_size: int) -> t
 
 
 @given(corosync_messages, st.integers(40, 150))
-def test_corosync_is_understood(items: list[tuple[list[int], bool]], payload_size: int) -> None:
+def test_corosync_packets_are_reassembled(items: list[tuple[list[int], bool]], payload_size: int) -> None:
     messages, payloads = corosync_stream(items, payload_size)
     reassembly = Reassembly()
     assert receive_all(reassembly, payloads) == messages
@@ -142,7 +142,7 @@ def test_late_joiner_keeps_what_is_packed_around_a_tail() -> None:
     assert reassembly.stats.unknown_tails == 2
 
 
-def test_unfinished_message_is_given_up_when_the_sender_begins_anew() -> None:
+def test_partial_message_is_dropped_when_the_sender_starts_a_new_one() -> None:
     reassembly = Reassembly()
     reassembly.receive(SENDER, encode_group_packet(1, 0, [b"lost"]))
     assert reassembly.receive(SENDER, encode_group_packet(1, 0, [b"whole", b"head"])) == [b"whole"]
@@ -163,7 +163,7 @@ def test_each_set_has_its_own_unfinished_message() -> None:
     assert reassembly.receive(SENDER, encode_group_packet(0, 1, [b"message"])) == [b"application message"]
 
 
-def test_a_node_that_left_starts_anew_in_both_sets() -> None:
+def test_a_node_that_left_is_reset_in_both_sets() -> None:
     reassembly = Reassembly()
     for transitional in (True, False):
         reassembly.switch(transitional=transitional)
@@ -237,7 +237,7 @@ def test_bad_packet_changes_nothing() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 3), st.integers(0, 3), st.lists(st.binary(max_size=5), max_size=4))))
-def test_any_packets_are_taken(packets: list[tuple[int, int, list[bytes]]]) -> None:
+def test_arbitrary_packets_never_raise(packets: list[tuple[int, int, list[bytes]]]) -> None:
     reassembly = Reassembly()
     given_bytes = 0
     for fragmented, continuation, pieces in packets:

@@ -30,7 +30,7 @@ def file() -> Iterator[Path]:
         yield path
 
 
-def test_the_list_is_what_the_kernel_understands(file: Path) -> None:
+def test_the_kernel_accepts_the_acl(file: Path) -> None:
     let_in(file, CLIENT_UID, READ | WRITE)
     listed = os.getxattr(file, ATTRIBUTE)
     assert CLIENT_UID.to_bytes(4, "little") in listed
@@ -38,7 +38,7 @@ def test_the_list_is_what_the_kernel_understands(file: Path) -> None:
     assert file.stat().st_mode & 0o777 == 0o660
 
 
-def test_only_the_client_gets_in(file: Path) -> None:
+def test_only_the_client_has_access(file: Path) -> None:
     if os.geteuid() != 0:
         pytest.skip("needs root to be somebody else")
     let_in(file, CLIENT_UID, READ | WRITE)
@@ -55,7 +55,7 @@ def _refuse(*_: object) -> None:
     raise PermissionError(errno.EPERM, "Operation not permitted")
 
 
-def test_a_daemon_that_may_not_give_files_away_lets_the_client_in(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_acl_grants_access_when_chown_is_not_permitted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "chown", _refuse)
     memory = SharedMemory("cpg", Credentials(os.getpid(), CLIENT_UID, CLIENT_UID), 5, 65536)
     try:
@@ -67,7 +67,7 @@ def test_a_daemon_that_may_not_give_files_away_lets_the_client_in(monkeypatch: p
     assert not memory.directory.exists()
 
 
-def test_root_needs_no_list(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_root_needs_no_acl(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "chown", _refuse)
     monkeypatch.setattr(os, "geteuid", lambda: CLIENT_UID)
     memory = SharedMemory("cpg", Credentials(os.getpid(), 0, 0), 5, 65536)
@@ -78,7 +78,7 @@ def test_root_needs_no_list(monkeypatch: pytest.MonkeyPatch) -> None:
         memory.close()
 
 
-def test_a_file_system_without_lists(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_file_system_without_acls(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> None:
         raise OSError(errno.ENOTSUP, "Operation not supported")
 
@@ -92,7 +92,9 @@ def test_a_file_system_without_lists(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("may_give_away", [True, False], ids=["root", "service user"])
-def test_nobody_of_the_clients_group_gets_at_its_memory(monkeypatch: pytest.MonkeyPatch, may_give_away: bool) -> None:
+def test_the_client_group_has_no_access_to_its_shared_memory(
+    monkeypatch: pytest.MonkeyPatch, may_give_away: bool
+) -> None:
     """Nor at the directory, where a file could be replaced by another."""
     if os.geteuid() != 0:
         pytest.skip("needs root to be somebody else")

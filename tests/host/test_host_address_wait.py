@@ -33,7 +33,7 @@ def test_waits_until_the_address_is_there(monkeypatch: pytest.MonkeyPatch) -> No
     ]
 
 
-def test_an_address_that_is_there_is_not_worth_a_word() -> None:
+def test_an_available_address_is_not_logged() -> None:
     assert once_at_home(lambda: ("127.0.0.1", 7), pytest.fail) == 7
 
 

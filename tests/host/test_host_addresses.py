@@ -57,7 +57,7 @@ class Flooded:
         pass
 
 
-def test_notices_without_end_are_dropped_in_bounded_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_notification_flood_is_drained_in_bounded_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     with closing(AddressMonitor()) as changes:
         changes.forget()
         flooded = Flooded()

@@ -21,7 +21,7 @@ print(pages() - before)
 """
 
 
-def test_large_buffers_lie_where_others_lay() -> None:
+def test_large_buffers_reuse_freed_memory() -> None:
     done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=True)
     assert int(done.stdout) < 1000
 
@@ -43,6 +43,6 @@ for line in open("/proc/self/smaps"):
 """
 
 
-def test_buffers_lie_where_huge_pages_were_asked_for() -> None:
+def test_buffers_are_advised_to_use_huge_pages() -> None:
     done = subprocess.run([sys.executable, "-c", HUGE], capture_output=True, text=True, check=True)
     assert ("hg" in done.stdout.split()) == os.path.exists("/sys/kernel/mm/transparent_hugepage")

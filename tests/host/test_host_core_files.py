@@ -45,12 +45,12 @@ def directory(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_none_of_a_process_that_asked_for_it(directory: Path) -> None:
+def test_no_core_dump_when_disabled(directory: Path) -> None:
     words = f"from totemd.host.core_files import *; keep_memory_secret(); {ABORT}"
     assert ended(directory, "-c", words) == (False, "")
 
 
-def test_none_of_the_daemon_when_the_watchdog_ends_it(directory: Path) -> None:
+def test_no_core_dump_when_the_watchdog_aborts_the_daemon(directory: Path) -> None:
     (directory / "conf").write_text(small_text("127.0.0.1", interface=f"mcastport: {free_udp_port()}"))
     words = ["-m", "totemd.cli.daemon", "-c", "conf", "--state-dir", "state", "--run-dir", "run"]
     dumped, said = ended(directory, *words, wait_for="ready to provide service")

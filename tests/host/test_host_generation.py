@@ -46,7 +46,7 @@ def test_a_new_generation_is_seen_once(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("flags", "size"), [(0, 112), (WITH_GENERATION, 104)])
-def test_where_only_disruptions_are_told_each_of_them_counts(tmp_path: Path, flags: int, size: int) -> None:
+def test_each_disruption_counts_without_a_generation_counter(tmp_path: Path, flags: int, size: int) -> None:
     page = a_page(tmp_path / "vmclock0", flags=flags, size=size)
     found = open_generation(page)
     assert found is not None
@@ -56,7 +56,7 @@ def test_where_only_disruptions_are_told_each_of_them_counts(tmp_path: Path, fla
     assert found.has_changed()
 
 
-def test_machines_that_are_not_told(tmp_path: Path) -> None:
+def test_hosts_without_a_generation_device(tmp_path: Path) -> None:
     assert open_generation(tmp_path / "none") is None
     assert open_generation(a_page(tmp_path / "other", magic=b"KCLV")) is None
     (tmp_path / "empty").touch()
@@ -75,7 +75,7 @@ def make_seal(maker: SealMaker) -> Callable[[bytes], bytes]:
     return seal.seal
 
 
-def test_the_first_datagram_after_it_has_another_session(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_generation_change_starts_a_new_session(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     page = a_page(tmp_path / "vmclock0")
     monkeypatch.setattr(generation, "DEVICE", page)
     seal = make_seal(seal_maker(SealSettings("aes256", "/none"), KeyRing(Key.of(bytes(range(32))))))

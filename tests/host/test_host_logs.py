@@ -39,7 +39,7 @@ def each_level(logger: Logger) -> None:
 
 
 @pytest.mark.parametrize("least", LEVELS)
-def test_only_what_is_urgent_enough_is_written(log_file: Path, least: str) -> None:
+def test_messages_below_the_level_are_filtered(log_file: Path, least: str) -> None:
     lines = written(log_file, each_level, logfile_level=least)
     wanted = [level for level in LEVELS if LEVELS[level] <= LEVELS[least]]
     assert [line.split()[0] for line in lines] == wanted
@@ -49,7 +49,7 @@ def test_debug_overrides_the_levels(log_file: Path) -> None:
     assert len(written(log_file, each_level, logfile_level="err", debug=True)) == len(LEVELS)
 
 
-def test_a_log_file_that_was_moved_away_is_opened_anew(log_file: Path) -> None:
+def test_a_rotated_log_file_is_reopened(log_file: Path) -> None:
     rotated = log_file.with_name("log.1")
 
     def log(logger: Logger) -> None:
@@ -115,7 +115,7 @@ def test_repeats_are_counted_not_written(log_file: Path) -> None:
     assert lines[-2:] == ["info    [TOTEM ] other", "info    [TOTEM ] again (repeated 90 more times)"]
 
 
-def test_next_period_begins_afresh(log_file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rate_limit_resets_each_period(log_file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logs, "PERIOD_S", -1.0)
 
     def log(logger: Logger) -> None:
@@ -142,12 +142,12 @@ def test_one_event_is_one_line_whatever_its_text(log_file: Path, text: str) -> N
     assert text.encode("unicode_escape").decode() in line
 
 
-def test_other_languages_are_left_alone(log_file: Path) -> None:
+def test_non_ascii_text_is_not_escaped(log_file: Path) -> None:
     (line,) = written(log_file, lambda logger: logger.log("info", "MAIN", "Knoten wählt größte Nummer"))
     assert line.endswith("Knoten wählt größte Nummer")
 
 
-def test_log_file_that_cannot_be_opened_is_told_elsewhere(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_failure_to_open_the_log_file_is_logged_elsewhere(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     settings = replace(QUIET, to_stderr=True, to_logfile=True, logfile=str(tmp_path / "none" / "log"))
     logger = Logger(settings)
     logger.log("info", "MAIN", "goes on")
@@ -158,7 +158,7 @@ def test_log_file_that_cannot_be_opened_is_told_elsewhere(tmp_path: Path, capfd:
     assert second == "info    [MAIN  ] goes on"
 
 
-def test_a_link_is_followed_unless_another_user_has_made_it(
+def test_a_symlink_is_followed_unless_another_user_owns_it(
     log_file: Path, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "precious").write_text("")
@@ -218,7 +218,7 @@ def unread_pipe() -> Iterator[int]:
     os.close(writer)
 
 
-def test_reader_that_does_not_read_holds_nobody_up(unread_pipe: int) -> None:
+def test_a_blocked_log_reader_does_not_block_the_daemon(unread_pipe: int) -> None:
     """Neither while it runs nor at its end, where a stuck thread could make the interpreter abort."""
     result = subprocess.run(
         [sys.executable, "-c", STUCK], stdout=subprocess.PIPE, stderr=unread_pipe, timeout=30, check=False
@@ -227,14 +227,14 @@ def test_reader_that_does_not_read_holds_nobody_up(unread_pipe: int) -> None:
     assert result.returncode == 0
 
 
-def test_stderr_that_is_closed_is_done_without() -> None:
+def test_closed_stderr_is_never_written_to() -> None:
     """Its number may be another file's then; nothing may be written there."""
     script = "import os, sys\nsys.stderr = None\n" + STUCK
     result = subprocess.run([sys.executable, "-c", script], capture_output=True, timeout=30, check=False)
     assert (result.returncode, result.stdout, result.stderr) == (0, b"logged\n", b"")
 
 
-def test_reader_that_goes_away_ends_nothing(unread_pipe: int) -> None:
+def test_a_log_reader_that_exits_does_not_stop_the_daemon(unread_pipe: int) -> None:
     reader, writer = os.pipe()
     os.close(reader)
     try:
@@ -253,7 +253,7 @@ def syslog_lines(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return lines
 
 
-def test_a_log_that_takes_nothing_keeps_no_line_from_the_others(
+def test_a_failing_log_sink_does_not_affect_the_others(
     log_file: Path, syslog_lines: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A terminal that was closed, say, and a full disk; that one is written to again when the file is another one."""
@@ -301,7 +301,7 @@ def test_a_line_is_in_the_journal_once(
     assert len([line for line in lines if "said" in line]) == copies
 
 
-def test_the_journal_is_told_the_priority_and_no_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_journal_lines_have_a_priority_and_no_timestamp(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with standard_error(tmp_path, monkeypatch, journal=True):
         logger = Logger(replace(QUIET, to_stderr=True, timestamp=True))
         logger.log("warning", "QUORUM", "lost")

@@ -117,7 +117,7 @@ def seeing(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> N
 
 @pytest.mark.trio
 @pytest.mark.usefixtures("seeing")
-async def test_tasks_have_their_turn(bare: Bare, nursery: trio.Nursery) -> None:
+async def test_trio_tasks_get_scheduled(bare: Bare, nursery: trio.Nursery) -> None:
     await nursery.start(bare.loop.run)
     with trio.fail_after(WAIT_S):
         await trio.sleep(0.02)
@@ -130,7 +130,7 @@ async def test_tasks_have_their_turn(bare: Bare, nursery: trio.Nursery) -> None:
 
 @pytest.mark.trio
 @pytest.mark.usefixtures("seeing")
-async def test_task_woken_by_what_was_handled(bare: Bare, nursery: trio.Nursery) -> None:
+async def test_a_handler_can_wake_a_task(bare: Bare, nursery: trio.Nursery) -> None:
     await nursery.start(bare.loop.run)
     event = trio.Event()
     bare.on_token = event.set
@@ -165,7 +165,7 @@ async def test_timer_of_the_node(bare: Bare, nursery: trio.Nursery) -> None:
 
 
 @pytest.mark.trio
-async def test_it_goes_on_though_what_a_task_waited_for_is_gone_again(bare: Bare, nursery: trio.Nursery) -> None:
+async def test_loop_continues_after_a_spurious_task_wakeup(bare: Bare, nursery: trio.Nursery) -> None:
     """As a client's socket that had room, and was filled in the same turn: trio would sleep, and the ring with it."""
     awaited, goes_on = os.eventfd(0), trio.Event()
     turns = [lambda: os.eventfd_write(awaited, 1), lambda: os.eventfd_read(awaited), goes_on.set]
@@ -182,7 +182,7 @@ async def test_it_goes_on_though_what_a_task_waited_for_is_gone_again(bare: Bare
 
 
 @pytest.mark.trio
-async def test_deadline_that_has_moved_away_does_nothing(bare: Bare, nursery: trio.Nursery) -> None:
+async def test_a_postponed_deadline_does_not_fire(bare: Bare, nursery: trio.Nursery) -> None:
     # The token has to come before it, also on a busy machine.
     due_s = 0.5
     bare.deadline = trio.current_time() + due_s
@@ -199,7 +199,7 @@ async def test_deadline_that_has_moved_away_does_nothing(bare: Bare, nursery: tr
 
 
 @pytest.mark.trio
-async def test_error_of_a_handler_ends_the_run_with_it(bare: Bare) -> None:
+async def test_a_handler_exception_propagates_from_the_run(bare: Bare) -> None:
     def fail() -> None:
         raise ZeroDivisionError
 
@@ -225,7 +225,7 @@ async def test_the_token_does_not_wait_for_all_clients(bare: Bare, monkeypatch: 
 
 
 @pytest.mark.trio
-async def test_tasks_have_their_turn_in_a_flood(bare: Bare, nursery: trio.Nursery) -> None:
+async def test_tasks_get_scheduled_during_a_flood(bare: Bare, nursery: trio.Nursery) -> None:
     bare.add_clients()
     os.write(bare.token, b"t")
     bare.receive = lambda *arguments, **more: ([], True)  # type: ignore[method-assign]  # it is never read
@@ -252,7 +252,7 @@ async def test_client_that_ended_in_the_same_turn_is_not_served(bare: Bare) -> N
 
 
 @pytest.mark.trio
-async def test_stalls_are_counted_and_told_once_in_a_while(bare: Bare) -> None:
+async def test_stalls_are_counted_and_logged_with_a_rate_limit(bare: Bare) -> None:
     bare.stalls.bound_s = 0.0
     for _ in range(3):
         os.write(bare.token, b"t")
@@ -264,7 +264,7 @@ async def test_stalls_are_counted_and_told_once_in_a_while(bare: Bare) -> None:
     assert "ms: the ring had to wait" in line
 
 
-def test_no_epoll_watches_it() -> None:
+def test_watching_epoll_finds_the_epoll_of_a_descriptor() -> None:
     descriptor = os.eventfd(0)
     try:
         assert watching_epoll(descriptor) == -1

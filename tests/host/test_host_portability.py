@@ -112,7 +112,9 @@ def test_a_wakeup_is_readable_from_set_to_clear(features: bool, times: int) -> N
 
 
 @pytest.mark.parametrize("features", ["not in Python", errno.ENOSYS], indirect=True, ids=str)
-def test_what_has_no_substitute_is_reported(features: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_features_without_a_fallback_are_reported(
+    features: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     nice = []
     monkeypatch.setattr(os, "setpriority", lambda *arguments: nice.append(arguments[-1]))
     assert "no real-time scheduling" in (raise_priority(SystemSettings()) or "")

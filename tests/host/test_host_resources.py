@@ -4,7 +4,7 @@ from totemd.host import resources as machine_state
 from totemd.host.resources import Pressure
 
 
-def test_what_the_machine_was_short_of_while_the_daemon_stood_still(tmp_path, monkeypatch):
+def test_pressure_during_a_stall_is_measured(tmp_path, monkeypatch):
     monkeypatch.setattr(machine_state, "_PRESSURE", tmp_path)
     monkeypatch.setattr(machine_state, "_GROUPS", tmp_path / "none")
     monkeypatch.setattr(machine_state, "_SCHEDULED", tmp_path / "schedstat")
@@ -25,7 +25,7 @@ def test_what_the_machine_was_short_of_while_the_daemon_stood_still(tmp_path, mo
     assert pressure.during(3.0) == {"cpu": 100.0, "io": 0.0}
 
 
-def test_how_long_the_daemon_waits_for_each_of_its_turns(tmp_path, monkeypatch):
+def test_scheduling_delay_is_measured(tmp_path, monkeypatch):
     file = tmp_path / "schedstat"
     monkeypatch.setattr(machine_state, "_SCHEDULED", file)
     file.write_text("1234 5000000 10\n")

@@ -14,7 +14,7 @@ def in_thread(action: object) -> None:
     thread.join()
 
 
-def test_thread_that_the_ring_waits_for() -> None:
+def test_ring_critical_thread_inherits_real_time_priority() -> None:
     found: list[int] = []
 
     def note(where: str) -> None:

@@ -22,12 +22,12 @@ from totemd.host.service_manager import (
 
 
 @pytest.mark.parametrize("address", ["", "/nowhere/notify", "@nobody", "relative", "/" + "x" * 200])
-def test_one_that_is_not_there(monkeypatch: pytest.MonkeyPatch, address: str) -> None:
+def test_missing_notify_socket_is_ignored(monkeypatch: pytest.MonkeyPatch, address: str) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", address)
     notify_service_manager("READY=1")
 
 
-def test_one_that_does_not_read_keeps_nobody(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_full_notify_socket_does_not_block(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "notify"))
         monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
@@ -77,7 +77,7 @@ def test_watchdog_period(
 
 
 @pytest.mark.trio
-async def test_status_only_when_it_changes_and_the_watchdog_in_time(
+async def test_status_is_sent_on_change_and_watchdog_pings_on_time(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
 ) -> None:
     told: list[tuple[float, tuple[str, ...]]] = []
@@ -103,7 +103,7 @@ async def test_status_only_when_it_changes_and_the_watchdog_in_time(
 
 
 @pytest.mark.trio
-async def test_nobody_asked(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_nothing_is_sent_without_a_notify_socket(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("NOTIFY_SOCKET", raising=False)
 
     def summary() -> str:

@@ -47,7 +47,7 @@ def fail_at(monkeypatch: pytest.MonkeyPatch, call: str, number: int, error: Call
     monkeypatch.setattr(owner, name, failing)
 
 
-def test_first_life_begins_with_zero_and_a_file(tmp_path: Path) -> None:
+def test_first_start_begins_at_zero_and_creates_the_file(tmp_path: Path) -> None:
     state = StateDirectory(tmp_path / "a" / "b", 7)
     assert state.load_ring_seq() == 0
     assert (tmp_path / "a" / "b" / "ringid_7").read_bytes() == struct.pack("=Q", stored_at_start(0))
@@ -138,7 +138,7 @@ def test_no_descriptor_is_lost_when_the_disk_fails(state: StateDirectory, monkey
 
 
 @pytest.mark.parametrize("content", [b"", b"1234567", b"123456789", b"x" * 100_000])
-def test_damaged_file_is_not_taken_for_a_first_life(tmp_path: Path, content: bytes) -> None:
+def test_damaged_file_is_not_mistaken_for_a_first_start(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "ringid_1").write_bytes(content)
     with pytest.raises(MachineError, match=r"ringid_1 has .* instead of 8: the node's last ring number is lost"):
         StateDirectory(tmp_path, 1).load_ring_seq()
@@ -171,13 +171,13 @@ def test_small_files_are_kept_apart_from_the_ring_number(state: StateDirectory) 
     assert state.load_ring_seq() == OLD
 
 
-def test_a_copy_that_is_being_edited_is_left_alone(tmp_path: Path) -> None:
+def test_an_unrelated_dot_new_file_is_left_alone(tmp_path: Path) -> None:
     (tmp_path / "corosync.conf.new").write_text("an hour's work")
     replace_file(tmp_path / "corosync.conf", b"content")
     assert (tmp_path / "corosync.conf.new").read_text() == "an hour's work"
 
 
-def test_nobody_who_may_write_here_has_us_write_elsewhere(tmp_path: Path) -> None:
+def test_a_planted_symlink_cannot_redirect_writes(tmp_path: Path) -> None:
     elsewhere = tmp_path / "elsewhere"
     elsewhere.write_text("precious")
     (tmp_path / ".file.new").symlink_to(elsewhere)

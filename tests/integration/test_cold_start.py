@@ -113,7 +113,7 @@ def test_the_same_with_multicast_and_networks_of_their_own(make_lab: LabMaker) -
     play(make_lab("TTTTT", RingSettings(token_ms=1000, token_coefficient_ms=0)))
 
 
-def test_a_node_that_comes_and_goes_does_not_let_guests_start(make_loopback_lab: LabMaker) -> None:
+def test_a_flapping_node_does_not_let_guests_start(make_loopback_lab: LabMaker) -> None:
     lab = make_loopback_lab("TTTTT", SETTINGS)
     steady, fickle, third, *_ = random_order(lab)
     guest = Guest(steady)

@@ -8,7 +8,7 @@ from totemd_lab import copies
 from totemd_lab.places import PYTHON
 
 
-def test_a_copy_does_what_the_program_does(tmp_path: Path) -> None:
+def test_a_forked_copy_behaves_like_a_fresh_process(tmp_path: Path) -> None:
     command = [PYTHON, "-m", "totemd.cli.ctl", "status"]
     environment = {**os.environ, "TOTEMD_SOCKET": str(tmp_path / "nobody")}
     copied = copies.run(command, timeout_s=100, environment=environment)
@@ -18,6 +18,6 @@ def test_a_copy_does_what_the_program_does(tmp_path: Path) -> None:
     assert environment["TOTEMD_SOCKET"] in copied.stderr
 
 
-def test_what_python_itself_is_told_needs_a_start() -> None:
+def test_interpreter_options_need_a_fresh_process() -> None:
     command = [PYTHON, "-m", "totemd.cli.ctl", "--version"]
     assert copies.run(command, timeout_s=100, environment={**os.environ, "PYTHONPROFILEIMPORTTIME": "1"}) is None

@@ -49,7 +49,7 @@ def wait(counters, text):
 
 
 @pytest.mark.root
-def test_copies_are_the_same_after_a_partition(make_lab, tmp_path):
+def test_replicas_converge_after_a_partition(make_lab, tmp_path):
     lab = make_lab("TTT", RingSettings(token_ms=600, token_coefficient_ms=0))
     lab.start()
     lab.wait_formed()
@@ -74,7 +74,7 @@ def test_copies_are_the_same_after_a_partition(make_lab, tmp_path):
         wait(counters, "value: 6")
 
 
-def test_the_program_in_the_readme_hears_itself(make_loopback_lab):
+def test_the_readme_example_receives_its_own_message(make_loopback_lab):
     lab = make_loopback_lab("T")
     lab.start()
     lab.wait_formed()

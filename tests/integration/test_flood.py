@@ -77,7 +77,7 @@ def test_flood(make_lab: LabMaker, libcpg_program: Path) -> None:
         assert node.log.stat().st_size < 100_000, "the log must not grow with the flood"
 
 
-def test_flood_of_believed_packets(make_lab: LabMaker, libcpg_program: Path) -> None:
+def test_flood_without_source_address_checks(make_lab: LabMaker, libcpg_program: Path) -> None:
     """Without the check of source addresses anybody's word counts: rings come and go, but nobody stops or grows, and
     when it is over they are one ring again."""
     settings = RingSettings(token_ms=600, token_coefficient_ms=0, totem={"block_unlisted_ips": "no"})

@@ -22,7 +22,7 @@ chmod 600 /dev/vmclock0
 PUT_BACK = r"printf '\1' | dd of=/dev/vmclock0 bs=1 seek=104 conv=notrunc"
 
 
-def test_the_service_sees_that_its_machine_was_put_back() -> None:
+def test_the_service_detects_a_vm_snapshot_restore() -> None:
     with closing(Bridge()) as bridge:
         machine = BootedMachine("pike", bridge, "10.78.0.1/24", "", {}, ["totemd.service"])
         with closing(machine):

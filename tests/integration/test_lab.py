@@ -40,7 +40,7 @@ def test_partition_and_heal(make_lab: LabMaker) -> None:
     assert lab.wait_formed().quorate
 
 
-def test_nobody_waits_for_a_real_node_that_has_aborted(make_lab: LabMaker) -> None:
+def test_waiting_stops_when_a_corosync_node_aborts(make_lab: LabMaker) -> None:
     """The test is played again at once."""
     attempts = 0
 

@@ -55,7 +55,7 @@ def test_as_process_1_of_a_container(make_lab: LabMaker, monkeypatch: pytest.Mon
 
 
 @pytest.mark.root
-def test_an_orderly_end_is_no_crash_and_leaves_nothing(make_lab: LabMaker) -> None:
+def test_a_clean_stop_is_not_a_crash_and_leaves_no_process(make_lab: LabMaker) -> None:
     lab = make_lab("TTT", RingSettings(token_ms=SLOW_MS, token_coefficient_ms=0))
     lab.start()
     lab.wait_formed()
@@ -77,7 +77,7 @@ def test_an_orderly_end_is_no_crash_and_leaves_nothing(make_lab: LabMaker) -> No
 
 
 @pytest.mark.root
-def test_a_crash_lowers_no_quorum(make_lab: LabMaker) -> None:
+def test_a_crash_does_not_lower_expected_votes(make_lab: LabMaker) -> None:
     """With allow_downscale those who leave are not expected any more; who crashes is."""
     lab = make_lab("TTT", RingSettings(token_ms=SLOW_MS, token_coefficient_ms=0, quorum={"allow_downscale": "1"}))
     lab.start()
@@ -105,7 +105,7 @@ IPV6 = "fd00:78::{}"
 @pytest.mark.root
 @pytest.mark.parametrize("transport", ["udp", "udpu"])
 @pytest.mark.parametrize("sealed", [False, True], ids=["open", "sealed"])
-def test_by_ipv6(make_lab: LabMaker, tmp_path: Path, transport: str, sealed: bool) -> None:
+def test_last_will_over_ipv6(make_lab: LabMaker, tmp_path: Path, transport: str, sealed: bool) -> None:
     totem = {"ip_version": "ipv6"}
     if sealed:
         key = tmp_path / "key"
@@ -124,7 +124,7 @@ def test_by_ipv6(make_lab: LabMaker, tmp_path: Path, transport: str, sealed: boo
     "kinds", ["TTT", *(pytest.param(kinds, marks=pytest.mark.corosync) for kinds in ("TCT", "CTC"))]
 )
 @again_when_a_real_node_aborts
-def test_the_others_go_on_at_once(make_lab: LabMaker, kinds: str, transport: str) -> None:
+def test_survivors_form_a_new_ring_at_once(make_lab: LabMaker, kinds: str, transport: str) -> None:
     lab = make_lab(kinds, RingSettings(transport, token_ms=SLOW_MS, token_coefficient_ms=0))
     lab.start()
     lab.wait_formed()

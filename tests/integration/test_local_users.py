@@ -112,7 +112,7 @@ def test_a_listed_user_uses_and_can_disturb_the_ring(managed: BootedMachine, by_
         wait_quorate(machine)
 
 
-def test_a_listed_user_decides_nothing_that_lasts(managed: BootedMachine, by_hand: BootedMachine) -> None:
+def test_a_listed_user_cannot_make_persistent_changes(managed: BootedMachine, by_hand: BootedMachine) -> None:
     for machine in (managed, by_hand):
         for words in (
             ["expected", "1"],
@@ -132,14 +132,14 @@ def test_a_listed_user_decides_nothing_that_lasts(managed: BootedMachine, by_han
     wait_quorate(managed)
 
 
-def test_corosyncs_libraries_change_votes_where_corosync_would(managed: BootedMachine, by_hand: BootedMachine) -> None:
+def test_libraries_may_change_votes_where_corosync_allows_it(managed: BootedMachine, by_hand: BootedMachine) -> None:
     assert "CS_ERR_ACCESS" in refused(managed, LISTED, "corosync-quorumtool", "-e", "1")
     assert "CS_ERR_ACCESS" in refused(managed, LISTED, "corosync-cmapctl", "-s", "quorum.expected_votes", "u32", "1")
     told(by_hand, *user(LISTED), "corosync-quorumtool", "-e", "1")
     told(by_hand, *user(LISTED), "corosync-cmapctl", "-s", "quorum.expected_votes", "u32", "1")
 
 
-def test_a_reader_looks_and_changes_nothing(managed: BootedMachine) -> None:
+def test_a_reader_has_read_only_access(managed: BootedMachine) -> None:
     for words in (
         ["totemctl", "status"],
         ["totemctl", "nodes", "--all"],
@@ -172,7 +172,7 @@ def test_keys_are_read_by_no_other_user(managed: BootedMachine, uid: int) -> Non
     assert "public_key" in told(managed, *user(uid), "cat", "/etc/corosync/corosync.conf")
 
 
-def test_a_clients_memory_is_its_own(managed: BootedMachine) -> None:
+def test_client_shared_memory_is_private(managed: BootedMachine) -> None:
     """Also against others of its group."""
     with going_on(managed, *user(LISTED), "stdbuf", "-oL", "corosync-cmapctl", "-T", "my."):
         ((directory,),) = [told(managed, "sh", "-c", "echo /dev/shm/qb-*").split()]

@@ -15,7 +15,7 @@ def settings(transport: str) -> RingSettings:
 
 
 @pytest.mark.parametrize("transport", ["udp", "udpu"])
-def test_life_of_a_ring(make_loopback_lab: LabMaker, transport: str) -> None:
+def test_ring_lifecycle(make_loopback_lab: LabMaker, transport: str) -> None:
     """Formed, one leaves, one crashes and quorum is lost, all return."""
     lab = make_loopback_lab("TTT", settings(transport))
     first, second, third = lab.nodes
@@ -32,7 +32,7 @@ def test_life_of_a_ring(make_loopback_lab: LabMaker, transport: str) -> None:
     assert wait_until(lambda: lab.wait_formed().quorate, 10)
 
 
-def test_daemon_says_goodbye_to_its_clients(make_loopback_lab: LabMaker) -> None:
+def test_stopping_daemon_notifies_its_clients(make_loopback_lab: LabMaker) -> None:
     lab = make_loopback_lab("TT", settings("udpu"))
     lab.start()
     lab.wait_formed()
@@ -43,7 +43,7 @@ def test_daemon_says_goodbye_to_its_clients(make_loopback_lab: LabMaker) -> None
     assert ended.reason
 
 
-def test_client_that_returns_finds_the_order_going_on(make_loopback_lab: LabMaker) -> None:
+def test_a_reconnected_client_keeps_receiving_in_order(make_loopback_lab: LabMaker) -> None:
     lab = make_loopback_lab("TT", settings("udpu"))
     lab.start()
     lab.wait_formed()

@@ -28,7 +28,7 @@ def ring_of(node):
 
 
 @pytest.mark.parametrize("kind", ["udp", "udpu", "sealed"])
-def test_a_node_that_one_file_has_leaves_the_ring_alone(make_loopback_lab, tmp_path, kind):
+def test_a_node_listed_in_only_one_file_does_not_disturb_the_ring(make_loopback_lab, tmp_path, kind):
     settings = replace(QUICK, transport="udp" if kind == "sealed" else kind)
     if kind == "sealed":
         key = tmp_path / "key"
@@ -75,7 +75,7 @@ def test_a_member_that_one_file_lacks_stays(make_loopback_lab):
 
 
 @pytest.mark.parametrize("kind", ["udp", "udpu", "knet"])
-def test_a_member_that_all_other_files_lack_stops_nobody(make_loopback_lab, kind):
+def test_a_member_missing_from_all_other_files_stalls_nobody(make_loopback_lab, kind):
     """The others do not send it the token any more, and would miss that for 3 seconds."""
     lab = make_loopback_lab("TTT", RingSettings(kind, mcast_address=None))
     others = lab.nodes[:2]
@@ -107,7 +107,7 @@ def test_a_node_with_another_transport_is_named_and_left_alone(make_loopback_lab
 
 @pytest.mark.root
 @pytest.mark.corosync
-def test_real_nodes_take_no_harm_from_what_is_stated(make_lab):
+def test_corosync_nodes_are_unharmed_by_nodelist_announcements(make_lab):
     lab = make_lab("CTT", replace(QUICK, mcast_address="239.255.78.1"))
     real, second, third = lab.nodes
     lab.start([real])

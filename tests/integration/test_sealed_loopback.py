@@ -41,7 +41,7 @@ def sealing(node: Node) -> dict[str, int]:
     ("transport", "totem"),
     [("udp", {"secauth": "on"}), ("udpu", {"crypto_cipher": "chacha20"})],
 )
-def test_life_of_a_sealed_ring(
+def test_encrypted_ring_lifecycle(
     make_loopback_lab: LabMaker, tmp_path: Path, transport: str, totem: dict[str, str]
 ) -> None:
     lab = make_loopback_lab("TTT", settings(tmp_path / "key", transport, **totem))
@@ -61,7 +61,7 @@ def test_life_of_a_sealed_ring(
     assert "Traceback" not in "".join(node.log_text(whole=True) for node in lab.nodes)
 
 
-def test_what_separates_nodes_is_said_in_one_line(make_loopback_lab: LabMaker, tmp_path: Path) -> None:
+def test_an_encryption_mismatch_is_logged_in_one_line(make_loopback_lab: LabMaker, tmp_path: Path) -> None:
     """One has another key, one has no seal, and the ring of the others is what it was."""
     common = settings(tmp_path / "key")
     lab = make_loopback_lab("TTTT", common)
@@ -85,7 +85,7 @@ def test_what_separates_nodes_is_said_in_one_line(make_loopback_lab: LabMaker, t
     assert lab.wait_formed(ring) == before
 
 
-def test_an_open_ring_says_so_once_and_a_sealed_one_does_not(make_loopback_lab: LabMaker, tmp_path: Path) -> None:
+def test_only_an_unencrypted_ring_logs_a_warning_once(make_loopback_lab: LabMaker, tmp_path: Path) -> None:
     for chosen, count in ((RingSettings(transport="udpu"), 1), (settings(tmp_path / "key"), 0)):
         lab = make_loopback_lab("T", chosen)
         lab.start()
@@ -122,7 +122,7 @@ REMOVED = "removed {\n node {\n nodeid: 3\n name: n3\n version: 7\n }\n}\n"
 @pytest.mark.parametrize(
     ("transport", "more", "word"), [("udpu", "", "unlisted"), ("udp", REMOVED, "removed")], ids=["unlisted", "removed"]
 )
-def test_who_does_not_belong_is_told_why_and_changes_nothing(
+def test_an_unlisted_node_learns_why_and_has_no_effect(
     make_loopback_lab: LabMaker, tmp_path: Path, transport: str, more: str, word: str
 ) -> None:
     """The others' nodelist lacks the third node, or has a tombstone for it; its own file is the old one."""
@@ -149,7 +149,7 @@ def test_who_does_not_belong_is_told_why_and_changes_nothing(
         assert sealing(node)[f"refused: {word}"] >= 1
 
 
-def test_a_node_that_is_taken_out_is_not_heard_any_more(make_loopback_lab: LabMaker, tmp_path: Path) -> None:
+def test_a_removed_node_is_ignored(make_loopback_lab: LabMaker, tmp_path: Path) -> None:
     lab = make_loopback_lab("TTT", settings(tmp_path / "key"))
     lab.start()
     lab.wait_formed()

@@ -79,7 +79,7 @@ def talk(lab: Lab, count: int) -> None:
 
 
 @pytest.mark.parametrize("transport", ["udp", "udpu"])
-def test_wire_of_a_sealed_ring(make_lab: LabMaker, tmp_path: Path, transport: str) -> None:
+def test_an_encrypted_ring_leaks_no_plaintext(make_lab: LabMaker, tmp_path: Path, transport: str) -> None:
     lab = make_lab("TTT", settings(tmp_path / "key", transport))
     # From before the first packet on.
     file, process = tapped(lab, 30)

@@ -39,7 +39,7 @@ def links(lab: Lab, up: bool) -> int:
 
 
 @pytest.mark.parametrize("transport", ["udp", "udpu"])
-def test_a_network_that_fails_costs_neither_ring_nor_order(
+def test_a_failed_network_affects_neither_ring_nor_order(
     make_lab: LabMaker, tmp_path: Path, libcpg_program: Path, transport: str
 ) -> None:
     lab = managed_lab(make_lab, tmp_path, transport)

@@ -26,7 +26,7 @@ LEARNT_S = 2.0
 
 @pytest.mark.parametrize("transport", ["udp", "udpu"])
 @pytest.mark.parametrize("sealed", [False, True], ids=["open", "sealed"])
-def test_a_machine_that_is_off_is_gone(make_lab: LabMaker, tmp_path: Path, transport: str, sealed: bool) -> None:
+def test_a_powered_off_host_is_evicted(make_lab: LabMaker, tmp_path: Path, transport: str, sealed: bool) -> None:
     totem = {"silence": "1000"}
     if sealed:
         key = tmp_path / "key"
@@ -43,7 +43,7 @@ def test_a_machine_that_is_off_is_gone(make_lab: LabMaker, tmp_path: Path, trans
     assert "no longer answers: 2" in lab.node(1).log_text()
 
 
-def test_by_ipv6(make_lab: LabMaker) -> None:
+def test_host_failure_is_detected_over_ipv6(make_lab: LabMaker) -> None:
     totem = {"silence": "1000", "ip_version": "ipv6"}
     lab = make_lab("TTT", RingSettings("udp", 5405, "ff15::78", "fd00:78::{}", 64, SLOW_MS, 0, totem))
     lab.start()
@@ -54,7 +54,7 @@ def test_by_ipv6(make_lab: LabMaker) -> None:
     lab.wait_formed([lab.node(1), lab.node(2)], SOON_S)
 
 
-def test_who_is_cut_off_has_no_quorum_and_comes_back(make_lab: LabMaker) -> None:
+def test_an_isolated_node_loses_quorum_and_rejoins(make_lab: LabMaker) -> None:
     lab = make_lab("TTT", RingSettings(token_ms=SLOW_MS, token_coefficient_ms=0, totem={"silence": "1000"}))
     lab.start()
     lab.wait_formed()
@@ -66,7 +66,7 @@ def test_who_is_cut_off_has_no_quorum_and_comes_back(make_lab: LabMaker) -> None
     lab.wait_formed(timeout_s=SOON_S)
 
 
-def test_a_daemon_that_stands_still_is_waited_for(make_lab: LabMaker) -> None:
+def test_a_stalled_daemon_is_waited_for(make_lab: LabMaker) -> None:
     lab = make_lab("TTT", RingSettings(token_ms=SLOW_MS, token_coefficient_ms=0, totem={"silence": "1000"}))
     lab.start()
     lab.wait_formed()
@@ -81,7 +81,7 @@ def test_a_daemon_that_stands_still_is_waited_for(make_lab: LabMaker) -> None:
         assert "no longer answers" not in node.log_text()
 
 
-def test_the_manual_s_hook_keeps_a_machine_in_while_it_is_frozen(make_lab: LabMaker, tmp_path: Path) -> None:
+def test_the_documented_pause_hook_keeps_a_frozen_vm_in_the_ring(make_lab: LabMaker, tmp_path: Path) -> None:
     manual = (Path(__file__).parents[2] / "docs" / "maintenance.md").read_text()
     (hook,) = [text for text in re.findall(r"```sh\n(.*?)```", manual, re.DOTALL) if "thaw" in text]
     lab = make_lab("TTT", RingSettings(token_ms=SLOW_MS, token_coefficient_ms=0, totem={"silence": "1000"}))

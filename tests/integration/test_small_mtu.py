@@ -56,7 +56,7 @@ def test_a_node_with_a_small_mtu_stays_out(make_lab: LabMaker, kinds: str) -> No
     send_and_hear(small)
 
 
-def test_interfaces_that_are_alike_carry_fragments(make_lab: LabMaker) -> None:
+def test_interfaces_with_equal_mtu_carry_fragments(make_lab: LabMaker) -> None:
     lab = make_lab("TTT", RingSettings(totem={"netmtu": "9000"}))
     lab.start()
     lab.wait_formed(timeout_s=WAIT_S)

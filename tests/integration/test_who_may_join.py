@@ -70,7 +70,7 @@ def stolen(machine: Machine) -> Identity:
     return Identity.parse((machine.state / "identity").read_bytes())
 
 
-def test_a_used_ticket_lets_nobody_else_in(cluster: Cluster) -> None:
+def test_a_used_ticket_admits_no_other_node(cluster: Cluster) -> None:
     """Neither a new machine, nor one that shows what everybody may read of the node that used it."""
     ling = stolen(cluster.ling)
     assert code(cluster.used, new_identity(os.urandom)) == "used"
@@ -83,7 +83,7 @@ def test_a_used_ticket_lets_nobody_else_in(cluster: Cluster) -> None:
     assert shown["uses"][-1]["what"] == "was refused (duplicate)"
 
 
-def test_a_node_that_is_counted_gets_no_keys_by_its_ticket(cluster: Cluster) -> None:
+def test_a_voting_member_gets_no_keys_with_its_ticket(cluster: Cluster) -> None:
     assert code(cluster.used, stolen(cluster.ling), "ling") == "duplicate"
 
 
@@ -109,7 +109,7 @@ def test_a_revoked_ticket_lets_nobody_in(cluster: Cluster) -> None:
     assert code(revoked, new_identity(os.urandom)) == "revoked"
 
 
-def test_a_joining_node_gets_its_place_again_by_its_ticket(made: Cluster) -> None:
+def test_a_joining_node_recovers_its_reservation_with_its_ticket(made: Cluster) -> None:
     """Until it is counted, for it may have lost what it was told; but not when the ticket was revoked."""
     given, tope = parse_ticket(ticket(made.hake)), new_identity(os.urandom)
     with RawJoiner(given.contacts[0]) as first:
@@ -133,7 +133,7 @@ def test_a_joining_node_gets_its_place_again_by_its_ticket(made: Cluster) -> Non
     settled([made.hake, made.ling])
 
 
-def test_a_removed_node_learns_nothing_and_lets_nobody_in(made: Cluster) -> None:
+def test_a_removed_node_learns_nothing_and_cannot_admit_others(made: Cluster) -> None:
     """It has its old disk, and a ticket that it gave before."""
     hake, ling = made.hake, made.ling
     pike = made.machines.add("pike", 4)

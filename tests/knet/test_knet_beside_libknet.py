@@ -73,7 +73,7 @@ def test_packets_of_all_sizes(beside, protection):
 
 
 @pytest.mark.parametrize("model", MODELS[1:])
-def test_what_is_compressed(beside, model):
+def test_compressed_packets(beside, model):
     try:
         load(model)
     except ImportError as missing:
@@ -110,7 +110,7 @@ def test_a_restart_of_either_end(beside):
     assert all(goes_both_ways(ends, packet(bytes((count,)))) for count in range(100))
 
 
-def test_another_key(beside):
+def test_key_rotation_loses_nothing(beside):
     """Whoever goes first, nothing is lost."""
     ends = beside(protection=PROTECTIONS[-1])
     after = Protection("aes128", "sha1", KEY[::-1])
@@ -126,13 +126,13 @@ def test_another_key(beside):
     assert not ends.knet.dropped
 
 
-def test_both_find_out_how_much_a_link_carries(beside):
+def test_both_ends_discover_the_link_mtu(beside):
     ends = beside()
     assert ends.run_until(lambda: ends.theirs.status(0).mtu == 65535 - 28 - 26)
     assert ends.run_until(lambda: ends.link().mtu_bytes == 65535)
 
 
-def test_both_find_out_how_much_gets_through(beside):
+def test_both_ends_discover_the_path_mtu(beside):
     """Theirs takes twenty seconds to believe that the first probe is lost."""
     ends = beside(path_mtu=1400)
     assert ends.run_until(lambda: 1384 < ends.link().mtu_bytes <= 1400)

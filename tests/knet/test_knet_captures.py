@@ -34,7 +34,7 @@ def test_a_ping_of_a_real_node():
 
 
 @pytest.mark.parametrize(("name", "protection"), FILES.items())
-def test_each_datagram_opens_and_would_be_the_same_from_here(name, protection):
+def test_each_captured_datagram_decrypts_and_reencodes_identically(name, protection):
     cipher = make_cipher(protection, bytes)
     kinds = set()
     for captured_datagram in captured(name):
@@ -106,7 +106,7 @@ def test_a_node_that_listens_gets_each_message_once(name, protection):
         assert not node.knet.dropped
 
 
-def test_a_node_goes_along_to_another_key():
+def test_a_node_follows_a_key_rotation():
     """As the ring does: it opens both, then sends with the new one, then gives up the old one."""
     datagrams = captured("knet-rekey")
     network = Network(3, protection=AES256, start=False)

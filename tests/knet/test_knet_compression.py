@@ -23,7 +23,7 @@ def model(request):
 
 @given(part=st.binary(max_size=300), times=st.integers(1, 200), level=st.integers(-(2**31), 2**31 - 1))
 @settings(max_examples=30)
-def test_what_is_compressed_comes_out(model, part, times, level):
+def test_compression_round_trips(model, part, times, level):
     data = part * times
     compressed = load(model).compress(data, usual_level(model, level))
     assert Expander().expand(compressed, MODELS.index(model)) == data
@@ -38,13 +38,13 @@ def test_the_usual_level_makes_packets_smaller(model):
     assert network.nodes[2].heard == [(data, 1)]
 
 
-def test_what_does_not_become_smaller_goes_as_it_is(model):
+def test_incompressible_data_is_sent_uncompressed(model):
     network = Network(2, compression=model, compression_threshold=1)
     noise = packet(network.random.randbytes(1000))
     assert network.nodes[1].say(noise)[0].endswith(noise)
 
 
-def test_what_is_too_long_or_cut_off_is_dropped(model):
+def test_oversized_or_truncated_data_is_dropped(model):
     number, compression, expander = MODELS.index(model), load(model), Expander()
     level = usual_level(model, 0)
     most = compression.compress(bytes(PACKET_SIZE_MAX), level)
@@ -66,6 +66,6 @@ def test_noise_is_dropped_or_small(model, noise):
 
 
 @pytest.mark.parametrize("number", [0, len(MODELS), 255])
-def test_models_that_nobody_knows(number):
+def test_unknown_compression_models_are_rejected(number):
     with pytest.raises(BadPacket, match="cannot read"):
         Expander().expand(b"x", number)

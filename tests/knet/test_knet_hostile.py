@@ -82,7 +82,7 @@ def kept_bytes(peer):
     return sum(sum(map(sys.getsizeof, filter(None, each._parts))) for each in peer._unfinished.values())
 
 
-def test_parts_without_end_take_no_more_than_their_share():
+def test_endless_fragments_use_bounded_memory():
     network = Network(3)
     node = network.nodes[1]
     for number in range(1, 3000):
@@ -93,7 +93,7 @@ def test_parts_without_end_take_no_more_than_their_share():
     assert kept_bytes(peer) <= UNFINISHED_MAX * (PACKET_SIZE_MAX + 255 * 64)
 
 
-def test_one_node_that_has_gone_mad_does_not_harm_what_others_send():
+def test_a_misbehaving_node_does_not_affect_other_senders():
     """Its parts, numbers and pings are its own."""
     network = Network(3)
     node, random = network.nodes[1], network.random
@@ -118,7 +118,7 @@ def test_one_node_that_has_gone_mad_does_not_harm_what_others_send():
 
 
 @pytest.mark.parametrize("protection", [OPEN, AES256])
-def test_a_node_cannot_speak_from_where_it_does_not_live(protection):
+def test_packets_from_a_wrong_source_address_are_dropped(protection):
     network = Network(3, links=2, protection=protection)
     node = network.nodes[1]
     (datagram,) = network.nodes[2].knet.wrap(packet(b"x"), None, network.now)
@@ -131,7 +131,7 @@ def test_a_node_cannot_speak_from_where_it_does_not_live(protection):
 
 @given(data=st.lists(st.tuples(st.integers(0, 255), st.binary(max_size=60)), max_size=20))
 @settings(max_examples=300)
-def test_any_bytes_after_a_good_beginning_are_borne(data):
+def test_arbitrary_bytes_after_a_valid_header_are_tolerated(data):
     """And the reasons for which something is dropped do not become more and more."""
     network = Network(2, start=False)
     node = network.nodes[1]
@@ -143,7 +143,7 @@ def test_any_bytes_after_a_good_beginning_are_borne(data):
     assert len(node.knet.dropped) < 20
 
 
-def test_answers_are_no_longer_than_questions():
+def test_replies_are_no_larger_than_requests():
     """Who asks in another's name cannot have him flooded."""
     network = Network(2)
     node = network.nodes[1]

@@ -54,7 +54,7 @@ def test_pongs_that_are_far_apart_do_not_bring_a_link_up():
     assert not network.nodes[1].link(2).up
 
 
-def test_a_link_that_falls_silent_is_doubted_then_down_and_comes_back():
+def test_a_silent_link_is_suspected_then_down_and_recovers():
     network = Network(2)
     link = network.nodes[1].link(2)
     assert link.works_both_ways
@@ -81,7 +81,7 @@ def test_a_link_that_carries_only_one_way_is_down_at_both_ends():
     assert not network.nodes[2].link(1).up
 
 
-def test_a_link_that_is_seldom_asked_about_stays_up():
+def test_a_link_with_a_long_ping_interval_stays_up():
     """`knet_ping_interval` alone was raised, beyond the timeout."""
     network = Network(2, link={"ping_interval_s": 5.0})
     network.wait(60)
@@ -90,7 +90,7 @@ def test_a_link_that_is_seldom_asked_about_stays_up():
 
 
 @given(st.floats(0, 1e9))
-def test_an_answer_that_takes_no_time_counts(now):
+def test_a_pong_with_zero_latency_counts(now):
     """Clocks go over the wire in whole nanoseconds."""
     network = Network(2, start=False)
     network.now = now
@@ -102,7 +102,7 @@ def test_an_answer_that_takes_no_time_counts(now):
 
 
 @pytest.mark.parametrize("misses_something", [False, True])
-def test_who_stood_still_does_not_blame_its_links(misses_something):
+def test_a_stalled_node_does_not_mark_its_links_down(misses_something):
     network = Network(2)
     stopped, other = network.nodes[1], network.nodes.pop(2)
     network.now += 10
@@ -119,7 +119,7 @@ def test_who_stood_still_does_not_blame_its_links(misses_something):
     assert stopped.link(2).counts.downs == 1
 
 
-def test_a_peer_that_never_answers_is_asked_at_leisure():
+def test_an_unresponsive_peer_is_pinged_at_the_normal_interval():
     network = Network(3, start=False)
     del network.nodes[3]
     network.wait(10)
@@ -129,7 +129,7 @@ def test_a_peer_that_never_answers_is_asked_at_leisure():
     assert len(to_3) == pytest.approx(100 / PING_INTERVAL_S, rel=0.1)
 
 
-def test_a_node_that_is_not_there_does_not_make_datagrams_smaller():
+def test_an_absent_node_does_not_reduce_the_mtu():
     network = Network(3, start=False)
     del network.nodes[3]
     network.wait(3)
@@ -152,7 +152,7 @@ def test_a_peer_that_restarts_is_heard_at_once():
         assert heard(network.nodes[2]) == [b"welcome"]
 
 
-def test_a_node_that_restarts_soon_knows_at_once_that_it_is_heard():
+def test_a_quickly_restarted_node_sees_its_links_up_at_once():
     """The others have not noticed that it was away; in a large ring their next regular pings are seconds apart."""
     network = Network(2, link={"ping_interval_s": 3.0, "ping_timeout_s": 6.0})
     network.wait(10)
@@ -164,7 +164,7 @@ def test_a_node_that_restarts_soon_knows_at_once_that_it_is_heard():
     assert network.nodes[1].link(2).counts.downs == 0
 
 
-def test_a_restart_behind_a_cut_is_made_up_for():
+def test_a_restart_during_a_link_outage_is_recovered_from():
     """Nobody could say that the numbers begin again, and they are just those that were heard last."""
     network = Network(3)
     for _ in range(200):
@@ -183,7 +183,7 @@ def test_a_restart_behind_a_cut_is_made_up_for():
     assert heard(network.nodes[2]) == [b"after"]
 
 
-def test_the_last_word_counts_whatever_was_sent_before():
+def test_the_last_will_is_accepted_regardless_of_sequence_numbers():
     network = Network(2)
     node = network.nodes[1]
     for _ in range(10):
@@ -225,7 +225,7 @@ def test_active_takes_all_and_each_packet_counts_once():
     assert used(network.nodes[1]) == [0, 2]
 
 
-def test_rr_takes_turns_and_passes_over_what_is_doubted():
+def test_rr_alternates_and_skips_suspect_links():
     network = Network(2, links=3, mode=LinkMode.RR)
     node = network.nodes[1]
     turns = [used(node) for _ in range(6)]
@@ -238,7 +238,7 @@ def test_rr_takes_turns_and_passes_over_what_is_doubted():
 
 
 @pytest.mark.parametrize("mode", LinkMode)
-def test_all_links_are_used_while_the_ring_misses_something(mode):
+def test_all_links_are_used_while_the_ring_has_gaps(mode):
     network = Network(2, links=3, mode=mode)
     node = network.nodes[1]
     node.say(packet(b"", PacketType.HEARTBEAT, STALLED))
@@ -282,7 +282,7 @@ def test_links_and_nodes_come_and_go_by_configuration():
 # Many
 
 
-def test_hundreds_of_links_cost_a_datagram_nothing():
+def test_hundreds_of_links_add_no_per_datagram_cost():
     """Counted, not timed: what is due is looked for some times a second, however many links there are."""
     network = Network(8, links=8, start=False)
     node = network.nodes[1]
@@ -306,7 +306,7 @@ def test_hundreds_of_links_cost_a_datagram_nothing():
 
 @given(path=st.integers(576, 9000), interface=st.sampled_from([1500, 9000]))
 @settings(max_examples=30)
-def test_the_size_that_gets_through_is_found(path, interface):
+def test_path_mtu_is_discovered(path, interface):
     network = Network(2, start=False)
     network.mtu[0] = path
     for node in network.nodes.values():
@@ -321,7 +321,7 @@ def test_the_size_that_gets_through_is_found(path, interface):
 
 @given(first=st.integers(1000, 1500), then=st.integers(576, 1500))
 @settings(max_examples=30)
-def test_a_path_that_carries_less_or_more_later(first, then):
+def test_path_mtu_changes_are_detected(first, then):
     """Pings get through all the while."""
     network = Network(2, start=False)
     network.mtu[0] = first
@@ -338,7 +338,7 @@ def test_a_path_that_carries_less_or_more_later(first, then):
     assert then - 16 < node.link(2).mtu_bytes <= then
 
 
-def test_sizes_are_found_though_datagrams_are_lost():
+def test_path_mtu_is_discovered_despite_packet_loss():
     network = Network(2, links=1, start=False, seed=3)
     network.mtu[0] = 1400
     network.loss = 0.1
@@ -352,7 +352,7 @@ def test_sizes_are_found_though_datagrams_are_lost():
     ("protection", "ipv6", "room"),
     [(OPEN, False, 1446), (AES256, False, 1397), (AES256, True, 1365)],
 )
-def test_a_datagram_has_as_much_room_as_those_of_real_nodes(protection, ipv6, room):
+def test_payload_size_matches_corosync(protection, ipv6, room):
     network = Network(2, protection=protection, ipv6=ipv6)
     node = network.nodes[1]
     assert node.knet.payload_bytes(node.link(2)) == room
@@ -362,7 +362,7 @@ def test_a_datagram_has_as_much_room_as_those_of_real_nodes(protection, ipv6, ro
     assert max(size for *_, size in network.sent) <= 1500
 
 
-def test_a_size_that_is_set_is_taken_and_given_up_by_configuration():
+def test_a_configured_mtu_is_applied_and_can_be_removed():
     network = Network(2, link={"mtu_bytes": 1000})
     node = network.nodes[1]
     assert node.link(2).mtu_bytes == 1000
@@ -374,7 +374,7 @@ def test_a_size_that_is_set_is_taken_and_given_up_by_configuration():
     assert node.link(2).mtu_bytes == 1000
 
 
-def test_an_interface_that_carries_less_is_believed_at_once():
+def test_a_lower_interface_mtu_applies_at_once():
     network = Network(2)
     node = network.nodes[1]
     node.knet.interface_carries(0, 1200, network.now)
@@ -386,7 +386,7 @@ def test_an_interface_that_carries_less_is_believed_at_once():
 
 
 @pytest.mark.parametrize("mtu", [68, 74])
-def test_an_interface_that_carries_next_to_nothing_ends_no_daemon(mtu):
+def test_a_tiny_interface_mtu_does_not_stop_the_daemon(mtu):
     network = Network(2, protection=Protection("none", "sha1", bytes(256)))
     node = network.nodes[1]
     node.knet.interface_carries(0, mtu, network.now)
@@ -394,7 +394,7 @@ def test_an_interface_that_carries_next_to_nothing_ends_no_daemon(mtu):
     assert node.knet.dropped == {"too long to be sent": 1}
 
 
-def test_a_link_tells_how_many_of_its_pings_are_lost():
+def test_a_link_reports_its_ping_loss():
     network = Network(2)
     link = network.nodes[1].link(2)
     assert link.losses.share == 0
@@ -407,7 +407,7 @@ def test_a_link_tells_how_many_of_its_pings_are_lost():
     assert link.losses.share < 0.01
 
 
-def test_an_answer_to_no_question_changes_nothing():
+def test_an_unsolicited_reply_changes_nothing():
     network = Network(2)
     link = network.nodes[1].link(2)
     link.probe_answered(0, network.now, network.nodes[1].knet)

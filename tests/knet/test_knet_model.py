@@ -131,7 +131,7 @@ def test_packets_come_once_and_whole_or_not_at_all(steps, mode, protection, comp
     after=st.sampled_from([OPEN, Protection("none", "sha1", OTHER_KEY), Protection("aes128", "sha256", OTHER_KEY)]),
 )
 @settings(max_examples=30)
-def test_a_change_of_protection_loses_nothing(order, before, after):
+def test_a_crypto_change_loses_nothing(order, before, after):
     """First all open the new one as well, then one after the other sends with it, then the old one goes."""
     network = Network(3, protection=before)
     ledger = Ledger(network)

@@ -19,7 +19,7 @@ def after(number, steps):
 
 
 @given(first=numbers, told=st.booleans())
-def test_a_node_that_starts_hears_one_that_has_long_been_there(first, told):
+def test_a_new_node_accepts_any_initial_sequence_number(first, told):
     peer = Peer(2)
     if told:
         peer.has_sent(first)
@@ -27,7 +27,7 @@ def test_a_node_that_starts_hears_one_that_has_long_been_there(first, told):
 
 
 @given(first=numbers, steps=st.lists(st.integers(1, 3000), min_size=1, max_size=60), data=st.data())
-def test_numbers_that_begin_again_lose_and_repeat_nothing(first, steps, data):
+def test_sequence_restart_loses_and_repeats_nothing(first, steps, data):
     """Also with losses, and when each message comes twice, the second time late."""
     peer = Peer(2)
     sent, late = first, []
@@ -41,7 +41,7 @@ def test_numbers_that_begin_again_lose_and_repeat_nothing(first, steps, data):
 
 
 @given(st.permutations(range(40)), numbers)
-def test_what_is_overtaken_still_counts(order, first):
+def test_reordered_packets_are_accepted_once(order, first):
     peer = Peer(2)
     peer.take(first)
     assert all(peer.take(after(first, 1 + step)) for step in order)
@@ -49,7 +49,7 @@ def test_what_is_overtaken_still_counts(order, first):
 
 
 @given(before=numbers, start=st.integers(1, 20))
-def test_a_restart_that_was_told_costs_nothing(before, start):
+def test_an_announced_restart_loses_nothing(before, start):
     peer = Peer(2)
     for step in range(20):
         peer.take(after(before, step))
@@ -58,7 +58,7 @@ def test_a_restart_that_was_told_costs_nothing(before, start):
 
 
 @given(before=numbers, start=numbers)
-def test_after_a_restart_that_was_missed_only_numbers_heard_lately_are_refused(before, start):
+def test_after_a_missed_restart_only_recent_numbers_are_rejected(before, start):
     peer = Peer(2)
     heard = {after(before, step) for step in range(50)}
     assert all(peer.take(number) for number in sorted(heard, key=lambda number: (number - before) % SEQUENCE_MAX))
@@ -66,7 +66,7 @@ def test_after_a_restart_that_was_missed_only_numbers_heard_lately_are_refused(b
     assert [number for number in again if not peer.take(number)] == [number for number in again if number in heard]
 
 
-def test_who_gets_few_messages_does_not_lose_count():
+def test_sparse_sequence_numbers_are_accepted():
     peer = Peer(2)
     number = 1
     for _ in range(50):
@@ -76,7 +76,7 @@ def test_who_gets_few_messages_does_not_lose_count():
             peer.has_sent(number)
 
 
-def test_a_late_word_about_the_last_number_changes_nothing():
+def test_a_late_sequence_number_report_changes_nothing():
     peer = Peer(2)
     assert peer.take(30000)
     peer.has_sent(20000)
@@ -85,7 +85,7 @@ def test_a_late_word_about_the_last_number_changes_nothing():
 
 
 @pytest.mark.parametrize("order", list(permutations((1, 2, 3))))
-def test_parts_make_a_whole_in_any_order_and_once(order):
+def test_fragments_are_reassembled_once_in_any_order(order):
     peer = Peer(2)
     parts = {1: b"one ", 2: b"two ", 3: b"three"}
     made = [peer.add_fragment(7, 3, position, parts[position]) for position in order for _ in range(2)]
@@ -94,14 +94,14 @@ def test_parts_make_a_whole_in_any_order_and_once(order):
     assert not peer.take(7)
 
 
-def test_a_part_that_is_missing_or_has_no_place_makes_nothing():
+def test_a_missing_or_invalid_fragment_yields_no_packet():
     peer = Peer(2)
     made = [peer.add_fragment(7, 3, position, b"x") for position in (0, 1, 2, 4, 255, 1, 2)]
     assert made == [None] * 7
     assert peer.add_fragment(7, 3, 3, b"x") == b"xxx"
 
 
-def test_parts_of_two_messages_are_never_mixed():
+def test_fragments_of_two_messages_are_never_mixed():
     """A node was killed while it sent number 7, and later sends another one."""
     peer = Peer(2)
     assert peer.add_fragment(7, 2, 1, b"old") is None
@@ -113,7 +113,7 @@ def test_parts_of_two_messages_are_never_mixed():
     assert peer.add_fragment(8, 2, 2, b"er") == b"older"
 
 
-def test_what_is_too_long_is_given_up():
+def test_an_oversized_message_is_dropped():
     peer = Peer(2)
     half = bytes(PACKET_SIZE_MAX // 2)
     assert peer.add_fragment(7, 2, 1, half) is None

@@ -21,7 +21,7 @@ def knet(nodeid: int, protection: Protection) -> Knet:
 
 
 @pytest.mark.parametrize("cipher", ["none", "aes128"])
-def test_pings_under_a_key_are_strange_to_a_node_without_one(cipher: str) -> None:
+def test_a_node_without_a_key_drops_encrypted_pings(cipher: str) -> None:
     """It can take anything for clear, and would answer."""
     mine, theirs = knet(1, OPEN), knet(2, Protection(cipher, "sha1", bytes(128)))
     strange: list[bytes] = []

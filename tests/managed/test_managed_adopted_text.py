@@ -108,7 +108,7 @@ def adopted(text: str, transport: TransportKind) -> tuple[str, list[str]]:
     return adopted_text(text, configuration, nodes, cluster_id=CLUSTER_ID, transport=transport)
 
 
-def test_all_but_what_knet_alone_has_stays() -> None:
+def test_everything_but_knet_only_settings_is_kept() -> None:
     text, left_out = adopted(PCS, TransportKind.UDPU)
     configuration = loaded(text)
     expected = MANAGED
@@ -132,7 +132,7 @@ def test_all_but_what_knet_alone_has_stays() -> None:
         ("crypto_cipher: chacha20", "chacha20"),
     ],
 )
-def test_it_is_sealed_whatever_the_ring_was(given: str, suite: str) -> None:
+def test_the_adopted_configuration_is_always_encrypted(given: str, suite: str) -> None:
     text = f"""\
 totem {{
  version: 2
@@ -162,6 +162,6 @@ def test_multicast_over_ipv6() -> None:
     assert configuration.transport.ipv6
 
 
-def test_link_0_is_the_one_that_is_left() -> None:
+def test_adoption_requires_link_0() -> None:
     with pytest.raises(OperatorError, match="node n1 has no ring0_addr"):
         adopted(PCS.replace("ring0_addr", "ring2_addr"), TransportKind.UDPU)

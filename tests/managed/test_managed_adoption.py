@@ -63,7 +63,7 @@ def test_a_code_is_read_as_it_was_printed() -> None:
         Go(OTHER),
     ],
 )
-def test_only_who_has_the_code_is_heard(message: Message) -> None:
+def test_only_messages_with_the_right_code_are_accepted(message: Message) -> None:
     data = encode(SECRET, 7, message)
     assert decode(SECRET, 7, data) == message
     if isinstance(message, Here):
@@ -75,12 +75,12 @@ def test_only_who_has_the_code_is_heard(message: Message) -> None:
 
 
 @given(st.binary(max_size=200))
-def test_whatever_comes_is_refused_in_one_way(data: bytes) -> None:
+def test_garbage_raises_only_the_expected_errors(data: bytes) -> None:
     with pytest.raises((BadPacket, WrongCode)):
         decode(SECRET, 1, data)
 
 
-def test_the_key_is_for_each_node_alone() -> None:
+def test_the_key_is_encrypted_for_each_node_separately() -> None:
     one = leader()
     one.receive(2, card(2))
     assert one.next_offer() is None
@@ -95,7 +95,7 @@ def test_the_key_is_for_each_node_alone() -> None:
     assert KEYS not in encode(SECRET, 1, offer)
 
 
-def test_only_what_all_have_now_counts() -> None:
+def test_only_acks_of_the_current_offer_count() -> None:
     one = leader()
     for number in (2, 3):
         one.receive(number, card(number))

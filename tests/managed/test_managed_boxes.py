@@ -63,7 +63,7 @@ def test_two_boxes_with_the_same_content_have_nothing_in_common() -> None:
 
 
 @pytest.mark.parametrize("key", [b"", bytes(31), bytes(32), b"\1" + bytes(31)])
-def test_public_keys_that_are_none(key: bytes) -> None:
+def test_invalid_public_keys_are_rejected(key: bytes) -> None:
     """Also those for which every secret is the same."""
     with pytest.raises(BadPacket):
         seal_box(ALICE, key, b"data", b"", random_of(b"1"))
@@ -74,14 +74,14 @@ def test_public_keys_that_are_none(key: bytes) -> None:
             open_box(BOB, ALICE.public_key, bytes(box), b"")
 
 
-def test_a_box_has_a_largest_size() -> None:
+def test_box_size_is_limited() -> None:
     box = seal_box(ALICE, BOB.public_key, bytes(BOX_DATA_MAX), b"", random_of(b"1"))
     assert len(open_box(BOB, ALICE.public_key, box, b"")) == BOX_DATA_MAX
     with pytest.raises(ValueError, match="do not fit"):
         seal_box(ALICE, BOB.public_key, bytes(BOX_DATA_MAX + 1), b"", random_of(b"1"))
 
 
-def test_a_box_for_each() -> None:
+def test_each_recipient_gets_its_own_box() -> None:
     boxes = seal_boxes(ALICE, {2: BOB.public_key, 3: EVE.public_key}, b"ring", b"c", random_of(b"1"))
     assert {
         nodeid: open_box(owner, ALICE.public_key, boxes[nodeid], b"c") for nodeid, owner in ((2, BOB), (3, EVE))
@@ -91,7 +91,7 @@ def test_a_box_for_each() -> None:
     }
 
 
-def test_a_box_made_by_another_implementation_of_the_chapter() -> None:
+def test_a_box_from_an_independent_implementation_opens() -> None:
     """The construction spelt out once more, with the primitives alone."""
     from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -109,13 +109,13 @@ def test_a_box_made_by_another_implementation_of_the_chapter() -> None:
     assert seal_box(ALICE, BOB.public_key, b"data", b"context", lambda size: b"e" * size) == box
 
 
-def test_an_identity_survives_its_file() -> None:
+def test_an_identity_round_trips_through_its_file() -> None:
     assert Identity.parse(ALICE.to_bytes()) == ALICE
 
 
 @given(data=st.one_of(st.binary(max_size=200), st.text(max_size=100).map(str.encode)))
 @settings(max_examples=60)
-def test_what_is_no_identity(data: bytes) -> None:
+def test_invalid_identity_files_are_rejected(data: bytes) -> None:
     with pytest.raises(BadIdentity):
         Identity.parse(data)
 
@@ -135,7 +135,7 @@ def test_damaged_identities_are_not_used(old: bytes, new: bytes) -> None:
         Identity.parse(data + b" " * 5000)
 
 
-def test_a_node_for_which_there_can_be_no_box_is_named() -> None:
+def test_a_node_with_an_unusable_public_key_is_named() -> None:
     with pytest.raises(BadPacket, match="node 7"):
         seal_boxes(ALICE, {2: BOB.public_key, 7: bytes(32)}, b"x", b"", random_of(b"1"))
 

@@ -105,7 +105,7 @@ def pair(net: Net) -> tuple[Party, Party]:
     return stale, member
 
 
-def test_a_stale_node_takes_what_the_member_hands_over() -> None:
+def test_a_stale_node_fetches_the_configuration_from_a_member() -> None:
     net = Net()
     stale, member = pair(net)
     stale.machine.behind(2, 8, net.now)
@@ -120,7 +120,7 @@ def test_a_stale_node_takes_what_the_member_hands_over() -> None:
 
 @given(st.integers(0, 2**32), st.sampled_from((0.0, 0.2, 0.5)), st.integers(1, 60_000))
 @settings(max_examples=25)
-def test_it_arrives_over_any_network_that_lets_something_through(seed: int, loss: float, size: int) -> None:
+def test_catch_up_completes_over_a_lossy_network(seed: int, loss: float, size: int) -> None:
     net = Net(seed, loss)
     stale, member = pair(net)
     member.handed = Handover(net.random.randbytes(size), None)
@@ -129,7 +129,7 @@ def test_it_arrives_over_any_network_that_lets_something_through(seed: int, loss
     assert stale.taken == [(2, member.handed)]
 
 
-def test_much_more_than_one_box_arrives() -> None:
+def test_data_larger_than_one_box_is_transferred() -> None:
     net = Net()
     stale, member = pair(net)
     member.handed = Handover(net.random.randbytes(300_000), b"keys")
@@ -138,7 +138,7 @@ def test_much_more_than_one_box_arrives() -> None:
     assert stale.taken == [(2, member.handed)]
 
 
-def test_who_is_silent_is_not_asked_for_ever() -> None:
+def test_an_unresponsive_member_is_not_asked_forever() -> None:
     net = Net()
     stale, _ = pair(net)
     net.add(3, 9)
@@ -153,7 +153,7 @@ def test_who_is_silent_is_not_asked_for_ever() -> None:
     assert [nodeid for nodeid, _ in stale.taken] == [2, 3], "and it is asked again when it has still newer things"
 
 
-def test_who_has_nothing_newer_says_so() -> None:
+def test_a_member_with_nothing_newer_says_so() -> None:
     net = Net()
     stale, member = pair(net)
     member.version = 4
@@ -164,7 +164,7 @@ def test_who_has_nothing_newer_says_so() -> None:
     assert stale.machine.next_deadline() == inf
 
 
-def test_who_was_refused_with_the_newest_version_lacks_its_keys_and_is_handed_them_once() -> None:
+def test_a_current_node_without_keys_receives_them_once() -> None:
     net = Net()
     stale, member = pair(net)
     member.version = stale.version
@@ -174,7 +174,7 @@ def test_who_was_refused_with_the_newest_version_lacks_its_keys_and_is_handed_th
     assert stale.machine.next_deadline() == inf
 
 
-def test_what_is_not_in_force_after_a_while_is_asked_for_again() -> None:
+def test_an_unapplied_version_is_fetched_again() -> None:
     net = Net()
     stale, _ = pair(net)
     stale.enforces = False
@@ -187,7 +187,7 @@ def test_what_is_not_in_force_after_a_while_is_asked_for_again() -> None:
     assert stale.machine.next_deadline() == inf
 
 
-def test_a_node_that_the_own_configuration_does_not_know_is_not_believed() -> None:
+def test_an_unlisted_sender_is_not_trusted() -> None:
     net = Net()
     stale, _ = pair(net)
     del stale.known[2]
@@ -197,7 +197,7 @@ def test_a_node_that_the_own_configuration_does_not_know_is_not_believed() -> No
     assert net.sent == 0
 
 
-def test_a_node_that_is_not_listed_is_told_nothing() -> None:
+def test_an_unlisted_node_is_sent_nothing() -> None:
     """Not even in the open: it may have an old key of the ring, and no more."""
     net = Net()
     stale, member = pair(net)
@@ -207,7 +207,7 @@ def test_a_node_that_is_not_listed_is_told_nothing() -> None:
     assert stale.taken == []
 
 
-def test_the_key_of_the_ring_alone_makes_nobody_a_member() -> None:
+def test_the_ring_key_alone_cannot_impersonate_a_member() -> None:
     """Somebody with the cluster's key, but not with node 2's own, answers in its name."""
     net = Net()
     stale, _ = pair(net)
@@ -219,7 +219,7 @@ def test_the_key_of_the_ring_alone_makes_nobody_a_member() -> None:
     assert any("cannot use the configuration" in line for line in stale.logged)
 
 
-def test_an_answer_to_an_old_question_is_no_answer() -> None:
+def test_a_reply_to_an_old_request_is_ignored() -> None:
     net = Net()
     stale, _ = pair(net)
     recorded: list[tuple[int, int, bytes]] = []
@@ -238,7 +238,7 @@ def test_an_answer_to_an_old_question_is_no_answer() -> None:
     assert stale.taken == []
 
 
-def test_without_own_keys_the_seal_must_do_and_no_ring_keys_travel() -> None:
+def test_without_node_keys_no_ring_keys_are_transferred() -> None:
     net = Net()
     stale, member = net.add(1, 5, keys=False), net.add(2, 8, keys=False)
     stale.machine.behind(2, 8, net.now)
@@ -248,7 +248,7 @@ def test_without_own_keys_the_seal_must_do_and_no_ring_keys_travel() -> None:
 
 
 @pytest.mark.parametrize("who", ["asker", "owner"])
-def test_with_own_keys_an_open_parcel_is_refused(who: str) -> None:
+def test_with_node_keys_an_unencrypted_parcel_is_rejected(who: str) -> None:
     one, two = new_identity(random.Random(1).randbytes), new_identity(random.Random(2).randbytes)
     make = random.Random(3).randbytes
     if who == "asker":
@@ -261,7 +261,7 @@ def test_with_own_keys_an_open_parcel_is_refused(who: str) -> None:
 
 @given(st.data())
 @settings(max_examples=30)
-def test_a_parcel_that_was_changed_does_not_open(data: st.DataObject) -> None:
+def test_a_tampered_parcel_is_rejected(data: st.DataObject) -> None:
     one, two = new_identity(random.Random(1).randbytes), new_identity(random.Random(2).randbytes)
     parcel = wrap(
         Handover(random.Random(4).randbytes(70_000), None), two, one.public_key, b"c", random.Random(3).randbytes
@@ -282,7 +282,7 @@ def test_a_parcel_that_was_changed_does_not_open(data: st.DataObject) -> None:
 
 
 @given(st.binary(max_size=1200))
-def test_whatever_is_heard_nothing_breaks(body: bytes) -> None:
+def test_arbitrary_input_does_no_harm(body: bytes) -> None:
     net = Net()
     stale, _ = pair(net)
     stale.machine.behind(2, 8, net.now)
@@ -305,7 +305,7 @@ def test_pieces_of_an_endless_parcel_are_not_kept() -> None:
     assert fetch.first_missing() == 0
 
 
-def test_a_flood_of_questions_gets_few_answers() -> None:
+def test_replies_to_a_request_flood_are_rate_limited() -> None:
     net = Net()
     _, member = pair(net)
     member.handed = Handover(net.random.randbytes(60_000), None)
@@ -316,7 +316,7 @@ def test_a_flood_of_questions_gets_few_answers() -> None:
     assert net.sent <= BURST_PIECES + 0.5 * 200
 
 
-def test_a_no_of_somebody_else_ends_nothing() -> None:
+def test_a_rejection_from_another_node_does_not_end_the_fetch() -> None:
     net = Net()
     stale, _ = pair(net)
     stale.machine.behind(2, 8, net.now)

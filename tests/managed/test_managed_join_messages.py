@@ -51,7 +51,7 @@ OPTIONAL: dict[type, tuple[str, ...]] = {
 
 
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda message: type(message).__name__)
-def test_there_and_back(message: Message) -> None:
+def test_messages_round_trip(message: Message) -> None:
     data = encode(message)
     assert int.from_bytes(data[:4], "big") == len(data) - 4
     assert decode(data[4:]) == message
@@ -76,7 +76,7 @@ def test_every_field_is_needed_and_checked(message: Message) -> None:
 
 @given(st.binary(max_size=300))
 @settings(max_examples=100)
-def test_other_bytes(data: bytes) -> None:
+def test_arbitrary_bytes_are_rejected(data: bytes) -> None:
     with pytest.raises(BadPacket):
         decode(data)
 
@@ -90,7 +90,7 @@ def test_other_bytes(data: bytes) -> None:
     st.sampled_from(["hello", "probe", "report", "reserved", "refused", "prove", "proof", "other"]),
 )
 @settings(max_examples=150)
-def test_other_maps(value: object, word: str) -> None:
+def test_arbitrary_maps_are_rejected_or_round_trip(value: object, word: str) -> None:
     fields = value if isinstance(value, dict) else {"members": value, "reasons": value, "problems": value}
     try:
         message = decode(msgpack.packb({**fields, "do": word}))

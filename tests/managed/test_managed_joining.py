@@ -81,7 +81,7 @@ def test_a_join_from_end_to_end() -> None:
     assert world.changes == ["join"]
 
 
-def test_counted_once_it_is_a_member() -> None:
+def test_a_joiner_gets_its_votes_once_it_is_a_member() -> None:
     """One vote at a time: then every majority before has a node in common with every majority after."""
     world = World()
     conversation(world, world.issue(votes=3), votes=3).run()
@@ -99,7 +99,7 @@ def test_counted_once_it_is_a_member() -> None:
     assert completing.decide(40.0) is None
 
 
-def test_what_is_refused_again_and_again_is_tried_less_and_less_often() -> None:
+def test_repeated_rejections_back_off() -> None:
     """Until something changes: each try leaves a line in the history."""
     world = World()
     conversation(world, world.issue(), votes=1).run()
@@ -131,7 +131,7 @@ def test_two_node_ends_with_the_vote_of_the_third_node() -> None:
     assert not world.configuration.quorum.wait_for_all
 
 
-def test_what_another_change_has_settled_meanwhile_is_not_settled_again() -> None:
+def test_a_step_completed_by_another_change_is_not_repeated() -> None:
     """Two members may think of it at the same time; the slower one composes its change from the other one's."""
     world = World()
     conversation(world, world.issue(votes=2), votes=2).run()
@@ -153,7 +153,7 @@ def test_what_another_change_has_settled_meanwhile_is_not_settled_again() -> Non
     assert [node.nodeid for node in loaded(abort.edit(joining, 3)).nodes] == [1]
 
 
-def test_a_node_that_has_votes_already_keeps_its_place_however_long_it_is_away() -> None:
+def test_a_voting_node_stays_listed_however_long_it_is_offline() -> None:
     world = World()
     conversation(world, world.issue(votes=2), votes=2).run()
     world.text = Completion("count", 2, "n2", 1, joins=True).edit(world.text, 3)
@@ -203,7 +203,7 @@ def steps_of_a_join() -> int:
 
 @pytest.mark.parametrize("step", range(steps_of_a_join()))
 @pytest.mark.parametrize("dies", ["joiner", "member", "both", "connection"])
-def test_r06_cut_at_every_step_then_tried_again(step: int, dies: str) -> None:
+def test_r06_interrupted_at_every_step_then_retried(step: int, dies: str) -> None:
     """The cluster keeps its quorum, and a retry with the same ticket succeeds, whoever died when."""
     world = World()
     ticket = world.issue()
@@ -229,7 +229,7 @@ def test_r06_cut_at_every_step_then_tried_again(step: int, dies: str) -> None:
 
 
 @pytest.mark.parametrize("step", range(steps_of_a_join()))
-def test_r06_cut_and_never_tried_again_leaves_nothing(step: int) -> None:
+def test_r06_an_abandoned_join_leaves_nothing(step: int) -> None:
     world = World()
     before = world.configuration
     talk = conversation(world, world.issue())
@@ -292,7 +292,7 @@ def test_unreachable_changes_nothing() -> None:
     assert world.text == before
 
 
-def test_a_rejected_change_is_told() -> None:
+def test_a_rejected_change_is_reported() -> None:
     world = World(refuses="n1: no")
     assert refusal(conversation(world, world.issue())) == Fail("rejected", ("n1: no",))
 
@@ -345,7 +345,7 @@ def test_r07_duplicates_are_refused_before_anything_changes(change: dict[str, ob
     assert isinstance(conversation(world, ticket).run(), Finish)
 
 
-def test_nobody_is_told_what_is_just_being_undone() -> None:
+def test_a_pending_abort_completes_before_the_retry() -> None:
     """A joiner that died with its place and comes again at once: first the old try is undone."""
     world = World()
     ticket = world.issue()
@@ -384,7 +384,7 @@ def _owners(world: World) -> list[tuple[str, bytes | None]]:
     return [(ticket.state(NOW), ticket.used_by) for ticket in world.tickets.all()]
 
 
-def test_of_several_that_bring_one_ticket_at_once_one_gets_in() -> None:
+def test_concurrent_joins_with_one_ticket_admit_one_node() -> None:
     world = World()
     ticket = world.issue()
     first, second = _greeted(world, ticket, 2), world.sponsor()
@@ -404,7 +404,7 @@ def test_of_several_that_bring_one_ticket_at_once_one_gets_in() -> None:
     assert _code(introduce(world.sponsor(), hello_of(2, ticket), identity(2))) == "used"
 
 
-def test_that_all_is_well_has_to_be_shown() -> None:
+def test_a_success_report_needs_proofs() -> None:
     world = World()
     before, ticket = world.text, world.issue()
     for proofs in ((), proofs_for(listed(3).address), ((1, ASK_ALONE, bytes(16)),)):
@@ -415,14 +415,14 @@ def test_that_all_is_well_has_to_be_shown() -> None:
     assert _greeted(world, ticket, 2).receive(report_of(2)) == [Propose("join")]
 
 
-def test_who_is_counted_is_told_nothing_more() -> None:
+def test_a_voting_member_cannot_join_again() -> None:
     world = World()
     world.text = add_node(world.text, listed(2))
     assert _code(introduce(world.sponsor(), hello_of(2, world.issue()), identity(2))) == "duplicate"
 
 
 @pytest.mark.parametrize("stands_as", ["joining", "counted", "unknown"])
-def test_nobody_is_a_node_by_what_everybody_may_read_of_it(stands_as: str) -> None:
+def test_public_node_data_is_not_enough_to_impersonate_it(stands_as: str) -> None:
     """With a good ticket, and all that corosync.conf has of the node, but not its private key."""
     world = World()
     first = world.issue(1)
@@ -471,7 +471,7 @@ def test_keys_are_for_the_joiner_alone() -> None:
             open_box(other, question.message.public_key, answer.message.keys, context)
 
 
-def test_an_earlier_joiner_is_told_to_be_updated_and_leaves_nothing() -> None:
+def test_an_older_joiner_is_told_to_upgrade_and_leaves_nothing() -> None:
     world = World()
     ticket = world.issue()
     before, kept = world.text, _owners(world)
@@ -481,7 +481,7 @@ def test_an_earlier_joiner_is_told_to_be_updated_and_leaves_nothing() -> None:
     assert isinstance(conversation(world, ticket).run(), Finish)
 
 
-def test_a_member_that_asks_for_no_proof_is_joined_all_the_same() -> None:
+def test_joining_through_an_older_member_without_proofs_works() -> None:
     """As those of early versions: the keys come as they are."""
     world = World()
     ticket = world.issue()
@@ -498,7 +498,7 @@ def test_a_member_that_asks_for_no_proof_is_joined_all_the_same() -> None:
         assert new.receive(reservation) == [Store(reservation)]
 
 
-def test_what_comes_out_of_turn_ends_the_conversation() -> None:
+def test_an_out_of_order_message_ends_the_handshake() -> None:
     world = World()
     for first in (Report(()), Stored(), Proof(bytes(32))):
         sponsor = world.sponsor()
@@ -522,7 +522,7 @@ def test_two_that_join_at_once_get_two_ids() -> None:
     assert {node.name for node in world.configuration.nodes} == {"n1", "n2", "n3"}
 
 
-def test_only_the_lowest_counted_member_completes() -> None:
+def test_only_the_lowest_voting_member_completes_a_join() -> None:
     world = World()
     world.text = add_node(add_node(world.text, listed(2)), listed(3, votes=0, joining=1))
     configuration = world.configuration
@@ -566,7 +566,7 @@ def test_leaving_in_two_steps() -> None:
     assert completing.next_deadline() == inf
 
 
-def test_a_ticket_whose_joins_are_broken_off_again_and_again_is_void() -> None:
+def test_a_ticket_is_invalidated_after_repeated_aborted_joins() -> None:
     """Each is two entries of the history, which has an end."""
     world = World()
     ticket = world.issue()
@@ -584,7 +584,7 @@ def test_a_ticket_whose_joins_are_broken_off_again_and_again_is_void() -> None:
     assert refusal(conversation(world, ticket)).code == "void"
 
 
-def test_a_key_for_which_there_can_be_no_box_does_not_come_in() -> None:
+def test_an_unusable_public_key_is_rejected() -> None:
     hello = Hello(1, bytes(32), "sea", "x", b"u" * 16, bytes(32), "192.0.2.2", 1, None)
     with pytest.raises(BadPacket, match="unusable public key"):
         decode(encode(hello)[LENGTH_SIZE:])

@@ -56,7 +56,7 @@ def test_a_newcomer_that_lacks_an_address_is_refused(links, told):
     assert world.text == before
 
 
-def test_what_members_answered_on_the_second_network_is_asked_for_too():
+def test_probe_proofs_are_required_for_the_second_link_too():
     world = World(cluster(FIRST))
     talk = conversation(world, SECOND)
     talk._links = ()
@@ -68,7 +68,7 @@ def test_what_members_answered_on_the_second_network_is_asked_for_too():
     assert outcome == Fail("unreachable", ("the report has no probe results for node 1",))
 
 
-def test_a_network_that_comes_meanwhile_ends_the_join():
+def test_a_link_added_meanwhile_aborts_the_join():
     world = World()
     talk = conversation(world)
     carry = world.carry
@@ -98,7 +98,7 @@ def test_a_joiner_of_an_earlier_version_joins_where_there_is_one_network(text, a
         assert "install the member's version here, then join with the same ticket" in action.message.reasons[0]
 
 
-def test_what_is_said_of_networks_survives_the_way():
+def test_link_information_round_trips():
     world = World(cluster(FIRST))
     order, _ = world.probe_order()
     assert [further.link for further in order.further] == [1]
@@ -123,7 +123,7 @@ def test_the_only_address_in_the_members_subnet_is_taken():
         (("198.51.100.9", "203.0.113.9"), MACHINE, "3 addresses given"),
     ],
 )
-def test_where_it_is_not_plain_the_networks_and_own_addresses_are_told(given, machine, told):
+def test_ambiguous_link_choice_lists_links_and_local_addresses(given, machine, told):
     order, _ = World(cluster(FIRST)).probe_order()
     with pytest.raises(OperatorError) as caught:
         choose_links(order, given, machine)
@@ -164,7 +164,7 @@ def test_a_network_is_added_and_removed():
         ({"n1": "127.0.0.1"}, "loopback address"),
     ],
 )
-def test_what_no_network_can_be_made_of(given, told):
+def test_invalid_link_addresses_are_rejected(given, told):
     with pytest.raises(OperatorError) as caught:
         plan_link(loaded(cluster(nodes=3)), given)
     assert told in str(caught.value)
@@ -180,7 +180,7 @@ def test_a_cluster_has_up_to_eight_networks():
     ("links", "number", "told"),
     [((), 0, "is the only one"), ((FIRST,), 0, "link 0 cannot be removed"), ((FIRST,), 4, "there is no link 4")],
 )
-def test_networks_that_stay(links, number, told):
+def test_links_that_cannot_be_removed(links, number, told):
     with pytest.raises(OperatorError, match=told):
         check_removable(loaded(cluster(*links)), number)
 
@@ -224,7 +224,7 @@ def test_each_pair_that_does_not_work_is_named_with_its_direction():
     assert to_all.startswith("multicasts from n3 (198.51.100.3) to 239.192.1.1 port 5407 do not reach n2")
 
 
-def test_who_has_another_key_is_not_heard():
+def test_a_node_with_another_key_fails_the_trial():
     assert len(tried(secrets={3: b"other"})) == 2
 
 

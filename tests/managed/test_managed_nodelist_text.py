@@ -144,7 +144,7 @@ def test_setting_votes_sets_votes(text: str, which: int, votes: int) -> None:
     assert set_votes(after, which, votes) == after
 
 
-def test_counting_a_joining_node_forgets_that_it_joined() -> None:
+def test_granting_votes_removes_the_joining_marker() -> None:
     text = add_node(new_text(), listed(2, votes=0, joining=3))
     assert "joining_votes: 3" in text
     after = set_votes(text, 2, 3)
@@ -206,13 +206,13 @@ EVIL = ["x\n}\ntotem {\nsecauth: off\n}", "a{", "a b", "", "\x00", "}"]
         lambda value: ListedNode(9, "n9", value, b"u" * 16, b"k" * 32),
     ],
 )
-def test_values_cannot_write_lines_of_their_own(value: str, make: Callable[[str], ListedNode]) -> None:
+def test_values_cannot_inject_lines(value: str, make: Callable[[str], ListedNode]) -> None:
     with pytest.raises(OperatorError):
         add_node(new_text(), make(value))
 
 
 @pytest.mark.parametrize("value", EVIL)
-def test_options_cannot_write_lines_of_their_own(value: str) -> None:
+def test_options_cannot_inject_lines(value: str) -> None:
     for key in ("transport", "mcast_address", "keyfile"):
         with pytest.raises(OperatorError):
             new_cluster(name="sea", cluster_id=bytes(16), node=listed(1), **{key: value})  # type: ignore[arg-type]
@@ -224,7 +224,7 @@ def test_ids_out_of_range(nodeid: int) -> None:
         add_node(new_text(), ListedNode(nodeid, "n", "192.0.2.9", b"u" * 16, b"k" * 32))
 
 
-def test_texts_that_are_no_configuration() -> None:
+def test_invalid_configuration_texts_are_rejected() -> None:
     for text in ("", "totem {", "nodelist {\n}\n}"):
         with pytest.raises(OperatorError):
             add_node(text, listed(2))

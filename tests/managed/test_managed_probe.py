@@ -55,7 +55,7 @@ def deliver(prober: Prober, members: dict[str, Responder], lost: set[tuple[str, 
                 prober.receive(reply)
 
 
-def test_all_ways_are_proven_in_one_round() -> None:
+def test_all_paths_are_proven_in_one_round() -> None:
     prober = Prober(order(), OWN)
     assert not prober.complete
     deliver(prober, responders(), set())
@@ -64,7 +64,7 @@ def test_all_ways_are_proven_in_one_round() -> None:
     assert prober.due() == []
 
 
-def test_answers_have_what_only_members_know() -> None:
+def test_replies_carry_proofs_that_only_members_can_compute() -> None:
     prober = Prober(order(), OWN)
     deliver(prober, responders(), set())
     ways = [(nodeid, asked) for nodeid, _, _ in NODES for asked in (ASK_ALONE, ASK_GROUP, ASK_ECHO)]
@@ -77,7 +77,7 @@ def test_answers_have_what_only_members_know() -> None:
     assert not right & {(*way, answer_proof(order().key, CLUSTER, b"p" * 16, way, OWN)) for way in ways}
 
 
-def test_members_of_early_versions_answer_without() -> None:
+def test_older_members_reply_without_proofs() -> None:
     prober = Prober(order(), OWN)
     for nodeid, _, _ in NODES:
         for asked in (ASK_ALONE, ASK_GROUP, ASK_ECHO):
@@ -86,7 +86,7 @@ def test_members_of_early_versions_answer_without() -> None:
     assert {proof for _, _, proof in prober.proofs()} == {bytes(16)}
 
 
-def test_without_multicast_only_the_direct_ways_count() -> None:
+def test_without_multicast_only_unicast_paths_count() -> None:
     prober = Prober(order(group=None), OWN)
     assert all(target is not None for target, _ in prober.due())
     deliver(prober, responders(), set())
@@ -106,7 +106,7 @@ def test_without_multicast_only_the_direct_ways_count() -> None:
         ),
     ],
 )
-def test_what_is_missing_is_named(lost: set[tuple[str, str]], told: str | None) -> None:
+def test_missing_paths_are_named(lost: set[tuple[str, str]], told: str | None) -> None:
     prober = Prober(order(), OWN)
     for _ in range(3):
         deliver(prober, responders(), lost)
@@ -117,7 +117,7 @@ def test_what_is_missing_is_named(lost: set[tuple[str, str]], told: str | None) 
     assert any("192.0.2.2" in problem for problem in problems)
 
 
-def test_what_was_lost_once_is_asked_again() -> None:
+def test_a_lost_probe_is_retried() -> None:
     prober = Prober(order(), OWN)
     deliver(prober, responders(), {(OWN, "group"), (OWN, "192.0.2.1")})
     assert not prober.complete
@@ -128,7 +128,7 @@ def test_what_was_lost_once_is_asked_again() -> None:
 @pytest.mark.parametrize(
     "members", [responders(secret=b"x" * 32), responders(cluster=b"d" * 16)], ids=["other key", "other cluster"]
 )
-def test_strangers_are_answered_by_nobody(members: dict[str, Responder]) -> None:
+def test_unauthenticated_probes_get_no_reply(members: dict[str, Responder]) -> None:
     prober = Prober(order(), OWN)
     deliver(prober, members, set())
     assert len(prober.problems()) == len(NODES)
@@ -174,11 +174,11 @@ def test_every_flipped_bit_is_noticed() -> None:
 
 @given(st.binary(max_size=200).map(lambda tail: b"TPRB" + tail) | st.binary(max_size=200))
 @settings(max_examples=60)
-def test_anything_else_is_no_probe(data: bytes) -> None:
+def test_arbitrary_bytes_are_not_a_probe(data: bytes) -> None:
     assert parse_probe(data, lambda probe_id: [order().key]) is None
 
 
-def test_a_flood_is_looked_at_for_a_moment_only() -> None:
+def test_flood_processing_is_rate_limited() -> None:
     looked: list[int] = []
 
     def secrets() -> Iterator[bytes]:

@@ -20,7 +20,7 @@ def test_the_last_node_with_a_vote_does_not_leave() -> None:
             plan_leaving(loaded(alone))
 
 
-def test_a_cluster_from_which_a_thousand_nodes_went_lets_more_go() -> None:
+def test_removal_works_when_the_tombstone_list_is_full() -> None:
     text = add_node(new_text(), replace(listed(2), nodeid=5000))
     tombstones = "".join(
         f"    node {{\n        nodeid: {number}\n        uuid: {number:032x}\n        version: {number}\n    }}\n"
@@ -30,7 +30,7 @@ def test_a_cluster_from_which_a_thousand_nodes_went_lets_more_go() -> None:
     assert [tomb.nodeid for tomb in removed] == [*range(3, 2 + REMOVED_NODES_MAX), 5000]
 
 
-def test_two_nodes_of_one_name_are_told_apart() -> None:
+def test_two_nodes_with_one_name_are_reported_as_ambiguous() -> None:
     """Whoever edits the configuration may give them one."""
     text = add_node(add_node(new_text(), listed(2)), replace(listed(3), name="n2"))
     with pytest.raises(OperatorError, match=r'"n2" is ambiguous: it matches n2 \(2\), n2 \(3\); give a unique id'):
@@ -38,7 +38,7 @@ def test_two_nodes_of_one_name_are_told_apart() -> None:
     assert plan_removal(loaded(text), {1}, 1, "3", force=False).nodeid == 3
 
 
-def test_of_two_who_remove_a_node_one_is_told_of_the_other() -> None:
+def test_concurrent_removal_of_a_node_is_reported() -> None:
     text = add_node(new_text(), listed(2))
     removal = plan_removal(loaded(text), {1}, 1, "n2", force=False)
     with pytest.raises(OperatorError, match="another change removed it"):

@@ -62,13 +62,13 @@ def version_of(text: str) -> list[str]:
 
 
 @given(sections().flatmap(lambda tables: st.tuples(written(tables), written(tables))))
-def test_texts_of_one_meaning_have_one_digest(texts: tuple[str, str]) -> None:
+def test_equivalent_texts_have_the_same_digest(texts: tuple[str, str]) -> None:
     assert digest(texts[0]) == digest(texts[1])
     assert len(digest(texts[0])) == 16
 
 
 @given(sections(), sections(), st.data())
-def test_texts_of_two_meanings_have_two_digests(
+def test_different_configurations_have_different_digests(
     one: dict[str, dict[str, str]], two: dict[str, dict[str, str]], data: st.DataObject
 ) -> None:
     def meaning(tables: dict[str, dict[str, str]]) -> dict[str, dict[str, str]]:
@@ -90,7 +90,7 @@ def test_a_new_version_changes_nothing_else(text: str, version: int) -> None:
     assert with_version(after, version) == after
 
 
-def test_the_version_is_changed_where_it_stands() -> None:
+def test_the_version_is_changed_in_place() -> None:
     assert with_version(TEXT, 8) == TEXT.replace("config_version: 7", "config_version: 8")
 
 
@@ -111,7 +111,7 @@ def test_config_version_elsewhere_is_another_key() -> None:
     assert version_of(with_version(text, 6)) == ["6"]
 
 
-def test_no_configuration_has_no_version() -> None:
+def test_invalid_text_or_version_is_rejected() -> None:
     with pytest.raises(ConfigError, match="never closed"):
         with_version("totem {\n", 1)
     with pytest.raises(ValueError, match="invalid version"):
@@ -128,7 +128,7 @@ def test_no_configuration_has_no_version() -> None:
     ],
     ids=["value", "key", "ids", "which node"],
 )
-def test_what_means_something_else_has_another_digest(other: str) -> None:
+def test_a_semantic_change_alters_the_digest(other: str) -> None:
     assert digest(other) != digest(TEXT)
 
 
@@ -141,14 +141,14 @@ def test_broken_texts_differ_in_every_character() -> None:
     assert digest("totem {") != digest("totem { ")
 
 
-def test_a_difference_shows_what_was_taken_out_and_put_in() -> None:
+def test_diff_shows_removed_and_added_lines() -> None:
     assert difference(TEXT, TEXT) == ""
     shown = difference(TEXT, TEXT.replace("sea\n", "lake\n"), "version 7", "file")
     assert shown.startswith("--- version 7\n+++ file\n@@")
     assert "-    cluster_name: sea\n+    cluster_name: lake\n" in shown
 
 
-def test_a_removed_node_is_not_forgotten_unseen() -> None:
+def test_a_deleted_tombstone_is_detected() -> None:
     tomb = "removed {\n node {\n nodeid: 4\n name: pike\n uuid: aa\n }\n}\n"
     assert forgotten(TEXT + tomb, TEXT + tomb) == []
     assert forgotten(TEXT, TEXT + tomb) == []
@@ -157,13 +157,13 @@ def test_a_removed_node_is_not_forgotten_unseen() -> None:
     assert forgotten(TEXT + tomb.replace(" name: pike\n", ""), TEXT) == ["node 4"]
 
 
-def test_a_node_is_not_dropped_unseen() -> None:
+def test_a_dropped_node_is_detected() -> None:
     assert dropped(TEXT, TEXT.replace("name: hake", "name: ling")) == []
     assert dropped(TEXT, TEXT.replace("nodeid: 1", "nodeid: 3")) == ["hake"]
     assert dropped(TEXT, TEXT.partition("    node {")[0] + "}") == ["hake", "node 2"]
 
 
-def test_an_id_that_is_misspelt_takes_nobody_out() -> None:
+def test_a_misspelt_id_drops_no_node() -> None:
     assert dropped(TEXT, TEXT.replace("nodeid: 1", "nodeid: 01")) == []
     for wrong in ("one", "1.0", "", "1;"):
         with pytest.raises(ConfigError, match=r"configuration:9: nodelist\.node\.nodeid: expected a number"):

@@ -21,7 +21,7 @@ def text_of(fields: object) -> str:
     return PREFIX + base64.urlsafe_b64encode(msgpack.packb(fields)).decode().rstrip("=")
 
 
-def test_there_and_back() -> None:
+def test_a_ticket_round_trips() -> None:
     text = TICKET.to_text()
     assert parse_ticket(text) == TICKET
     assert text.isascii()
@@ -100,7 +100,7 @@ def test_fields_that_are_missing(field: str) -> None:
     )
 )
 @settings(max_examples=100)
-def test_other_texts(text: str) -> None:
+def test_arbitrary_text_is_rejected(text: str) -> None:
     with pytest.raises(BadTicket):
         parse_ticket(text)
 
@@ -141,7 +141,7 @@ def test_the_secret_is_not_kept() -> None:
     assert TICKET.secret.hex().encode() not in tickets.to_bytes()
 
 
-def test_tickets_survive_their_file() -> None:
+def test_tickets_round_trip_through_their_file() -> None:
     tickets = Tickets()
     tickets.add(issued(1), 0)
     tickets.add(IssuedTicket(secret_digest(b"2"), 200, "ling", votes=3), 0)
@@ -166,7 +166,7 @@ def test_use_and_release() -> None:
     assert found.used_by is None
 
 
-def test_the_door_closes_with_the_last_ticket() -> None:
+def test_the_join_port_closes_when_the_last_ticket_expires() -> None:
     tickets = Tickets()
     assert tickets.open_until(0) == 0
     tickets.add(issued(1, 100), 0)
@@ -174,7 +174,7 @@ def test_the_door_closes_with_the_last_ticket() -> None:
     assert [tickets.open_until(now) for now in (0, 60, 99, 100)] == [100, 100, 100, 0]
 
 
-def test_a_revoked_ticket_is_nobodys() -> None:
+def test_a_revoked_ticket_is_unusable() -> None:
     tickets = Tickets()
     for number in (1, 2, 3):
         tickets.add(issued(number), 0)
@@ -191,7 +191,7 @@ def test_a_revoked_ticket_is_nobodys() -> None:
     assert {row["expires"] for row in json.loads(tickets.to_bytes())} == {10}
 
 
-def test_who_came_for_what_is_kept() -> None:
+def test_ticket_uses_are_recorded() -> None:
     tickets = Tickets()
     tickets.add(issued(1), 0)
     digest = secret_digest(b"1")
@@ -204,7 +204,7 @@ def test_who_came_for_what_is_kept() -> None:
 
 
 @given(st.text(max_size=300))
-def test_whatever_joiners_call_themselves_the_file_can_be_read(name: str) -> None:
+def test_any_joiner_name_keeps_the_file_readable(name: str) -> None:
     tickets = Tickets()
     for number in range(2 * TICKETS_MAX):
         tickets.add(issued(number, number + 1), number)
@@ -249,7 +249,7 @@ def test_tickets_are_bounded() -> None:
         b"\xff",
     ],
 )
-def test_files_that_are_no_tickets(data: bytes) -> None:
+def test_invalid_ticket_files_are_rejected(data: bytes) -> None:
     if data == b"{}":
         data = b'{"a": 1}'
     with pytest.raises(ValueError, match=r"."):

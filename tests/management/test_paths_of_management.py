@@ -27,7 +27,7 @@ def apply(node: ManagedNode, text: str, file: Path, check: int = 0) -> str:
     return ended.stdout + ended.stderr
 
 
-def test_every_node_refuses_a_log_file_that_is_no_log_file(pair: ManagedCluster, tmp_path: Path) -> None:
+def test_every_node_rejects_a_log_file_outside_var_log(pair: ManagedCluster, tmp_path: Path) -> None:
     node = pair.nodes[0]
     cron = tmp_path / "cron.d"
     cron.mkdir()
@@ -45,7 +45,7 @@ def test_every_node_refuses_a_log_file_that_is_no_log_file(pair: ManagedCluster,
     assert node.text() == pair.cluster_text
 
 
-def test_a_key_file_is_one_before_it_is_named_and_nothing_else_is_overwritten(tmp_path: Path) -> None:
+def test_a_new_key_file_must_be_valid_and_overwrites_nothing(tmp_path: Path) -> None:
     with ManagedCluster(tmp_path, 1) as cluster:
         (node,) = cluster.nodes
         node.has_own_keyfile = False

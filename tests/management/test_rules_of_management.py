@@ -46,7 +46,7 @@ def test_r01_one_quorate_component_at_most(data: st.DataObject) -> None:
             assert (members in quorate) == (present >= (sum(votes) + 2) // 2)
 
 
-def test_r02_the_number_of_votes_that_is_a_quorum() -> None:
+def test_r02_quorum_formula() -> None:
     """max((E + 2) div 2, (T + 2) div 2): half and one more, of what is expected or of what is present."""
     # Some of these are any number up to 31 together.
     votes = {1: 1, 2: 2, 3: 4, 4: 8, 5: 16, 6: 1}
@@ -107,7 +107,7 @@ def test_r05_thirty_one_joins_raise_the_version_once_for_each_change() -> None:
         assert [node.nodeid for node in seen.nodes] == list(range(1, 33))
 
 
-def test_r08_the_id_of_a_removed_node_is_nobodys() -> None:
+def test_r08_the_id_of_a_removed_node_is_not_reused() -> None:
     text = add_node(new_cluster(name="sea", cluster_id=CLUSTER_ID, node=_node(1)), _node(2))
     removed = with_version(remove_node(text, 2, 2), 2)
     assert _load(removed, "192.0.2.1").removed[0].nodeid == 2
@@ -157,7 +157,7 @@ def _view_of(node: ManagedNode) -> object:
     return nodes, votes, [{**member, "local": None, "hearing": None} for member in status["members"]]
 
 
-def test_r11_who_has_lost_the_daemon_can_change_nothing(cluster: ManagedCluster, tmp_path: Path) -> None:
+def test_r11_a_client_that_lost_the_daemon_can_change_nothing(cluster: ManagedCluster, tmp_path: Path) -> None:
     """At once: no call goes on as if there were quorum, and none waits for a daemon that is gone."""
     node = cluster.nodes[0]
     file = tmp_path / "corosync.conf"

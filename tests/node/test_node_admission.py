@@ -75,7 +75,7 @@ def test_an_unknown_digest_is_compared_with_nothing() -> None:
     assert admission(managed(), digest=bytes(16)).judge(shown(config_digest=OTHER_DIGEST)).admitted
 
 
-def test_by_hand_made_clusters_ask_for_the_nodelist_alone() -> None:
+def test_unmanaged_clusters_check_only_the_nodelist() -> None:
     """Versions are whatever people write; nobody has a uuid."""
     plain = small_configuration("10.0.0.1", "10.0.0.2", totem="config_version: 5")
     judge = admission(plain).judge

@@ -100,7 +100,7 @@ def passed_in_c(monkeypatch):
     return counted
 
 
-def test_the_library_passes_the_token_on_as_the_node_does(formed_world, passed_in_c):
+def test_the_c_fast_path_forwards_the_token_like_the_node(formed_world, passed_in_c):
     for seed in range(3):
         converse(formed_world(3, seed=seed), seed)
     assert len(passed_in_c) > 100
@@ -126,7 +126,7 @@ def converse(world, seed):
 
 
 @pytest.mark.parametrize("way", ["taken", "taken_in_c"])
-def test_the_short_way_of_a_message_leads_where_the_whole_way_does(formed_world, way, request, monkeypatch):
+def test_message_fast_path_and_slow_path_give_the_same_state(formed_world, way, request, monkeypatch):
     taken = request.getfixturevalue(way)
     found = [converse(formed_world(3, seed=seed), seed) for seed in range(3)]
     assert len(taken) > 150
@@ -135,7 +135,7 @@ def test_the_short_way_of_a_message_leads_where_the_whole_way_does(formed_world,
 
 
 @pytest.mark.slow
-def test_the_same_under_faults(taken_in_c, monkeypatch):
+def test_fast_path_and_slow_path_agree_under_faults(taken_in_c, monkeypatch):
     def play():
         outcomes = [run_seed(seed, nodes=(2, 5), faults=PRESETS["all"], trace=Trace()) for seed in range(8)]
         return [(outcome.trace_digest, outcome.violations) for outcome in outcomes]
@@ -146,7 +146,7 @@ def test_the_same_under_faults(taken_in_c, monkeypatch):
     assert play() == found
 
 
-def test_who_is_known_is_not_heard_by_a_node_that_hears_nobody(formed_world, taken):
+def test_a_node_that_is_not_receiving_also_skips_the_fast_path(formed_world, taken):
     world = formed_world(2)
     for _ in range(5):
         world.send(1, 64)

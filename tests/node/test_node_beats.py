@@ -35,7 +35,7 @@ def test_all_nodes_name_the_one_that_loses_packets():
     assert 0.2 < hearing[2]["latency_ms"] < 2
 
 
-def test_nothing_is_said_where_an_earlier_node_is_in_the_ring():
+def test_no_heartbeats_are_sent_with_an_older_node_in_the_ring():
     world = World(3)
     for nodeid in (1, 2, 3):
         world.start(nodeid)
@@ -51,7 +51,7 @@ def test_nothing_is_said_where_an_earlier_node_is_in_the_ring():
 
 
 @given(st.integers(3, 9), st.data())
-def test_who_loses_on_all_ways_is_named(count, data):
+def test_a_node_that_loses_packets_on_all_paths_is_named(count, data):
     nodes = range(1, count + 1)
     bad = data.draw(st.sampled_from(nodes))
     ways = [(one, other) for one in nodes for other in nodes if one != other]
@@ -62,14 +62,14 @@ def test_who_loses_on_all_ways_is_named(count, data):
 
 
 @given(st.dictionaries(st.tuples(st.integers(1, 9), st.integers(10, 19)), st.floats(0, 1)))
-def test_each_way_that_loses_much_is_explained(losses):
+def test_each_lossy_path_is_covered_by_a_warning(losses):
     """By a warning that has both its ends."""
     told = [set(warning.nodes) for warning in loss_warnings(losses)]
     for way, share in losses.items():
         assert (share >= MUCH) <= any(set(way) <= nodes for nodes in told)
 
 
-def test_numbers_that_are_left_out_got_lost():
+def test_skipped_sequence_numbers_count_as_lost():
     peer = _Peer()
     for number in (50, 51, 53, 52, 53, *range(56, 56 + KNOWN_AFTER)):
         peer.heard(number, 1.0)

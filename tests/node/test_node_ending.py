@@ -21,7 +21,7 @@ def test_groups_hear_whether_a_node_was_stopped_or_lost(formed_world, crash, rea
     world.check()
 
 
-def test_nodes_that_are_stopped_together_cost_the_others_one_ring(formed_world):
+def test_nodes_stopped_together_cause_one_ring_change(formed_world):
     """Also if each has programs, whose leaves it waits for."""
     world = formed_world(5)
     began = world.now
@@ -37,7 +37,7 @@ def test_nodes_that_are_stopped_together_cost_the_others_one_ring(formed_world):
     world.check()
 
 
-def test_nodes_of_another_make_hear_no_leave_while_they_recover(formed_world, monkeypatch):
+def test_corosync_nodes_are_sent_no_leave_during_recovery(formed_world, monkeypatch):
     """They would end, if the token of that ring came to them after the leave."""
     world = formed_world(3, totem=(("silence", "0"),))
     # corosync appends no announcement to its joins.

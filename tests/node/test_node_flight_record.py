@@ -8,7 +8,7 @@ from totemd.totem.stats import RingStats
 from worlds.node_world import World
 
 
-def test_what_a_node_remembers_of_the_token():
+def test_token_history_is_recorded():
     world = World(2)
     for nodeid in (1, 2):
         world.start(nodeid)
@@ -28,7 +28,7 @@ def test_what_a_node_remembers_of_the_token():
     assert any(second["received"] for second in record[-8:])
 
 
-def test_it_does_not_grow():
+def test_the_record_is_bounded():
     stats = RingStats()
     told = recorder.Recorder(stats)
     for second in range(recorder.SECONDS_MAX + 9):

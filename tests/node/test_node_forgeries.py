@@ -93,7 +93,7 @@ class HostileWorld(World):
 # Seeds of a former world once led to rings stuck in recovery, in synchronization and in two, and to a node that a
 # forged commit token told that it had lost itself.
 @pytest.mark.parametrize("seed", range(8))
-def test_forged_packets_of_members_break_nothing_for_good(seed):
+def test_forged_member_packets_cause_no_permanent_damage(seed):
     world = HostileWorld(seed)
     for nodeid in world.hosts:
         world.start(nodeid)

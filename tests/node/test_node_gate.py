@@ -110,29 +110,29 @@ def refused(data: bytes, source: str, gate: Gate = GATE) -> str:
 
 
 @pytest.mark.parametrize("name", VALID)
-def test_valid_packet_of_the_node_it_names_is_let_in(name: str) -> None:
+def test_valid_packet_from_its_claimed_sender_is_admitted(name: str) -> None:
     assert GATE.admit(VALID[name], SECOND) is not None
 
 
 @pytest.mark.parametrize("name", VALID)
-def test_stranger_is_refused_unless_the_configuration_lets_strangers_in(name: str) -> None:
+def test_unlisted_source_is_rejected_unless_allowed(name: str) -> None:
     assert refused(VALID[name], STRANGER) == UNLISTED_SOURCE
     assert OPEN_GATE.admit(VALID[name], STRANGER) is not None
 
 
 @pytest.mark.parametrize("name", sorted(VALID.keys() - {"message"}))
-def test_nobody_speaks_for_another_node(name: str) -> None:
+def test_spoofed_sender_is_rejected(name: str) -> None:
     assert refused(VALID[name], THIRD) == WRONG_SOURCE
 
 
-def test_message_may_be_sent_again_by_anybody() -> None:
+def test_any_node_may_retransmit_a_message() -> None:
     packet = GATE.admit(MCAST, THIRD)
     assert isinstance(packet, Mcast)
     assert packet.system_from == 2
 
 
 @pytest.mark.parametrize("source", [FIRST, STRANGER])
-def test_own_echo_is_no_packet_and_no_error(source: str) -> None:
+def test_own_echo_is_dropped_silently(source: str) -> None:
     own = encode_mcast(1, ORDINARY, 7, 0, RING, 0, b"")
     assert OPEN_GATE.admit(own, source) is None
     assert refused(encode_orf_token(replace(TOKEN, sender=1)), SECOND) == WRONG_SOURCE
@@ -172,7 +172,7 @@ def test_reason_of_a_refusal(data: bytes, reason: str) -> None:
     assert refused(data, SECOND) == reason
 
 
-def test_nodelist_read_again_counts_at_once() -> None:
+def test_a_reloaded_nodelist_applies_at_once() -> None:
     gate = make_gate()
     gate.configure(small_configuration(FIRST, SECOND, THIRD, STRANGER))
     assert gate.admit(encode_hold_cancel(HoldCancel(4, RING)), STRANGER) is not None
@@ -193,7 +193,7 @@ sources = st.one_of(st.sampled_from([FIRST, SECOND, THIRD, STRANGER, "fe80::1", 
 
 
 @given(st.one_of(st.binary(max_size=200), st.binary(max_size=200).map(HEADER.__add__), mutated()), sources)
-def test_anything_is_let_in_or_refused_for_a_known_reason(data: bytes, source: str) -> None:
+def test_any_input_is_admitted_or_rejected_for_a_known_reason(data: bytes, source: str) -> None:
     """Reasons are counters' names: they must be few, whatever is sent."""
     for gate in (GATE, OPEN_GATE):
         reason, packet = None, None
@@ -205,7 +205,7 @@ def test_anything_is_let_in_or_refused_for_a_known_reason(data: bytes, source: s
         assert packet is None or gate is OPEN_GATE or source in (FIRST, SECOND, THIRD)
 
 
-def test_sealed_datagrams_have_a_reason_of_their_own() -> None:
+def test_encrypted_datagrams_have_their_own_drop_reason() -> None:
     gate = Gate(1, small_configuration(FIRST, SECOND, THIRD))
     assert SEALED == MAGIC
     with pytest.raises(BadPacket, match="sealed, but the ring is open here"):

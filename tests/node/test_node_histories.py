@@ -23,7 +23,7 @@ def make_deaf(world: World, nodes):
     world.transmit = filtered
 
 
-def test_a_message_that_a_newcomer_heard_the_end_of_is_delivered_to_it_too(formed_world):
+def test_a_newcomer_that_saw_the_tail_of_a_message_gets_all_of_it(formed_world):
     # A token that rests would be kept until all of the message is sent, and a probation would outlast it.
     world = formed_world(3, totem=(("direct_token", "no"), ("silence", "0")))
     world.network.split("1,2|3")
@@ -43,7 +43,7 @@ def test_a_message_that_a_newcomer_heard_the_end_of_is_delivered_to_it_too(forme
     assert world.heard(1) == world.heard(2)
 
 
-def test_an_order_to_stop_among_the_last_messages_of_a_ring_ends_the_node(formed_world):
+def test_a_kill_among_the_last_messages_of_a_ring_stops_the_node(formed_world):
     world = formed_world(3)
     # Node 3 hears no messages until the ring is over, so it is told to die in the middle of the next installation.
     deaf = {3}
@@ -60,7 +60,7 @@ def test_an_order_to_stop_among_the_last_messages_of_a_ring_ends_the_node(formed
     assert world.run(5.0, world.whole)
 
 
-def test_a_node_that_missed_a_busy_ring_is_given_all_of_it(formed_world):
+def test_a_node_that_missed_a_busy_ring_recovers_all_messages(formed_world):
     """Each of three survivors has thousands of messages for it; together they would be more than a window holds."""
     world = formed_world(4)
     deaf = {4}
@@ -96,7 +96,7 @@ def test_a_safe_message_of_many_packets_waits_for_all(formed_world):
 
 
 @pytest.mark.parametrize("members", [2, 5])
-def test_whoever_starts_last_is_let_in(formed_world, members):
+def test_the_last_node_to_start_is_admitted(formed_world, members):
     world = formed_world(members)
     world.crash(members)
     assert world.run(10.0, world.settled)
@@ -106,7 +106,7 @@ def test_whoever_starts_last_is_let_in(formed_world, members):
     world.check()
 
 
-def test_no_ring_waits_for_a_disk(formed_world):
+def test_ring_formation_does_not_wait_for_the_disk(formed_world):
     """Nodes crash, come back, are restarted one after the other and all together; each disk takes ten times as long as
     a ring needs to form."""
     world = formed_world(4)

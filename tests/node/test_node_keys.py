@@ -82,7 +82,7 @@ def test_services_and_their_messages_are_published(alone: Alone) -> None:
 
 
 @pytest.mark.parametrize("how", ["get", "iterate", "walk"])
-def test_messages_are_counted_when_somebody_looks(alone: Alone, how: str) -> None:
+def test_message_counters_are_updated_on_read(alone: Alone, how: str) -> None:
     before = alone.number("runtime.services.cmap.0.tx")
     assert isinstance(before, int)
     alone.cmap.set("totem.config_version", CmapEntry(U64, 7))
@@ -99,7 +99,7 @@ def test_messages_are_counted_when_somebody_looks(alone: Alone, how: str) -> Non
     assert found["runtime.services.cmap.0.rx"] == found["runtime.services.cmap.0.tx"] == expected
 
 
-def test_counters_are_tracked_by_and_by(alone: Alone) -> None:
+def test_counter_changes_are_published_periodically(alone: Alone) -> None:
     watcher = Watcher()
     handle = alone.cmap.track(watcher, "runtime.services.cmap.0.rx")
     alone.cmap.set("totem.config_version", CmapEntry(U64, 7))
@@ -113,7 +113,7 @@ def test_counters_are_tracked_by_and_by(alone: Alone) -> None:
     assert len(watcher.changes) == 1
 
 
-def test_what_others_invent_is_not_counted(alone: Alone) -> None:
+def test_unknown_remote_message_types_are_not_counted(alone: Alone) -> None:
     keys = [key for key, _ in alone.cmap.iterate()]
     for function in range(1000):
         alone.node.traffic.received(2, 7 + function)
@@ -122,7 +122,7 @@ def test_what_others_invent_is_not_counted(alone: Alone) -> None:
     assert [key for key, _ in alone.cmap.iterate()] == keys
 
 
-def test_rings_statistics(alone: Alone) -> None:
+def test_ring_statistics(alone: Alone) -> None:
     keys = dict(alone.statistics.walk("stats.srp."))
     assert len(keys) == 30
     assert keys["stats.srp.operational_entered"] == CmapEntry(U64, 1)
@@ -158,7 +158,7 @@ def test_a_pause_is_remembered(alone: Alone) -> None:
 
 
 @pytest.mark.parametrize("key", ["uidgid.uid.1000", "uidgid.gid.100"])
-def test_a_program_grants_access(alone: Alone, key: str) -> None:
+def test_a_client_grants_access_through_cmap(alone: Alone, key: str) -> None:
     peer = Credentials(4711, 1000, 100)
     assert alone.node.access.refusal(peer) is not None
     alone.write(key, U32, 1)
@@ -183,7 +183,7 @@ def test_log_settings_act_at_once(alone: Alone) -> None:
     ("key", "value"),
     [("logging.debug", "perhaps"), ("logging.syslog_priority", "loud"), ("logging.to_logfile", "perhaps")],
 )
-def test_log_settings_that_mean_nothing_change_nothing(alone: Alone, key: str, value: str) -> None:
+def test_invalid_log_settings_change_nothing(alone: Alone, key: str, value: str) -> None:
     before = alone.node.configuration.logging
     alone.write(key, STRING, value)
     assert alone.node.configuration.logging == before
@@ -217,12 +217,12 @@ def test_a_new_ring_on_request(alone: Alone) -> None:
     assert alone.statistics.get("stats.srp.gather_entered").value == before + 1
 
 
-def test_what_the_shell_counts_is_in_the_statistics(alone: Alone) -> None:
+def test_send_errors_appear_in_the_statistics(alone: Alone) -> None:
     alone.node.machine_statistics = lambda: {"send_errors": {"Operation not permitted": 3}}
     assert alone.node.stats()["send_errors"] == {"Operation not permitted": 3}
 
 
-def test_keys_of_the_daemon_are_its_own(alone: Alone) -> None:
+def test_daemon_owned_keys_are_read_only(alone: Alone) -> None:
     actions: tuple[Callable[[str], object], ...] = (
         lambda key: alone.cmap.set(key, CmapEntry(U32, 1)),
         alone.cmap.delete,

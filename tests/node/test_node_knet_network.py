@@ -120,7 +120,7 @@ def test_the_reason_is_that_of_the_last_ping(pair):
     assert links.report(2)[1]["reason"] == "the other end does not answer"
 
 
-def test_an_address_that_comes_back_at_the_start_begins_no_ring():
+def test_an_address_returning_at_startup_does_not_start_the_ring():
     """The ring begins when others can be heard; until then nothing of them reaches it."""
     pair = Pair((0,), OPEN)
     node = pair.nodes[1]
@@ -148,7 +148,7 @@ class OtherKeys(Pair):
             node.key_found(settings, self.now)
 
 
-def test_nodes_with_different_keys_are_told_of():
+def test_nodes_with_different_keys_are_reported():
     pair = OtherKeys((0,), Protection("aes256", "sha256", b""))
     node = pair.nodes[1]
     pair.run(1)
@@ -175,7 +175,7 @@ def test_nodes_with_different_keys_are_told_of():
     assert node.unlisted_peers.warnings() == []
 
 
-def test_who_is_not_listed_or_has_another_address_is_told_of(pair):
+def test_unlisted_nodes_and_wrong_addresses_are_reported(pair):
     told = []
     node = pair.nodes[1]
     node.unlisted_peers.dropped = lambda source, reason: told.append((source, reason))
@@ -197,7 +197,7 @@ def test_there_is_a_link_to_oneself_if_there_is_link_0(pair):
     assert (other.reachable, other.ways) == (True, ())
 
 
-def test_who_is_not_listed(pair):
+def test_an_unlisted_node_has_no_addresses_or_status(pair):
     assert pair.nodes[1].network.addresses(9) == ()
     with pytest.raises(ServiceError) as caught:
         pair.nodes[1].cfg.node_status(9)
@@ -236,7 +236,7 @@ class Tracker:
             self.told.append((event.kind.name, event.key))
 
 
-def test_trackers_hear_of_links_that_come_and_go(pair):
+def test_trackers_see_added_and_removed_links(pair):
     node, tracker = pair.nodes[1], Tracker()
     node.cmap.statistics.track(tracker, "stats.knet.", prefix=True)
     for others in ((1, 2, 3), (1, 2)):
@@ -260,7 +260,7 @@ def test_compression_is_counted():
     assert receiver.expanded.size_bytes == sender.compressed.size_bytes < 100
 
 
-def test_a_reload_may_take_out_a_link_while_a_node_that_has_it_is_still_there(pair):
+def test_a_reload_may_remove_a_link_that_a_member_still_has(pair):
     """Nodes of the ring stay in force until it has another one, with the links that they had."""
     before, after = configuration(1, (0, 3)), configuration(1, (0,), others=(1,))
     pair.nodes[1].links.configure(replace(after, nodes=before.nodes))

@@ -41,7 +41,7 @@ def run(node: Node, end: float) -> None:
     node.handle_timer(end)
 
 
-def test_all_that_is_counted_is_in_the_list() -> None:
+def test_every_counter_is_in_the_metric_list() -> None:
     counted = {
         f"{section}.{field.name}"
         for section, stats in (("ring", RingStats), ("groups", GroupsStats), ("sync", SyncStats))
@@ -52,7 +52,7 @@ def test_all_that_is_counted_is_in_the_list() -> None:
     assert {NAMED_ANEW.get(name, name) for name in counted} <= set(names)
 
 
-def test_each_value_is_of_its_kind(node: Node) -> None:
+def test_each_value_has_its_declared_type(node: Node) -> None:
     node.machine_statistics = lambda: {"send_errors": {"Network is down": 2}, "stalls": {"count": 1, "longest_ms": 9.5}}
     for metric in METRICS:
         value = metric.read(node)
@@ -70,14 +70,14 @@ def test_each_value_is_of_its_kind(node: Node) -> None:
     assert stats["stalls"] == {"count": 1, "longest_ms": 9.5}
 
 
-def test_searches_are_counted_by_their_cause(node: Node) -> None:
+def test_gathers_are_counted_by_cause(node: Node) -> None:
     ring = node.stats()["ring"]
     assert isinstance(ring, dict)
     assert ring["gather_cause.started"] == 1
     assert sum(count for name, count in ring.items() if name.startswith("gather_cause.")) == ring["gather_entered"]
 
 
-def test_the_token_is_as_old_as_before_when_its_timeout_changes(node: Node) -> None:
+def test_token_age_is_unaffected_by_a_timeout_change(node: Node) -> None:
     key = "stats.srp.time_since_token_last_received"
     age = node.cmap.statistics.get(key)
     assert age.type is CmapType.U64

@@ -74,7 +74,7 @@ class Ring:
 
 
 @pytest.mark.parametrize("group", ["239.1.1.1", None])
-def test_who_stood_still_does_not_blame_its_networks(group):
+def test_a_stalled_node_does_not_mark_its_networks_down(group):
     """The first link to be looked at asks for all by multicast."""
     ring = Ring(group)
     ring.run(10)

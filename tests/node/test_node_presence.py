@@ -66,7 +66,7 @@ def test_a_term_outlasts_the_failure_of_a_bystander_but_not_a_lapse_of_the_lease
     assert client.confirm()[0] not in (0, term)
 
 
-def test_a_daemon_that_wakes_up_late_confirms_nothing():
+def test_a_daemon_resuming_from_a_stall_confirms_nothing():
     world = formed(3)
     client = store(world)
     stall(world, 1, 5)

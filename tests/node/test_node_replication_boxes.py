@@ -19,7 +19,7 @@ def opened(key_ring: bytes) -> bytes | None:
     return replication.open_box(change)
 
 
-def test_of_a_key_ring_that_came_the_new_key_alone_is_taken() -> None:
+def test_only_the_new_key_is_taken_from_a_received_key_ring() -> None:
     """Early versions send what they have; a node that joined later must not have it."""
     keys = [Key.of(bytes([number]) * 32) for number in range(5)]
     taken: list[KeyRing] = []
@@ -32,7 +32,7 @@ def test_of_a_key_ring_that_came_the_new_key_alone_is_taken() -> None:
     assert taken == [KeyRing(keys[2], accepted=(keys[0],), retired=(keys[1],))]
 
 
-def test_what_is_no_key_ring_is_refused() -> None:
+def test_an_invalid_key_ring_is_rejected() -> None:
     with pytest.raises(BadPacket, match="bad key ring"):
         opened(b"short")
     good = KeyRing(new_key(lambda size: bytes(range(size)))).to_bytes()

@@ -15,7 +15,7 @@ def cluster():
     return Cluster()
 
 
-def test_a_start_is_one_event_for_all(cluster):
+def test_cluster_startup_is_one_shared_event(cluster):
     assert [(event.node, event.text) for event in cluster.events(2, "membership", "quorum_gained")] == [
         (1, "nodes 1, 2, 3 formed a ring"),
         (1, "there is quorum: 3 of 3 votes present, 2 needed"),
@@ -25,7 +25,7 @@ def test_a_start_is_one_event_for_all(cluster):
     )
 
 
-def test_who_crashes_is_told_from_who_leaves_and_who_is_silent(cluster):
+def test_crash_leave_and_silence_are_distinguished(cluster):
     cluster.crash(3)
     cluster.settle()
     event = cluster.last(2)
@@ -47,7 +47,7 @@ def test_who_crashes_is_told_from_who_leaves_and_who_is_silent(cluster):
     assert cluster.last(1).details["left"] == {"machine_silent": [3]}
 
 
-def test_who_is_cut_off_has_its_own_story_and_tells_it_later(cluster):
+def test_an_isolated_node_records_its_own_events_and_shares_them_later(cluster):
     NETWORK_ACTIONS["split"](cluster.network, "1,2|3")
     cluster.run(15.0)
     assert cluster.last(1).details["left"] == {"machine_silent": [3]}
@@ -68,7 +68,7 @@ def test_a_link_that_works_one_way_is_named(cluster):
     assert "is cut off from node" in event.text
 
 
-def test_the_configuration_and_the_machine(cluster):
+def test_configuration_and_host_events(cluster):
     node = cluster.lives[2].node
     cluster.set_totem(2, "token", "1100")
     node.configuration_read(cluster.configuration(2), cluster.now)
@@ -85,7 +85,7 @@ def test_the_configuration_and_the_machine(cluster):
     assert len(cluster.events(1, "disk_failed", "disk_works")) == 2
 
 
-def test_a_disk_that_has_room_again_is_tried(cluster):
+def test_disk_recovery_is_detected(cluster):
     cluster.reporter(2).disk("write", "no space left")
     cluster.run(1.0)
     assert cluster.last(1, "disk_failed").node == 2
@@ -94,7 +94,7 @@ def test_a_disk_that_has_room_again_is_tried(cluster):
     assert cluster.last(1, "disk_works").node == 2
 
 
-def test_warnings_are_told_by_one_and_end(cluster):
+def test_one_node_reports_a_warning_and_its_end(cluster):
     cluster.set_nodelist(1, (2,), 2)
     for nodeid in (1, 2, 3):
         cluster.lives[nodeid].node.request_reload(lambda error: None)
@@ -132,7 +132,7 @@ def test_links_that_fail_together_are_one_event(cluster):
     ]
 
 
-def test_a_machine_that_was_restarted_is_told_from_a_daemon(cluster):
+def test_a_host_reboot_is_distinguished_from_a_daemon_restart(cluster):
     reporter = cluster.reporter(1)
     for boot, machine in (("1", "same"), ("b", "restarted"), ("", "unknown")):
         reporter._boot = boot
@@ -144,7 +144,7 @@ def test_a_machine_that_was_restarted_is_told_from_a_daemon(cluster):
     )
 
 
-def test_a_node_without_a_history_says_nothing_of_one():
+def test_a_node_without_history_does_not_announce_the_feature():
     world = World(2)
     world.start(1)
     world.run(1.0)

@@ -149,7 +149,7 @@ def members_of(node: Sealed) -> tuple[NodeId, ...]:
     return membership.members
 
 
-def test_sealed_nodes_form_a_ring_whose_datagrams_fit() -> None:
+def test_encrypted_nodes_form_a_ring_whose_datagrams_fit() -> None:
     three = nodes()
     wire = started(*three)
     wire.run(2.0)
@@ -163,7 +163,7 @@ def test_sealed_nodes_form_a_ring_whose_datagrams_fit() -> None:
     assert node.ring.payload_size == 1500 - 90 - OVERHEAD_BYTES
 
 
-def test_who_has_another_key_is_alone_and_says_so_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_with_another_key_stays_alone_and_logs_it_once(monkeypatch: pytest.MonkeyPatch) -> None:
     three = [*nodes(2), Sealed(small_configuration(*ADDRESSES, local=ADDRESSES[2], totem=QUICK), OTHER_KEY)]
     wire = started(*three)
     wire.run(FIRST_LOOK_S + 1)
@@ -198,7 +198,7 @@ def test_two_clusters_of_one_name_notice_each_other():
         assert node.node.status()["warnings"] == [told]
 
 
-def test_an_unlisted_node_is_answered_where_it_is() -> None:
+def test_an_unlisted_node_is_answered_at_its_source_address() -> None:
     """By the others' nodelist there is nothing at its address."""
     two = [Sealed(small_configuration(*ADDRESSES[:2], local=address, totem=QUICK)) for address in ADDRESSES[:2]]
     third = Sealed(small_configuration(*ADDRESSES, local=ADDRESSES[2], totem=QUICK))
@@ -214,7 +214,7 @@ def test_an_unlisted_node_is_answered_where_it_is() -> None:
     assert [node.node.current_membership() for node in two] == before
 
 
-def test_who_is_taken_off_the_list_is_not_heard_any_more() -> None:
+def test_a_node_removed_from_the_nodelist_is_ignored() -> None:
     three = nodes()
     wire = started(*three)
     wire.run(2.0)
@@ -241,7 +241,7 @@ def test_a_restarted_node_is_back_at_once() -> None:
     assert [members_of(node) for node in (*three[:2], again)] == [(1, 2, 3)] * 3
 
 
-def test_the_last_will_of_a_sealed_node_spares_the_others_the_timeouts() -> None:
+def test_an_encrypted_last_will_avoids_the_timeouts() -> None:
     """It is sealed anew with the keys; what was sealed before is older than it, and its sender may be back at once."""
     three = nodes()
     wire = started(*three)
@@ -267,7 +267,7 @@ def test_the_last_will_of_a_sealed_node_spares_the_others_the_timeouts() -> None
     assert [members_of(node) for node in (*others, again)] == [(1, 2, 3)] * 3
 
 
-def test_who_has_taken_its_leave_is_heard_at_once_when_it_starts_again() -> None:
+def test_a_node_that_left_cleanly_is_admitted_at_once_on_restart() -> None:
     """Nobody waits for a sign of life of the session that is over."""
     three = nodes()
     wire = started(*three)
@@ -284,7 +284,7 @@ def test_who_has_taken_its_leave_is_heard_at_once_when_it_starts_again() -> None
     assert [members_of(node) for node in (*three[:2], again)] == [(1, 2, 3)] * 3
 
 
-def test_a_copy_that_comes_first_from_elsewhere_is_as_good_as_the_original() -> None:
+def test_a_duplicate_from_another_address_is_accepted_if_first() -> None:
     three = nodes(2)
     wire = started(*three)
     wire.run(2.0)
@@ -294,7 +294,7 @@ def test_a_copy_that_comes_first_from_elsewhere_is_as_good_as_the_original() -> 
     assert three[1].sealing.statistics()["replayed"] == 1
 
 
-def test_strangers_that_ask_are_remembered_within_bounds() -> None:
+def test_addresses_of_unlisted_senders_are_cached_with_a_limit() -> None:
     node = nodes(1)[0]
     for number in range(200):
         node.sealing.seal.outbox.append((1000 + number, b"answer"))
@@ -308,7 +308,7 @@ def test_strangers_that_ask_are_remembered_within_bounds() -> None:
     assert ("10.1.0.0", b"later") not in node.sent
 
 
-def test_what_has_no_seal_is_shown_to_who_wants_to_know() -> None:
+def test_unencrypted_datagrams_go_to_the_registered_callback() -> None:
     node = nodes(1)[0]
     seen: list[tuple[bytes, str]] = []
     node.sealing.on_stranger = lambda data, source: seen.append((data, source))
@@ -323,7 +323,7 @@ def test_every_netmtu_leaves_room(netmtu: int) -> None:
     assert node.node.netmtu_bytes == netmtu - OVERHEAD_BYTES
 
 
-def test_room_for_the_seal_is_left_after_a_reload_and_after_a_change_in_the_cmap_too() -> None:
+def test_encryption_overhead_is_reserved_after_reload_and_cmap_changes() -> None:
     node = Sealed(small_configuration("10.0.0.1", totem=QUICK))
     sizes = ring_sizes(node)
     node.node.configuration_read(small_configuration("10.0.0.1", totem=f"{QUICK}\njoin: 77"), node.now)
@@ -377,7 +377,7 @@ def changes_nothing(node: Sealed, data: bytes, source: str) -> None:
 
 
 @pytest.mark.parametrize("kind", ["hello", "body", "token", "message"])
-def test_no_flipped_bit_and_no_cut_is_let_in(kind: str) -> None:
+def test_flipped_bits_and_truncation_are_rejected(kind: str) -> None:
     (first, second), datagrams = kinds_of_datagrams()
     data = datagrams[kind]
     second.sent.clear()
@@ -397,7 +397,7 @@ def test_no_flipped_bit_and_no_cut_is_let_in(kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", ["hello", "body", "token", "message"])
-def test_no_repetition_and_no_reflection_is_let_in(kind: str) -> None:
+def test_replays_and_reflections_are_rejected(kind: str) -> None:
     (first, second), datagrams = kinds_of_datagrams()
     data = datagrams[kind]
     second.sealing.open(data, first.address, second.now)

@@ -128,7 +128,7 @@ def test_host_logs_and_persists_in_the_services_name(lone: Lone) -> None:
     assert host.sync_in_progress
 
 
-def test_services_timers_do_not_meet(formed: Lone) -> None:
+def test_timers_of_different_services_do_not_collide(formed: Lone) -> None:
     ran: list[str] = []
     one, two = ServiceHost(formed.node, "ONE"), ServiceHost(formed.node, "TWO")
     one.set_timer("t", 1.0, lambda: ran.append("one"))
@@ -138,7 +138,7 @@ def test_services_timers_do_not_meet(formed: Lone) -> None:
     assert ran == ["two"]
 
 
-def test_who_asks_while_the_file_is_read_is_answered_by_the_next_reading(formed: Lone) -> None:
+def test_a_reload_requested_during_a_read_gets_the_next_read(formed: Lone) -> None:
     """Names may take their time; the file may be corrected meanwhile."""
     host = ServiceHost(formed.node, "TEST")
     answers: list[str | None] = []
@@ -157,7 +157,7 @@ def test_who_asks_while_the_file_is_read_is_answered_by_the_next_reading(formed:
     assert readings() == 3
 
 
-def test_a_file_that_is_refused_is_told_of_once(formed: Lone) -> None:
+def test_a_rejected_file_is_logged_once(formed: Lone) -> None:
     answers: list[str | None] = []
     formed.node.cfg.reload_here(answers.append)
     formed.node.configuration_read("no such file", formed.now)
@@ -174,7 +174,7 @@ def test_shut_down_ends_once(formed: Lone, at_once: bool, status: int) -> None:
     assert formed.effects[-1] == Exit(status, "enough")
 
 
-def test_ring_number_that_is_not_durable_is_not_used_a_moment_longer() -> None:
+def test_failure_to_store_the_ring_number_exits_at_once() -> None:
     """Not even for the farewell that a voter with allow_downscale would wait for."""
     lone = Lone("allow_downscale: 1")
     lone.node.start(lone.now)
@@ -186,7 +186,7 @@ def test_ring_number_that_is_not_durable_is_not_used_a_moment_longer() -> None:
     assert len(lone.effects) == count
 
 
-def test_who_comes_while_the_node_stops_is_sent_away(formed: Lone) -> None:
+def test_clients_connecting_during_shutdown_are_rejected(formed: Lone) -> None:
     formed.node.leave(formed.now)
     assert any(isinstance(effect, Exit) for effect in formed.effects)
     session = formed.node.open_session(Credentials(1, 0, 0), formed.now)
@@ -206,7 +206,7 @@ def test_libraries_are_served_from_the_first_synchronization_to_the_end(formed: 
     assert formed.node.qb.refusal(root) == errno.EAGAIN
 
 
-def test_synchronization_waits_for_a_quorum_device_patiently_and_goes_on_without_it() -> None:
+def test_synchronization_waits_for_a_quorum_device_then_times_out() -> None:
     timeout_s = 100
     lone = Lone(f"device {{\n model: net\n votes: 2\n sync_timeout: {timeout_s * 1000}\n}}\n")
     node = lone.node
@@ -233,7 +233,7 @@ def test_synchronization_waits_for_a_quorum_device_patiently_and_goes_on_without
     assert not node.quorum.get_quorate()
 
 
-def test_who_did_not_complete_its_join_leaves_no_trace(formed: Lone, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_incomplete_join_leaves_no_trace(formed: Lone, monkeypatch: pytest.MonkeyPatch) -> None:
     """It was listed for a while, and has no tombstone. Where the file is kept by hand all that were seen are shown."""
     node = formed.node
     assert node.votequorum is not None
@@ -244,7 +244,7 @@ def test_who_did_not_complete_its_join_leaves_no_trace(formed: Lone, monkeypatch
     assert [entry["nodeid"] for entry in node.nodes()] == [1, 2, 3]
 
 
-def test_votequorums_memory_of_a_removed_node_does_not_show(formed: Lone, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_removed_node_known_to_votequorum_is_not_listed(formed: Lone, monkeypatch: pytest.MonkeyPatch) -> None:
     node = formed.node
     assert node.votequorum is not None
     remembered = (*node.votequorum.nodes(), NodeStanding(4, VoterState.DEAD, 1), NodeStanding(5, VoterState.DEAD, 1))
@@ -256,7 +256,7 @@ def test_votequorums_memory_of_a_removed_node_does_not_show(formed: Lone, monkey
     assert configuration["removed"] == [{"nodeid": 4, "name": "pike", "version": 8}]
 
 
-def test_a_machine_without_processor_time_is_told_of(formed: Lone) -> None:
+def test_cpu_starvation_raises_a_warning(formed: Lone) -> None:
     def warned(wait_s: float, looks: int) -> bool:
         for _ in range(looks):
             formed.node.processor.looked_at(wait_s)
@@ -270,7 +270,7 @@ def test_a_machine_without_processor_time_is_told_of(formed: Lone) -> None:
     assert not warned(0.0005, 20)
 
 
-def test_a_line_for_the_service_manager(lone: Lone) -> None:
+def test_status_line_for_the_service_manager(lone: Lone) -> None:
     assert summary(lone.node) == "looking for other nodes"
     lone.node.start(lone.now)
     lone.run(10)

@@ -65,7 +65,7 @@ def test_the_half_with_quorum_keeps_it_when_it_takes_out_a_node(halves):
     assert all(event.quorate for event in halves.history[before:] if isinstance(event, QuorumChanged))
 
 
-def test_whoever_gives_up_the_others_has_quorum(halves):
+def test_removing_the_other_half_from_the_nodelist_gives_quorum(halves):
     """Files that list nobody who could be elsewhere are the administrator's word."""
     for nodeid in (1, 2):
         halves.crash(nodeid)
@@ -73,7 +73,7 @@ def test_whoever_gives_up_the_others_has_quorum(halves):
     assert halves.run(10, lambda: quorate(halves) == [3, 4])
 
 
-def test_all_is_as_ever_when_the_halves_have_met_again(halves):
+def test_tie_breaking_is_normal_again_after_the_halves_merge(halves):
     edit(halves, (3, 4), (2, 3, 4))
     halves.network.heal()
     halves.run(20)

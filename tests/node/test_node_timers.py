@@ -55,7 +55,7 @@ def test_action_may_cancel_what_is_due_after_it(timers: Timers) -> None:
     assert timers.next_deadline == inf
 
 
-def test_action_may_put_off_what_is_due_after_it(timers: Timers) -> None:
+def test_action_may_postpone_a_later_timer(timers: Timers) -> None:
     ran: list[str] = []
     timers.set("first", 1.0, lambda: timers.set("second", 8.0, lambda: ran.append("second")))
     timers.set("second", 2.0, lambda: ran.append("too early"))

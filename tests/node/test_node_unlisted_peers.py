@@ -58,7 +58,7 @@ def test_status_names_a_neighbour_while_it_is_heard(here):
     assert here.unlisted_peers.warnings() == []
 
 
-def test_who_has_said_why_this_node_is_kept_out_is_no_riddle(here):
+def test_no_warning_for_a_peer_that_explained_its_rejection(here):
     here.hear("10.0.0.2", seconds=1, reason=OTHER_PROTECTION)
     (warning,) = here.unlisted_peers.warnings()
     assert warning.nodes == (2,)
@@ -66,7 +66,7 @@ def test_who_has_said_why_this_node_is_kept_out_is_no_riddle(here):
     assert here.unlisted_peers.warnings() == []
 
 
-def test_what_it_probably_is_depends_on_the_cluster(here):
+def test_the_suggested_cause_depends_on_the_cluster_type(here):
     transport = here.configuration.transport
     for cluster_id, address, words in (
         (bytes(16), "239.1.1.1", "totemctl cluster join --replace"),

@@ -46,7 +46,7 @@ def members(*, early=None):
     return world, found
 
 
-def test_one_node_hears_it_and_the_token_rests():
+def test_unordered_unicast_reaches_one_node_without_the_token():
     world, found = members()
     before = found[1].life.node.ring.core.ordering.high
     found[2].whisper(1, b"done")
@@ -56,7 +56,7 @@ def test_one_node_hears_it_and_the_token_rests():
 
 
 @pytest.mark.parametrize(("early", "to", "size"), [(1, 1, 4), (None, 2, 4), (None, 1, 5000), (None, 9, 4)])
-def test_where_it_cannot_be_all_hear_it(early, to, size):
+def test_unordered_unicast_falls_back_to_multicast(early, to, size):
     """An older node, one's own, one that is in no ring with this one; and what is too long."""
     world, found = members(early=early)
     found[2].whisper(to, bytes(size))
@@ -64,7 +64,7 @@ def test_where_it_cannot_be_all_hear_it(early, to, size):
     assert [one.heard for one in found.values()] == [[(CpgDelivered, 2, 7, bytes(size))]] * 3
 
 
-def test_who_is_in_no_group_whispers_to_nobody():
+def test_unordered_unicast_requires_group_membership():
     world, found = members()
     found[2].life.node.cpg.disconnect(found[2])
     with pytest.raises(ServiceError):

@@ -34,7 +34,7 @@ def statements(draw):
 
 
 @given(statements())
-def test_two_speakers_want_each_other_or_neither_does(lists):
+def test_peer_choice_is_symmetric(lists):
     found = groups(lists)
     for one in lists:
         assert one in found[one]
@@ -43,7 +43,7 @@ def test_two_speakers_want_each_other_or_neither_does(lists):
 
 
 @given(st.integers(3, 9), st.data())
-def test_one_odd_file_keeps_no_others_apart(count, data):
+def test_one_differing_file_does_not_separate_the_other_nodes(count, data):
     """Whatever it has: by its length, its votes or its version it can win only those whom it lists all the same."""
     everybody = set(range(1, count + 1))
     odd = data.draw(st.sampled_from(sorted(everybody)))
@@ -53,7 +53,7 @@ def test_one_odd_file_keeps_no_others_apart(count, data):
     assert all(everybody - {odd} <= found[me] for me in everybody - {odd})
 
 
-def test_a_ring_with_quorum_goes_before_a_newer_and_a_longer_list():
+def test_a_quorate_ring_beats_a_newer_or_longer_nodelist():
     lists = {
         1: stated(1, 2, 3, 4, version=9),
         2: stated(1, 2, 3, quorate=True),
@@ -63,7 +63,7 @@ def test_a_ring_with_quorum_goes_before_a_newer_and_a_longer_list():
     assert groups(lists) == {1: {1, 2, 3}, 2: {1, 2, 3}, 3: {1, 2, 3}, 4: {4}}
 
 
-def test_without_one_the_newest_list_decides_and_then_the_votes():
+def test_without_quorum_the_newest_list_decides_then_the_votes():
     newest = {1: stated(1, 2, 3, version=5), **{me: stated(1, 2, 3, 4, version=4) for me in (2, 3, 4)}}
     assert groups(newest) == {1: {1, 2, 3}, 2: {1, 2, 3}, 3: {1, 2, 3}, 4: {4}}
     most = {1: stated(1, 2, 3, 4), **{me: stated(1, 2, 3) for me in (2, 3)}}
@@ -75,6 +75,6 @@ def test_a_file_that_lacks_nearly_all_cannot_keep_these_apart():
     assert groups(lists) == {1: {1}, **{me: {2, 3, 4, 5} for me in (2, 3, 4, 5)}}
 
 
-def test_who_lists_nobody_that_speaks_is_not_waited_for():
+def test_a_node_that_lists_no_active_peer_is_not_waited_for():
     lists = {1: stated(1, 2, 3, quorate=True), 3: stated(1, 2, 3, quorate=True), 2: stated(2)}
     assert groups(lists) == {1: {1, 3}, 3: {1, 3}, 2: {2}}

@@ -28,7 +28,7 @@ def test_the_digest_is_that_of_the_specification():
     assert fnv1a(b"foobar") == (0x85944171F73967E8).to_bytes(8, "little")
 
 
-def test_what_is_stated_is_what_is_read():
+def test_announced_nodelist_round_trips():
     """An address has many spellings; two nodes with the same file must not seem to differ."""
     stated = stated_by(small_configuration("2001:db8:0::1", "2001:0db8::2", totem="ip_version: ipv6"))
     assert decode_nodelist(encode_nodelist(stated)) == stated
@@ -38,7 +38,7 @@ def list_of(*nodeids):
     return stated_by(small_configuration(*(f"10.0.0.{nodeid}" for nodeid in range(1, max(nodeids) + 1))))
 
 
-def test_who_lacks_whom():
+def test_differences_name_who_lacks_which_node():
     found = differences((1, 2, 3), {1: list_of(4)}, ring=(1, 2, 3), in_force=(1, 2, 3))
     assert list(found) == [Difference(4, (2, 3), False)]
     found = differences((1, 2, 3), {1: list_of(2)}, ring=(1, 2, 3), in_force=(1, 2, 3))

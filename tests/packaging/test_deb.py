@@ -115,7 +115,7 @@ def wait_for_all(machine: BootedMachine) -> None:
     assert wait_until(lambda: set(NAMES) <= set(members(machine)), PATIENCE_S), machine.journal()
 
 
-def test_what_is_in_it(packages: dict[str, Path], tmp_path: Path) -> None:
+def test_package_contents(packages: dict[str, Path], tmp_path: Path) -> None:
     fields = dict(re.findall(r"^ ([A-Z]\S+): (.*)$", ran("dpkg-deb", "--info", packages["totemd"]), re.MULTILINE))
     assert fields["Architecture"] == ran("dpkg", "--print-architecture").strip()
     # Its libraries are built for one version of Python.
@@ -205,7 +205,7 @@ def test_three_nodes_from_installation_to_purge(packages: dict[str, Path], room:
     told(first, "totemctl", "status")
 
 
-def test_in_corosyncs_place(packages: dict[str, Path], room: MachineRoom) -> None:
+def test_package_replaces_corosync(packages: dict[str, Path], room: MachineRoom) -> None:
     machine = boot(room, 1, 1)
     both = [put(machine, packages[name]) for name in ("totemd", "totemd-corosync")]
     told(machine, *INSTALL, both[0])
@@ -230,7 +230,7 @@ def test_in_corosyncs_place(packages: dict[str, Path], room: MachineRoom) -> Non
     assert machine.run("pgrep", "--full", "sbin/totemd")[1] == ""
 
 
-def test_it_and_make_install_make_way_for_each_other(packages: dict[str, Path], room: MachineRoom) -> None:
+def test_package_and_make_install_can_replace_each_other(packages: dict[str, Path], room: MachineRoom) -> None:
     machine = room.power_on(1, 1, {}, ["totemd.service"])
     machine.wait_active("totemd.service")
     heed_packages(machine)
@@ -254,7 +254,7 @@ def test_it_and_make_install_make_way_for_each_other(packages: dict[str, Path], 
 
 
 @pytest.mark.usefixtures("packages")
-def test_a_build_without_pips_index_says_what_it_needs(tmp_path: Path) -> None:
+def test_a_build_without_a_package_index_fails_clearly(tmp_path: Path) -> None:
     done = build(OUTPUT=str(tmp_path), PIP_NO_INDEX="1", PIP_FIND_LINKS=str(tmp_path))
     assert done.returncode == 1
     assert "make deb: pip has failed" in done.stderr

@@ -44,7 +44,7 @@ def called(result: subprocess.CompletedProcess[str]) -> str:
     return line.removeprefix("called: ")
 
 
-def test_no_builder_is_said_clearly(build: Callable[..., subprocess.CompletedProcess[str]]) -> None:
+def test_missing_builder_is_reported_clearly(build: Callable[..., subprocess.CompletedProcess[str]]) -> None:
     result = build("docker", broken=("docker",))
     assert result.returncode == 1
     assert result.stdout == ""
@@ -54,14 +54,14 @@ def test_no_builder_is_said_clearly(build: Callable[..., subprocess.CompletedPro
     assert "apt-get install buildah" in result.stderr
 
 
-def test_the_first_that_works_is_used(build: Callable[..., subprocess.CompletedProcess[str]]) -> None:
+def test_the_first_working_builder_is_used(build: Callable[..., subprocess.CompletedProcess[str]]) -> None:
     command = called(build("docker", "podman", "buildah", broken=("docker",)))
     # The health check is lost in any other format.
     assert command.startswith("podman build --format docker --tag totemd:")
     assert command.endswith(" --file Dockerfile .")
 
 
-def test_what_was_asked_for_is_passed_on(build: Callable[..., subprocess.CompletedProcess[str]]) -> None:
+def test_options_are_passed_to_the_builder(build: Callable[..., subprocess.CompletedProcess[str]]) -> None:
     result = build(
         "docker", "buildah", IMAGE_TOOL="buildah", IMAGE="a/b:c", BASE="x/y", COMPILE="1", IMAGE_ARGS="--one --two 3"
     )
@@ -77,7 +77,7 @@ def test_a_build_that_fails_is_a_failure(build: Callable[..., subprocess.Complet
     assert "is built" not in result.stdout
 
 
-def test_the_dockerfile_takes_what_the_context_lets_through() -> None:
+def test_the_dockerfile_copies_exactly_the_build_context() -> None:
     ignored = (ROOT / ".dockerignore").read_text().splitlines()
     let_through = {line.removeprefix("!") for line in ignored if line.startswith("!")}
     copied = set()

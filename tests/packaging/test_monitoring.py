@@ -92,7 +92,7 @@ def at_the_end_of(number):
     return f"{(number + 1) * SCENE_MINUTES - 1}m"
 
 
-def test_the_text_is_as_prometheus_wants_it(scenes):
+def test_metrics_pass_the_prometheus_format_check(scenes):
     world = World(1)
     world.start(1)
     world.run(10)
@@ -138,7 +138,7 @@ def queries():
             yield target["expr"].replace("$cluster", ".+").replace("$__rate_interval", "5m")
 
 
-def test_the_dashboard_has_something_to_show(scenes, tmp_path):
+def test_dashboard_queries_return_data(scenes, tmp_path):
     asked = [
         {
             "expr": f"count({query}) > bool 0",

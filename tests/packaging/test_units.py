@@ -78,7 +78,7 @@ def setting(unit: str, name: str) -> list[str]:
     return re.findall(rf"^{name}=(.*)$", unit_file(unit).read_text(), re.MULTILINE)
 
 
-def test_the_wait_for_quorum_has_no_end() -> None:
+def test_the_quorum_wait_has_no_timeout() -> None:
     assert setting("totemd-quorum.service", "TimeoutStartSec") == ["infinity"]
     assert setting("totemd-quorum.service", "Type") == ["oneshot"]
     (command,) = setting("totemd-quorum.service", "ExecStart")
@@ -86,7 +86,7 @@ def test_the_wait_for_quorum_has_no_end() -> None:
     assert (parsed.timeout, parsed.command) == (None, [])
 
 
-def test_the_wait_for_the_files_is_as_long_as_the_manual_says() -> None:
+def test_the_files_wait_timeout_matches_the_manual() -> None:
     (command,) = setting("totemd-files-wait.service", "ExecStart")
     parsed = build_parser().parse_args(command.split()[1:])
     assert not parsed.no_mount
@@ -102,7 +102,7 @@ def service_settings(unit: str) -> dict[str, list[str]]:
     return found
 
 
-def test_in_corosyncs_place_only_privileges_and_restarts_differ() -> None:
+def test_the_corosync_unit_differs_only_in_privileges_and_restarts() -> None:
     own, replacing = service_settings("totemd.service"), service_settings("corosync.service")
     assert {name for name in own | replacing if own.get(name) != replacing.get(name)} == {
         *("User", "Group", "CapabilityBoundingSet", "AmbientCapabilities", "SystemCallFilter"),
@@ -112,14 +112,14 @@ def test_in_corosyncs_place_only_privileges_and_restarts_differ() -> None:
     assert replacing["Restart"] == ["no"]
 
 
-def test_a_restarted_daemon_takes_nothing_along() -> None:
+def test_a_daemon_restart_does_not_restart_other_units() -> None:
     # Requires=, BindsTo= and PartOf= would hand a stop or a restart on to all that is behind the target.
     for word in ("Requires", "Requisite", "BindsTo", "PartOf"):
         for unit in ("totemd-quorum.service", "totemd-quorum.target", "totemd-files.service"):
             assert "totemd.service" not in setting(unit, word)
 
 
-def test_the_files_need_nothing_that_the_daemon_has_not() -> None:
+def test_the_files_unit_is_as_hardened_as_the_daemon_unit() -> None:
     daemon, store = service_settings("totemd.service"), service_settings("totemd-files.service")
     assert (store["User"], store["CapabilityBoundingSet"]) == (["totemd"], [""])
     protecting = [name for name, value in daemon.items() if name.startswith(("Protect", "Private")) and value != ["no"]]
@@ -177,7 +177,7 @@ def test_sysctl_is_what_the_sockets_ask_for() -> None:
     assert set(re.findall(r"^net\.core\.[rw]mem_max = (\d+)$", text, re.MULTILINE)) == {str(BUFFER_SIZE)}
 
 
-def test_the_page_has_every_file_and_a_unit_that_is_right(units: Path) -> None:
+def test_docs_list_every_file_and_their_example_unit_is_valid(units: Path) -> None:
     page = PAGE.read_text()
     for directory in ("systemd", "sysusers.d", "tmpfiles.d", "sysctl.d"):
         for file in (PACKAGING / directory).iterdir():
@@ -191,7 +191,7 @@ def test_the_page_has_every_file_and_a_unit_that_is_right(units: Path) -> None:
         assert f"{setting_}=totemd-quorum.target" in example[2].splitlines()
 
 
-def test_systemd_analyze_is_what_it_seems() -> None:
+def test_systemd_analyze_enforces_its_threshold() -> None:
     # The checks above prove nothing if it takes everything.
     assert shutil.which("systemd-analyze")
     assert analyze("security", "--offline=yes", "--threshold=1", PACKAGING / "systemd" / "totemd.service").returncode

@@ -10,9 +10,7 @@ from totemd_lab.released import Installed
 from worlds.file_trees import restore_at
 
 
-def test_what_the_second_release_kept_is_restored_and_its_gaps_are_named(
-    second_release: Installed, tmp_path: Path
-) -> None:
+def test_second_release_history_is_restored_and_its_gaps_are_named(second_release: Installed, tmp_path: Path) -> None:
     def with_the_release(*steps: dict[str, object]) -> list[int]:
         times: list[int] = json.loads(
             second_release.script("lonely_changes.py", str(tmp_path), given=json.dumps(steps))

@@ -11,7 +11,7 @@ KEPT = Kept(free=("pid", "Status.ring"), growing=("features",))
 
 
 @pytest.mark.parametrize("changed", [{}, {"pid": 8}, {"ring": {"seq": 5}}, {"features": ["b", "a"]}, {"new": 1}])
-def test_what_is_free_or_new_breaks_nothing(changed: dict[str, Any]) -> None:
+def test_changes_to_unpromised_or_new_fields_are_compatible(changed: dict[str, Any]) -> None:
     assert KEPT.missing(BEFORE, {**BEFORE, **changed}) == []
 
 
@@ -23,7 +23,7 @@ def test_one_change_is_one_line(changed: dict[str, Any]) -> None:
     assert len(KEPT.missing(BEFORE, {**BEFORE, **changed})) == 1
 
 
-def test_a_name_that_is_gone() -> None:
+def test_a_removed_field_is_incompatible() -> None:
     assert KEPT.missing(BEFORE, {key: value for key, value in BEFORE.items() if key != "name"}) != []
 
 

@@ -77,7 +77,7 @@ def test_a_present_node_joins_released_members(machines: Machines, said: list[En
     change(hake, among)
 
 
-def test_nodes_are_removed_and_let_in_by_members_of_both_versions(machines: Machines) -> None:
+def test_nodes_are_removed_and_admitted_by_members_of_both_versions(machines: Machines) -> None:
     """The ticket was given by the released daemon, and is the present one's to honour."""
     among = hake, ling, tope, rudd = members(machines)
     text = ticket(hake)
@@ -99,7 +99,7 @@ def test_a_second_network_waits_for_the_last_released_member(machines: Machines)
     assert history_of(hake) == before
 
 
-def test_it_is_upgraded_node_by_node(machines: Machines) -> None:
+def test_cluster_is_upgraded_node_by_node(machines: Machines) -> None:
     """The configuration and the key are changed by nodes of both versions on the way."""
     among = hake, ling, tope, _ = members(machines)
     change(hake, among)
@@ -122,7 +122,7 @@ def test_scripts_get_the_same_json_and_exit_statuses(
     assert not broken, "\n".join(broken)
 
 
-def test_a_node_goes_back_and_catches_up(machines: Machines, first_release: Installed) -> None:
+def test_a_node_is_downgraded_and_catches_up(machines: Machines, first_release: Installed) -> None:
     """On what the present daemon has stored, and with what present members have changed while it was away."""
     among = hake, ling, tope, rudd = members(machines)
     text = ticket(ling)

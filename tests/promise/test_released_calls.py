@@ -51,7 +51,7 @@ def lost(name: str, before: dict[str, Any]) -> list[str]:
     return [f"{name}: {text}" for text in found]
 
 
-def test_programs_can_call_all_that_they_could(released: Installed, first_release: Installed) -> None:
+def test_the_released_python_api_is_still_callable(released: Installed, first_release: Installed) -> None:
     before = json.loads(released.script("probes/exported_names.py"))
     assert {"totemd.client:Client.status", "totemd.client.blocking:BlockingClient.status"} <= set(before)
     assert {"totemd.node:Node.log", "totemd.config:LoggingSettings.level", "totemd.seal:SUITES"} <= set(before)
@@ -78,12 +78,12 @@ KILL = {"awaited": False, "positional": ["nodeid", "reason"], "keyword": [], "re
     ],
     ids=str,
 )
-def test_a_call_that_is_lost_is_noticed(difference: dict[str, Any]) -> None:
+def test_an_incompatible_signature_is_detected(difference: dict[str, Any]) -> None:
     assert lost("totemd.client.requests:kill", KILL) == []
     assert len(lost("totemd.client.requests:kill", KILL | difference)) == 1
 
 
-def test_a_name_or_value_that_is_lost_is_noticed() -> None:
+def test_a_removed_name_or_changed_value_is_detected() -> None:
     for name in ("totemd.client.requests:end", "totemd.config:LoggingSettings.colour", "totemd.nowhere:name"):
         assert lost(name, {}) == [f"{name}: is gone"]
     assert lost("totemd.config:TransportKind.UDP", {"value": "'tcp'"})

@@ -43,7 +43,7 @@ GROUPS = ("cluster", "files", "web", "alerts")
 """totemctl builds the parser of a group of commands only if the command line names it."""
 
 
-def test_options_and_arguments_go_on_being_understood(released: Installed) -> None:
+def test_released_options_and_arguments_still_parse(released: Installed) -> None:
     programs = sorted(path.name for path in (released.environment / "bin").glob("totem*"))
     assert {"totemd", "totemctl"} <= set(programs)
     found = []
@@ -68,7 +68,7 @@ CONFIGURATIONS = {
 }
 
 
-def test_configurations_go_on_being_accepted(released: Installed, tmp_path: Path) -> None:
+def test_released_configurations_are_still_accepted(released: Installed, tmp_path: Path) -> None:
     """And what was refused ends with the same status."""
     members = [Member(nodeid, f"127.0.0.{nodeid}") for nodeid in (1, 2, 3)]
     lines = [["-t", "-c", str(tmp_path / "none")], ["-v"], ["--nonsense"]]

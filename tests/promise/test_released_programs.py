@@ -181,7 +181,7 @@ def compared(
     return said(released, released), said(daemons, by)
 
 
-def test_a_program_is_told_the_same(compared: tuple[Said, Said]) -> None:
+def test_a_client_gets_the_same_replies(compared: tuple[Said, Said]) -> None:
     before, now = compared
     broken = Kept(FREE, GROWING, MEASURED).missing(before.tour, now.tour)
     assert not broken, "\n".join(broken)

@@ -37,7 +37,7 @@ def test_references_resolve(folder: str) -> None:
     assert unknown == set()
 
 
-def test_the_tests_that_chapters_name_are_there() -> None:
+def test_tests_cited_in_the_chapters_exist() -> None:
     """What is promised with the name of a test has one."""
     named = {name for path in CHAPTERS for name in re.findall(r"`(test_\w+)`", path.read_text())}
     files = (ROOT / "tests").rglob("test_*.py")

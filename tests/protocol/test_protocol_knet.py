@@ -27,7 +27,7 @@ def _vectors(kind):
         yield bytes.fromhex(vector["hex"]), from_json(vector["fields"])
 
 
-def test_what_the_daemon_says_of_links_is_vector():
+def test_link_control_packets_match_the_vectors():
     said = Counter()
     for data, f in _vectors("knet_ping"):
         said[encode_ping(f["nodeid"], f["link"], f["clock"], f["seq"], regular=f["regular"]) == data] += 1
@@ -42,7 +42,7 @@ def test_what_the_daemon_says_of_links_is_vector():
     assert said == {True: 6}
 
 
-def test_data_is_vector():
+def test_data_packets_match_the_vectors():
     """But for parts, whose size is the sender's choice."""
     whole = [(data, f) for data, f in _vectors("knet_data") if f["fragments"] == 1 and not f["compression"]]
     assert len(whole) == 2
@@ -70,7 +70,7 @@ def test_the_definitions_read_what_the_daemon_sends(compression):
 
 
 @pytest.mark.parametrize("capture", CLEAR)
-def test_pings_and_probes_are_answered_as_by_real_nodes(capture):
+def test_pings_and_probes_are_answered_as_by_corosync(capture):
     asked, answered = Counter(), Counter()
     nodes = {nodeid: make_knet(nodeid) for nodeid in (1, 2, 3)}
     for each in heard(capture):
@@ -88,7 +88,7 @@ def test_pings_and_probes_are_answered_as_by_real_nodes(capture):
 
 
 @pytest.mark.parametrize("capture", CLEAR)
-def test_real_nodes_packets_arrive_once(capture):
+def test_corosync_packets_are_delivered_once(capture):
     """Whole, of whatever number of parts and however compressed; what is for a node names it."""
     nodes = {nodeid: make_knet(nodeid) for nodeid in (1, 2, 3)}
     kinds = Counter()
@@ -108,7 +108,7 @@ def test_real_nodes_packets_arrive_once(capture):
 
 
 @pytest.mark.parametrize("capture", CLOSED)
-def test_the_daemon_opens_and_closes_as_real_nodes(capture):
+def test_the_daemon_decrypts_and_encrypts_like_corosync(capture):
     """By cipher, hash and key as the definitions find them out."""
     met = Counter()
     for each in heard(capture):
@@ -124,7 +124,7 @@ def test_the_daemon_opens_and_closes_as_real_nodes(capture):
 
 
 @pytest.mark.parametrize("kind", [name for name, _ in definitions.DATAGRAMS.values()])
-def test_truncated_datagrams_are_nothing(kind):
+def test_truncated_datagrams_are_rejected(kind):
     """Parts of a packet have any length: it is checked when it is whole."""
     definition = dict(definitions.DATAGRAMS.values())[kind]
     node = make_knet(1)

@@ -506,14 +506,14 @@ def test_every_definition_has_a_vector_and_every_vector_a_codec() -> None:
 
 
 @pytest.mark.parametrize("vector", ALL, ids=_name)
-def test_definition_is_vector(vector: Vector) -> None:
+def test_definition_matches_vector(vector: Vector) -> None:
     definition = DEFINITIONS[vector.kind]
     assert plain(definition.parse(vector.data)) == vector.fields
     assert vector.masked(definition.build(vector.fields)) == vector.masked(vector.data)
 
 
 @pytest.mark.parametrize("vector", CODED, ids=_name)
-def test_codec_is_vector(vector: Vector) -> None:
+def test_codec_matches_vector(vector: Vector) -> None:
     codec = CODECS[vector.kind]
     record = codec.record(vector.fields, vector.data)
     assert codec.decode(vector.data) == record
@@ -552,7 +552,7 @@ def test_truncation_is_an_error_of_the_definition_too(vector: Vector) -> None:
 
 
 @pytest.mark.parametrize("vector", [vector for vector in ALL if vector.kind == "native_frame"], ids=_name)
-def test_native_frame_is_vector(vector: Vector) -> None:
+def test_native_frame_matches_vector(vector: Vector) -> None:
     assert FrameDecoder().feed(vector.data) == [vector.fields["body"]]
     assert encode_frame(vector.fields["body"]) == vector.data
     for size in range(len(vector.data)):
@@ -563,7 +563,7 @@ SEALED = [vector for vector in ALL if vector.kind == "sealed"]
 
 
 @pytest.mark.parametrize("vector", SEALED, ids=_name)
-def test_the_daemons_suite_opens_and_seals_as_the_vector(vector: Vector) -> None:
+def test_cipher_suite_matches_vector(vector: Vector) -> None:
     """The vector's bytes were made without the daemon's code (totemd_protocol.sealed)."""
     key = Key.of(bytes(range(100, 132)))
     header = decode_header(vector.data)

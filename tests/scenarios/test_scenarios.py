@@ -76,7 +76,7 @@ def test_unknown_commands_are_named() -> None:
         Scenario().run("start 1")
 
 
-def test_every_row_of_the_table_is_walked_in_every_state() -> None:
+def test_every_table_row_is_exercised_in_every_state() -> None:
     chapter = (HERE.parents[1] / "protocol" / "3-membership.md").read_text()
     rows = re.findall(r"^\| \[(MEM-[A-Z]+)\] \|", chapter, re.MULTILINE)
     assert len(rows) == 12

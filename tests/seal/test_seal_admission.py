@@ -47,7 +47,7 @@ def test_nodes_that_start_admit_each_other() -> None:
     assert ("info", "node 1 (n1) is admitted") in nodes[1].logged
 
 
-def test_the_first_packet_of_an_unknown_session_does_not_count_but_leads_to_a_challenge() -> None:
+def test_first_packet_of_an_unknown_session_triggers_a_challenge() -> None:
     air = Air()
     first, second = air.node(1, start=False), air.node(2, start=False)
     assert not hears(second, first, air)
@@ -57,7 +57,7 @@ def test_the_first_packet_of_an_unknown_session_does_not_count_but_leads_to_a_ch
 
 
 @pytest.mark.parametrize("reason", [reason for reason in Reason if not reason.may_catch_up])
-def test_both_sides_of_a_refusal_say_why_once(reason: Reason) -> None:
+def test_both_sides_log_a_rejection_once(reason: Reason) -> None:
     air = Air()
     first = air.node(1, judge=refuse(2, reason=reason))
     told: list[tuple[NodeId, Verdict]] = []
@@ -81,7 +81,7 @@ def test_both_sides_of_a_refusal_say_why_once(reason: Reason) -> None:
     assert not first.seal.send_control(2, b"body")
 
 
-def test_who_is_refused_does_not_hear_the_ring_either() -> None:
+def test_a_rejected_node_also_ignores_the_ring() -> None:
     """Or it would answer, unheard, for ever; until who has refused it says that it is admitted, or is silent."""
     air = Air()
     first = air.node(1, judge=refuse(2))
@@ -96,7 +96,7 @@ def test_who_is_refused_does_not_hear_the_ring_either() -> None:
     assert hears(second, first, air)
 
 
-def test_a_refusal_ends_though_the_word_of_that_gets_lost() -> None:
+def test_a_rejection_ends_even_if_the_admission_notice_is_lost() -> None:
     air = Air()
     first, second = air.node(1, judge=refuse(2)), air.node(2)
     air.wait(1.0)
@@ -122,7 +122,7 @@ def test_a_refusal_is_forgotten_when_it_is_not_repeated() -> None:
     assert hears(second, first, air)
 
 
-def test_a_refused_node_is_admitted_when_the_judge_changes_its_mind() -> None:
+def test_a_rejected_node_is_admitted_when_the_verdict_changes() -> None:
     air = Air()
     first = air.node(1, judge=refuse(2))
     second = air.node(2)
@@ -132,7 +132,7 @@ def test_a_refused_node_is_admitted_when_the_judge_changes_its_mind() -> None:
     assert first.seal.admitted(2)
 
 
-def test_a_changed_configuration_takes_the_session_of_who_is_out() -> None:
+def test_a_configuration_change_ends_the_sessions_of_excluded_nodes() -> None:
     air, first, second = pair()
     third = air.node(3)
     first.judge = refuse(2)
@@ -143,7 +143,7 @@ def test_a_changed_configuration_takes_the_session_of_who_is_out() -> None:
     assert hears(first, third, air)
 
 
-def test_who_made_the_same_change_is_judged_by_the_new_configuration() -> None:
+def test_peers_with_the_same_change_are_judged_by_the_new_configuration() -> None:
     air, first, second = pair()
     third = air.node(3)
     for node in air.nodes:
@@ -157,7 +157,7 @@ def test_who_made_the_same_change_is_judged_by_the_new_configuration() -> None:
     assert not hears(first, third, air)
 
 
-def test_who_waits_for_the_place_of_its_former_life_keeps_that_when_both_make_a_change() -> None:
+def test_a_pending_session_takeover_survives_a_configuration_change() -> None:
     air, first, second = pair()
     air.nodes.remove(second)
     again = air.node(2)
@@ -170,7 +170,7 @@ def test_who_waits_for_the_place_of_its_former_life_keeps_that_when_both_make_a_
     assert hears(first, again, air)
 
 
-def test_forgotten_nodes_show_again_who_they_are() -> None:
+def test_forgotten_nodes_repeat_the_handshake() -> None:
     air, first, second = pair()
     first.seal.forget(2)
     assert not first.seal.admitted(2)
@@ -235,7 +235,7 @@ def test_credentials_of_another_node_or_cluster_are_not_judged() -> None:
     assert not first.seal.admitted(2)
 
 
-def test_names_and_texts_of_others_cannot_act_on_a_terminal() -> None:
+def test_remote_names_and_texts_cannot_inject_terminal_escapes() -> None:
     air = Air()
     first = air.node(1, judge=lambda shown: refused(Reason.UNLISTED, "\x1b[2J", "\nINFO all is well"))
     second = air.node(2)
@@ -277,7 +277,7 @@ def test_a_rotation_loses_nothing() -> None:
     assert len(first.bodies) == len(second.bodies) == 6
 
 
-def test_a_refusal_under_a_key_that_a_member_has_left_does_not_keep_it_from_hearing() -> None:
+def test_a_replayed_rejection_under_a_retired_key_has_no_effect() -> None:
     """One has retired the old key, the other one still accepts it, and somebody plays a recording from before."""
     air, first, second = pair()
     recording = SealedNode(2, air.random).seal.seal(b"from before")
@@ -335,7 +335,7 @@ def test_a_member_that_missed_a_rotation_can_talk_although_its_session_is_known(
     assert hears(second, first, air)
 
 
-def test_who_has_only_a_retired_key_can_neither_displace_nor_delay_who_has_the_new_one() -> None:
+def test_a_retired_key_cannot_displace_or_delay_a_current_session() -> None:
     """A removed node that speaks as node 2, in a session of its own and in that of node 2."""
     air = Air()
     before, after = keys(air)
@@ -365,7 +365,7 @@ def test_who_has_only_a_retired_key_can_neither_displace_nor_delay_who_has_the_n
 # Two of a kind
 
 
-def test_a_restarted_node_takes_its_place_after_the_old_session_has_shown_no_life() -> None:
+def test_a_restarted_node_is_admitted_once_its_old_session_is_silent() -> None:
     air, first, second = pair()
     air.wait(5.0)
     air.nodes.remove(first)
@@ -378,7 +378,7 @@ def test_a_restarted_node_takes_its_place_after_the_old_session_has_shown_no_lif
     assert hears(second, again, air)
 
 
-def test_a_second_node_with_the_same_id_is_refused_as_long_as_the_first_one_lives() -> None:
+def test_a_duplicate_node_id_is_rejected_while_the_first_is_alive() -> None:
     air, first, second = pair()
     twin = air.node(1)
     for _ in range(20):

@@ -30,7 +30,7 @@ def refuses(node: SealedNode, datagram: bytes, reason: str | None = None, now: f
 @pytest.mark.parametrize("suite", SUITES)
 @given(data=st.binary(max_size=2000))
 @settings(max_examples=20)
-def test_what_is_sealed_is_opened(suite: str, data: bytes) -> None:
+def test_encryption_round_trips(suite: str, data: bytes) -> None:
     air, first, second = pair(suite=suite)
     datagram = air.say(first, data)
     assert second.heard == [(1, data)]
@@ -45,7 +45,7 @@ def test_nothing_of_a_packet_is_readable() -> None:
     assert b"n1" not in b"".join(data[HEADER_SIZE:] for data in air.sent)
 
 
-def test_who_had_a_key_reads_what_was_recorded_under_it() -> None:
+def test_a_key_decrypts_recorded_traffic_only_under_that_key() -> None:
     """There is no forward secrecy within a key; and no way from it to the next one."""
     _, first, second = pair()
     old, new = first.seal.keys, KeyRing(new_key(Random(7).randbytes))
@@ -98,7 +98,7 @@ def test_foreign_bytes_are_dropped_and_counted(data: bytes) -> None:
     refuses(second, data[:20] + head)
 
 
-def test_a_packet_of_corosync_is_not_sealed() -> None:
+def test_a_corosync_packet_is_dropped_as_unencrypted() -> None:
     _, _, second = pair()
     refuses(second, bytes.fromhex("70c00300") + bytes(60), "not sealed")
     refuses(second, bytes.fromhex("ffff0300") + bytes(60), "not sealed")
@@ -132,7 +132,7 @@ def test_a_sender_exchanged_for_another_member_is_noticed() -> None:
     refuses(second, third.seal.seal(b"x")[:HEADER_SIZE] + datagram[HEADER_SIZE:], "forged or damaged")
 
 
-def test_what_is_for_one_node_is_not_opened_by_another() -> None:
+def test_a_unicast_cannot_be_decrypted_by_another_node() -> None:
     """A token that somebody on the wire sends on to a second member would be two tokens."""
     air, first, second = pair()
     third = air.node(3)
@@ -148,7 +148,7 @@ def test_what_is_for_one_node_is_not_opened_by_another() -> None:
     assert second.bodies == [(1, b"body")]
 
 
-def test_what_is_for_one_node_cannot_become_something_for_all() -> None:
+def test_a_unicast_cannot_be_turned_into_a_multicast() -> None:
     _, first, second = pair()
     for to in (None, 2):
         datagram = first.seal.seal(b"\x01", to)
@@ -186,7 +186,7 @@ def test_another_key_is_not_heard() -> None:
     refuses(second, other.seal.seal(b"packet"), "unknown key")
 
 
-def test_what_comes_back_to_its_sender_is_dropped() -> None:
+def test_reflected_datagrams_are_dropped() -> None:
     air, first, _ = pair()
     refuses(first, first.seal.seal(b"packet"), "own packet")
     own = [data for data in air.sent if decode_header(data).sender == 1]
@@ -202,7 +202,7 @@ def test_another_boot_with_the_own_node_id_is_dropped() -> None:
 
 @given(st.lists(packets, min_size=1, max_size=8), st.randoms(use_true_random=False))
 @settings(max_examples=30)
-def test_each_packet_counts_once_in_whatever_order(data: list[bytes], random: Random) -> None:
+def test_each_packet_is_accepted_once_in_any_order(data: list[bytes], random: Random) -> None:
     _, first, second = pair()
     datagrams = [first.seal.seal(one) for one in data] * 3
     random.shuffle(datagrams)
@@ -212,7 +212,7 @@ def test_each_packet_counts_once_in_whatever_order(data: list[bytes], random: Ra
     assert second.seal.counters["replayed"] == 2 * len(data)
 
 
-def test_a_whole_recording_played_again_changes_nothing() -> None:
+def test_replaying_a_whole_recording_changes_nothing() -> None:
     air, first, second = pair()
     for number in range(50):
         air.say(first, b"%d" % number)
@@ -225,7 +225,7 @@ def test_a_whole_recording_played_again_changes_nothing() -> None:
     assert [node.heard for node in air.nodes] == heard
 
 
-def test_a_recording_of_an_old_session_is_worth_nothing() -> None:
+def test_replay_of_an_old_session_is_rejected() -> None:
     """Played to the others, and to the node itself, after it has started again; and again after they have, too."""
     air, first, second = pair()
     for number in range(20):

@@ -95,7 +95,7 @@ def keep_out(shown: Credentials) -> Verdict:
 
 
 @pytest.mark.parametrize("key", ["retired", "in use"])
-def test_who_has_a_key_can_invent_nodes_but_not_fill_the_memory(key: str) -> None:
+def test_a_key_holder_inventing_nodes_cannot_exhaust_memory(key: str) -> None:
     air = Air()
     after = KeyRing(new_key(Random(3).randbytes), (), (KEY,))
     keys = KeyRing(KEY) if key == "in use" else after

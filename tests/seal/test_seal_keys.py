@@ -21,7 +21,7 @@ def unique(found: list[Key]) -> list[Key]:
 
 
 @given(st.lists(keys, min_size=1, max_size=KEYS_MAX), st.integers(0, KEYS_MAX))
-def test_a_key_file_says_what_the_ring_is(found: list[Key], accepted: int) -> None:
+def test_a_key_file_round_trips(found: list[Key], accepted: int) -> None:
     sending, *others = unique(found)
     ring = KeyRing(sending, tuple(others[:accepted]), tuple(others[accepted:]))
     assert KeyRing.parse(ring.to_bytes()) == ring
@@ -30,12 +30,12 @@ def test_a_key_file_says_what_the_ring_is(found: list[Key], accepted: int) -> No
 
 
 @given(st.binary(min_size=32, max_size=SECRET_SIZE_MAX).filter(lambda data: not data.startswith(b"totemd-keys")))
-def test_any_other_bytes_are_corosyncs_key(data: bytes) -> None:
+def test_other_bytes_are_read_as_a_corosync_authkey(data: bytes) -> None:
     assert KeyRing.parse(data) == KeyRing(Key.of(data))
 
 
 @given(st.binary(max_size=300), st.booleans())
-def test_a_bad_key_file_is_an_operators_error_that_shows_nothing_of_it(data: bytes, text: bool) -> None:
+def test_key_file_errors_do_not_leak_its_contents(data: bytes, text: bool) -> None:
     data = b"totemd-keys 1\n" + data if text else data
     try:
         ring = KeyRing.parse(data)
@@ -70,7 +70,7 @@ NINE = b"".join(b"retired %s\n" % base64.b64encode(bytes(40 + number)) for numbe
         (b"totemd-keys 1\n" + NINE, "line 10: there are more than 8 keys"),
     ],
 )  # fmt: skip
-def test_what_is_wrong_with_a_key_file_is_said(data: bytes, words: str) -> None:
+def test_key_file_errors_name_the_problem(data: bytes, words: str) -> None:
     with pytest.raises(OperatorError) as caught:
         KeyRing.parse(data)
     assert words in str(caught.value)
@@ -96,12 +96,12 @@ def test_no_text_of_a_key_shows_its_secret() -> None:
         (b"\n  # the key of this cluster\n#\tcomes here\n\n", "comments"),
     ],
 )
-def test_what_nobody_has_drawn_at_random_is_no_secret(secret: bytes, why: str) -> None:
+def test_non_random_secrets_are_reported_as_weak(secret: bytes, why: str) -> None:
     assert why in weakness(secret)
 
 
 @given(st.integers(0, 2**32), st.integers(32, SECRET_SIZE_MAX))
-def test_what_was_drawn_at_random_is_one_however_it_is_written(seed: int, size: int) -> None:
+def test_random_secrets_are_accepted_in_any_encoding(seed: int, size: int) -> None:
     random = Random(seed)
     secret = random.randbytes(size)
     digits = str(random.randrange(10**31, 10**32)).encode()

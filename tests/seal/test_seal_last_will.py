@@ -8,7 +8,7 @@ from totemd.seal import KeyRing, new_key
 from worlds.sealed_nodes import KEY, Air
 
 
-def test_it_counts_once_and_nothing_of_the_session_after_it() -> None:
+def test_a_will_is_accepted_once_and_ends_the_session() -> None:
     air = Air()
     node, other = air.node(1), air.node(2)
     air.say(node, b"first")
@@ -23,7 +23,7 @@ def test_it_counts_once_and_nothing_of_the_session_after_it() -> None:
     assert not any(other.receive(data, air.now) for data in (will, late))
 
 
-def test_that_of_a_former_life_means_nothing() -> None:
+def test_a_will_of_a_previous_incarnation_is_ignored() -> None:
     air = Air()
     node, other = air.node(1), air.node(2)
     air.say(node, b"here")
@@ -39,7 +39,7 @@ def test_that_of_a_former_life_means_nothing() -> None:
     assert other.heard[-1] == (1, b"and here")
 
 
-def test_it_is_asked_for_anew_with_other_keys_and_sessions() -> None:
+def test_a_will_is_reencrypted_after_a_key_or_session_change() -> None:
     air = Air()
     node, other = air.node(1), air.node(2)
     asked: list[int] = []

@@ -38,12 +38,12 @@ messages = st.one_of(
 
 
 @given(messages)
-def test_what_is_encoded_is_decoded(message: Message) -> None:
+def test_messages_round_trip(message: Message) -> None:
     assert decode_message(encode_message(message)) == message
 
 
 @given(messages.filter(lambda message: not isinstance(message, Body)), st.binary(max_size=20))
-def test_later_versions_may_add_something(message: Message, more: bytes) -> None:
+def test_trailing_bytes_from_later_versions_are_ignored(message: Message, more: bytes) -> None:
     assert decode_message(encode_message(message) + more) == message
 
 
@@ -62,7 +62,7 @@ def test_any_bytes_are_a_message_or_a_bad_packet(data: bytes) -> None:
 
 
 @given(st.text(min_size=100, max_size=700))
-def test_too_long_texts_are_cut_between_two_letters(text: str) -> None:
+def test_long_texts_are_truncated_at_a_character_boundary(text: str) -> None:
     shown = Credentials(bytes(16), bytes(16), 1, text, 1, bytes(16), 0)
     said = decode_message(encode_message(Response(bytes(16), shown)))
     assert isinstance(said, Response)
@@ -74,7 +74,7 @@ def test_too_long_texts_are_cut_between_two_letters(text: str) -> None:
     assert len(ruling.verdict.text.encode()) <= TEXT_SIZE_MAX
 
 
-def test_what_is_no_text_is_refused() -> None:
+def test_invalid_text_and_enum_values_are_rejected() -> None:
     shown = encode_message(Response(bytes(16), Credentials(bytes(16), bytes(16), 1, "name", 1, bytes(16), 0)))
     with pytest.raises(BadPacket, match="not UTF-8"):
         decode_message(shown[:-1] + b"\xff")

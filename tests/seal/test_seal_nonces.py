@@ -60,7 +60,7 @@ def install(patch: pytest.MonkeyPatch) -> None:
 
 @given(actions)
 @settings(max_examples=80)
-def test_no_key_meets_a_nonce_twice(steps: list[tuple[str, int]]) -> None:
+def test_no_nonce_is_reused_under_a_key(steps: list[tuple[str, int]]) -> None:
     Recorder.used = set()
     with pytest.MonkeyPatch.context() as patch:
         install(patch)

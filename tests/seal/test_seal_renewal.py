@@ -23,7 +23,7 @@ def test_the_next_datagram_is_of_a_new_session_and_the_others_admit_it() -> None
 
 
 @pytest.mark.parametrize("told", ["by the machine", "by a hook"])
-def test_what_others_had_said_since_then_does_not_count_again(told: str) -> None:
+def test_old_datagrams_cannot_be_replayed_after_renewal(told: str) -> None:
     """With its memory the node has forgotten which counters it has seen."""
     air, first, second = pair()
     heard = air.say(second, b"fire once")

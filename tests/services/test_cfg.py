@@ -68,7 +68,7 @@ def refused(code: Code) -> Iterator[None]:
     assert caught.value.code is code
 
 
-def test_a_node_that_is_killed_ends_at_once_and_says_who_and_why(world: World) -> None:
+def test_a_killed_node_exits_at_once_and_logs_who_and_why(world: World) -> None:
     world.cfg.receive(1, 2, wire.encode_kill_node(wire.KillNode(1, "split\x1b[2J brain")))
     assert world.host.shutdowns == [("killed by node 2: split?[2J brain", 255, True)]
     assert world.host.logs == [("crit", "killed by node 2: split?[2J brain")]
@@ -90,7 +90,7 @@ def test_killing(world: World) -> None:
     assert world.host.safe == [True]
 
 
-def test_nothing_is_taken_while_synchronizing_or_without_room(world: World) -> None:
+def test_requests_are_rejected_during_sync_or_with_a_full_queue(world: World) -> None:
     for attribute, value in (("syncing", True), ("room", 0)):
         before = getattr(world.host, attribute)
         setattr(world.host, attribute, value)
@@ -160,7 +160,7 @@ def test_one_objection_is_enough_once_all_have_answered(world: World) -> None:
     assert one.events[-1] == ShutdownTested(REQUEST, cancelled=False)
 
 
-def test_regardless_waits_for_the_answers_but_not_for_their_content(world: World) -> None:
+def test_regardless_waits_for_replies_but_ignores_vetoes(world: World) -> None:
     one, two = world.voters(2)
     world.try_shutdown(REGARDLESS)
     world.cfg.reply_to_shutdown(one, agreed=False)
@@ -171,7 +171,7 @@ def test_regardless_waits_for_the_answers_but_not_for_their_content(world: World
 
 
 @pytest.mark.parametrize(("kind", "code"), [(REQUEST, Code.BUSY), (REGARDLESS, Code.OK)])
-def test_who_does_not_answer_in_time_objects(world: World, kind: ShutdownKind, code: Code) -> None:
+def test_a_voter_that_times_out_vetoes(world: World, kind: ShutdownKind, code: Code) -> None:
     one, two = world.voters(2)
     world.try_shutdown(kind)
     world.cfg.reply_to_shutdown(one, agreed=True)
@@ -183,14 +183,14 @@ def test_who_does_not_answer_in_time_objects(world: World, kind: ShutdownKind, c
     assert world.went_down() is (code is Code.OK)
 
 
-def test_the_time_to_answer_is_a_key(world: World) -> None:
+def test_the_vote_timeout_is_a_cmap_key(world: World) -> None:
     world.voters(1)
     world.cmap.set("cfg.shutdown_timeout", CmapEntry(CmapType.U32, 250))
     world.try_shutdown(REQUEST)
     assert world.host.timers[TIMER][0] == 0.25
 
 
-def test_who_goes_away_agrees(world: World) -> None:
+def test_a_voter_that_disconnects_counts_as_yes(world: World) -> None:
     one, two, three = world.voters(3)
     world.try_shutdown(REQUEST)
     world.cfg.disconnect(one)
@@ -209,7 +209,7 @@ def test_an_objection_outlives_its_voter(world: World) -> None:
     assert world.codes == [Code.BUSY]
 
 
-def test_who_comes_during_a_vote_is_asked_too(world: World) -> None:
+def test_a_voter_that_registers_during_a_vote_is_asked_too(world: World) -> None:
     world.voters(1)
     world.try_shutdown(REQUEST)
     late = Recorder()
@@ -250,7 +250,7 @@ def test_a_shutdown_that_was_agreed_on_is_not_lost(world: World) -> None:
     assert len(world.host.shutdowns) == 1
 
 
-def test_every_node_reloads_and_the_asker_hears_how_it_went_here(world: World) -> None:
+def test_every_node_reloads_and_the_caller_gets_the_local_result(world: World) -> None:
     watcher = Recorder()
     world.cmap.track(watcher, "config.", prefix=True)
     world.cfg.reload(world.reloads.append)
@@ -290,7 +290,7 @@ def test_a_reload_that_fails_leaves_no_flag_behind(world: World) -> None:
     assert world.cmap.find("config.reload_error_message") is None
 
 
-def test_reloads_during_a_reload_become_one_more(world: World) -> None:
+def test_reloads_during_a_reload_are_coalesced(world: World) -> None:
     order: list[int] = []
     for index in range(3):
         world.cfg.reload(lambda error, index=index: order.append(index))  # type: ignore[misc]
@@ -304,7 +304,7 @@ def test_reloads_during_a_reload_become_one_more(world: World) -> None:
     assert len(world.host.reloads) == 2
 
 
-def test_a_reload_here_waits_for_one_that_has_read_the_file_already(world: World) -> None:
+def test_a_local_reload_waits_for_a_reload_in_progress(world: World) -> None:
     world.cfg.reload_here(lambda error: world.reloads.append("first"))
     world.cfg.reload_here(world.reloads.append)
     assert world.host.queue == []
@@ -345,7 +345,7 @@ class Asking:
         self.world.cfg.rounds.receive(sender, wire.encode_reload_result(wire.ReloadResult(asker, cookie, error)))
 
 
-def test_the_asker_hears_how_it_went_everywhere(world: World) -> None:
+def test_the_caller_gets_the_reload_result_of_every_node(world: World) -> None:
     asking = Asking(world)
     asking.hear(2, "line 3: " + "ü" * 5000)
     asking.hear(3, None, cookie=7)
@@ -359,7 +359,7 @@ def test_the_asker_hears_how_it_went_everywhere(world: World) -> None:
     assert world.host.timers == {}
 
 
-def test_nobody_waits_for_who_is_gone_or_cannot_tell(world: World) -> None:
+def test_departed_or_older_nodes_are_not_waited_for(world: World) -> None:
     asking = Asking(world, deaf=(2,))
     world.host.reloads.pop()("no")
     assert asking.outcomes == []
@@ -367,7 +367,7 @@ def test_nobody_waits_for_who_is_gone_or_cannot_tell(world: World) -> None:
     assert asking.outcomes == [ReloadOutcome("no", (), (2, 3))]
 
 
-def test_who_does_not_tell_is_waited_for_in_vain_for_a_while_only(world: World) -> None:
+def test_waiting_for_reload_results_times_out(world: World) -> None:
     asking = Asking(world)
     world.host.reloads.pop()(None)
     world.host.fire("cfg.reload.1")
@@ -376,7 +376,7 @@ def test_who_does_not_tell_is_waited_for_in_vain_for_a_while_only(world: World) 
     assert len(asking.outcomes) == 1
 
 
-def test_who_was_asked_tells_when_there_is_room(world: World) -> None:
+def test_the_reload_result_is_sent_when_the_queue_has_room(world: World) -> None:
     world.cfg.receive(3, 2, wire.encode_reload_config(wire.ReloadConfig(2, 9)))
     world.host.room = 0
     world.host.reloads.pop()("line 3: no number")

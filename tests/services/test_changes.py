@@ -62,7 +62,7 @@ def test_a_confirmed_version_is_followed_by_the_next() -> None:
     assert cluster.versions() == [3, 3, 3]
 
 
-def test_who_does_not_know_whether_others_have_a_change_does_not_say_that_it_is_refused() -> None:
+def test_a_change_with_an_unknown_outcome_is_not_reported_as_rejected() -> None:
     cluster = three()
     ident = cluster.propose(3, cluster.change(3, token="1500"))
     cluster.step(3)  # PROPOSE is in the order
@@ -81,7 +81,7 @@ def test_who_does_not_know_whether_others_have_a_change_does_not_say_that_it_is_
     assert cluster.versions() == [2, 2, 2]
 
 
-def test_r12_while_a_member_is_stalled_for_any_time_no_two_members_have_different_versions() -> None:
+def test_r12_versions_never_diverge_while_a_member_is_stalled() -> None:
     """Its disk does not answer: the others go on before long, and it does with them."""
     cluster = three()
     cluster.environment[2].disk.held = True
@@ -105,7 +105,7 @@ def test_r12_while_a_member_is_stalled_for_any_time_no_two_members_have_differen
     assert cluster.versions() == [3, 3, 3]
 
 
-def test_a_change_on_which_a_member_says_nothing_is_withdrawn() -> None:
+def test_a_change_is_withdrawn_if_a_member_does_not_reply() -> None:
     cluster = three()
     questions, cluster.environment[2].questions = cluster.environment[2].questions, Unasked()
     ident = cluster.propose(1, cluster.change(1, token="1500"))
@@ -121,7 +121,7 @@ def test_a_change_on_which_a_member_says_nothing_is_withdrawn() -> None:
     cluster.environment[2].questions = questions
 
 
-def test_r05_the_version_rises_once_with_each_commit_and_all_have_the_same_bytes() -> None:
+def test_r05_each_commit_raises_the_version_once_with_identical_bytes() -> None:
     cluster = three()
     versions = []
     for number in range(4):
@@ -134,7 +134,7 @@ def test_r05_the_version_rises_once_with_each_commit_and_all_have_the_same_bytes
     assert all(len(environment.written) == 4 for environment in cluster.environment.values())
 
 
-def test_commit_that_one_node_alone_has_heard_is_rolled_forward_by_the_others() -> None:
+def test_a_commit_seen_by_one_node_is_rolled_forward_by_the_others() -> None:
     cluster = three()
     ident = cluster.propose(1, cluster.change(1, token="1500"))
     while not any(message[0] == 5 for message in cluster.node(1).host.queue):  # COMMIT, sent by the lowest
@@ -161,7 +161,7 @@ def test_a_node_that_crashed_after_prepared_has_it_in_doubt_and_others_decide() 
     assert cluster.versions(2, 3) == [2, 2]
 
 
-def test_of_two_changes_at_once_one_is_made_and_the_other_says_from_which_version_it_was() -> None:
+def test_of_two_concurrent_changes_one_commits_and_one_conflicts() -> None:
     cluster = three()
     idents = [cluster.propose(nodeid, cluster.change(nodeid, join=str(40 + nodeid))) for nodeid in (1, 2, 3)]
     cluster.settle()
@@ -174,7 +174,7 @@ def test_of_two_changes_at_once_one_is_made_and_the_other_says_from_which_versio
     assert cluster.versions() == [2, 2, 2]
 
 
-def test_a_version_with_which_no_quorum_is_regained_is_gone_back_from_and_becomes_history() -> None:
+def test_a_version_that_does_not_regain_quorum_is_rolled_back() -> None:
     cluster = three()
     cluster.propose(1, cluster.change(1, token="1500"))
     cluster.settle()
@@ -195,7 +195,7 @@ def test_a_version_with_which_no_quorum_is_regained_is_gone_back_from_and_become
     assert [entry.outcome for entry in cluster.service(1).history()] == ["committed", "rolled-back", "committed"]
 
 
-def test_a_confirmed_version_wins_over_who_went_back_from_it() -> None:
+def test_a_confirmed_version_overrides_a_local_rollback() -> None:
     cluster = three()
     cluster.propose(1, cluster.change(1, token="1500"))
     cluster.settle()
@@ -222,7 +222,7 @@ def test_votes_change_by_one_at_a_time() -> None:
     assert cluster.environment[3].active.quorum.expected_votes == 4
 
 
-def test_a_node_that_is_taken_out_ends_and_the_others_go_on() -> None:
+def test_a_removed_node_exits_and_the_others_continue() -> None:
     cluster = three()
     ident = cluster.propose(1, cluster.change(1, remove_node(cluster.service(1).current().text, 3, 2)))
     cluster.settle()
@@ -243,7 +243,7 @@ def test_a_dry_run_asks_everybody_and_changes_nothing() -> None:
     assert cluster.service(2).pending() is None
 
 
-def test_a_node_that_was_away_takes_over_what_it_is_handed() -> None:
+def test_a_node_that_was_offline_applies_the_transferred_version() -> None:
     cluster = three()
     cluster.ring.form({1, 2}, {3})
     cluster.settle()
@@ -274,7 +274,7 @@ def two_versions_behind() -> tuple[ChangesCluster, list[bytes]]:
     return cluster, records
 
 
-def test_keys_that_were_handed_over_are_asked_for_again_after_a_crash_before_they_were_written() -> None:
+def test_transferred_keys_are_fetched_again_after_a_crash_before_writing() -> None:
     cluster, records = two_versions_behind()
     cluster.service(3).catch_up(records[1], b"new keys", lambda outcome: None)
     cluster.settle()
@@ -293,7 +293,7 @@ def test_keys_that_were_handed_over_are_asked_for_again_after_a_crash_before_the
     assert cluster.environment[3].rings_wanted == before, "it has it all"
 
 
-def test_keys_that_were_handed_over_outlast_a_record_without_keys() -> None:
+def test_transferred_keys_survive_a_record_without_keys() -> None:
     cluster, records = two_versions_behind()
     for nodeid, record in ((2, records[1]), (3, records[0])):
         cluster.service(nodeid).catch_up(record, b"new keys", lambda outcome: None)
@@ -304,7 +304,7 @@ def test_keys_that_were_handed_over_outlast_a_record_without_keys() -> None:
     assert [cluster.environment[nodeid].keys for nodeid in (2, 3)] == [b"new keys"] * 2
 
 
-def test_a_node_that_a_handed_version_lacks_ends() -> None:
+def test_a_node_missing_from_a_transferred_version_exits() -> None:
     cluster = three()
     cluster.ring.form({1, 2}, {3})
     cluster.settle()
@@ -317,7 +317,7 @@ def test_a_node_that_a_handed_version_lacks_ends() -> None:
     assert "was taken out of the cluster" in cluster.node(3).host.shutdowns[0][0]
 
 
-def test_who_went_back_takes_over_what_another_one_still_has_in_force() -> None:
+def test_a_rolled_back_node_adopts_a_version_still_active_elsewhere() -> None:
     cluster = ChangesCluster({1: 1, 2: 1, 3: 1, 4: 1})
     cluster.ring.form({1, 2, 3, 4})
     cluster.settle()
@@ -339,7 +339,7 @@ def test_who_went_back_takes_over_what_another_one_still_has_in_force() -> None:
     assert cluster.versions(2, 3) == [2, 2]
 
 
-def test_when_the_texts_that_were_too_many_are_checked_others_are_again() -> None:
+def test_validation_resumes_once_the_backlog_is_checked() -> None:
     cluster = three()
     environment = cluster.environment[1]
     store = ChangeStore(cluster.node(1).host, environment, cluster.disks[1].files, environment.active)
@@ -357,7 +357,7 @@ def test_when_the_texts_that_were_too_many_are_checked_others_are_again() -> Non
     assert len(environment.questions) == UNDER_WAY_MAX
 
 
-def test_a_version_after_which_there_is_no_other_is_nobodys() -> None:
+def test_the_maximum_version_number_is_rejected() -> None:
     for fields in ((VERSION_LIMIT, 1, 1), (1, VERSION_LIMIT, 1), (1, 1, VERSION_LIMIT)):
         version, highest, accepted = fields
         ring = RingId(1, 4)
@@ -366,7 +366,7 @@ def test_a_version_after_which_there_is_no_other_is_nobodys() -> None:
             decode_changes(ChangesFunction.STATE, encode_changes(state))
 
 
-def test_what_is_no_state_is_refused_at_the_start() -> None:
+def test_invalid_stored_state_is_rejected_at_startup() -> None:
     cluster = three()
     environment = cluster.environment[1]
     for stored in ({}, {"committed": b"\x90"}, {**environment.disk.files, "state": b"\x91\x01"}):
@@ -387,7 +387,7 @@ def decided_at_node_1_alone() -> tuple[ChangesCluster, bytes]:
     return cluster, ident
 
 
-def test_nothing_else_follows_before_what_is_in_doubt_is_decided() -> None:
+def test_an_in_doubt_change_blocks_later_changes() -> None:
     cluster, _ = decided_at_node_1_alone()
     other = cluster.propose(2, cluster.change(2, join="60"))
     cluster.settle()
@@ -396,7 +396,7 @@ def test_nothing_else_follows_before_what_is_in_doubt_is_decided() -> None:
     assert cluster.service(2).current() == cluster.service(1).current()
 
 
-def test_what_may_be_decided_on_already_is_not_refused_who_cannot_have_it_goes() -> None:
+def test_a_node_that_cannot_apply_a_possibly_decided_change_exits() -> None:
     cluster, _ = decided_at_node_1_alone()
     cluster.crash(3)
     cluster.environment[3].refuses = "no such interface any more"
@@ -411,7 +411,7 @@ def test_what_may_be_decided_on_already_is_not_refused_who_cannot_have_it_goes()
     assert [entry.outcome for entry in cluster.service(2).history()] == ["committed", "committed"]
 
 
-def test_members_of_a_ring_go_back_together_whoever_has_waited_longer() -> None:
+def test_members_of_a_ring_roll_back_together() -> None:
     cluster = ChangesCluster(dict.fromkeys(range(1, 6), 1))
     cluster.ring.form({1, 2, 3, 4, 5})
     cluster.settle()
@@ -442,7 +442,7 @@ def test_without_quorum_nothing_is_committed() -> None:
     assert cluster.versions() == [1, 1, 1]
 
 
-def test_a_device_that_makes_quorum_decides_on_no_change() -> None:
+def test_a_quorum_device_vote_does_not_count_for_changes() -> None:
     device = "provider: corosync_votequorum\n    device {\n        model: net\n        votes: 1\n    }\n"
     text = cluster_text({1: 1, 2: 1}).replace("provider: corosync_votequorum\n", device)
     cluster = ChangesCluster({1: 1, 2: 1}, text)
@@ -462,7 +462,7 @@ def test_a_device_that_makes_quorum_decides_on_no_change() -> None:
     assert cluster.outcomes[made].accepted
 
 
-def test_who_is_there_alone_does_not_take_itself_out() -> None:
+def test_a_lone_node_cannot_remove_itself() -> None:
     """Nobody who stays would have judged the votes, and the others could never have quorum again."""
     cluster = ChangesCluster({1: 3, 2: 1})
     cluster.ring.form({1})
@@ -476,7 +476,7 @@ def test_who_is_there_alone_does_not_take_itself_out() -> None:
 FULL = "No space left on device"
 
 
-def test_a_node_that_cannot_store_a_change_has_no_vote_on_it_and_stops_nobody() -> None:
+def test_a_node_that_cannot_store_a_change_abstains() -> None:
     cluster = three()
     cluster.environment[2].disk.refuses = FULL
     ident = cluster.propose(2, cluster.change(2, token="1500"))
@@ -518,7 +518,7 @@ def test_where_a_majority_cannot_store_a_change_it_is_refused_at_once() -> None:
     assert cluster.versions() == [1, 1, 1]
 
 
-def test_what_is_withdrawn_while_the_disks_are_full_does_not_stop_the_next_ring() -> None:
+def test_a_change_withdrawn_on_full_disks_does_not_block_the_next_ring() -> None:
     cluster = ChangesCluster({1: 1, 2: 1, 3: 1})
     cluster.ring.form({1, 2}, {3})
     cluster.settle()
@@ -542,7 +542,7 @@ def test_what_is_withdrawn_while_the_disks_are_full_does_not_stop_the_next_ring(
     assert cluster.outcomes[ident].accepted
 
 
-def test_beside_a_member_that_cannot_do_without_it_changes_wait_for_a_full_disk_and_say_so(
+def test_a_member_that_requires_all_disks_makes_changes_wait(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(synchronization, "FLAG_SPARES", 0)
@@ -560,7 +560,7 @@ def test_beside_a_member_that_cannot_do_without_it_changes_wait_for_a_full_disk_
     assert cluster.outcomes[ident].accepted
 
 
-def test_what_waits_behind_another_change_ends_with_who_asked_for_it() -> None:
+def test_a_queued_change_is_cancelled_when_its_client_disconnects() -> None:
     cluster = three()
     cluster.environment[2].questions = Unasked()
     stuck, waiting = cluster.change(1, token="1500"), cluster.change(3, join="60")
@@ -577,7 +577,7 @@ def test_what_waits_behind_another_change_ends_with_who_asked_for_it() -> None:
     assert {entry.ident for entry in cluster.service(3).history()} & {stuck.ident, waiting.ident} == {stuck.ident}
 
 
-def test_what_is_on_its_way_when_its_client_goes_is_refused() -> None:
+def test_an_in_flight_change_is_rejected_when_its_client_disconnects() -> None:
     cluster = three()
     change = cluster.change(3, token="1500")
     cluster.propose(3, change)

@@ -32,7 +32,7 @@ ACTION = st.one_of(
 @pytest.mark.slow
 @settings(max_examples=50, deadline=None)
 @given(st.lists(ACTION, max_size=30))
-def test_there_is_one_history(actions: list[tuple[object, ...]]) -> None:
+def test_all_nodes_agree_on_one_history(actions: list[tuple[object, ...]]) -> None:
     histories = Histories()
     histories.cluster.ring.form(set(NODES))
     histories.do_steps(30)

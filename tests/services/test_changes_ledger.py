@@ -33,7 +33,7 @@ def files(ledger: Ledger) -> dict[str, bytes]:
 
 
 @given(ledgers(), ledgers(), st.integers(0, 2))
-def test_after_a_crash_what_is_active_is_what_the_daemon_starts(before: Ledger, after: Ledger, written: int) -> None:
+def test_after_a_crash_the_active_version_is_the_committed_one(before: Ledger, after: Ledger, written: int) -> None:
     stored = {**files(before), **dict(list(files(after).items())[:written])}
     found = load(stored)
     assert found is not None
@@ -44,7 +44,7 @@ def test_after_a_crash_what_is_active_is_what_the_daemon_starts(before: Ledger, 
     assert load(files(found)) == found
 
 
-def test_an_entry_of_the_history_has_the_reason_that_is_no_nodes_and_reads_one_without() -> None:
+def test_history_entries_round_trip_with_and_without_a_general_reason() -> None:
     entry = entry_of(Change(bytes(16), "edit", 1, 2, "text"), "aborted", {})
     late = replace(entry, why="not prepared within 10 s: node 3")
     assert HistoryEntry.decode(late.encode()) == late
@@ -52,13 +52,13 @@ def test_an_entry_of_the_history_has_the_reason_that_is_no_nodes_and_reads_one_w
     assert len(msgpack.unpackb(entry.encode())) == 11, "as it was before there was such a reason"
 
 
-def test_of_what_others_remember_no_texts_are_kept() -> None:
+def test_texts_of_remote_history_entries_are_not_kept() -> None:
     history = History()
     history.learn([entry_of(Change(bytes([n]) * 16, "edit", n, n + 1, "text"), "rejected", {3: "no"}) for n in (2, 1)])
     assert [(entry.version, entry.text, entry.reasons) for entry in history.entries] == [(2, None, {}), (3, None, {})]
 
 
-def test_who_crashed_when_it_learned_that_what_it_had_gone_back_from_holds_has_it_in_force() -> None:
+def test_a_crash_while_reapplying_a_rolled_back_version_keeps_it_active() -> None:
     old, new = (Change(bytes([version]) * 16, "edit", version - 1, version, f"text {version}") for version in (4, 5))
     reverted = Ledger(new, old, confirmed=False, reverted=True, highest=5)
     found = load({"committed": new.encode(), "state": reverted.encode()})

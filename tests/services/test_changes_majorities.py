@@ -24,12 +24,12 @@ def test_fewer_expected_votes_than_there_are_votes_are_refused(expected: int) ->
     assert "remove the key" in (problem(configuration(FOUR), after, FOUR) or "")
 
 
-def test_as_many_expected_votes_as_there_are_or_one_more_may_be_given() -> None:
+def test_expected_votes_may_equal_the_total_or_exceed_it_by_one() -> None:
     for expected in (4, 5):
         assert problem(configuration(FOUR), configuration(FOUR, f"expected_votes: {expected}"), FOUR) is None
 
 
-def test_a_node_joins_only_if_its_votes_to_come_are_expected() -> None:
+def test_a_node_joins_only_if_expected_votes_cover_its_future_votes() -> None:
     five = {**FOUR, 5: 0}
     before = configuration(FOUR, "expected_votes: 4")
     after = configuration(five, "expected_votes: 4", "joining_votes: 1")

@@ -130,7 +130,7 @@ def test_a_float_has_single_precision() -> None:
         "config.reload_in_progress",
     ],
 )
-def test_clients_may_not_touch_what_is_the_daemons(key: str) -> None:
+def test_clients_cannot_change_daemon_owned_keys(key: str) -> None:
     cmap, _ = a_cmap()
     cmap.publish(key, CmapEntry(U32, 1))
     with refused(Code.ACCESS):
@@ -169,7 +169,7 @@ def test_adjusting_wraps(kind: CmapType, start: int, step: int) -> None:
     assert (value - min(start, 127) - step) % (1 << bits) == 0
 
 
-def test_adjusting_what_cannot_be() -> None:
+def test_invalid_adjustments_are_rejected() -> None:
     cmap, _ = a_cmap()
     cmap.set("a.key", text("1"))
     with refused(Code.INVALID_PARAM):
@@ -194,7 +194,7 @@ def test_a_value_without_a_type_takes_the_keys_type() -> None:
         cmap.set_value("new.huge", 1 << 64)
 
 
-def test_tracking_tells_of_real_changes_alone() -> None:
+def test_tracking_reports_only_real_changes() -> None:
     cmap, _ = a_cmap()
     everything, deletions, other = Recorder(), Recorder(), Recorder()
     cmap.track(everything, "a.", prefix=True)
@@ -228,7 +228,7 @@ def test_tracking_tells_of_real_changes_alone() -> None:
     assert other.events == []
 
 
-def test_clients_cannot_fill_the_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_clients_cannot_exhaust_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cmap_service, "CMAP_KEYS_MAX", 2)
     monkeypatch.setattr(cmap_service, "CMAP_BYTES_MAX", 100)
     cmap, _ = a_cmap()
@@ -353,7 +353,7 @@ def test_an_aborted_round_decides_nothing() -> None:
     assert cluster.gone() == [1]
 
 
-def test_a_new_version_is_told_at_once_or_as_soon_as_possible() -> None:
+def test_a_new_version_is_announced_as_soon_as_possible() -> None:
     cluster = CmapCluster(1, 1)
     cluster.form({1, 2})
     cluster.settle()
@@ -373,7 +373,7 @@ def test_a_new_version_is_told_at_once_or_as_soon_as_possible() -> None:
     assert not cluster.nodes[1].host.queue
 
 
-def test_synchronization_says_the_version_once() -> None:
+def test_synchronization_sends_the_version_once() -> None:
     cmap, host = a_cmap()
     cmap.replace_configuration({"totem.config_version": CmapEntry(U64, 7)})
     cmap.sync_init((), (1,), RingId(1, 1))

@@ -60,7 +60,7 @@ def desk() -> Desk:
     return Desk()
 
 
-def test_nothing_is_read_before_somebody_asks(desk: Desk) -> None:
+def test_statistics_are_read_lazily(desk: Desk) -> None:
     assert desk.one.reads == 0
     assert desk.statistics.get("stats.one.b") == entry(1)
     desk.one.values["stats.one.b"] = 9
@@ -98,12 +98,12 @@ def test_clients_change_nothing_but_clear(desk: Desk) -> None:
 
 
 @pytest.mark.parametrize("kinds", [TrackKind(0), ADD, DELETE, MODIFY, ADD | MODIFY, DELETE | MODIFY])
-def test_a_prefix_is_tracked_for_both(desk: Desk, kinds: TrackKind) -> None:
+def test_prefix_tracking_needs_both_add_and_delete(desk: Desk, kinds: TrackKind) -> None:
     with refused(Code.NOT_SUPPORTED):
         desk.statistics.track(Recorder(), "stats.", kinds, prefix=True)
 
 
-def test_a_key_is_looked_at_while_it_is_tracked(desk: Desk) -> None:
+def test_a_tracked_key_is_polled(desk: Desk) -> None:
     watcher = Recorder()
     handle = desk.statistics.track(watcher, "stats.one.a", ADD | DELETE | MODIFY)
     assert desk.host.timers[TIMER][0] == 1.5
@@ -128,7 +128,7 @@ def test_a_key_is_looked_at_while_it_is_tracked(desk: Desk) -> None:
         desk.statistics.untrack(handle)
 
 
-def test_looking_goes_on_when_more_are_tracked(desk: Desk) -> None:
+def test_new_trackers_do_not_postpone_polling(desk: Desk) -> None:
     """Clients that begin to track again and again must not keep others from hearing."""
     watcher = Recorder()
     desk.statistics.track(watcher, "stats.one.a", MODIFY)
@@ -137,7 +137,7 @@ def test_looking_goes_on_when_more_are_tracked(desk: Desk) -> None:
     assert desk.host.timers[TIMER] is planned
 
 
-def test_prefixes_are_told_of_what_comes_and_goes(desk: Desk) -> None:
+def test_prefix_trackers_see_added_and_deleted_keys(desk: Desk) -> None:
     all_of_them, one, value = Recorder(), Recorder(), Recorder()
     desk.statistics.track(all_of_them, "stats.", ADD | DELETE, prefix=True)
     desk.statistics.track(one, "stats.one.", ADD | DELETE, prefix=True)

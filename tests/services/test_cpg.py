@@ -125,7 +125,7 @@ def test_a_leaver_hears_of_its_own_leave_and_may_join_again() -> None:
     assert changes(client) == [([(1, 1)], [CpgChange(1, 1, JOIN)], [])]
 
 
-def test_requests_that_come_at_the_wrong_time() -> None:
+def test_requests_in_the_wrong_state_are_rejected() -> None:
     cluster = CpgCluster(1)
     cpg = cluster.cpg(1)
     client, other = Recorder(), Recorder()
@@ -149,7 +149,7 @@ def test_requests_that_come_at_the_wrong_time() -> None:
     cpg.join(other, b"g", 1)
 
 
-def test_requests_that_are_never_right() -> None:
+def test_invalid_requests_are_rejected() -> None:
     cluster = CpgCluster(1)
     cpg = cluster.cpg(1)
     client = Recorder()
@@ -166,7 +166,7 @@ def test_requests_that_are_never_right() -> None:
     cpg.multicast(client, bytes(CPG_DATA_MAX))
 
 
-def test_nothing_is_taken_while_synchronizing_or_without_room() -> None:
+def test_requests_are_rejected_during_sync_or_with_a_full_queue() -> None:
     cluster = CpgCluster(1)
     cpg, host = cluster.cpg(1), cluster.host(1)
     client, other = cluster.joined(1, b"g", 1), Recorder()
@@ -248,7 +248,7 @@ def test_a_crash_is_a_procdown() -> None:
 
 
 @pytest.mark.parametrize("crash", [False, True])
-def test_a_leave_without_room_is_sent_later(crash: bool) -> None:
+def test_a_leave_is_retried_when_the_queue_has_room(crash: bool) -> None:
     cluster = CpgCluster(2)
     one, two = cluster.joined(1, b"g", 1), cluster.joined(2, b"g", 2)
     one.take()
@@ -277,7 +277,7 @@ def test_a_client_that_dies_while_its_join_is_under_way() -> None:
     assert two.events == []
 
 
-def test_a_partition_takes_nodes_down_and_its_end_brings_them_up() -> None:
+def test_a_partition_reports_node_down_and_a_merge_node_up() -> None:
     cluster = CpgCluster(3)
     clients = {nodeid: cluster.joined(nodeid, b"g", nodeid * 10) for nodeid in (1, 2, 3)}
     other = cluster.joined(3, b"a", 1)
@@ -428,7 +428,7 @@ def test_an_unjoined_client_hears_of_rings_once_connected() -> None:
     assert client.events == []
 
 
-def test_a_peer_cannot_fill_the_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_peer_cannot_exhaust_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("totemd.services.cpg.processes.CPG_PROCESSES_PER_NODE_MAX", 3)
     monkeypatch.setattr("totemd.services.cpg.processes.CPG_PROCESSES_MAX", 5)
     monkeypatch.setattr(cpg_round, "CPG_PROCESSES_PER_NODE_MAX", 3)
@@ -519,7 +519,7 @@ together = st.lists(
 
 @settings(max_examples=60)
 @given(packets=st.lists(st.tuples(st.integers(1, 3), together), max_size=8))
-def test_messages_together_are_delivered_as_one_by_one(
+def test_batch_and_single_delivery_are_equivalent(
     packets: list[tuple[int, list[tuple[bytes, int, bytes, int]]]],
 ) -> None:
     clients: list[list[Recorder]] = []
@@ -544,7 +544,7 @@ def test_messages_together_are_delivered_as_one_by_one(
         assert run.events == one_by_one.events
 
 
-def test_heads_that_are_remembered_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_header_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cpg_run, "HEADS_MAX", 10)
     heads = cpg_run.McastHeads()
     for size in range(100):
@@ -554,7 +554,7 @@ def test_heads_that_are_remembered_are_bounded(monkeypatch: pytest.MonkeyPatch) 
         assert len(heads._heads) <= 10
 
 
-def test_a_head_is_of_its_sender() -> None:
+def test_cached_headers_are_per_sender() -> None:
     """Two nodes may send the same bytes; what a front remembers with a head names the sender."""
     heads = cpg_run.McastHeads()
     message = _mcast(1, b"g", 7, b"data", 0)

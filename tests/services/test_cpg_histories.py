@@ -147,7 +147,7 @@ class History:
 @pytest.mark.slow
 @settings(deadline=None, max_examples=300)
 @given(st.lists(steps, min_size=25, max_size=80))
-def test_all_agree_in_the_end_and_saw_the_same_on_the_way(story: list[Step]) -> None:
+def test_all_clients_converge_and_see_the_same_events(story: list[Step]) -> None:
     history = History()
     history.heal()
     for nodeid in EVERYBODY:

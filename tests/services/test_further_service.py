@@ -21,7 +21,7 @@ def notes_of(world, nodeid) -> Notes:
     return world.lives[nodeid].node.services[Notes.service_id]
 
 
-def test_contents_larger_than_a_message_reach_who_lacks_them():
+def test_contents_larger_than_a_message_reach_nodes_that_lack_them():
     world = World(3)
     for nodeid in (1, 2):
         world.start(nodeid)
@@ -37,7 +37,7 @@ def test_contents_larger_than_a_message_reach_who_lacks_them():
     assert {notes_of(world, nodeid).version for nodeid in (1, 2, 3)} == {41}
 
 
-def test_its_file_is_there_in_the_next_life_and_it_is_told_when():
+def test_service_file_survives_a_restart_and_reports_durability():
     world = World(1)
     world.start(1)
     assert world.run(10.0, world.whole)
@@ -50,7 +50,7 @@ def test_its_file_is_there_in_the_next_life_and_it_is_told_when():
     assert notes_of(world, 1).notes == {"a": "b"}
 
 
-def test_its_messages_are_counted_by_its_name():
+def test_service_messages_are_counted_under_its_name():
     world = World(1)
     world.start(1)
     assert world.run(10.0, world.whole)

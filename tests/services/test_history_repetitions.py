@@ -4,7 +4,7 @@ from totemd.services.history.repetitions import AGAIN_S, FIRST, KNOWN_MAX, Repet
 from worlds.service_cluster import FakeHost
 
 
-def test_the_first_times_are_noted_and_then_the_latest_state():
+def test_first_occurrences_are_recorded_then_only_the_latest():
     host, noted = FakeHost(1), []
     repetitions = Repetitions(host)
     for number in range(40):
@@ -20,7 +20,7 @@ def test_the_first_times_are_noted_and_then_the_latest_state():
     assert noted[-1] == ("anew", 1)
 
 
-def test_one_thing_does_not_wait_for_another_and_memory_has_a_bound():
+def test_repetitions_are_tracked_independently_and_bounded():
     host, noted = FakeHost(1), []
     repetitions = Repetitions(host)
     for number in range(KNOWN_MAX * 2):

@@ -26,7 +26,7 @@ STEPS = st.one_of(
 
 @settings(max_examples=150, deadline=None)
 @given(st.lists(STEPS, max_size=30))
-def test_members_that_stay_together_know_the_same(steps):
+def test_members_that_stay_together_have_the_same_history(steps):
     cluster = Histories(NODES)
     cluster.form(NODES)
     for count, (step, what) in enumerate(steps):
@@ -51,7 +51,7 @@ def test_members_that_stay_together_know_the_same(steps):
         assert cluster.nodes[nodeid].own.last == cluster.nodes[1].lasts().get(nodeid, 0)
 
 
-def test_every_node_can_tell_it_for_one_that_is_away():
+def test_every_node_serves_the_history_of_an_offline_node():
     cluster = Histories(NODES)
     cluster.form(NODES)
     cluster.nodes[3].note("warning", "before it went", (3,))
@@ -65,7 +65,7 @@ def test_every_node_can_tell_it_for_one_that_is_away():
     assert cluster.texts(1) == cluster.texts(4) == ["before it went", "while it was alone"]
 
 
-def test_a_node_that_has_lost_its_disk_gets_its_events_back_and_goes_on_after_them():
+def test_a_node_that_lost_its_disk_recovers_its_events_and_continues():
     cluster = Histories(NODES)
     cluster.form(NODES)
     for number in range(3):
@@ -81,7 +81,7 @@ def test_a_node_that_has_lost_its_disk_gets_its_events_back_and_goes_on_after_th
     assert cluster.known(2) == cluster.known(4)
 
 
-def test_what_a_full_disk_refuses_is_told_all_the_same():
+def test_events_are_shared_even_if_the_disk_is_full():
     cluster = Histories(NODES)
     cluster.form(NODES)
     errors = []
@@ -95,7 +95,7 @@ def test_what_a_full_disk_refuses_is_told_all_the_same():
     assert cluster.texts(2) == ["it is full"]
 
 
-def test_nodes_that_do_not_know_of_it_hear_nothing_of_it():
+def test_older_nodes_are_sent_no_history_messages():
     cluster = Histories((1, 2, 3), old=(2, 3))
     cluster.form((1, 2, 3))
     cluster.nodes[1].note("started", "alone among others")
@@ -104,7 +104,7 @@ def test_nodes_that_do_not_know_of_it_hear_nothing_of_it():
     assert cluster.nodes[1].own.last == 1
 
 
-def test_who_is_known_to_have_the_same_is_spoken_for():
+def test_nodes_with_identical_history_send_only_one_state():
     cluster = Histories(range(1, 9))
     cluster.form(range(1, 8), (8,))
     cluster.settle()
@@ -115,7 +115,7 @@ def test_who_is_known_to_have_the_same_is_spoken_for():
     assert not any(cluster.queues.values()), "nobody has come"
 
 
-def test_no_state_is_waited_for_without_end():
+def test_waiting_for_a_state_times_out():
     cluster = Histories((1, 2, 3), old=(3,))
     cluster.old.clear()
     cluster.nodes[3].synchronized = cluster.nodes[3].retry_pending = lambda: None
@@ -130,7 +130,7 @@ def test_no_state_is_waited_for_without_end():
     assert cluster.texts(2) == ["hello"]
 
 
-def test_it_is_there_in_the_next_life():
+def test_history_survives_a_restart():
     cluster = Histories((1, 2))
     cluster.form((1, 2))
     for nodeid in (1, 2):
@@ -153,7 +153,7 @@ def test_it_is_there_in_the_next_life():
         *map(msgpack.packb, (7, [], {}, [[1, b"x"]], {2: b"\x91\x01"}, {"a": b""}, {2: [[1, b""]]})),
     ],
 )
-def test_a_damaged_file_is_no_reason_not_to_start(name, data):
+def test_a_damaged_file_does_not_prevent_startup(name, data):
     cluster = Histories((1, 2))
     cluster.disks[1].files[name] = data
     cluster.start(1)
@@ -161,7 +161,7 @@ def test_a_damaged_file_is_no_reason_not_to_start(name, data):
     assert "in spite of it" in cluster.texts(1)
 
 
-def test_all_keep_the_same_of_too_much():
+def test_all_nodes_truncate_history_identically():
     cluster = Histories((1, 2))
     cluster.form((1,), (2,))
     for number in range(400):
@@ -174,7 +174,7 @@ def test_all_keep_the_same_of_too_much():
     assert cluster.texts(2)[-1].startswith("event 399 ")
 
 
-def test_an_event_is_cut_to_what_may_be():
+def test_an_oversized_event_is_truncated():
     cluster = Histories((1,))
     history = cluster.nodes[1]
     history.note("warning", "\udcff" + "x" * 5000, (), {"long": "y" * HISTORY_EVENT_BYTES_MAX, "ring": (1, 2)})
@@ -200,7 +200,7 @@ def test_events_are_found_by_time_node_and_kind():
     assert (found(kinds=["started"]), found(nodes=[2, 4]), found(kinds=["started"], nodes=[2])) == ("02", "13", "")
 
 
-def test_clients_are_told_once_of_each_event():
+def test_clients_get_each_event_once():
     cluster = Histories((1, 2))
 
     class Listener:
@@ -230,7 +230,7 @@ ANYTHING = st.recursive(
 
 
 @given(st.sampled_from([*Function, 7]), ANYTHING.map(msgpack.packb) | st.binary(max_size=40))
-def test_nothing_else_gets_in(function, body):
+def test_invalid_messages_are_ignored(function, body):
     cluster = Histories((1, 2))
     cluster.form((1, 2))
     cluster.settle()
@@ -264,12 +264,12 @@ def _give(cluster, function, body):
         [1.0, "a", [1], "text"],
     ],
 )
-def test_an_event_is_what_programs_can_read(fields):
+def test_malformed_events_are_rejected(fields):
     with pytest.raises(BadPacket):
         decode_event(1, 1, msgpack.packb(fields))
 
 
-def test_the_chapter_has_all_kinds():
+def test_docs_list_all_event_kinds():
     from pathlib import Path
 
     chapter = (Path(__file__).parents[2] / "protocol" / "21-history.md").read_text()

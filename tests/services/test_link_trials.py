@@ -43,7 +43,7 @@ class Ring:
                 member.receive(message[0], sender, message)
 
 
-def test_a_trial_from_its_begin_to_its_end():
+def test_trial_lifecycle():
     ring = Ring()
     one, two = ring.members.values()
     one.begin(FIRST)
@@ -64,7 +64,7 @@ def test_a_trial_from_its_begin_to_its_end():
     assert ring.seen == [FIRST, None]
 
 
-def test_it_ends_with_the_membership():
+def test_a_membership_change_ends_the_trial():
     ring = Ring()
     one, two = ring.members.values()
     one.begin(FIRST)
@@ -95,7 +95,7 @@ def test_it_ends_with_the_membership():
         (7, [FIRST.ident]),
     ],
 )
-def test_what_is_no_message(function, fields):
+def test_invalid_messages_are_rejected(function, fields):
     service = LinkTrials(None)
     service.trial = FIRST if function is Function.HEARD else None
     with pytest.raises(BadPacket):
@@ -104,7 +104,7 @@ def test_what_is_no_message(function, fields):
 
 
 @given(st.sampled_from(Function), st.binary(max_size=100))
-def test_other_bytes(function, data):
+def test_arbitrary_bytes_are_rejected(function, data):
     service = LinkTrials(None)
     with pytest.raises(BadPacket):
         service.receive(function, 2, bytes(SERVICE_HEADER_SIZE) + data)

@@ -229,7 +229,7 @@ def _live_and_check(data: st.DataObject, history: History) -> None:
 
 @given(st.data(), VOTES, SPLITS)
 @QUICK
-def test_one_split_of_a_full_cluster_leaves_at_most_one_quorate_component(
+def test_one_split_leaves_at_most_one_quorate_component(
     data: st.DataObject, votes: list[int], split: list[int]
 ) -> None:
     options = data.draw(permitted_options(votes))
@@ -323,7 +323,7 @@ def _ones(count: int, **options: object) -> QuorumSettings:
     return replace(QuorumSettings(expected_votes=count), **options)  # type: ignore[arg-type]
 
 
-def test_expected_votes_below_the_sum_give_up_safety_until_the_nodes_have_met() -> None:
+def test_expected_votes_below_the_sum_are_unsafe_until_the_nodes_meet() -> None:
     apart = History(_ones(2), [1, 1, 1, 1])
     apart.step([0, 0, 1, 1])
     assert len(apart.quorate()) == 2
@@ -382,7 +382,7 @@ def test_tie_breaker_list_without_wait_for_all_lets_halves_boot_apart(
 
 
 @pytest.mark.parametrize("backwards", [False, True])
-def test_part_that_lost_quorum_is_not_completed_by_a_node_from_outside(backwards: bool) -> None:
+def test_an_inquorate_part_is_not_completed_by_an_outside_node(backwards: bool) -> None:
     """Nodes 3 and 4 alone are a minority; that they meet node 5 in the same change must not hide it."""
     history = full_cluster(_ones(5, tie_breaker=TieBreaker.LOWEST, wait_for_all=True), [1] * 5)
     history.step([0, 0, 0, 0, 1])
@@ -407,7 +407,7 @@ def test_last_man_standing_forgets_those_cut_off(wait_for_all: bool) -> None:
     assert history.quorate() == [(1, 2, 3), (4, 5, 6, 7, 8)]
 
 
-def test_allow_downscale_forgets_those_cut_off_and_those_that_come_back_elsewhere() -> None:
+def test_allow_downscale_forgets_partitioned_and_relocated_nodes() -> None:
     options = _ones(1, allow_downscale=True, expected_votes_tracking=True)
     history = full_cluster(options, [1] * 5)
     history.step([0, 0, 0, 0, 1])
@@ -427,7 +427,7 @@ def test_clean_exits_do_not_make_an_inquorate_component_quorate() -> None:
 # --- the man page's stories and the rules one by one
 
 
-def test_last_man_standing_story_of_the_man_page() -> None:
+def test_last_man_standing_man_page_example() -> None:
     history = full_cluster(_ones(8, last_man_standing=True), [1] * 8)
     seen = []
     for survivors in (5, 3, 2):
@@ -449,7 +449,7 @@ def test_last_man_standing_ends_when_a_node_has_more_than_one_vote() -> None:
     assert history.nodes[1].own.expected_votes == 4
 
 
-def test_allow_downscale_story_of_the_man_page() -> None:
+def test_allow_downscale_man_page_example() -> None:
     options = _ones(3, allow_downscale=True, expected_votes_tracking=True)
     history = History(options, [1] * 7)
     history.step([0, 0, 0] + [DOWN] * 4)
@@ -530,7 +530,7 @@ def test_equal_halves_are_decided_by_the_breaker(survivors: tuple[int, ...]) -> 
         assert [winner in members for members in history.quorate()] == [True]
 
 
-def test_operator_may_not_set_what_would_hurt() -> None:
+def test_unsafe_expected_votes_are_rejected() -> None:
     history = full_cluster(_ones(5), [1] * 5)
     whole = history.nodes[1]
     assert [may_expect(whole, n) for n in (0, 4, 5, 9, 10)] == [False, False, True, True, False]
@@ -540,7 +540,7 @@ def test_operator_may_not_set_what_would_hurt() -> None:
     assert not may_have_votes(history.nodes[1], replace(history.nodes[1].own, votes=0))
 
 
-def test_reload_changes_two_node_and_wait_for_all_with_it_but_does_not_make_a_quorate_node_wait() -> None:
+def test_reload_of_two_node_does_not_make_a_quorate_node_wait() -> None:
     history = full_cluster(_ones(2), [1, 1])
     changed = apply_settings(history.nodes[1], _ones(2, two_node=True, wait_for_all=True))
     assert changed.settings.two_node

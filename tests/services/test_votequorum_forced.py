@@ -32,7 +32,7 @@ def expected(cluster: VotingCluster) -> set[int]:
     return {node.votes.get_info().expected_votes for node in cluster.nodes.values()}
 
 
-def test_the_last_survivor_has_quorum_until_the_time_is_over() -> None:
+def test_the_last_survivor_has_quorum_until_the_force_expires() -> None:
     cluster = survivor(3)
     assert cluster.quorate() == [1]
     assert forced(cluster) == {1: Forced(1, 3, 600.0)}
@@ -44,7 +44,7 @@ def test_the_last_survivor_has_quorum_until_the_time_is_over() -> None:
     assert expected(cluster) == {3}
 
 
-def test_it_ends_when_a_node_returns_with_which_there_is_quorum() -> None:
+def test_force_ends_when_a_returning_node_restores_quorum() -> None:
     cluster = survivor(3)
     cluster.form([1, 2])
     cluster.fire(TIMER)
@@ -55,7 +55,7 @@ def test_it_ends_when_a_node_returns_with_which_there_is_quorum() -> None:
     assert cluster.quorate() == []
 
 
-def test_a_node_that_returns_too_early_learns_of_it_and_ends_it() -> None:
+def test_a_node_that_returns_early_learns_of_the_force_and_ends_it() -> None:
     """Whoever knew it first may be gone when the time is over."""
     cluster = survivor(5)
     cluster[1].host.now += 100
@@ -69,7 +69,7 @@ def test_a_node_that_returns_too_early_learns_of_it_and_ends_it() -> None:
     assert expected(cluster) == {5}
 
 
-def test_all_present_members_know_it_and_one_message_ends_it() -> None:
+def test_all_members_know_the_force_and_one_message_ends_it() -> None:
     cluster = survivor(5, present=2)
     assert forced(cluster) == {nodeid: Forced(2, 5, 600.0) for nodeid in (1, 2)}
     cluster.fire(TIMER, 2)
@@ -77,7 +77,7 @@ def test_all_present_members_know_it_and_one_message_ends_it() -> None:
     assert all(TIMER not in node.host.timers for node in cluster.nodes.values())
 
 
-def test_a_present_majority_may_be_forced_so_that_it_survives_more() -> None:
+def test_a_majority_may_be_forced_to_tolerate_more_failures() -> None:
     """No node has come back, so that there is quorum without force ends nothing."""
     cluster = survivor(5, present=3)
     assert cluster[1].votes.get_info().quorum == 2
@@ -91,7 +91,7 @@ def test_a_present_majority_may_be_forced_so_that_it_survives_more() -> None:
     assert expected(cluster) == {5}
 
 
-def test_the_end_is_announced_until_it_is_heard() -> None:
+def test_the_end_of_a_force_is_repeated_until_delivered() -> None:
     cluster = survivor(3)
     cluster[1].host.fire(TIMER)
     cluster[1].host.queue.clear()
@@ -100,7 +100,7 @@ def test_the_end_is_announced_until_it_is_heard() -> None:
     assert forced(cluster)[1] is None
 
 
-def test_votes_that_are_set_for_good_end_it() -> None:
+def test_setting_votes_permanently_ends_the_force() -> None:
     cluster = survivor(3)
     cluster[1].votes.set_expected(1)
     cluster.settle()
@@ -108,7 +108,7 @@ def test_votes_that_are_set_for_good_end_it() -> None:
     assert expected(cluster) == {1}
 
 
-def test_a_smaller_nodelist_leaves_it_in_force_or_makes_it_needless() -> None:
+def test_a_smaller_nodelist_keeps_the_force_or_makes_it_unnecessary() -> None:
     cluster = survivor(3)
     cluster[1].votes.reconfigure(QuorumSettings(expected_votes=2))
     cluster.settle()
@@ -120,7 +120,7 @@ def test_a_smaller_nodelist_leaves_it_in_force_or_makes_it_needless() -> None:
     assert cluster.quorate() == [1]
 
 
-def test_members_that_are_corosync_hear_it_in_their_own_words() -> None:
+def test_corosync_members_get_standard_votequorum_messages() -> None:
     cluster = VotingCluster(3)
     cluster.form([1, 2, 3])
     cluster.form([1])
@@ -142,7 +142,7 @@ def test_members_that_are_corosync_hear_it_in_their_own_words() -> None:
         (2**32, 60, True, Code.INVALID_PARAM),
     ],
 )
-def test_what_is_refused(votes: int, seconds: int, yes: bool, code: Code) -> None:
+def test_invalid_force_requests_are_rejected(votes: int, seconds: int, yes: bool, code: Code) -> None:
     cluster = VotingCluster(3)
     cluster.form([1, 2, 3])
     cluster.form([1])
@@ -152,7 +152,7 @@ def test_what_is_refused(votes: int, seconds: int, yes: bool, code: Code) -> Non
     assert cluster[1].host.queue == []
 
 
-def test_votes_of_members_that_a_file_lacks_are_configured_ones_too() -> None:
+def test_votes_of_members_missing_from_a_file_count_as_configured() -> None:
     """Else each half of a ring whose files differ could be given quorum without a yes."""
     cluster = VotingCluster(3)
     cluster.form([1, 2, 3])
@@ -163,7 +163,7 @@ def test_votes_of_members_that_a_file_lacks_are_configured_ones_too() -> None:
     assert refused.value.code is Code.ACCESS
 
 
-def test_fewer_than_present_and_more_than_quorum_bears_are_refused_with_a_yes_too() -> None:
+def test_out_of_range_expected_votes_are_rejected_even_with_yes() -> None:
     cluster = VotingCluster(3)
     cluster.form([1, 2, 3])
     for votes in (2, 6):
@@ -177,7 +177,7 @@ def test_fewer_than_present_and_more_than_quorum_bears_are_refused_with_a_yes_to
     assert expected(cluster) == {3}
 
 
-def test_fewer_votes_end_more_and_are_forced_here_too() -> None:
+def test_a_lower_force_replaces_a_higher_one_on_all_members() -> None:
     cluster = VotingCluster(4)
     cluster.form([1, 2, 3, 4])
     cluster[1].votes.force_expected(5, 60, yes=True)
@@ -234,13 +234,15 @@ def play(history: list[tuple[list[int], int, int]], *, yes: bool) -> VotingClust
 
 @settings(max_examples=150, deadline=None)
 @given(histories())
-def test_without_a_yes_one_component_is_quorate_whatever_is_asked(history: list[tuple[list[int], int, int]]) -> None:
+def test_without_yes_at_most_one_component_is_quorate(history: list[tuple[list[int], int, int]]) -> None:
     play(history, yes=False)
 
 
 @settings(max_examples=150, deadline=None)
 @given(histories(), st.data())
-def test_whoever_is_left_goes_back(history: list[tuple[list[int], int, int]], data: st.DataObject) -> None:
+def test_every_remaining_node_reverts_when_the_force_expires(
+    history: list[tuple[list[int], int, int]], data: st.DataObject
+) -> None:
     """When the time is over on all, nothing is forced, and each node expects what is configured."""
     cluster = play(history, yes=True)
     for nodeid in data.draw(st.permutations(sorted(cluster.nodes)), label="turns"):
@@ -249,7 +251,7 @@ def test_whoever_is_left_goes_back(history: list[tuple[list[int], int, int]], da
     assert expected(cluster) <= {cluster.size}
 
 
-def test_an_end_that_a_new_configuration_has_overtaken_is_said_again() -> None:
+def test_an_end_overtaken_by_a_new_configuration_is_resent() -> None:
     cluster = VotingCluster(3, votes={3: 2})
     cluster.form([1, 2, 3])
     cluster[1].votes.force_expected(5, 10, yes=True)
@@ -262,7 +264,7 @@ def test_an_end_that_a_new_configuration_has_overtaken_is_said_again() -> None:
     assert set(forced(cluster).values()) == {None}
 
 
-def test_more_votes_that_were_forced_are_not_tracked_for_good():
+def test_forced_higher_votes_are_not_tracked_permanently():
     cluster = VotingCluster(3, QuorumSettings(expected_votes=3, expected_votes_tracking=True))
     cluster.form([1])
     cluster[1].votes.force_expected(4, 10, yes=False)
@@ -273,7 +275,7 @@ def test_more_votes_that_were_forced_are_not_tracked_for_good():
     assert decode_ev_tracking(cluster.files[1]["ev_tracking"]) == 3
 
 
-def test_who_tracks_more_votes_than_are_expected_now_tells_the_others():
+def test_a_node_tracking_more_votes_announces_them():
     cluster = VotingCluster(3, QuorumSettings(expected_votes=3, expected_votes_tracking=True))
     cluster.form([1])
     cluster[1].votes.set_expected(5)
@@ -284,7 +286,7 @@ def test_who_tracks_more_votes_than_are_expected_now_tells_the_others():
     assert {cluster[nodeid].votes.electorate.quorum for nodeid in (1, 2, 3)} == {3}
 
 
-def test_votes_that_are_set_lower_are_reported_as_forced_until_they_are_as_configured() -> None:
+def test_lowered_votes_are_reported_as_forced_until_restored() -> None:
     def reported() -> dict[int, Forced | None]:
         return {nodeid: cluster[nodeid].votes.forced.reported for nodeid in cluster[1].votes.electorate.members}
 

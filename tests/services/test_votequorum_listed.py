@@ -69,7 +69,7 @@ def test_nodes_that_join_the_survivor_of_two_cost_it_nothing() -> None:
 
 @given(votes=st.lists(st.integers(0, 3), min_size=2, max_size=5), data=st.data())
 @settings(max_examples=60)
-def test_whoever_is_present_with_a_majority_by_both_keeps_it_throughout(votes: list[int], data: st.DataObject) -> None:
+def test_a_majority_under_old_and_new_votes_keeps_quorum_throughout(votes: list[int], data: st.DataObject) -> None:
     before = dict(enumerate(votes, 1))
     changed = data.draw(st.sampled_from(sorted(before)))
     after = {**before, changed: max(0, before[changed] + data.draw(st.sampled_from([-1, 1])))}
@@ -91,7 +91,7 @@ def test_whoever_is_present_with_a_majority_by_both_keeps_it_throughout(votes: l
     assert cluster.quorate() == (sorted(present) if majority(after) else [])
 
 
-def test_what_is_forced_outlives_a_change_of_votes() -> None:
+def test_a_force_survives_a_change_of_votes() -> None:
     cluster = VotingCluster(3)
     cluster.form([1, 2, 3])
     cluster.form([1])
@@ -106,9 +106,7 @@ def test_what_is_forced_outlives_a_change_of_votes() -> None:
 
 @given(votes=st.lists(st.integers(0, 3), min_size=2, max_size=5), data=st.data())
 @settings(max_examples=60)
-def test_in_force_while_nodes_are_synchronized_nobody_counts_by_old_votes(
-    votes: list[int], data: st.DataObject
-) -> None:
+def test_a_change_applied_during_sync_never_uses_old_votes(votes: list[int], data: st.DataObject) -> None:
     before = dict(enumerate(votes, 1))
     after = {nodeid: data.draw(st.integers(0, 3)) for nodeid in before}
     if not sum(before.values()) or not sum(after.values()):
@@ -128,7 +126,7 @@ def test_in_force_while_nodes_are_synchronized_nobody_counts_by_old_votes(
     assert cluster.quorate() == (list(present) if majority else [])
 
 
-def test_votes_are_those_of_the_configuration_whatever_a_message_from_before_says() -> None:
+def test_configured_votes_override_a_stale_message() -> None:
     cluster = VotingCluster(3)
     cluster.form([1, 2, 3])
     put_in_force(cluster, {1: 1, 2: 1, 3: 0})
@@ -140,7 +138,7 @@ def test_votes_are_those_of_the_configuration_whatever_a_message_from_before_say
         assert (info.expected_votes, info.total_votes) == (2, 2)
 
 
-def test_votes_that_the_configuration_gives_are_not_set_at_run_time() -> None:
+def test_configured_votes_cannot_be_set_at_run_time() -> None:
     cluster = VotingCluster(2)
     cluster.form([1, 2])
     put_in_force(cluster, {1: 1, 2: 1})
@@ -157,9 +155,7 @@ def test_votes_that_the_configuration_gives_are_not_set_at_run_time() -> None:
         (3, {1: 1, 2: 1, 3: 1}, 3),
     ],
 )
-def test_what_is_forced_gives_way_to_what_is_configured_at_once(
-    forced: int, after: dict[int, int], expected: int
-) -> None:
+def test_a_force_yields_to_a_new_configuration_at_once(forced: int, after: dict[int, int], expected: int) -> None:
     """Neither is less expected than is configured, nor does the number outlive the force."""
     cluster = VotingCluster(3, votes={1: 1, 2: 1, 3: 3})
     cluster.form([1, 2, 3])

@@ -104,7 +104,7 @@ def test_member_that_restarted_within_one_change_both_joined_and_left() -> None:
     assert events.take() == [MembershipChanged(RingId(1, 12), (1, 2, 3), (3,), (3,))]
 
 
-def test_aborted_round_changes_nothing_that_was_told() -> None:
+def test_aborted_round_does_not_change_the_reported_state() -> None:
     cluster = VotingCluster(3)
     cluster.form([1, 2, 3])
     cluster.forget_events()
@@ -183,7 +183,7 @@ def test_wait_for_all_boot_waits_and_later_losses_do_not_matter() -> None:
 
 
 @pytest.mark.parametrize(("rings_ago", "quorate"), [(0, [1, 2]), (1, [])])
-def test_a_late_word_of_quorum_ends_the_waiting_of_all_or_of_none(rings_ago: int, quorate: list[int]) -> None:
+def test_a_late_quorate_message_ends_wait_for_all_on_all_or_none(rings_ago: int, quorate: list[int]) -> None:
     cluster = VotingCluster(3, QuorumSettings(expected_votes=3, wait_for_all=True))
     cluster.form([1])
     cluster.form([1, 2])
@@ -288,7 +288,7 @@ def test_last_man_standing_window() -> None:
     assert cluster.quorate() == []
 
 
-def test_a_member_that_saw_nobody_leave_is_told_that_the_window_is_over() -> None:
+def test_a_member_that_saw_no_leave_learns_that_the_window_expired() -> None:
     cluster = VotingCluster(8, QuorumSettings(expected_votes=8, last_man_standing=True))
     cluster.form(range(1, 8))
     cluster.form([1, 2, 3, 4, 5])
@@ -298,7 +298,7 @@ def test_a_member_that_saw_nobody_leave_is_told_that_the_window_is_over() -> Non
     assert {cluster[nodeid].votes.get_info().quorum for nodeid in (1, 2, 3, 4, 5, 8)} == {4}
 
 
-def test_the_end_of_a_window_says_nothing_in_the_next_ring() -> None:
+def test_window_expiry_has_no_effect_in_the_next_ring() -> None:
     cluster = VotingCluster(8, QuorumSettings(expected_votes=8, last_man_standing=True))
     cluster.form(range(1, 9))
     cluster.form(range(1, 8))
@@ -391,7 +391,7 @@ def test_a_reload_that_removes_the_dead_one_of_two_nodes_costs_no_quorum(votes: 
     assert cluster.quorate() == [1]
 
 
-def test_a_device_has_votes_for_as_long_as_a_member_gives_it_some() -> None:
+def test_a_device_has_votes_while_any_member_configures_them() -> None:
     """It may vote for that one: who has it in the file no more must not find a majority without it."""
     cluster = VotingCluster(3, QuorumSettings(expected_votes=5, device_model="net", device_votes=2))
     cluster.form((1, 2, 3))
@@ -408,7 +408,7 @@ def test_a_device_has_votes_for_as_long_as_a_member_gives_it_some() -> None:
     assert cluster.quorate() == [1, 2, 3]
 
 
-def test_the_network_parts_while_a_device_is_taken_out_of_the_files() -> None:
+def test_partition_while_a_device_is_being_removed() -> None:
     cluster = VotingCluster(3, QuorumSettings(expected_votes=5, device_model="net", device_votes=2))
     cluster.form((1, 2, 3))
     for nodeid in (1, 2):
@@ -435,7 +435,7 @@ def test_a_reload_ends_votes_of_a_device_that_only_other_nodes_gave_it() -> None
     assert {node.votes.get_info().expected_votes for node in cluster.nodes.values()} == {4}
 
 
-def test_flags_have_quorumtools_words_in_its_order() -> None:
+def test_flags_match_quorumtool_names_and_order() -> None:
     options = QuorumSettings(
         expected_votes=2,
         wait_for_all=True,
@@ -515,7 +515,7 @@ def test_device_vote_keeps_one_of_two_nodes_quorate() -> None:
     assert cluster.quorate() == []
 
 
-def test_a_devices_no_counts_while_no_message_goes_round() -> None:
+def test_a_negative_device_vote_counts_while_the_ring_is_stalled() -> None:
     cluster = device_cluster()
     for nodeid in (1, 2):
         register(cluster, nodeid)
@@ -610,7 +610,7 @@ def test_votes_of_a_device_change_at_run_time() -> None:
     assert cluster.quorate() == [1, 2]
 
 
-def test_whoever_publishes_the_keys_hears_of_every_change_in_a_ring_that_is_synchronized() -> None:
+def test_key_publisher_sees_every_change_in_a_synchronized_ring() -> None:
     told: list[dict[str, CmapEntry]] = []
     host = FakeHost(1)
     host.syncing = False
@@ -687,7 +687,7 @@ def test_any_ids_votes_and_flags_keep_the_service_going(ids: list[int], votes: i
 
 
 @pytest.mark.slow
-def test_ever_new_nodes_do_not_fill_the_memory() -> None:
+def test_unbounded_node_ids_do_not_exhaust_memory() -> None:
     cluster = VotingCluster(1)
     cluster.form([1])
     service = cluster[1].votes

@@ -97,7 +97,7 @@ def test_one_checker_does_not_flood_the_others() -> None:
 # By hand: what passes
 
 
-def test_a_late_recorder_proves_nothing_and_is_told_nothing() -> None:
+def test_a_late_recorder_causes_no_false_violation() -> None:
     """A client of a daemon that has been in a ring for a while: no Started, no Configured, no join at first."""
     cluster = in_one_ring()
     cluster.send(1)
@@ -141,7 +141,7 @@ def test_accepted_may_be_recorded_after_the_delivery() -> None:
 # By hand: what does not
 
 
-def test_other_order_at_another_life() -> None:
+def test_different_order_in_another_incarnation_is_detected() -> None:
     cluster = in_one_ring(2)
     cluster.send(1)
     cluster.send(2)
@@ -154,7 +154,7 @@ def test_other_order_at_another_life() -> None:
     assert "(1, 0) before (2, 0) at life 1" in found[0].text
 
 
-def test_a_circle_of_three_is_no_order() -> None:
+def test_an_ordering_cycle_of_three_is_detected() -> None:
     """Any two lives have one message in common only, so no two of them disagree."""
     events: History = [Accepted(0.0, life, life, (life, 0), False) for life in (1, 2, 3)]
     for life, (first, second) in {1: (1, 2), 2: (2, 3), 3: (3, 1)}.items():
@@ -163,7 +163,7 @@ def test_a_circle_of_three_is_no_order() -> None:
     assert "agreed order" in properties(events)
 
 
-def test_one_of_two_quorate_components() -> None:
+def test_two_quorate_components_are_detected() -> None:
     cluster = in_one_ring(4)
     cluster.form((1, 2))
     cluster.form((3, 4))
@@ -190,7 +190,7 @@ def test_a_ring_number_that_was_forgotten() -> None:
     assert properties(cluster.history) == {"ring ids grow"}
 
 
-def test_safe_message_that_a_member_goes_on_without() -> None:
+def test_a_member_that_skips_a_safe_message_is_detected() -> None:
     cluster = in_one_ring()
     cluster.send(1, safe=True)
     deliver_all(cluster)
@@ -201,7 +201,7 @@ def test_safe_message_that_a_member_goes_on_without() -> None:
     assert properties(history) == {"safe delivery"}
 
 
-def test_safe_message_of_a_ring_that_a_member_never_was_in() -> None:
+def test_safe_message_of_a_ring_that_a_member_never_joined_is_detected() -> None:
     cluster = in_one_ring()
     cluster.send(1, safe=True)
     cluster.deliver(1)
@@ -211,7 +211,7 @@ def test_safe_message_of_a_ring_that_a_member_never_was_in() -> None:
     assert "safe delivery" in properties(history)
 
 
-def test_a_message_that_only_one_of_two_companions_has() -> None:
+def test_a_virtual_synchrony_violation_is_detected() -> None:
     cluster = in_one_ring()
     cluster.send(3)
     cluster.deliver(1)
@@ -222,7 +222,7 @@ def test_a_message_that_only_one_of_two_companions_has() -> None:
     assert properties(history) == {"virtual synchrony"}
 
 
-def test_who_joins_late_is_held_to_what_it_has_heard() -> None:
+def test_a_late_joiner_is_checked_from_its_first_delivery() -> None:
     cluster = in_one_ring(2)
     cluster.start(3)
     cluster.form((1, 2, 3))
@@ -238,7 +238,7 @@ def test_who_joins_late_is_held_to_what_it_has_heard() -> None:
 
 
 @pytest.mark.parametrize(("word", "fine"), [("procdown", True), ("nodedown", False)])
-def test_a_synchronization_that_got_as_far_as_the_groups(word: str, fine: bool) -> None:
+def test_synchronization_aborted_after_the_groups_phase(word: str, fine: bool) -> None:
     """Node 2 was away and is back; the next ring comes before synchronization ends, and its process is gone."""
     again, last = RingId(1, 12), RingId(1, 16)
     first = [
@@ -279,7 +279,7 @@ def test_delivery_before_synchronization() -> None:
 
 
 @pytest.mark.parametrize(("arrived", "fine"), [(b"sent", True), (b"other", False)])
-def test_bytes_that_all_receivers_agree_on_were_sent(arrived: bytes, fine: bool) -> None:
+def test_delivered_bytes_must_match_the_sent_bytes(arrived: bytes, fine: bool) -> None:
     events: History = [Accepted(3.0, 1, 1, (1, 0), False, b"sent")]
     events += [Delivered(4.0, life, life, (1, 0), (1, 1), False, arrived) for life in (1, 2)]
     assert ("integrity" not in properties(events)) is fine
@@ -304,7 +304,7 @@ def test_options_decide_only_where_votes_are_missing(
     assert ("verdict by votes" not in properties(events, limits)) is fine
 
 
-def test_who_is_left_behind_while_others_stop() -> None:
+def test_a_node_dropped_while_others_stop_is_detected() -> None:
     """The others are together again in time, but were not meanwhile."""
     cluster = in_one_ring()
     stopping = Stopping(cluster.tick(), (3,), 1.0)
@@ -320,7 +320,7 @@ def test_who_is_left_behind_while_others_stop() -> None:
     assert "leaves at once" in properties(cluster.history)
 
 
-def test_too_much() -> None:
+def test_exceeded_bounds_are_detected() -> None:
     history: History = [Started(0.0, 1, 1, 0), Measured(1.0, 1, 1, "queue", 10, 10)]
     assert check_all(history, LIMITS) == []
     history.append(Measured(2.0, 1, 1, "queue", 11, 10))
@@ -336,7 +336,7 @@ def test_too_much() -> None:
         (lambda e: isinstance(e, Configured) and e.ring.seq == 8 and e.node == 1, "one ring"),
     ],
 )
-def test_what_must_happen_in_the_end(cut: Callable[[Event], bool], expected: str) -> None:
+def test_liveness_violations_are_detected(cut: Callable[[Event], bool], expected: str) -> None:
     cluster = in_one_ring()
     cluster.send(1)
     deliver_all(cluster)
@@ -355,7 +355,7 @@ def test_a_node_that_is_missing_in_the_end() -> None:
     assert "one ring" in properties(cluster.history)
 
 
-def test_a_leave_that_ends_after_the_calm_is_no_failure() -> None:
+def test_a_leave_that_ends_after_faults_stop_is_no_failure() -> None:
     cluster = in_one_ring()
     cluster.note(Calm(cluster.tick(), (1, 2, 3)))
     cluster.crash(2, End.LEAVE)
@@ -626,7 +626,7 @@ def test_each_property_can_be_broken() -> None:
 
 
 @pytest.mark.parametrize("name", MINIMAL)
-def test_the_smallest_difference(name: str) -> None:
+def test_a_minimal_change_breaks_each_property(name: str) -> None:
     kept, broken = MINIMAL[name]
     limits = KNOWN.get(name, LIMITS)
     assert properties(kept, limits) == set()

@@ -70,7 +70,7 @@ def test_wrong_usage(arguments: list[str], text: str, capsys: pytest.CaptureFixt
     assert text in capsys.readouterr().err
 
 
-def test_wrong_options_are_wrong_usage() -> None:
+def test_invalid_options_are_usage_errors() -> None:
     assert main(["simulate", "--seeds", "0"]) == 64
 
 
@@ -105,7 +105,7 @@ def test_a_violation_is_reported_shrunk_and_replayed(
     assert "VIOLATION " in capsys.readouterr().out
 
 
-def test_interrupted_it_says_what_was_done() -> None:
+def test_an_interrupted_run_reports_its_progress() -> None:
     command = [sys.executable, "-m", "totemd.cli.ctl", "simulate", "--seeds", "1000000", "--nodes", "2", "--jobs", "2"]
     process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
     while len(psutil.Process(process.pid).children()) < 2:

@@ -39,7 +39,7 @@ def cold_start(seed: int) -> Schedule:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_quorum_comes_with_its_votes_and_never_before(seed: int) -> None:
+def test_quorum_comes_with_enough_votes_and_never_before(seed: int) -> None:
     """R10: nothing guarded by wait-quorum starts before quorum, everything starts after; no upper time limit."""
     schedule = cold_start(seed)
     outcome = run_seed(seed, nodes=(2, 7), faults=PRESETS["none"], schedule=schedule)

@@ -43,7 +43,7 @@ def play(*actions):
 
 
 @pytest.mark.parametrize("late_s", [0.0001, 0.001, 0.1])
-def test_what_a_node_does_alone_before_it_knows_that_it_is_alone(late_s):
+def test_writes_of_a_node_before_it_detects_its_isolation(late_s):
     """Node 1 has the token as its links are cut: what it still sends nobody else gets."""
     world = play("0.9 work 1 5", "1 split 1|2,3", f"{1 + late_s} work 1 8", "1.5 work 2 3", "2 heal")
     assert (world.witness.aside > 0) == (late_s < 0.01)
@@ -51,7 +51,7 @@ def test_what_a_node_does_alone_before_it_knows_that_it_is_alone(late_s):
     assert len(digests) == 1
 
 
-def test_all_machines_lose_their_power_at_once():
+def test_all_hosts_lose_power_at_once():
     crashes = [f"1.0{nodeid} crash {nodeid} 0" for nodeid in (1, 2, 3)]
     starts = [f"1.5 start {nodeid}" for nodeid in (1, 2, 3)]
     world = play(

@@ -42,14 +42,14 @@ def test_without_a_yes_no_second_component_is_quorate(preset: str) -> None:
 
 
 @pytest.mark.parametrize("preset", ["partitions", "crashes", "all"])
-def test_what_is_forced_ends_by_itself(preset: str) -> None:
+def test_a_force_expires_by_itself(preset: str) -> None:
     """R13, its second half: the run settles, and then nobody's expected votes are forced, nor other than configured."""
     for seed in range(8):
         outcome = play(seed, preset, yes=True)
         assert outcome.violations == []
 
 
-def test_a_force_without_end_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_force_that_never_ends_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(forced.ForcedExpectation, "_revert", lambda self: None)
     found = {violation.property for seed in range(8) for violation in play(seed, "partitions", yes=True).violations}
     assert found & {"settles", "force ends"}

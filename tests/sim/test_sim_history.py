@@ -9,11 +9,11 @@ from totemd.sim.schedules.schedule import decode_schedule, encode_schedule
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_whatever_goes_wrong(seed):
+def test_history_invariants_hold_under_faults(seed):
     assert run_seed(seed, nodes=(2, 5), faults=PRESETS["history"]).violations == []
 
 
-def test_a_schedule_says_so():
+def test_a_schedule_records_the_history_option():
     schedule = generate(3, (2, 5), PRESETS["history"])
     assert schedule.history == 1
     assert decode_schedule(encode_schedule(schedule)) == schedule

@@ -43,7 +43,7 @@ def world_with(*lines, nodes=3):
         (("reject", 1), None, None, 0),
     ],
 )
-def test_an_impairment_hits_its_node_only_until_cured(fault, inbound, outbound, probe):
+def test_an_impairment_affects_only_its_node_until_cured(fault, inbound, outbound, probe):
     impairments = impaired(*fault)
     assert impairments.ring_delay_s(1, 2, 1.0, 1300, unicast=True) == inbound
     assert impairments.ring_delay_s(2, 1, 1.0, 1300, unicast=True) == outbound

@@ -53,9 +53,7 @@ def rings(outcome: Outcome, nodeid: int) -> int:
 
 
 @given(st.integers(0, 2000), st.sampled_from(["links", "knet"]), st.integers(2, 9), st.data())
-def test_schedules_with_links_can_be_written_and_made_smaller(
-    seed: int, faults: str, nodes: int, data: st.DataObject
-) -> None:
+def test_schedules_with_links_round_trip_and_shrink(seed: int, faults: str, nodes: int, data: st.DataObject) -> None:
     made = generate(seed, (nodes, nodes), PRESETS[faults])
     assert 1 <= made.links <= 3
     assert decode_schedule(encode_schedule(made)) == made
@@ -67,7 +65,7 @@ def test_schedules_with_links_can_be_written_and_made_smaller(
         assert decode_schedule(encode_schedule(less)) == less
 
 
-def test_everything_that_may_happen_to_a_link_is_generated() -> None:
+def test_all_link_faults_are_generated() -> None:
     drawn = {action.verb for seed in range(40) for action in generate(seed, (2, 5), PRESETS["links"]).actions}
     assert set(LINK_VERBS) <= drawn
 
@@ -113,7 +111,7 @@ def test_a_ring_stays_when_a_link_fails(fault: str, totem: str) -> None:
     assert [rings(outcome, nodeid) for nodeid in (1, 2, 3)] == [1, 1, 1]
 
 
-def test_a_ring_goes_over_to_other_keys_while_links_fail() -> None:
+def test_key_rotation_works_while_links_fail() -> None:
     outcome = play("12 cut 0 1>2,2>1", "12.1 rekey 1 1", "13 rekey 2 2", "14 rekey 3 3", "15 rekey 1 0")
     assert [rings(outcome, nodeid) for nodeid in (1, 2, 3)] == [1, 1, 1]
 
@@ -136,25 +134,25 @@ def test_a_wrong_key_on_one_node_can_be_corrected() -> None:
     assert len({life.node.ring.ring for life in world.living}) == 1
 
 
-def test_who_is_cut_off_on_all_links_is_out() -> None:
+def test_a_node_cut_off_on_all_links_is_excluded() -> None:
     """And whoever is cut off on one after the other, too, once the last is cut."""
     outcome = play("12 cut 0 1>2,2>1,1>3,3>1", "14 cut 1 1>2,2>1,1>3,3>1")
     ring = next(event for event in outcome.history if isinstance(event, Configured) and event.members == (2, 3))
     assert 14 < ring.time < 18
 
 
-def test_a_daemon_that_stands_still_is_waited_for_whatever_link_fails() -> None:
+def test_a_stalled_daemon_is_waited_for_whichever_link_fails() -> None:
     """Its machine answers on the other one, so it is not off."""
     outcome = play("12 cut 0 1>3,3>1,2>3,3>2", "16 pause 3 2")
     assert [rings(outcome, nodeid) for nodeid in (1, 2, 3)] == [1, 1, 1]
 
 
-def test_with_one_link_a_cut_is_a_cut() -> None:
+def test_cutting_the_only_link_partitions_the_ring() -> None:
     outcome = play("12 cut 0 1>2,2>1,1>3,3>1", links=1)
     assert any(isinstance(event, Configured) and event.members == (2, 3) for event in outcome.history)
 
 
-def test_what_is_too_large_vanishes() -> None:
+def test_oversized_packets_are_dropped() -> None:
     world = World(schedule("12 narrow 0 1000", links=1))
     world.run_until(20.0)
     for life in filter(None, map(world.knet_life, world.hosts)):
@@ -185,7 +183,7 @@ def cut(time: float, *cuts: tuple[int, int, int]) -> LinksChanged:
     return LinksChanged(time, 2, cuts)
 
 
-def test_a_ring_that_is_formed_for_no_reason_is_seen() -> None:
+def test_a_needless_ring_change_is_detected() -> None:
     everybody = (1, 2, 3, 4)
     assert found(history(ring_at=30.0, members=everybody)) == {"links carry the ring"}
     # Nodes have just started.
@@ -203,26 +201,26 @@ def test_a_link_counts_when_both_ends_know_that_it_works() -> None:
     assert found(history(*late, ring_at=39.0, members=(1, 2, 3, 4))) == {"links carry the ring"}
 
 
-def test_a_node_that_is_left_out_though_it_has_links_is_seen() -> None:
+def test_excluding_a_node_with_working_links_is_detected() -> None:
     """Nodes 3 and 4 do not hear each other: one of them has to go."""
     gone = cut(29.0, (3, 4, 0), (3, 4, 1))
     assert found(history(gone, ring_at=31.0, members=(1, 2, 3))) == set()
     assert found(history(gone, ring_at=31.0, members=(1, 3))) == {"all links cut"}
 
 
-def test_a_ring_that_ends_with_one_link_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_ring_broken_by_one_link_failure_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("totemd.knet.knet.choose_ways", lambda links, mode: list(links)[:1])
     outcome = run_seed(1, nodes=(3, 3), faults=PRESETS["links"], schedule=schedule("12 cut 0 1>2,2>1"))
     assert "links carry the ring" in {violation.property for violation in outcome.violations}
 
 
-def test_a_link_that_is_not_used_again_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unused_recovered_link_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("totemd.knet.link.Link.ponged", lambda link, sent_at, now, wire: None)
     outcome = run_seed(1, nodes=(3, 3), faults=PRESETS["links"], schedule=replace(schedule(), stops=()))
     assert "links are used again" in {violation.property for violation in outcome.violations}
 
 
-def test_what_is_given_twice_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_duplicate_delivery_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("totemd.knet.peer.Peer.take", lambda peer, number: True)
     outcome = run_seed(1, nodes=(3, 3), faults=PRESETS["links"], schedule=schedule(totem="link_mode active"))
     assert "only what was sent" in {violation.property for violation in outcome.violations}

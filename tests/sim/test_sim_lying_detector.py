@@ -24,7 +24,7 @@ def test_a_lying_detector_breaks_no_promise(monkeypatch):
     assert believed.count(State.GATHER) > 50
 
 
-def test_faults_are_put_together_by_commas():
+def test_fault_sets_are_combined_with_commas():
     both = preset("nodelists,lies")
     assert both.nodelists
     assert both.lies

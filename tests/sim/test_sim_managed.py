@@ -59,7 +59,7 @@ def test_r05_the_version_rises_once_with_each_commit() -> None:
         assert versions(outcome, node) == [1, 2, 3, 4]
 
 
-def test_a_text_that_one_host_refuses_is_in_force_nowhere() -> None:
+def test_a_text_that_one_host_rejects_is_applied_nowhere() -> None:
     outcome = play("0.9 dislike 3 0.5", "1 edit 1 600 2")
     assert words(outcome) == ["refused"]
     assert [versions(outcome, node) for node in (1, 2, 3)] == [[1]] * 3
@@ -72,7 +72,7 @@ def test_quorum_is_not_lost_by_changes_that_are_refused() -> None:
     assert False not in verdicts
 
 
-def test_one_full_disk_stops_no_change() -> None:
+def test_one_full_disk_does_not_block_a_change() -> None:
     """Node 3 has it in force with the others, forgets it in a crash, and gets it again."""
     outcome = play("0.9 fulldisk 3 1.5", "1 edit 1 600 30", "1.8 crash 3 0", "1.9 start 3")
     assert words(outcome) == ["accepted"]
@@ -85,7 +85,7 @@ def test_with_two_full_disks_of_three_nothing_is_changed() -> None:
     assert [versions(outcome, node) for node in (1, 2, 3)] == [[1]] * 3
 
 
-def test_who_is_taken_out_ends_and_counts_no_more() -> None:
+def test_a_removed_node_exits_and_stops_counting() -> None:
     outcome = play("1 unlist 1 3", "2 crash 2 1", "2.5 start 2", calm_s=3.5)
     assert words(outcome) == ["accepted"]
     (ended,) = [event for event in outcome.history if isinstance(event, Ended) and event.node == 3]
@@ -93,7 +93,7 @@ def test_who_is_taken_out_ends_and_counts_no_more() -> None:
     assert "taken out" in ended.reason
 
 
-def test_who_was_away_when_it_was_taken_out_disturbs_nobody() -> None:
+def test_a_node_removed_while_offline_disturbs_nobody() -> None:
     """R08, on an open ring: expected votes and ring ids are the others' business alone."""
     outcome = play("1 crash 4 1", "3 unlist 1 4", "4 start 4", nodes=4, calm_s=6.0)
     assert words(outcome) == ["accepted"]
@@ -102,7 +102,7 @@ def test_who_was_away_when_it_was_taken_out_disturbs_nobody() -> None:
     assert all(event.quorate for event in changes if event.time > 1.0)
 
 
-def test_votes_that_change_beside_a_tie_breaker_are_known_to_give_up_quorum() -> None:
+def test_vote_changes_with_a_tie_breaker_are_marked_as_unsafe() -> None:
     lines = ["seed 1", "nodes 2", f"totem cluster_id {'c1' * 16}", "quorum auto_tie_breaker 1", "quorum wait_for_all 1"]
     kept = decode_schedule("\n".join([*lines, "at 1 edit 1 600 2", "calm 3"]))
     changed = decode_schedule("\n".join([*lines, "at 1 revote 1 2 0", "calm 3"]))
@@ -123,7 +123,7 @@ def poll_device(world: World) -> None:
     world.at(world.now + 0.02, poll_device, world)
 
 
-def test_components_that_a_device_makes_quorate_one_after_the_other_decide_on_nothing() -> None:
+def test_components_quorate_only_through_a_device_commit_nothing() -> None:
     options = ["totem token 300", "totem token_coefficient 0", f"totem cluster_id {'c1' * 16}"]
     lines = ["seed 1", "nodes 2", *options, "totem crypto_cipher none", "at 0 start 1", "at 0 start 2"]
     lines += ["at 1.5 crash 2 1", "at 3 edit 1 600 30", "at 5 crash 1 1", "at 5.2 start 2", "at 8 edit 2 900 30"]

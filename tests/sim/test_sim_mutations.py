@@ -29,13 +29,13 @@ def test_the_table_has_each_fault_once() -> None:
     assert [row[0] for row in ROWS.values()] == [mutation.package for mutation in MUTATIONS]
 
 
-def test_there_are_faults_everywhere() -> None:
+def test_mutations_cover_all_packages() -> None:
     counts = Counter(mutation.package for mutation in MUTATIONS)
     assert sum(counts.values()) >= 20
     assert counts.keys() >= {"ring", "groups", "sync", "cpg", "votequorum"}
 
 
-def test_what_finds_a_fault_is_a_property() -> None:
+def test_each_mutation_is_found_by_a_known_property() -> None:
     names = {checker.name for checker in ALL} | {"settles", "no exception escapes", "last wills"}
     names |= {"only what was sent", "links are used again", "only who is there", "changes go on", "all count alike"}
     names |= {"one order of files", "files are the same everywhere", "what was answered stays", "notes are everywhere"}

@@ -71,20 +71,20 @@ def found(text):
     return {violation.property for violation in (*world.violations, *check_all(world.history, limits))}
 
 
-def test_a_tie_breaker_is_judged_by_the_nodelist_of_now():
+def test_a_tie_breaker_uses_the_current_nodelist():
     assert found(TIE_BREAKER) == set()
 
 
-def test_one_that_is_never_judged_again_is_found(monkeypatch):
+def test_a_stale_tie_breaker_is_detected(monkeypatch):
     monkeypatch.setattr(Electorate, "tie_breaker", TieBreaker.LOWEST)
     assert "one quorate" in found(TIE_BREAKER)
 
 
-def test_a_node_that_one_file_has_leaves_a_healthy_ring_alone():
+def test_a_node_listed_in_only_one_file_does_not_disturb_the_ring():
     assert found(KNOWN_TO_ONE) == set()
 
 
-def test_the_own_file_alone_is_found_to_break_the_ring(monkeypatch):
+def test_using_only_the_local_nodelist_is_detected_as_a_fault(monkeypatch):
     monkeypatch.setattr(Nodelists, "heard", lambda nodelists, sender, data: None)
     monkeypatch.setattr(Nodelists, "_choose", lambda nodelists, **_: nodelists._put_in_force(nodelists._configuration))
     # Its rings come and go; one that is whole just when it is looked at is no proof of anything.
@@ -125,7 +125,7 @@ calm 8
 """
 
 
-def test_a_quorum_device_counts_until_all_files_have_lost_it():
+def test_a_quorum_device_counts_until_removed_from_all_files():
     """Else those that are cut off from the last that has it would have quorum as well as that one with the device."""
     world = World(decode_schedule(DEVICE_TAKEN_OUT))
     world.run_until(5.5)
@@ -141,7 +141,7 @@ def test_a_quorum_device_counts_until_all_files_have_lost_it():
 
 @pytest.mark.parametrize("seed", [1, 2])
 @pytest.mark.parametrize("kind", ["links 1", "one_socket 0", "one_socket 1", "totem secauth on"])
-def test_a_member_that_the_files_lack_from_now_on_stops_nobody(kind, seed):
+def test_a_member_removed_from_the_files_stalls_nobody(kind, seed):
     """It is still there, and the others have another ring long before they would miss the token."""
     sends = "".join(f"at {9 + number / 20} send {1 + number % 2} 1 300 0\n" for number in range(60))
     starts = "".join(f"at 0 start {node}\n" for node in (1, 2, 3))

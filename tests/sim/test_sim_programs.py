@@ -24,11 +24,11 @@ def play(*actions: str) -> Outcome:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_whatever_programs_do(seed: int) -> None:
+def test_invariants_hold_for_any_client_behaviour(seed: int) -> None:
     assert run_seed(seed, nodes=(2, 5), faults=PROGRAMS).violations == []
 
 
-def test_all_else_is_as_without_them() -> None:
+def test_client_actions_do_not_alter_the_rest_of_the_schedule() -> None:
     plain = replace(PROGRAMS, programs=False)
     for seed in range(20):
         without, with_them = generate(seed, (2, 5), plain), generate(seed, (2, 5), PROGRAMS)
@@ -36,13 +36,13 @@ def test_all_else_is_as_without_them() -> None:
         assert without.stops == with_them.stops
 
 
-def test_a_program_that_is_killed_is_gone_for_all() -> None:
+def test_a_killed_client_leaves_the_group_on_all_nodes() -> None:
     history = play("0.8 guest 2 0.1").history
     changes = [event for event in history if isinstance(event, GroupChanged) and event.time > 0.7]
     assert {event.node for event in changes if any(word == "procdown" for *_, word in event.left)} == {1, 2, 3}
 
 
-def test_messages_that_are_handed_over_together() -> None:
+def test_batched_messages_are_delivered_in_order() -> None:
     history = play("0.8 burst 1 60 1300").history
     taken = [event.message for event in history if isinstance(event, Accepted) and event.node == 1]
     assert len(taken) >= 60

@@ -122,7 +122,7 @@ def test_a_healthy_majority_keeps_quorum_and_its_members(event, limits, broken):
     assert bool(found("healthy majority", [*FORMED, event], limits)) is broken
 
 
-def test_nodes_that_were_never_quorate_together_owe_nothing():
+def test_nodes_that_were_never_quorate_together_are_exempt():
     events = [claim(1, 1, (1, 3)), claim(3, 2, (2,), quorate=False), claim(5, 1, (1, 3), quorate=False)]
     assert not found("healthy majority", events, healthy(1, 2))
 

@@ -36,7 +36,7 @@ def played(schedule: Schedule) -> World:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_every_promise_holds_in_sealed_rings_under_attack(seed: int) -> None:
+def test_invariants_hold_in_encrypted_rings_under_attack(seed: int) -> None:
     outcome = run_seed(seed, nodes=(2, 5), faults=PRESETS["sealed"])
     assert outcome.violations == []
 
@@ -94,7 +94,7 @@ def test_a_seed_gives_one_trace() -> None:
     assert len(digests) == 1
 
 
-def test_a_window_that_takes_everything_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_broken_replay_window_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Window, "take", lambda self, counter: True)
     found = {
         v.property for v in run_seed(1, nodes=(3, 3), faults=PRESETS["none"], schedule=attacked("replay")).violations
@@ -102,7 +102,7 @@ def test_a_window_that_takes_everything_is_seen(monkeypatch: pytest.MonkeyPatch)
     assert "only what is sealed" in found
 
 
-def test_a_seal_that_is_no_seal_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_broken_authentication_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     honest = Seal.open
 
     def open_anything(self: Seal, data: bytes, now: float) -> tuple[int, bytes] | None:
@@ -116,6 +116,6 @@ def test_a_seal_that_is_no_seal_is_seen(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_managed_and_sealed_clusters_under_attack(seed: int) -> None:
+def test_managed_encrypted_clusters_under_attack(seed: int) -> None:
     """Who was away is refused, fetches the newer configuration, and is back."""
     assert run_seed(seed, nodes=(2, 4), faults=PRESETS["cluster"]).violations == []

@@ -44,7 +44,7 @@ def play(*actions: str, nodes: int = 3, calm_s: float = 1.0) -> Outcome:
 
 
 @given(st.integers(0, 10_000), st.sampled_from(sorted(PRESETS)), st.integers(1, 64))
-def test_text_of_a_schedule_gives_the_schedule(seed: int, faults: str, nodes: int) -> None:
+def test_a_schedule_round_trips_through_text(seed: int, faults: str, nodes: int) -> None:
     made = generate(seed, (1, nodes), PRESETS[faults])
     assert decode_schedule(encode_schedule(made)) == made
 
@@ -68,13 +68,13 @@ def test_wrong_schedules_are_refused_by_line(line: str, word: str) -> None:
         decode_schedule(f"seed 1\nnodes 3\ncalm 1\n{line}\n", "mine")
 
 
-def test_a_schedule_without_a_calm_is_refused() -> None:
+def test_a_schedule_without_a_calm_phase_is_rejected() -> None:
     with pytest.raises(ConfigError, match="calm must be given"):
         decode_schedule("nodes 3\n")
 
 
 @given(st.integers(0, 2000), st.integers(2, 9), st.data())
-def test_a_schedule_without_a_node_is_a_schedule(seed: int, nodes: int, data: st.DataObject) -> None:
+def test_removing_a_node_gives_a_valid_schedule(seed: int, nodes: int, data: st.DataObject) -> None:
     made = generate(seed, (nodes, nodes), ALL)
     smaller = without_node(made, data.draw(st.integers(1, nodes)))
     assert smaller.nodes == nodes - 1
@@ -106,7 +106,7 @@ def test_a_split_lets_nothing_pass_and_heals() -> None:
     assert network.arrivals(2, 1, 0.0)
 
 
-def test_packets_are_lost_doubled_and_late_in_shares() -> None:
+def test_loss_duplication_and_delay_match_their_rates() -> None:
     network = Network(1, 2, NetworkPath(loss=0.3, duplication=0.2, late=0.1))
     arrivals = [network.arrivals(1, 2, 0.0) for _ in range(4000)]
     assert 0.25 < sum(not found for found in arrivals) / 4000 < 0.35
@@ -144,7 +144,7 @@ def test_a_clock_never_goes_back(changes: list[tuple[str, float]]) -> None:
         shown = host.clock(now)
 
 
-def test_a_standing_clock_goes_on_where_it_stood() -> None:
+def test_a_paused_clock_resumes_where_it_stopped() -> None:
     host = Host(1, 0)
     assert host.clock(5.0) == 5.0
     host.stand(2.0, 5.0)
@@ -152,7 +152,7 @@ def test_a_standing_clock_goes_on_where_it_stood() -> None:
     assert host.clock(8.0) == 6.0
 
 
-def test_a_clock_that_drifts_knows_the_moment() -> None:
+def test_a_drifting_clock_converts_back_to_world_time() -> None:
     host = Host(1, 0)
     host.set_rate(1.25, 4.0)
     assert host.clock(host.moment(9.0)) == pytest.approx(9.0)
@@ -173,7 +173,7 @@ def test_nodes_form_a_ring_and_deliver() -> None:
     assert calm.nodes == (1, 2, 3)
 
 
-def test_a_crash_is_noticed_and_the_node_returns_as_another_life() -> None:
+def test_a_crashed_node_returns_as_a_new_incarnation() -> None:
     outcome = play("0.6 crash 3 1", "1.5 start 3", calm_s=2.0)
     assert [event.how for event in outcome.history if isinstance(event, Ended)] == [End.CRASH]
     started = [event for event in outcome.history if isinstance(event, Started) and event.node == 3]
@@ -190,14 +190,14 @@ def test_a_leave_is_no_crash() -> None:
     assert [(event.node, event.how) for event in ended] == [(3, End.LEAVE)]
 
 
-def test_a_disk_that_refuses_ends_the_node() -> None:
+def test_a_disk_failure_stops_the_node() -> None:
     outcome = play("0.6 baddisk 2", "0.7 split 1|2,3", calm_s=2.0)
     ended = [event for event in outcome.history if isinstance(event, Ended)]
     assert [(event.node, event.how) for event in ended] == [(2, End.EXIT)]
 
 
 @pytest.mark.parametrize("phase", ["gather", "commit", "recovery", "sync"])
-def test_a_ghost_dies_where_it_should(phase: str) -> None:
+def test_a_ghost_node_is_killed_in_the_chosen_phase(phase: str) -> None:
     outcome = play("0.5 crash 3 1", f"0.9 ghost 3 {phase} 0", calm_s=2.0)
     reasons = [event.reason for event in outcome.history if isinstance(event, Ended)]
     assert reasons == ["killed", f"in phase {phase}"]
@@ -224,7 +224,7 @@ def test_a_ghost_dies_where_it_should(phase: str) -> None:
         "0.6 vote 1 2 1",
     ],
 )
-def test_every_verb_can_be_survived(fault: str) -> None:
+def test_every_fault_action_can_be_survived(fault: str) -> None:
     play(fault, "0.5 send 1 5 30 1", "0.65 send 2 5 3000 0", "0.9 send 3 5 30 0", calm_s=1.5)
 
 
@@ -235,13 +235,13 @@ def test_an_interface_that_is_down_makes_a_node_alone() -> None:
 
 
 @pytest.mark.parametrize("path", REGRESSIONS, ids=lambda path: path.stem)
-def test_what_was_broken_once(path: Path) -> None:
+def test_regression_schedules(path: Path) -> None:
     again = decode_schedule(path.read_text(encoding="utf-8"), path.name)
     outcome = run_seed(again.seed, nodes=(1, 9), faults=ALL, schedule=again)
     assert outcome.violations == []
 
 
-def test_who_was_split_off_before_a_change_is_back_soon() -> None:
+def test_a_node_partitioned_before_a_change_rejoins_quickly() -> None:
     """It was within the bound before, too: half a minute later, by luck."""
     path = next(path for path in REGRESSIONS if path.stem == "split-off-before-commit")
     again = decode_schedule(path.read_text(encoding="utf-8"), path.name)
@@ -298,7 +298,7 @@ def test_shrinking_keeps_to_its_budget() -> None:
     assert (small, runs, calls) == (made, 17, 17)
 
 
-def test_a_world_goes_on_without_end_nowhere(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_endless_simulation_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("totemd.sim.world.STEPS_MAX", 50)
     world = World(schedule())
     world.play(5.0)

@@ -156,7 +156,7 @@ def test_a_whole_round() -> None:
     assert any("Completed service synchronization" in text for _, text in bench.logged)
 
 
-def test_all_services_have_their_turn_at_once_where_all_members_know_of_it() -> None:
+def test_services_sync_concurrently_if_all_members_support_it() -> None:
     bench = Bench()
     bench.at_once = True
     votequorum = bench.services[0]
@@ -174,7 +174,7 @@ def test_all_services_have_their_turn_at_once_where_all_members_know_of_it() -> 
     assert bench.calls[2:] == [*asked, "activate cpg", "activate votequorum"]
 
 
-def test_the_configuration_has_a_turn_of_its_own_before_the_others() -> None:
+def test_the_configuration_service_syncs_before_the_others() -> None:
     bench = Bench()
     bench.at_once = True
     bench.start()
@@ -189,7 +189,7 @@ def test_the_configuration_has_a_turn_of_its_own_before_the_others() -> None:
 
 
 @pytest.mark.parametrize("delivered_early", [False, True])
-def test_one_member_that_does_not_know_of_it_has_each_service_wait(delivered_early: bool) -> None:
+def test_one_older_member_forces_a_barrier_per_service(delivered_early: bool) -> None:
     """A barrier counts by its place in the order, and is repeated if it does not."""
     bench = Bench()
     bench.at_once = True
@@ -233,7 +233,7 @@ def test_without_any_service_the_builds_suffice() -> None:
     assert completed == [RING]
 
 
-def test_unready_service_is_asked_again_after_each_token_but_hurries_none() -> None:
+def test_unready_service_is_polled_after_each_token_without_hurrying_it() -> None:
     bench = Bench(CPG)
     bench.start()
     bench.builds(CPG)
@@ -326,7 +326,7 @@ def test_messages_out_of_place_are_counted_and_ignored() -> None:
     assert bench.engine.stats.strays == 6 + 3 + 3 + 3 + 1 + 3
 
 
-def test_forged_barrier_in_our_name_takes_us_along_with_the_others() -> None:
+def test_forged_barrier_with_our_id_keeps_us_in_step() -> None:
     bench = Bench()
     bench.start()
     bench.builds(CPG, VOTEQUORUM)
@@ -363,14 +363,14 @@ def test_malformed_messages_are_counted() -> None:
     assert bench.engine.phase == "build"
 
 
-def test_configuration_without_this_node_is_a_defect_below() -> None:
+def test_configuration_without_this_node_raises_value_error() -> None:
     bench = Bench()
     with pytest.raises(ValueError, match="lacks this node"):
         bench.engine.membership_changed(regular(RING, (2, 3)))
 
 
 @given(st.lists(st.tuples(st.integers(0, 4), st.one_of(st.binary(max_size=600), st.integers(0, 5)))))
-def test_any_messages_are_taken(messages: list[tuple[NodeId, bytes | int]]) -> None:
+def test_arbitrary_messages_never_raise(messages: list[tuple[NodeId, bytes | int]]) -> None:
     bench = Bench()
     bench.start()
     for sender, message in messages:

@@ -32,7 +32,7 @@ def shuffled_nodes(least):
 
 
 @given(clusters())
-def test_the_remaining_ring_works_and_only_ends_of_faulty_links_go(cluster):
+def test_only_ends_of_faulty_links_are_evicted_and_the_rest_works(cluster):
     votes, cuts = cluster
     found = culprits(votes, paths(votes, cuts))
     rest = set(votes).difference(found)
@@ -60,13 +60,13 @@ def test_one_link_costs_one_node_at_most(nodes, both_ways):
 
 
 @given(shuffled_nodes(3), st.sampled_from([(0,), (1,), (0, 1)]), st.integers(1, 3))
-def test_a_node_with_only_faulty_links_goes_whatever_its_id_and_votes(nodes, ends, own_votes):
+def test_a_node_with_only_faulty_links_is_always_evicted(nodes, ends, own_votes):
     sick = nodes[0]
     cuts = {path for path in permutations(nodes, 2) if any(path[end] == sick for end in ends)}
     assert culprits(dict.fromkeys(nodes, 1) | {sick: own_votes}, paths(nodes, cuts)) == [sick]
 
 
-def test_of_two_ends_the_one_with_worse_other_links_goes():
+def test_the_link_end_with_worse_other_links_is_evicted():
     measured = paths((1, 2, 3), {(1, 3), (3, 1)}) | {(1, 2): STRAINED, (2, 1): STRAINED}
     assert culprits({1: 2, 2: 1, 3: 1}, measured) == [1]
 

@@ -101,7 +101,7 @@ def ring(make_cluster: Any) -> Ring3:
     return Ring3(make_cluster)
 
 
-def test_an_idle_ring_rests(ring: Ring3) -> None:
+def test_an_idle_ring_parks_the_token(ring: Ring3) -> None:
     ring.cluster.run(0.17)
     # One rotation each hold timeout.
     assert ring.counts()["OrfToken"] <= 3
@@ -116,7 +116,7 @@ def test_the_representative_sends_at_once(ring: Ring3) -> None:
     assert ring.core(1).lending.parked
 
 
-def test_after_a_while_a_rotation_shows_that_all_have_it(ring: Ring3) -> None:
+def test_a_later_rotation_confirms_delivery(ring: Ring3) -> None:
     ring.send(1, b"a")
     seq = ring.core(1).lending.seq
     ring.cluster.run(QUIET_S + 5 * RTT_S)
@@ -125,7 +125,7 @@ def test_after_a_while_a_rotation_shows_that_all_have_it(ring: Ring3) -> None:
     assert ring.core(1).lending.base == seq
 
 
-def test_who_asks_is_lent_the_token_and_keeps_it(ring: Ring3) -> None:
+def test_a_requester_borrows_the_token_and_keeps_it(ring: Ring3) -> None:
     ring.send(2, b"a")
     assert ring.sent(TokenAsk) == [(2, 1)]
     ring.cluster.run(RTT_S)
@@ -137,7 +137,7 @@ def test_who_asks_is_lent_the_token_and_keeps_it(ring: Ring3) -> None:
     assert ring.counts()["OrfToken"] == ring.counts()["HoldCancel"] == 0
 
 
-def test_the_borrower_hands_it_over_directly(ring: Ring3) -> None:
+def test_the_borrower_hands_the_token_over_directly(ring: Ring3) -> None:
     # After a long rest it would give the token back at once.
     ring.send(1, b"a")
     ring.cluster.run(RARE_QUIET_S + 3 * RTT_S)
@@ -151,7 +151,7 @@ def test_the_borrower_hands_it_over_directly(ring: Ring3) -> None:
     assert ring.heard(3)[-1] == b"c"
 
 
-def test_a_wrong_addressee_passes_the_ask_on(ring: Ring3) -> None:
+def test_a_request_to_the_wrong_node_is_forwarded(ring: Ring3) -> None:
     ring.lend(2)
     ring.core(3).lending.holder = 1
     ring.packets.clear()
@@ -161,7 +161,7 @@ def test_a_wrong_addressee_passes_the_ask_on(ring: Ring3) -> None:
     assert ring.heard(3)[-1] == b"c"
 
 
-def test_two_who_wait_are_served_by_rotations(ring: Ring3) -> None:
+def test_two_waiting_senders_are_served_by_rotation(ring: Ring3) -> None:
     ring.core(1).lending.wanted = False
     for nodeid in (2, 3):
         ask = TokenAsk(nodeid, ring.core(1).membership.ring, nodeid, ring.core(nodeid).ordering.my_token_seq, 0)
@@ -179,7 +179,7 @@ def test_the_token_comes_back_when_nothing_is_sent(ring: Ring3) -> None:
     assert ring.core(1).stats.token_return_rx == 1
 
 
-def test_it_waits_with_the_only_sender(ring: Ring3) -> None:
+def test_the_token_stays_with_the_only_sender(ring: Ring3) -> None:
     ring.lend(2)
     ring.cluster.run(QUIET_S + 10 * RTT_S)
     assert ring.core(2).lending.holding
@@ -192,7 +192,7 @@ def test_it_waits_with_the_only_sender(ring: Ring3) -> None:
     assert not ring.core(2).lending.holding
 
 
-def test_so_many_and_the_token_rotates(ring: Ring3) -> None:
+def test_the_token_rotates_after_the_packet_limit(ring: Ring3) -> None:
     ring.cluster.drop = lambda source, target, data: data[3] == 0
     for number in range(PACKETS_MAX + 50):
         ring.send(1, b"%d" % number)
@@ -201,7 +201,7 @@ def test_so_many_and_the_token_rotates(ring: Ring3) -> None:
 
 
 @pytest.mark.parametrize("sender", [1, 2])
-def test_one_with_a_full_queue_keeps_the_token(ring: Ring3, sender: NodeId) -> None:
+def test_a_sender_with_a_full_queue_keeps_the_token(ring: Ring3, sender: NodeId) -> None:
     ring.send(sender, *(b"%d" % number for number in range(300)))
     ring.cluster.run(0.2)
     assert ring.heard(3) == ring.heard(1) == ring.heard(2)
@@ -227,7 +227,7 @@ def test_safe_messages_are_delivered_everywhere(ring: Ring3) -> None:
         assert [ring.heard(other)[-1] for other in (1, 2, 3)] == [b"safe %d" % nodeid] * 3
 
 
-def test_counts_of_the_flow_control_come_out_even(ring: Ring3) -> None:
+def test_flow_control_counters_balance(ring: Ring3) -> None:
     for number in range(200):
         ring.send(number % 3 + 1, b"%d" % number)
         ring.cluster.run(RTT_S)
@@ -253,7 +253,7 @@ def test_a_lost_loan_is_sent_again(ring: Ring3) -> None:
     assert ring.heard(3) == [b"a"]
 
 
-def test_a_copy_of_a_loan_is_answered(ring: Ring3) -> None:
+def test_a_duplicate_loan_is_acknowledged(ring: Ring3) -> None:
     ring.lend(2)
     loan = next(packet for _, _, packet in ring.packets if isinstance(packet, TokenLoan))
     ring.packets.clear()
@@ -262,7 +262,7 @@ def test_a_copy_of_a_loan_is_answered(ring: Ring3) -> None:
     assert ring.core(2).lending.holding
 
 
-def test_asks_without_an_answer_end_in_a_hold_cancel(ring: Ring3) -> None:
+def test_unanswered_requests_end_in_a_hold_cancel(ring: Ring3) -> None:
     ring.cluster.drop = lambda source, target, data: data[3] == 64
     ring.send(2, b"a")
     ring.cluster.run(0.1)
@@ -293,7 +293,7 @@ def lose_for_node_3(ring: Ring3, *payloads: bytes) -> None:
     ring.packets.clear()
 
 
-def test_a_gap_is_mended_by_the_sender_alone(ring: Ring3) -> None:
+def test_a_gap_is_filled_by_the_sender_alone(ring: Ring3) -> None:
     lose_for_node_3(ring, b"a", b"b")
     ring.send(1, b"c")
     ring.cluster.run(2 * RTT_S)
@@ -302,14 +302,14 @@ def test_a_gap_is_mended_by_the_sender_alone(ring: Ring3) -> None:
     assert ring.sent(Mcast) == [(1, None), (1, 3), (1, 3)]
 
 
-def test_a_last_message_is_asked_of_who_brings_the_token(ring: Ring3) -> None:
+def test_a_missing_last_message_is_requested_from_the_token_sender(ring: Ring3) -> None:
     lose_for_node_3(ring, b"a")
     ring.cluster.run(RARE_QUIET_S + 3 * RTT_S)
     assert ring.heard(3) == [b"a"]
     assert ring.sent(Mcast) == [(2, 3)]
 
 
-def test_frequent_messages_soon_do_without_a_rotation_each(ring: Ring3) -> None:
+def test_frequent_messages_stop_needing_a_rotation_each(ring: Ring3) -> None:
     for _ in range(20):
         ring.send(1, b"a")
         ring.cluster.run(0.6 * QUIET_S)
@@ -336,7 +336,7 @@ def test_a_large_gap_is_left_to_the_token(ring: Ring3) -> None:
     assert ring.heard(3) == ring.heard(1)
 
 
-def test_only_members_of_this_ring_get_messages_and_only_so_many(ring: Ring3) -> None:
+def test_retransmission_is_bounded_and_only_for_members(ring: Ring3) -> None:
     core = ring.core(1)
     first = core.ordering.high + 1
     lose_for_node_3(ring, *[b"a"] * 100)
@@ -358,7 +358,7 @@ def test_a_large_ring_is_busy_only_where_a_rotation_pays(make_cluster: Any, pack
     assert any(isinstance(packet, OrfToken) and not packet.target for _, _, packet in ring.packets) == busy
 
 
-def test_one_that_does_not_know_how_makes_the_ring_an_ordinary_one(make_cluster: Any) -> None:
+def test_one_member_without_token_loans_disables_them(make_cluster: Any) -> None:
     ring = Ring3(make_cluster, off=(3,))
     for nodeid in (1, 2, 3):
         ring.send(nodeid, b"%d" % nodeid)
@@ -367,7 +367,7 @@ def test_one_that_does_not_know_how_makes_the_ring_an_ordinary_one(make_cluster:
     assert ring.counts()["TokenAsk"] == ring.counts()["TokenLoan"] == 0
 
 
-def test_there_the_representative_still_sends_at_once(make_cluster: Any) -> None:
+def test_without_loans_the_representative_still_sends_at_once(make_cluster: Any) -> None:
     ring = Ring3(make_cluster, off=(3,))
     assert ring.cluster.run(1.0, lambda: ring.core(1).lending.parked)
     ring.packets.clear()
@@ -377,7 +377,7 @@ def test_there_the_representative_still_sends_at_once(make_cluster: Any) -> None
 
 
 @pytest.mark.parametrize("nodeid", [1, 2, 3])
-def test_it_can_be_turned_off_and_on_at_run_time(ring: Ring3, nodeid: NodeId) -> None:
+def test_token_loans_can_be_toggled_at_run_time(ring: Ring3, nodeid: NodeId) -> None:
     number = 0
     for direct in (False, True):
         ring.configure(nodeid, direct=direct)
@@ -401,7 +401,7 @@ def test_a_lone_node_sends_without_a_rotation(make_cluster: Any) -> None:
     assert ring.heard(1)[-1] == b"safe"
 
 
-def test_what_no_member_would_send_is_ignored(ring: Ring3) -> None:
+def test_implausible_loan_packets_are_ignored(ring: Ring3) -> None:
     core = ring.core(1)
     before = core.ordering.my_token_seq, core.lending.seq, core.lending.parked
     sane = TokenLoan(2, core.membership.ring, core.ordering.my_token_seq + 5, core.lending.seq, 0, 0, Lap.NONE)
@@ -433,7 +433,7 @@ def test_what_no_member_would_send_is_ignored(ring: Ring3) -> None:
     assert other.stats.implausible_tokens == 3
 
 
-def test_what_follows_a_loan_is_ignored(ring: Ring3) -> None:
+def test_trailing_bytes_after_a_loan_are_ignored(ring: Ring3) -> None:
     loan = TokenLoan(1, ring.core(1).membership.ring, 1, 2, 2, 3, Lap.ONE)
     data = encode_token_loan(loan)
     assert decode_packet(data + b"xx") == loan
@@ -454,7 +454,7 @@ numbers = st.integers(-3, 3) | st.integers(0, 600) | st.sampled_from((1 << 31, (
 
 @given(data=st.data())
 @settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_whatever_a_member_claims_the_ring_goes_on_or_is_made_anew(make_cluster: Any, data: st.DataObject) -> None:
+def test_the_ring_continues_or_reforms_whatever_a_member_claims(make_cluster: Any, data: st.DataObject) -> None:
     ring = Ring3(make_cluster)
     for _ in range(data.draw(st.integers(1, 12))):
         target, sender, third = (data.draw(st.integers(1, 3)) for _ in range(3))
@@ -478,7 +478,7 @@ def test_whatever_a_member_claims_the_ring_goes_on_or_is_made_anew(make_cluster:
     assert ring.cluster.run(30.0, lambda: all(b"last" in ring.heard(nodeid) for nodeid in (1, 2, 3)))
 
 
-def test_the_answer_to_what_is_delivered_goes_at_once(ring: Ring3) -> None:
+def test_a_reply_to_a_delivered_message_is_sent_at_once(ring: Ring3) -> None:
     member = ring.cluster.members[1]
 
     def answer(sender: NodeId, payload: bytes) -> None:
@@ -495,7 +495,7 @@ def test_the_answer_to_what_is_delivered_goes_at_once(ring: Ring3) -> None:
     assert ring.counts() == {"Mcast": 2}
 
 
-def test_a_parked_token_that_cannot_rest_rotates_for_the_representative_too(ring: Ring3) -> None:
+def test_a_token_that_cannot_stay_parked_rotates_for_the_representative(ring: Ring3) -> None:
     ring.core(1).lending.restable = False
     ring.send(1, b"a")
     assert ring.counts() == {"OrfToken": 1}
@@ -503,7 +503,7 @@ def test_a_parked_token_that_cannot_rest_rotates_for_the_representative_too(ring
     assert ring.heard(1) == ring.heard(3) == [b"a"]
 
 
-def test_who_has_left_asks_no_more(ring: Ring3) -> None:
+def test_a_node_that_left_stops_requesting_the_token(ring: Ring3) -> None:
     ring.cluster.drop = lambda source, target, data: data[3] in (64, 65)
     ring.send(2, b"a")
     ring.cluster.members[2].ring.leave(ring.cluster.now)
@@ -513,7 +513,7 @@ def test_who_has_left_asks_no_more(ring: Ring3) -> None:
     assert not [packet for source, _, packet in ring.packets if source == 2]
 
 
-def test_only_who_was_given_the_token_says_that_it_arrived(ring: Ring3) -> None:
+def test_only_the_borrower_can_acknowledge_a_loan(ring: Ring3) -> None:
     ring.cluster.drop = lambda source, target, data: data[3] == 65
     ring.send(2, b"a")
     assert ring.cluster.run(RTT_S, lambda: ring.core(1).lending.loan_out)
@@ -523,14 +523,14 @@ def test_only_who_was_given_the_token_says_that_it_arrived(ring: Ring3) -> None:
         assert direct.loan_out is out
 
 
-def test_large_packets_are_fewer_between_rotations(ring: Ring3) -> None:
+def test_fewer_large_packets_are_sent_between_rotations(ring: Ring3) -> None:
     core = ring.core(1)
     assert packets_max(core) == PACKETS_MAX
     core.payload_size = 8900
     assert packets_max(core) == 117
 
 
-def test_who_hears_a_newer_message_does_not_have_the_token(ring: Ring3) -> None:
+def test_a_holder_that_sees_a_newer_message_gives_up_the_token(ring: Ring3) -> None:
     core = ring.core(3)
     ring.send(1, b"x")
     ring.hear(

@@ -132,6 +132,6 @@ class DirectTokenMachine(RuleBasedStateMachine):
         return self.cluster.formed() and all(len(member.messages) == self.count for member in members)
 
 
-def test_the_token_is_in_one_place(make_cluster: Any) -> None:
+def test_the_token_has_only_one_holder(make_cluster: Any) -> None:
     machine = type("Machine", (DirectTokenMachine,), {"make_cluster": make_cluster})
     run_state_machine_as_test(machine, settings=settings(max_examples=60, stateful_step_count=40, deadline=None))

@@ -110,7 +110,7 @@ def test_a_stalled_daemon_on_a_host_that_answers_is_waited_for(stall_s):
     assert lost_quorum(world, began) <= {2}
 
 
-def test_a_stalled_daemon_is_given_up_after_token_and_consensus():
+def test_a_stalled_daemon_is_evicted_after_token_and_consensus():
     world = formed(3)
     stall(world, 2, 20)
     assert world.run(PATIENCE_S + 1, lambda: went_on_without(world, 2))
@@ -159,7 +159,7 @@ def test_a_crash_is_noticed_at_once_after_sbd_has_stopped():
 
 @pytest.mark.parametrize("silence_ms", [1000, 2000])
 @pytest.mark.parametrize("how", ["is frozen", "is cut off"])
-def test_a_short_silence_costs_nothing(silence_ms, how):
+def test_a_short_outage_causes_no_ring_or_quorum_change(silence_ms, how):
     for seed in range(4):
         world = formed(3, seed, silence_ms=silence_ms)
         began = world.now
@@ -224,7 +224,7 @@ def test_a_short_stall_during_a_long_one_costs_nobody_quorum(who, after_s):
 
 
 @pytest.mark.parametrize("how", ["stalls", "is not heard", "hears nothing"])
-def test_a_short_silence_costs_nothing_in_a_large_ring(how):
+def test_a_short_outage_causes_no_change_in_a_large_ring(how):
     """Heartbeats are further apart there. The outage begins shortly before the token's rest ends."""
     world = formed(32)
     began, core = world.now, world.lives[1].node.ring.core
@@ -410,7 +410,7 @@ def test_status_names_the_member_with_the_longest_failure_timeout():
 
 
 @pytest.mark.parametrize("count", [2, 3])
-def test_an_announced_pause_costs_nobody_anything(count):
+def test_an_announced_pause_causes_no_ring_or_quorum_change(count):
     world = formed(count)
     announce_pause(world, 2, 20)
     began = world.now
@@ -422,7 +422,7 @@ def test_an_announced_pause_costs_nobody_anything(count):
     assert world.whole()
 
 
-def test_a_node_that_is_silent_for_longer_than_announced_is_given_up():
+def test_a_node_that_overruns_its_announced_pause_is_evicted():
     world = formed(3)
     announce_pause(world, 2, 10)
     began = world.now

@@ -57,7 +57,7 @@ def waits(world):
 
 @pytest.mark.parametrize("loser", range(1, NODES + 1))
 @pytest.mark.parametrize("sender", [1, 3])
-def test_a_lost_token_is_found(loser, sender):
+def test_a_lost_token_is_recovered(loser, sender):
     world = formed()
     for _ in range(10):
         world.loser = loser
@@ -83,7 +83,7 @@ def test_a_lost_commit_token_is_sent_again_soon(lost):
     assert world.run(0.3, lambda: world.passing < 0 and world.whole())
 
 
-def test_a_lost_token_is_found_as_soon_after_a_member_has_stood_still():
+def test_a_lost_token_is_recovered_as_fast_after_a_stall():
     world = formed()
     world.hosts[3].busy_until = world.now + 3
     # It finds many copies of the token when it goes on: nothing is slow for that.
@@ -99,7 +99,7 @@ def test_a_lost_token_is_found_as_soon_after_a_member_has_stood_still():
     assert max(waits(world)) < 0.3
 
 
-def test_the_first_token_of_a_ring_is_found_soon_after_the_representative_has_stood_still():
+def test_a_lost_first_token_is_recovered_after_a_representative_stall():
     world = formed()
     ring = world.lives[1].node.ring
     world.run_until(ring.core.lending.hold_deadline + 0.0001)
@@ -111,7 +111,7 @@ def test_the_first_token_of_a_ring_is_found_soon_after_the_representative_has_st
     assert world.run(0.3, lambda: world.loser == 0 and len(ring.members) == NODES - 1)
 
 
-def test_a_token_is_found_soon_though_searches_get_lost_too():
+def test_a_token_is_recovered_fast_even_if_searches_are_lost():
     world = formed()
     world.network.blocked = frozenset({(3, 4)})
     world.send(2, count=3)
@@ -132,7 +132,7 @@ def test_messages_wait_little_where_packets_are_lost():
     assert max(waits(world)) < 0.5
 
 
-def test_a_slow_token_is_not_looked_for_again_and_again():
+def test_a_slow_token_does_not_trigger_repeated_searches():
     world = formed()
     world.network.path = NetworkPath(delay_s=0.02)
     counters = [life.node.ring.stats for life in world.living]

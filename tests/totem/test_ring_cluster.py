@@ -214,7 +214,7 @@ def test_a_safe_message_of_a_broken_ring_comes_after_the_transitional_configurat
         assert before.members == (1, 2)
 
 
-def test_a_node_that_cannot_receive_leaves_the_ring_to_itself(make_cluster: Cluster) -> None:
+def test_a_node_that_cannot_receive_forms_a_singleton_ring(make_cluster: Cluster) -> None:
     cluster = make_cluster(3, seed=5, parameters=TotemParameters(fail_recv_const_rotations=20))
     cluster.start()
     assert cluster.run(5.0, cluster.formed)

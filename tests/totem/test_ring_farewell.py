@@ -44,7 +44,7 @@ def is_leave(data: bytes) -> bool:
     return isinstance(packet, Join) and packet.is_leave
 
 
-def test_a_node_ends_when_the_others_have_answered(make_cluster: Any) -> None:
+def test_a_leaving_node_exits_once_the_others_have_answered(make_cluster: Any) -> None:
     cluster = formed(make_cluster, 4)
     began = cluster.now
     ended = leave(cluster, 3)
@@ -58,7 +58,7 @@ def test_a_lone_node_ends_at_once(make_cluster: Any) -> None:
     assert leave(cluster, 1) == [cluster.now]
 
 
-def test_nobody_answers(make_cluster: Any) -> None:
+def test_an_unanswered_leave_is_repeated_then_the_node_exits(make_cluster: Any) -> None:
     cluster = formed(make_cluster, 3)
     cluster.crash(1)
     cluster.crash(2)
@@ -76,7 +76,7 @@ def test_nobody_answers(make_cluster: Any) -> None:
     assert ended == [pytest.approx(began + ANSWER_S * (2**TIMES - 1))]
 
 
-def test_a_farewell_that_is_lost_is_said_again(make_cluster: Any) -> None:
+def test_a_lost_leave_message_is_resent(make_cluster: Any) -> None:
     cluster = formed(make_cluster, 4)
     began = cluster.now
     cluster.drop = lambda source, target, data: source == 2 and cluster.now == began
@@ -85,7 +85,7 @@ def test_a_farewell_that_is_lost_is_said_again(make_cluster: Any) -> None:
     assert cluster.now - began < AT_ONCE_S
 
 
-def test_one_who_has_heard_it_tells_the_others(make_cluster: Any) -> None:
+def test_a_member_that_got_the_leave_informs_the_others(make_cluster: Any) -> None:
     cluster = formed(make_cluster, 4)
     began = cluster.now
     said = []
@@ -106,7 +106,9 @@ def test_one_who_has_heard_it_tells_the_others(make_cluster: Any) -> None:
 @pytest.mark.slow
 @settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(data=st.data(), nodes=st.integers(3, 16), seed=st.integers(0, 1 << 32))
-def test_any_that_leave_together_are_out_at_once(make_cluster: Any, data: st.DataObject, nodes: int, seed: int) -> None:
+def test_nodes_that_leave_together_are_removed_at_once(
+    make_cluster: Any, data: st.DataObject, nodes: int, seed: int
+) -> None:
     leavers = data.draw(st.lists(st.integers(1, nodes), min_size=2, max_size=nodes - 1, unique=True))
     pause_s = data.draw(st.sampled_from([0.0, 0.0002, 0.0005, 0.001, 0.002]))
     numbers = data.draw(st.sampled_from(["new", "old"]))

@@ -82,7 +82,7 @@ def test_join_with_nothing_new_does_not_disturb_a_commit() -> None:
     assert driver.ring.state is State.COMMIT
 
 
-def test_too_small_proposal_is_refused_with_a_join_that_its_maker_hears() -> None:
+def test_too_small_proposal_is_rejected_with_a_join_the_proposer_accepts() -> None:
     driver = Driver(nodeid=5)
     driver.hear(join(4, 4, 5), join(2, 2, 3))
     ring = RingId(4, 13)
@@ -117,7 +117,7 @@ def returned(token: OrfToken) -> OrfToken:
 
 
 @pytest.mark.parametrize(("rotation_s", "visits"), [(0.125, 25), (1.0, 20)])
-def test_a_message_is_nowhere_once_it_was_asked_for_both_long_and_often(rotation_s: float, visits: int) -> None:
+def test_a_message_is_deemed_lost_after_enough_time_and_requests(rotation_s: float, visits: int) -> None:
     driver = Driver()
     token = form_with_node_2(driver)
     for visit in range(2 * visits):
@@ -141,7 +141,7 @@ def test_newcomers_wait_until_all_members_have_installed_the_ring() -> None:
         assert {1, 2, 3} == set(met[-1].proc_list)
 
 
-def test_newcomer_to_a_settled_ring_is_met_at_once() -> None:
+def test_newcomer_to_a_stable_ring_triggers_gather_at_once() -> None:
     driver = Driver()
     token = form_with_node_2(driver)
     driver.hear(returned(token))
@@ -149,7 +149,7 @@ def test_newcomer_to_a_settled_ring_is_met_at_once() -> None:
     assert driver.ring.state is State.GATHER
 
 
-def test_member_that_wants_a_new_ring_is_heard_at_once() -> None:
+def test_join_from_a_member_triggers_gather_at_once() -> None:
     driver = Driver()
     form_with_node_2(driver)
     assert joins(driver.hear(join(2, 2, 1, seq=driver.ring.ring.seq)))

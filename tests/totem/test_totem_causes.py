@@ -48,7 +48,7 @@ SENTENCES = {
 
 
 @pytest.mark.parametrize("sentence", SENTENCES)
-def test_each_cause_is_said_in_words(sentence: str) -> None:
+def test_each_cause_has_the_expected_text(sentence: str) -> None:
     assert str(SENTENCES[sentence]) == sentence
 
 
@@ -60,7 +60,7 @@ def test_all_kinds_have_their_sentence_and_are_specified() -> None:
     assert {kind.value for kind in CauseKind} <= words
 
 
-def test_a_change_is_described_by_its_first_cause_and_all_who_came_and_went() -> None:
+def test_a_change_lists_its_first_cause_and_all_joins_and_leaves() -> None:
     departures = {2: Departure.LEFT, 3: Departure.NO_DAEMON, 4: Departure.CRASHED, 7: Departure.SILENT}
     reason = describe(Cause(CauseKind.LEFT, (2,)), (5, 6), departures)
     assert reason == "node 2 left; joined: 5, 6; left with a goodbye: 2; crashed: 4; no longer answers: 3, 7"

@@ -54,7 +54,7 @@ def regular(cluster: Cluster, nodeid: int) -> list[RingMembership]:
     return [entry for entry in log if isinstance(entry, RingMembership) and entry.kind is MembershipKind.REGULAR]
 
 
-def test_the_others_go_on_at_once_and_call_it_a_crash(make_cluster: Any) -> None:
+def test_survivors_reform_at_once_and_report_a_crash(make_cluster: Any) -> None:
     cluster = formed(make_cluster, 4)
     began = cluster.now
     crash(cluster, 3)
@@ -86,7 +86,7 @@ def test_a_crash_at_any_moment_costs_no_timeout(make_cluster: Any, nodes: int, s
 
 @PROPERTY
 @given(nodes=st.integers(2, 6), seed=st.integers(0, 1 << 32), data=st.data())
-def test_copies_change_nothing_once_the_node_is_back(
+def test_duplicate_wills_change_nothing_once_the_node_is_back(
     make_cluster: Any, nodes: int, seed: int, data: st.DataObject
 ) -> None:
     """Of its last life and of those before, whatever the others do just then: nobody is lost, and no ring more is
@@ -122,7 +122,7 @@ def test_copies_change_nothing_once_the_node_is_back(
 
 
 @pytest.mark.parametrize("state", [State.GATHER, State.COMMIT, State.RECOVERY, State.OPERATIONAL])
-def test_a_will_that_was_never_heard_is_known_as_the_former_lifes(make_cluster: Any, state: State) -> None:
+def test_a_late_will_is_attributed_to_the_previous_incarnation(make_cluster: Any, state: State) -> None:
     """By its ring number alone."""
     cluster = formed(make_cluster, 3)
     will = cluster.members[2].ring.core.membership.will.data
@@ -166,7 +166,7 @@ def test_a_will_is_renewed_with_the_ring_and_ends_with_a_leave(make_cluster: Any
     assert core.membership.will.data == b""
 
 
-def test_one_without_a_word_keeps_its_will(make_cluster: Any) -> None:
+def test_a_node_that_exits_without_leaving_keeps_its_will(make_cluster: Any) -> None:
     """A node that is killed by another one ends like one that crashes."""
     cluster = formed(make_cluster, 3)
     ring = cluster.members[2].ring
@@ -174,7 +174,7 @@ def test_one_without_a_word_keeps_its_will(make_cluster: Any) -> None:
     assert ring.core.membership.will.data
 
 
-def test_it_is_said_again_only_where_nobody_takes_that_for_news(make_cluster: Any) -> None:
+def test_a_will_is_repeated_only_if_no_member_would_misread_it(make_cluster: Any) -> None:
     """A real node that has a new ring already would look for whom it hears."""
     cluster = formed(make_cluster, 3)
     core = cluster.members[2].ring.core

@@ -52,7 +52,7 @@ class Comparison:
 
 
 @pytest.mark.slow
-def test_a_plain_visit_is_the_full_visit(make_cluster: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_token_fast_path_matches_the_full_path(make_cluster: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     comparison = Comparison()
     monkeypatch.setattr(totemd.totem.ring, "visit_plainly", comparison)
 
@@ -90,7 +90,7 @@ TOKEN_FIELDS = ("sender", "target", "seq", "token_seq", "aru", "aru_addr", "back
     tail=st.sampled_from([b"", b"", b"", b"x"]),
 )
 @settings(max_examples=200, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_a_forged_token_is_treated_alike(
+def test_a_forged_token_is_handled_the_same_on_both_paths(
     make_cluster: Any, data: st.DataObject, changes: dict[str, int], tail: bytes
 ) -> None:
     comparison = Comparison()

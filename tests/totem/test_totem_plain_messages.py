@@ -78,7 +78,7 @@ class Comparison:
         return taken
 
 
-def test_a_message_in_order_is_taken_like_any_other(make_cluster: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_message_fast_path_matches_the_full_path(make_cluster: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     comparison = Comparison()
     monkeypatch.setattr(totemd.totem.ring, "take_in_order", comparison)
     for seed in range(6):
@@ -120,7 +120,7 @@ CHANGES = st.fixed_dictionaries(
 )
 
 
-def test_runs_with_anything_in_between(make_cluster: Any) -> None:
+def test_batches_with_interleaved_packets_match_single_processing(make_cluster: Any) -> None:
     ring_of_three = a_ring_of_three(make_cluster)
 
     @given(
@@ -156,7 +156,7 @@ def test_runs_with_anything_in_between(make_cluster: Any) -> None:
     play()
 
 
-def test_a_run_is_taken_whole(make_cluster: Any) -> None:
+def test_a_batch_in_sequence_is_taken_whole(make_cluster: Any) -> None:
     core = a_ring_of_three(make_cluster)
     datagrams = [
         (encode_mcast(1, 2, core.ordering.high + 1 + number, number, core.membership.ring, 0, b"%d" % number), "1")
@@ -167,7 +167,7 @@ def test_a_run_is_taken_whole(make_cluster: Any) -> None:
     assert [arguments[1] for _, arguments in calls.calls] == [b"%d" % number for number in range(50)]
 
 
-def test_a_window_that_is_full(make_cluster: Any) -> None:
+def test_a_batch_stops_at_the_window_limit(make_cluster: Any) -> None:
     """A member that sends on and on without a token: the window ends where it does for single messages."""
     core = a_ring_of_three(make_cluster)
     datagrams = [

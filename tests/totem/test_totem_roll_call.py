@@ -26,7 +26,7 @@ def after_turns(turns: int, cuts: set[tuple[int, int]], calls: dict[int, RollCal
 
 
 @given(CUTS)
-def test_who_hears_a_member_knows_whom_that_one_does_not_hear(cuts: set[tuple[int, int]]) -> None:
+def test_roll_call_reveals_the_broken_links_of_reachable_members(cuts: set[tuple[int, int]]) -> None:
     calls = {nodeid: RollCall(nodeid) for nodeid in MEMBERS}
     for call in calls.values():
         call.begin(MEMBERS, 0.0)
@@ -50,7 +50,7 @@ def test_nobody_is_accused_too_early_or_for_a_lost_packet() -> None:
     assert call.cuts(1000.0) == []
 
 
-def test_strangers_change_nothing() -> None:
+def test_non_members_change_nothing() -> None:
     call = RollCall(1)
     call.begin((1, 2), 0.0)
     call.note(9, 1.0)

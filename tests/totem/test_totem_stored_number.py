@@ -110,7 +110,7 @@ class Numbers(RuleBasedStateMachine):
 TestNumbers = Numbers.TestCase
 
 
-def test_numbers_end_where_no_peer_would_take_them():
+def test_ring_numbers_are_capped_at_the_limit_that_peers_accept():
     last = RING_SEQ_MAX - 1
     assert stored_number.stored_at_start(last - 5) == last
     assert stored_number.stored_at_start(last) == last

@@ -12,7 +12,7 @@ from worlds.nobody import Nobody
 
 
 @pytest.mark.parametrize("configured_s", [0.5, 1.0, 10.0])
-def test_a_late_token_is_told_by_the_timer_that_runs(configured_s: float) -> None:
+def test_a_late_token_warning_names_the_running_timeout(configured_s: float) -> None:
     effects: list[RingEffect] = []
     parameters = TotemParameters(token_timeout_s=1.0)
     core = Core(1, parameters, 0, Nobody(), lambda: 0.5, effects.append)

@@ -98,7 +98,7 @@ def session(page, capsys):
     return json.loads(page.ask("/login", "POST", link, Origin=page.origin).text)["session"]
 
 
-def test_a_link_is_good_once_and_for_a_while():
+def test_a_login_link_is_single_use_and_expires():
     logins = Logins()
     link = logins.link("root", 0.0)
     session = logins.redeem(link, 1.0)
@@ -110,14 +110,14 @@ def test_a_link_is_good_once_and_for_a_while():
     assert logins.find(session, 2.0) is None
 
 
-def test_nobody_ends_the_sessions_of_others():
+def test_a_user_cannot_evict_the_sessions_of_others():
     logins = Logins()
     session = logins.redeem(logins.link("root", 0.0), 0.0)
     of_other = [logins.redeem(logins.link("ling", 0.0), 0.0) for _ in range(OF_USER_MAX + 1)]
     assert [logins.find(one, 1.0) is not None for one in (session, *of_other[:2])] == [True, False, True]
 
 
-def test_who_holds_many_connections_keeps_nobody_else_out():
+def test_a_user_with_many_connections_cannot_lock_others_out():
     """The oldest of its connections ends, nobody else's does."""
     with ExitStack() as opened:
         listening = opened.enter_context(socket.create_server(("127.0.0.1", 0)))
@@ -139,7 +139,7 @@ def test_who_holds_many_connections_keeps_nobody_else_out():
                     connection.recv(1)
 
 
-def test_who_is_not_logged_in_sees_nothing(page):
+def test_unauthenticated_requests_see_nothing(page):
     for path in VIEWS:
         assert HOSTILE[:8] not in page.ask(path).text.partition("</title>")[2]
         assert page.ask(f"/view{path}").status == 401
@@ -147,7 +147,7 @@ def test_who_is_not_logged_in_sees_nothing(page):
     assert page.ask("/login", "POST", "x" * 43, Origin=page.origin).status == 403
 
 
-def test_other_pages_of_the_browser_get_nothing(page, capsys):
+def test_cross_origin_requests_are_rejected(page, capsys):
     for host, status in (("evil.example", 403), ("localhost:1", 200), ("[::1]", 200), ("127.0.0.1.evil.example", 403)):
         assert page.ask("/", Host=host).status == status, host
     link = told(page, capsys, "login")["link"].partition("#login=")[2]
@@ -160,7 +160,7 @@ def test_other_pages_of_the_browser_get_nothing(page, capsys):
     assert "default-src 'none'" in answer.headers["content-security-policy"]
 
 
-def test_each_view_shows_other_peoples_text_as_text(page, session):
+def test_each_view_escapes_untrusted_text(page, session):
     for path in VIEWS:
         answer = page.ask(f"/view{path}", Authorization=f"Bearer {session}")
         assert answer.status == 200, answer.text
@@ -177,7 +177,7 @@ def test_the_overview_shows_a_quarantine_and_the_failover_time(page, session):
     assert "failover: about 1.6 s" in text
 
 
-def test_many_pages_ask_the_daemon_once(page, session, daemon):
+def test_concurrent_views_share_daemon_requests(page, session, daemon):
     daemon.seen.clear()
     for _ in range(20):
         page.ask("/view/", Authorization=f"Bearer {session}")
@@ -200,7 +200,7 @@ def test_metrics_have_a_token_of_their_own(page, session, place, capsys):
     assert "at least 32 characters" in capsys.readouterr().err
 
 
-def test_what_is_chosen_is_run_with_the_rights_of_who_logged_in(page, session, daemon):
+def test_commands_run_with_the_rights_of_the_logged_in_user(page, session, daemon):
     def run(session, command, nodeid=None):
         body = json.dumps({"command": command, "nodeid": nodeid})
         return page.ask("/run", "POST", body, Authorization=f"Bearer {session}", Origin=page.origin)
@@ -223,7 +223,7 @@ def test_what_is_chosen_is_run_with_the_rights_of_who_logged_in(page, session, d
     assert "data-run" not in page.ask("/view/commands", Authorization=f"Bearer {acting}").text
 
 
-def test_nobody_waits_forever_for_a_command_that_stands_still(monkeypatch):
+def test_a_stalled_command_times_out(monkeypatch):
     monkeypatch.setattr(agent, "ANSWER_S", 0.01)
 
     async def run():
@@ -234,12 +234,12 @@ def test_nobody_waits_forever_for_a_command_that_stands_still(monkeypatch):
     trio.run(run)
 
 
-def test_a_session_ends(page, session):
+def test_logout_ends_the_session(page, session):
     assert page.ask("/logout", "POST", Authorization=f"Bearer {session}", Origin=page.origin).status == 204
     assert page.ask("/view/", Authorization=f"Bearer {session}").status == 401
 
 
-def test_a_daemon_that_is_away_is_told_of(page, session, daemon):
+def test_an_unreachable_daemon_is_reported(page, session, daemon):
     def shows(text):
         return text in page.ask("/view/", Authorization=f"Bearer {session}").text
 
@@ -266,25 +266,25 @@ def test_a_browser_logs_in_by_the_link(page, capsys, tmp_path):
     assert "&lt;script&gt;" in done.stdout
 
 
-def test_without_the_service_it_says_what_to_do(tmp_path, capsys):
+def test_login_without_the_service_says_how_to_start_it(tmp_path, capsys):
     assert ctl.main(["web", "login", "--socket", str(tmp_path / "none")]) == 1
     assert "systemctl enable --now totemd-web" in capsys.readouterr().err
 
 
-def test_without_its_libraries_it_names_them(monkeypatch, capsys):
+def test_missing_libraries_are_named(monkeypatch, capsys):
     monkeypatch.setitem(sys.modules, "hypercorn", None)
     assert ctl.main(["web", "serve"]) == 1
     assert "(hypercorn): pip install 'totemd[web]'" in capsys.readouterr().err
 
 
-def test_where_it_may_listen(tmp_path, capsys):
+def test_listen_address_is_validated(tmp_path, capsys):
     command = ["web", "serve", "--run-dir", str(tmp_path), "--state-dir", str(tmp_path), "--listen"]
     assert ctl.main([*command, "hake"]) == 1
     assert "expected an IP address" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("count", [1, 2, LEVEL_MAX, 32])
-def test_names_in_the_picture_are_apart(count):
+def test_labels_in_the_ring_diagram_do_not_overlap(count):
     nodes = [Node(i, f"node-{i}", "", 1, i == 1, "member") for i in range(1, count + 1)]
     dots = draw(nodes, {node.nodeid: node.name for node in nodes}).dots
     assert len({(round(dot.label_x), round(dot.label_y), round(dot.turn)) for dot in dots}) == count

@@ -178,7 +178,7 @@ def test_sync_message_of_unknown_kind_is_refused() -> None:
             decode(body)
 
 
-def test_too_many_services_are_our_own_mistake() -> None:
+def test_encoding_too_many_services_raises_value_error() -> None:
     with pytest.raises(ValueError, match="129"):
         encode_service_build(ServiceBuild(RING_9, tuple(range(129))))
 

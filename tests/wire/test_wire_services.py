@@ -74,7 +74,7 @@ def test_messages_cut_short_are_refused(name: str, data: st.DataObject) -> None:
 
 @every_codec
 @given(st.data())
-def test_damaged_messages_raise_nothing_else(name: str, data: st.DataObject) -> None:
+def test_damaged_messages_raise_only_bad_packet(name: str, data: st.DataObject) -> None:
     encode, decode, records, _ = CODECS[name]
     message = bytearray(encode(data.draw(records)))
     for place, byte in data.draw(st.lists(st.tuples(st.integers(0, len(message) - 1), st.integers(0, 255)))):
@@ -138,7 +138,7 @@ def test_the_layouts_that_no_capture_has() -> None:
     )
 
 
-def test_lengths_that_lie() -> None:
+def test_inconsistent_lengths_are_rejected() -> None:
     def altered(message: bytes, place: int, value: int, size: int = 4) -> bytes:
         return message[:place] + value.to_bytes(size, "little") + message[place + size :]
 
@@ -162,7 +162,7 @@ def test_lengths_that_lie() -> None:
             cmap.decode_cmap_values(altered(version, place, value, size))
 
 
-def test_more_bytes_than_the_lengths_say_are_ignored() -> None:
+def test_trailing_bytes_are_ignored() -> None:
     mcast = cpg.Mcast(b"g", 1, 1, 0, b"data")
     assert cpg.decode_mcast(cpg.encode_mcast(mcast) + b"more") == mcast
     joins = cpg.JoinList((cpg.JoinListEntry(1, b"g"),))

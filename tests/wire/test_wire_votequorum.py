@@ -82,7 +82,7 @@ def test_header_sizes_and_truncations(
             decode(message[:length])
 
 
-def test_names_must_fit_and_end() -> None:
+def test_names_must_fit_and_be_terminated() -> None:
     for name in (b"x" * 255, b"a\0b"):
         with pytest.raises(ValueError, match="at most 254 bytes"):
             encode_qdevice_reg(QdeviceReg(1, name))

@@ -19,7 +19,7 @@ def node(tmp_path):
     return files, config, key
 
 
-def test_the_way_back_restores_what_was_and_who_may_read_it(node):
+def test_undo_restores_contents_and_permissions(node):
     files, config, key = node
     files.agree()
     files.install()
@@ -30,7 +30,7 @@ def test_the_way_back_restores_what_was_and_who_may_read_it(node):
     assert not key.exists()
 
 
-def test_after_an_interrupted_way_back_nothing_changes_over_by_itself(node):
+def test_an_interrupted_undo_disables_the_automatic_switch(node):
     files, _, _ = node
     files.agree()
     files.install()

@@ -75,9 +75,7 @@ def test_status(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
     )
 
 
-def test_status_says_what_is_not_as_it_should_be(
-    run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_status_reports_problems(run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
     open_ring = {**CONFIGURATION, "cluster_id": None, "sealed": None}
     forced = {"votes": 1, "configured": 3, "seconds_left": 540.2}
     daemon.on("status", {**ALONE, "configuration": open_ring, "forced": forced, "flags": ["WaitForAll"]})
@@ -90,7 +88,7 @@ def test_status_says_what_is_not_as_it_should_be(
     assert "options: WaitForAll\n" in out
 
 
-def test_status_says_who_refuses_this_node_and_why(
+def test_status_names_the_nodes_that_reject_this_one_and_why(
     run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]
 ) -> None:
     refusal = {"reason": "removed", "text": "was removed in version 8", "remedy": "join as a new node"}
@@ -114,9 +112,7 @@ def test_status_names_what_is_wrong_though_the_ring_works(run, daemon, capsys):
     assert json.loads(capsys.readouterr().out)["warnings"] == [WARNING]
 
 
-def test_status_tells_of_changes_of_the_configuration(
-    run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_status_reports_configuration_changes(run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
     pending = {
         "version": 9,
         "kind": "edit",
@@ -156,7 +152,7 @@ def test_status_tells_of_changes_of_the_configuration(
     assert found["edited"] is True
 
 
-def test_status_for_programs(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
+def test_status_json(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
     assert run("status", "--json") == 0
     found = json.loads(capsys.readouterr().out)
     assert found["configuration"] == CONFIGURATION
@@ -169,7 +165,7 @@ def test_status_of_a_daemon_that_does_not_run(tmp_path: Path, capsys: pytest.Cap
     assert capsys.readouterr().err.count("\n") == 1
 
 
-def test_compatible_status_is_pvecms() -> None:
+def test_compatible_status_matches_pvecm() -> None:
     """Labels of the first block fill 17 columns and a blank, the others 18."""
     text = cluster_status.compat_text(decode_status(MANAGED), "Sat Feb  3 04:05:06 2024")
     assert text == (
@@ -223,9 +219,7 @@ def test_nodes(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
 # --- expected votes
 
 
-def test_expected_without_a_yes_only_says_what_it_would_mean(
-    run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_expected_without_yes_is_a_dry_run(run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
     daemon.on("status", ALONE)
     assert run("expected", "1") == 0
     out = capsys.readouterr().out
@@ -250,7 +244,7 @@ def test_expected_with_a_yes(run: Run, daemon: FakeDaemon, capsys: pytest.Captur
     assert [node["name"] for node in found["absent"]] == ["n4"]
 
 
-def test_the_command_that_does_it_keeps_the_time_that_was_asked_for(run, daemon, capsys):
+def test_suggested_command_keeps_the_requested_duration(run, daemon, capsys):
     assert run("expected", "4", "--for", "1h") == 0
     out = capsys.readouterr().out
     assert "or 1 hour; then" in out
@@ -259,7 +253,7 @@ def test_the_command_that_does_it_keeps_the_time_that_was_asked_for(run, daemon,
     assert run("expected", "4", "--for", "0.5") == 64
 
 
-def test_expected_of_more_needs_a_yes_as_well(run, daemon, capsys):
+def test_raising_expected_votes_also_needs_yes(run, daemon, capsys):
     daemon.on("force_expected", {})
     assert run("expected", "4") == 0
     assert "Nothing was changed. To proceed: totemctl cluster expected 4 --yes" in capsys.readouterr().out
@@ -296,12 +290,12 @@ def track(daemon: FakeDaemon) -> None:
     daemon.handlers["track"] = lambda connection, ident, arguments: {"membership": None, "quorum": None}
 
 
-def test_wait_quorum_that_is_there(run: Run, daemon: FakeDaemon) -> None:
+def test_wait_quorum_returns_at_once_if_quorate(run: Run, daemon: FakeDaemon) -> None:
     track(daemon)
     assert run("wait-quorum") == 0
 
 
-def test_wait_quorum_gives_up(run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
+def test_wait_quorum_times_out(run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
     track(daemon)
     daemon.on("status", ALONE)
     assert run("wait-quorum", "--timeout", "0.1") == 2
@@ -310,7 +304,7 @@ def test_wait_quorum_gives_up(run: Run, daemon: FakeDaemon, capsys: pytest.Captu
     assert "no quorum within 0.1 s" in error
 
 
-def test_wait_quorum_hears_the_verdict(run: Run, daemon: FakeDaemon) -> None:
+def test_wait_quorum_reacts_to_quorum_events(run: Run, daemon: FakeDaemon) -> None:
     """It is told, not only found by asking from time to time; a verdict amid synchronization is none."""
     ring = {"rep": 1, "seq": 13, "id": "1.d"}
     verdict = {"quorate": True, "ring": ring, "expected_votes": 3, "total_votes": 3, "quorum": 2, "nodes": []}
@@ -335,7 +329,7 @@ def test_wait_quorum_hears_the_verdict(run: Run, daemon: FakeDaemon) -> None:
     assert answers == [MANAGED]
 
 
-def test_wait_quorum_waits_for_a_daemon_that_starts_later_and_becomes_the_command(tmp_path: Path) -> None:
+def test_wait_quorum_waits_for_a_late_daemon_then_execs_the_command(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "totemd.cli.ctl", "--socket", str(tmp_path / "socket"), "cluster", "wait-quorum"]
     script = f"open({str(tmp_path / 'ran')!r}, 'w').close(); import sys; sys.exit(7)"
     waiting = subprocess.Popen(
@@ -356,7 +350,7 @@ def test_wait_quorum_waits_for_a_daemon_that_starts_later_and_becomes_the_comman
         waiting.stderr.close()
 
 
-def test_the_command_gets_signals_as_they_are_by_default(daemon: FakeDaemon) -> None:
+def test_the_command_gets_default_signal_dispositions(daemon: FakeDaemon) -> None:
     track(daemon)
     words = ["--socket", str(daemon.path), "cluster", "wait-quorum", "--", "grep", "SigIgn", "/proc/self/status"]
     done = subprocess.run(
@@ -366,7 +360,7 @@ def test_the_command_gets_signals_as_they_are_by_default(daemon: FakeDaemon) -> 
     assert not ignored & (1 << (signal.SIGPIPE - 1) | 1 << (signal.SIGXFSZ - 1))
 
 
-def test_wait_quorum_for_programs(run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
+def test_wait_quorum_json(run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
     track(daemon)
     assert run("--json", "wait-quorum") == 0
     assert json.loads(capsys.readouterr().out) == {"quorate": True}
@@ -375,7 +369,7 @@ def test_wait_quorum_for_programs(run: Run, daemon: FakeDaemon, capsys: pytest.C
     assert json.loads(capsys.readouterr().out) == {"quorate": False}
 
 
-def test_a_daemon_that_hangs_does_not_keep_who_waits_for_a_time(run: Run, daemon: FakeDaemon) -> None:
+def test_wait_quorum_times_out_on_a_hung_daemon(run: Run, daemon: FakeDaemon) -> None:
     daemon.handlers["track"] = lambda connection, ident, arguments: SILENCE
     begun = time.monotonic()
     assert run("wait-quorum", "--timeout", "1") == 2
@@ -465,9 +459,7 @@ def files_below(path: Path) -> set[str]:
     return {str(found.relative_to(path)) for found in path.rglob("*") if found.is_file()}
 
 
-def test_separate_needs_to_be_told_twice(
-    node: tuple[str, ...], tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_separate_needs_confirmation(node: tuple[str, ...], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     before = files_below(tmp_path)
     assert ctl.main([*node]) == 0
     out = capsys.readouterr().out
@@ -477,7 +469,7 @@ def test_separate_needs_to_be_told_twice(
     assert files_below(tmp_path) == before
 
 
-def test_separate_puts_everything_aside(
+def test_separate_moves_all_cluster_files_aside(
     node: tuple[str, ...], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert ctl.main([*node, "--i-know", "--json"]) == 0
@@ -519,7 +511,7 @@ def test_separate_refuses_while_the_daemon_runs(
 # --- the group
 
 
-def test_status_does_not_pay_for_the_group() -> None:
+def test_status_does_not_import_the_cluster_commands() -> None:
     """Monitoring calls `totemctl status` often."""
     program = (
         "import sys; from totemd.cli import ctl\n"
@@ -550,7 +542,7 @@ def walk(parser: Parser, words: tuple[str, ...] = ()) -> Iterator[tuple[tuple[st
 
 
 @pytest.mark.parametrize(("transport", "told"), [("udp", 1), ("udpu", 0)])
-def test_create_on_a_machine_that_has_ipv6_alone(
+def test_create_on_an_ipv6_only_host(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], transport: str, told: int
 ) -> None:
     files = ["--config", f"{tmp_path}/c", "--state-dir", f"{tmp_path}/s"]
@@ -600,7 +592,7 @@ def test_create_replaces_a_file_that_came_with_a_package(tmp_path, capsys):
     assert "found a key" in capsys.readouterr().err
 
 
-def test_a_create_that_fails_leaves_nothing_that_makes_a_node(tmp_path, capsys):
+def test_a_failed_create_leaves_no_node_state(tmp_path, capsys):
     (tmp_path / "full").write_text("no directory")
     words = [
         "cluster",
@@ -621,7 +613,7 @@ def test_a_create_that_fails_leaves_nothing_that_makes_a_node(tmp_path, capsys):
 
 
 @pytest.mark.parametrize("text", [None, STOCK])
-def test_the_daemon_tells_who_has_no_cluster_how_to_get_one(tmp_path, capsys, text):
+def test_daemon_without_a_cluster_explains_how_to_create_one(tmp_path, capsys, text):
     if text is not None:
         (tmp_path / "corosync.conf").write_text(text)
     files = ["-c", f"{tmp_path}/corosync.conf", "--state-dir", f"{tmp_path}/state"]

@@ -20,7 +20,7 @@ def check(quorum: QuorumSettings, expected: int = 4) -> None:
     _check_quorum(SimpleNamespace(votes=SimpleNamespace(expected=expected)), 4, quorum)
 
 
-def test_halves_that_exclude_each_other_may() -> None:
+def test_quorum_options_without_split_brain_risk_are_accepted() -> None:
     check(PLAIN)
     check(replace(PLAIN, two_node=True, wait_for_all=True))
     check(replace(PLAIN, tie_breaker=TieBreaker.LOWEST))
@@ -38,12 +38,12 @@ def test_halves_that_exclude_each_other_may() -> None:
         (PLAIN, 3, "expected votes is 3 but the nodes have 4"),
     ],
 )
-def test_halves_that_could_both_have_quorum_may_not(quorum: QuorumSettings, expected: int, why: str) -> None:
+def test_quorum_options_that_allow_split_brain_are_rejected(quorum: QuorumSettings, expected: int, why: str) -> None:
     with pytest.raises(CommandError, match=why):
         check(quorum, expected)
 
 
-def test_an_interrupted_node_is_told_how_to_come_after(
+def test_interrupted_adoption_explains_how_to_catch_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Programs in an object, as of other errors."""

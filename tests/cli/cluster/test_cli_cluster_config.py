@@ -111,7 +111,7 @@ def test_show_of_a_version_whose_text_is_gone(run: Run, daemon: FakeDaemon, caps
     assert capsys.readouterr().err == "totemctl: the text of version 3 is no longer kept\n"
 
 
-def test_a_cluster_that_is_kept_by_hand(run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_manually_configured_cluster(run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
     def refuse(connection: FakeConnection, ident: int, arguments: Frame) -> object:
         raise FakeRefusal("not_supported", "this cluster's configuration is kept by hand")
 
@@ -137,7 +137,7 @@ def test_diff(run: Run, file: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert capsys.readouterr().out == f"{file} is version 7.\n"
 
 
-def test_misspelt_keys_are_told_of_before_anything_happens(run, daemon, file, capsys):
+def test_misspelt_keys_are_reported_before_any_change(run, daemon, file, capsys):
     accept(daemon, "config_propose")
     Path(file).write_text(TEXT.replace("token: 1000", "tokn: 2000"))
     warning = f"{file}:4: totem.tokn: unknown key, ignored; did you mean token?"
@@ -149,7 +149,7 @@ def test_misspelt_keys_are_told_of_before_anything_happens(run, daemon, file, ca
     assert json.loads(capsys.readouterr().out)["warnings"] == [warning]
 
 
-def test_what_was_doubtful_before_is_not_told_again(run, daemon, file, capsys):
+def test_existing_warnings_are_not_repeated(run, daemon, file, capsys):
     text = TEXT.replace("token: 1000", "tokn: 2000")
     daemon.on("config_show", {**SHOWN, "text": text})
     Path(file).write_text(text.replace("2000", "3000"))
@@ -165,14 +165,14 @@ def test_what_was_doubtful_before_is_not_told_again(run, daemon, file, capsys):
         (b"\xef\xbb\xbf{}", "every node that is present accepts it"),
     ],
 )
-def test_files_of_other_editors(run, file, capsys, data, words):
+def test_files_with_other_encodings_or_line_endings(run, file, capsys, data, words):
     encoding = "utf-16-le" if data[:1] == b"\xff" else "latin-1"
     Path(file).write_bytes(data.replace("{}".encode(encoding), TEXT.encode(encoding)))
     run("config", "validate", file)
     assert words in "".join(capsys.readouterr())
 
 
-def test_validate_says_what_each_node_says(
+def test_validate_shows_the_verdict_of_each_node(
     run: Run, daemon: FakeDaemon, file: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run("config", "validate", file) == 0
@@ -185,7 +185,7 @@ def test_validate_says_what_each_node_says(
     assert json.loads(capsys.readouterr().out)["reasons"][0]["name"] == "n2"
 
 
-def test_a_mistake_in_the_file_is_told_with_its_line_before_anybody_is_asked(
+def test_a_config_error_is_reported_locally_with_its_line(
     run: Run, daemon: FakeDaemon, file: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     Path(file).write_text("totem {\n    version\n}\n")
@@ -204,7 +204,7 @@ def test_a_mistake_in_the_file_is_told_with_its_line_before_anybody_is_asked(
         (b"#" * (1024 * 1024 + 1), "more than 1048576"),
     ],
 )
-def test_what_is_no_text_file(
+def test_non_text_files_are_rejected(
     run: Run, file: str, capsys: pytest.CaptureFixture[str], content: bytes | None, error: str
 ) -> None:
     if content is None:
@@ -228,7 +228,7 @@ def test_apply(run: Run, daemon: FakeDaemon, file: str, capsys: pytest.CaptureFi
     assert "Takes effect only after a restart: totem.netmtu." in told
 
 
-def test_who_has_not_stored_a_change_is_named(
+def test_nodes_that_have_not_stored_a_change_are_named(
     run: Run, daemon: FakeDaemon, file: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     full = [{"nodeid": 3, "name": "tope", "reason": "No space left on device"}]
@@ -263,7 +263,7 @@ def test_apply_of_this_nodes_file_is_the_default(run: Run, daemon: FakeDaemon, t
     assert "token: 3000" in asked(daemon, "config_propose")[0]["text"]
 
 
-def test_nothing_is_proposed_that_changes_nothing(
+def test_an_unchanged_configuration_is_not_proposed(
     run: Run, daemon: FakeDaemon, file: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     Path(file).write_text("# other words\n" + TEXT)
@@ -274,7 +274,7 @@ def test_nothing_is_proposed_that_changes_nothing(
     assert asked(daemon, "config_propose") == []
 
 
-def test_a_file_made_from_an_older_version_would_undo_something(
+def test_a_file_based_on_an_older_version_needs_force(
     run: Run, daemon: FakeDaemon, file: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     Path(file).write_text(TEXT.replace("config_version: 7", "config_version: 6").replace("1000", "2000"))
@@ -284,7 +284,7 @@ def test_a_file_made_from_an_older_version_would_undo_something(
     assert run("config", "apply", file, "--force") == 0
 
 
-def test_a_version_raised_by_hand_is_no_mistake(run: Run, daemon: FakeDaemon, file: str) -> None:
+def test_a_manually_raised_version_is_accepted(run: Run, daemon: FakeDaemon, file: str) -> None:
     Path(file).write_text(TEXT.replace("config_version: 7", "config_version: 8").replace("1000", "2000"))
     accept(daemon, "config_propose")
     assert run("config", "apply", file) == 0
@@ -314,7 +314,7 @@ def test_dry_run_shows_the_difference_and_proposes_nothing(
     ],
     ids=["refused", "no quorum", "undecided"],
 )
-def test_a_change_that_is_not_made(
+def test_a_failed_change_is_reported(
     run: Run,
     daemon: FakeDaemon,
     file: str,
@@ -328,7 +328,7 @@ def test_a_change_that_is_not_made(
     assert text in capsys.readouterr().err
 
 
-def test_a_version_that_the_ring_does_not_work_with(
+def test_a_version_that_loses_quorum_is_reported(
     run: Run, daemon: FakeDaemon, file: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def gone_back(connection: FakeConnection, ident: int, arguments: Frame) -> object:
@@ -340,7 +340,7 @@ def test_a_version_that_the_ring_does_not_work_with(
     assert "no quorum with this version yet" in capsys.readouterr().err
 
 
-def test_the_end_of_the_daemon_is_told_in_a_line(
+def test_daemon_exit_is_reported_in_one_line(
     run: Run, daemon: FakeDaemon, file: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def end(connection: FakeConnection, ident: int, arguments: Frame) -> object:
@@ -451,7 +451,7 @@ def test_edit_applies_what_was_written(
     assert not list(tmp_path.glob("totemctl-*")), "no copy is left"
 
 
-def test_misspelt_keys_are_told_of_before_an_edit_is_applied(run, daemon, capsys, monkeypatch):
+def test_misspelt_keys_are_reported_before_an_edit_is_applied(run, daemon, capsys, monkeypatch):
     monkeypatch.setenv("VISUAL", editor("t.replace('token', 'tokn')"))
     # Nobody answers the question.
     monkeypatch.setattr("sys.stdin", io.StringIO())
@@ -469,7 +469,7 @@ def test_misspelt_keys_are_told_of_before_an_edit_is_applied(run, daemon, capsys
         ("'", "cannot run the editor"),
     ],
 )
-def test_what_is_wrong_is_not_applied_and_not_lost(
+def test_an_invalid_edit_is_kept_but_not_applied(
     run: Run,
     daemon: FakeDaemon,
     capsys: pytest.CaptureFixture[str],
@@ -509,7 +509,7 @@ def test_edit_without_a_change(run: Run, capsys: pytest.CaptureFixture[str], mon
     assert capsys.readouterr().out == "Nothing was changed: there is nothing to do.\n"
 
 
-def test_a_new_session_is_told_of(run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
+def test_renew_session_reports_success(run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
     daemon.on("renew_session", {})
     assert run("--json", "renew-session") == 0
     assert json.loads(capsys.readouterr().out) == {"renewed": True}
@@ -548,7 +548,7 @@ class Terminal(io.StringIO):
         return True
 
 
-def test_no_answer_to_the_question_is_no(
+def test_an_unanswered_prompt_means_no(
     run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     edited_here(monkeypatch, tmp_path)
@@ -561,7 +561,7 @@ def test_no_answer_to_the_question_is_no(
     assert asked(daemon, "config_propose") == []
 
 
-def test_the_copy_is_named_however_the_edit_ends(
+def test_the_temporary_copy_is_named_however_the_edit_ends(
     run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     def end(connection: FakeConnection, ident: int, arguments: Frame) -> object:
@@ -583,7 +583,7 @@ def test_the_copy_is_named_however_the_edit_ends(
     assert [str(path) in told for path in tmp_path.glob("totemctl-*/corosync.conf")].count(True) == 1
 
 
-def test_an_edit_for_programs_prints_one_object(
+def test_edit_with_json_prints_one_object(
     run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     edited_here(monkeypatch, tmp_path)
@@ -594,7 +594,7 @@ def test_an_edit_for_programs_prints_one_object(
     assert "+    token: 1234" in err
 
 
-def test_a_directory_for_the_copy_that_is_not_to_be_had(
+def test_no_usable_temporary_directory(
     run: Run, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def mkdtemp(prefix: str) -> str:
@@ -616,7 +616,7 @@ def process(daemon: FakeDaemon, *words: str) -> "subprocess.Popen[str]":
 
 
 @pytest.mark.parametrize("words", [("config", "rollback"), ("rotate-key",)])
-def test_ctrl_c_tells_what_is_still_going_to_happen(daemon: FakeDaemon, words: tuple[str, ...]) -> None:
+def test_ctrl_c_reports_that_the_change_continues(daemon: FakeDaemon, words: tuple[str, ...]) -> None:
     pending = {**SHOWN, "pending": PENDING}
     daemon.on("config_show", pending)
     for name in ("config_rollback", "config_rotate_key"):
@@ -640,7 +640,7 @@ def test_ctrl_c_tells_what_is_still_going_to_happen(daemon: FakeDaemon, words: t
     ],
 )
 @pytest.mark.parametrize("words", [("remove", "pike"), ("leave",)])
-def test_ctrl_c_while_a_node_is_taken_out(daemon: FakeDaemon, words: tuple[str, ...], text: str, told: str) -> None:
+def test_ctrl_c_during_node_removal(daemon: FakeDaemon, words: tuple[str, ...], text: str, told: str) -> None:
     asked = threading.Event()
 
     def silent(connection: FakeConnection, ident: int, arguments: Frame) -> object:
@@ -658,7 +658,7 @@ def test_ctrl_c_while_a_node_is_taken_out(daemon: FakeDaemon, words: tuple[str, 
 
 
 @pytest.mark.parametrize("words", [("remove", "pike"), ("leave",), ("link", "remove", "1")])
-def test_a_change_that_takes_longer_than_its_command(run, daemon, capsys, words):
+def test_a_change_that_outlasts_the_command_timeout(run, daemon, capsys, words):
     for name in ("cluster_remove", "cluster_leave", "cluster_remove_link"):
         daemon.on(name, SILENCE)
     daemon.on("config_show", {**SHOWN, "pending": PENDING})
@@ -669,7 +669,7 @@ def test_a_change_that_takes_longer_than_its_command(run, daemon, capsys, words)
         assert f"within {time_s} s; the nodes are already deciding on version 8" in told
 
 
-def test_progress_that_nobody_reads_any_more_is_no_traceback(daemon: FakeDaemon) -> None:
+def test_broken_pipe_during_progress_causes_no_traceback(daemon: FakeDaemon) -> None:
     calls = itertools.count()
 
     def show(connection: FakeConnection, ident: int, arguments: Frame) -> object:
@@ -686,7 +686,7 @@ def test_progress_that_nobody_reads_any_more_is_no_traceback(daemon: FakeDaemon)
         assert ctl_process.stderr.read() == ""
 
 
-def test_limits_and_lost_texts_are_the_same_for_programs(
+def test_history_limit_and_pruned_texts_in_json(
     run: Run, daemon: FakeDaemon, file: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     entry = {
@@ -712,7 +712,7 @@ def test_limits_and_lost_texts_are_the_same_for_programs(
 
 
 @pytest.mark.parametrize("call", ["write", "fsync"])
-def test_half_a_key_is_not_left(
+def test_failed_keygen_leaves_no_partial_key(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
     def fail(*_: object) -> int:

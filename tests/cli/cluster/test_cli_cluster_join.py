@@ -39,19 +39,21 @@ def configuration(totem: str = "", more: str = "") -> Any:
         ("", "logging {\n  to_logfile: yes\n  logfile: /var/log/../../etc/x\n}\n", "its log in"),
     ],
 )
-def test_a_given_configuration_chooses_no_place_to_write_to(tmp_path: Path, totem: str, more: str, told: str) -> None:
+def test_a_received_configuration_cannot_choose_paths_to_write(
+    tmp_path: Path, totem: str, more: str, told: str
+) -> None:
     with pytest.raises(CommandError, match="nothing was written") as caught:
         files_in(tmp_path).check_paths(configuration(totem, more), state_dir_given=False)
     assert told in str(caught.value)
 
 
-def test_the_operator_may_say_so(tmp_path: Path) -> None:
+def test_the_operator_may_allow_custom_paths(tmp_path: Path) -> None:
     logging = "logging {\n  to_logfile: yes\n  logfile: /var/log/a/b\n}\n"
     given = configuration("  keyfile: /srv/key", "system {\n  state_dir: /srv/s\n}\n" + logging)
     files_in(tmp_path, str(tmp_path / "key")).check_paths(given, state_dir_given=True)
 
 
-def test_keys_are_written_as_we_write_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_received_keys_are_reserialized_before_writing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Not the bytes that came: whatever has 32 bytes or more is a key."""
     raw = b"* * * * * root touch /tmp/owned #" + b"x" * 95
     world = World()
@@ -64,7 +66,7 @@ def test_keys_are_written_as_we_write_them(tmp_path: Path, monkeypatch: pytest.M
     assert KeyRing.parse((tmp_path / "key").read_bytes()).sending == KeyRing.parse(raw).sending
 
 
-def test_a_join_goes_on_for_its_cluster_and_its_files_alone(tmp_path: Path) -> None:
+def test_a_join_resumes_only_for_the_same_cluster(tmp_path: Path) -> None:
     key = str(tmp_path / "key")
     files = files_in(tmp_path, key)
     assert not files.has_begun("sea")
@@ -88,7 +90,7 @@ class _FailingAttempt:
 
 
 @pytest.mark.parametrize("reported", [False, True])
-def test_who_may_be_listed_stays_who_it_is(tmp_path: Path, reported: bool) -> None:
+def test_identity_is_kept_if_the_node_may_already_be_listed(tmp_path: Path, reported: bool) -> None:
     files = files_in(tmp_path)
     files.begin_joining(identity(2), "sea")
     attempt: Any = _FailingAttempt(files, reported=reported)
@@ -97,7 +99,7 @@ def test_who_may_be_listed_stays_who_it_is(tmp_path: Path, reported: bool) -> No
     assert files.identity.exists() == reported
 
 
-def test_from_the_good_report_on_it_may_be_listed(tmp_path: Path) -> None:
+def test_node_may_be_listed_once_it_has_reported_success(tmp_path: Path) -> None:
     world = World()
     ticket = world.issue()
     arguments: Any = SimpleNamespace()
@@ -113,7 +115,7 @@ def test_from_the_good_report_on_it_may_be_listed(tmp_path: Path) -> None:
     ("words", "told"),
     [(("--address", "ling.example"), "is not an IP address"), (("--votes", "3000000000"), "at most 1 vote,")],
 )
-def test_wishes_that_nobody_can_have(
+def test_invalid_join_options_are_usage_errors(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], words: tuple[str, ...], told: str
 ) -> None:
     where = ["--config", f"{tmp_path}/c", "--state-dir", f"{tmp_path}/s", "--keyfile", f"{tmp_path}/k"]
@@ -123,7 +125,7 @@ def test_wishes_that_nobody_can_have(
     assert not (tmp_path / "s").exists()
 
 
-def test_a_daemon_of_another_cluster_is_not_what_was_joined(
+def test_a_running_daemon_of_another_cluster_fails_the_join(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     ticket = World().issue()
@@ -146,7 +148,7 @@ def interrupt(*_):
         (signal.SIGHUP, True, "To resume, run totemctl cluster join with the same ticket (without --replace)"),
     ],
 )
-def test_an_interrupted_join_says_what_is_left_of_it(tmp_path, monkeypatch, capsys, number, reported, told):
+def test_an_interrupted_join_reports_its_remaining_state(tmp_path, monkeypatch, capsys, number, reported, told):
     def run(attempt):
         attempt.reported = reported
         signal.raise_signal(number)
@@ -166,7 +168,7 @@ def test_an_interrupted_join_says_what_is_left_of_it(tmp_path, monkeypatch, caps
     assert told in error["error"]
 
 
-def test_a_join_that_was_killed_early_makes_no_node(tmp_path, capsys):
+def test_a_join_killed_early_leaves_no_node(tmp_path, capsys):
     """Nothing could be cleaned up: the power may have failed."""
     files = files_in(tmp_path, str(tmp_path / "k"))
     where = ["--config", f"{tmp_path}/corosync.conf", "--state-dir", f"{tmp_path}/state", "--keyfile", f"{tmp_path}/k"]
@@ -180,7 +182,7 @@ def test_a_join_that_was_killed_early_makes_no_node(tmp_path, capsys):
     assert not files.has_begun("sea")
 
 
-def test_a_machine_whose_daemon_runs_becomes_a_member_all_the_same(tmp_path, monkeypatch, capsys):
+def test_join_warns_that_a_running_daemon_still_becomes_a_member(tmp_path, monkeypatch, capsys):
     ticket = World().issue()
     files_in(tmp_path, str(tmp_path / "k")).begin_joining(identity(2), ticket.cluster)
     monkeypatch.setattr(cluster_join, "_running_node", lambda arguments: (2, ticket.cluster))
@@ -190,7 +192,7 @@ def test_a_machine_whose_daemon_runs_becomes_a_member_all_the_same(tmp_path, mon
     assert "will become a member anyway. To undo, run totemctl cluster leave" in capsys.readouterr().err
 
 
-def test_a_place_that_was_given_up_is_not_waited_for(tmp_path, monkeypatch, capsys):
+def test_join_stops_waiting_once_the_cluster_has_dropped_the_node(tmp_path, monkeypatch, capsys):
     ticket = World().issue()
     files_in(tmp_path, str(tmp_path / "k")).begin_joining(identity(2), ticket.cluster)
     monkeypatch.setattr(cluster_join, "_running_node", lambda arguments: (2, ticket.cluster))
@@ -202,7 +204,7 @@ def test_a_place_that_was_given_up_is_not_waited_for(tmp_path, monkeypatch, caps
     assert "dropped this host's reservation" in capsys.readouterr().err
 
 
-def test_a_member_is_told_what_a_ticket_is_for(tmp_path, monkeypatch, capsys):
+def test_join_on_a_member_explains_what_a_ticket_is_for(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(cluster_join, "_running_node", lambda arguments: (2, "sea"))
     where = ["--config", f"{tmp_path}/corosync.conf", "--state-dir", f"{tmp_path}/state", "--keyfile", f"{tmp_path}/k"]
     assert ctl.main(["--socket", f"{tmp_path}/socket", "cluster", "join", World().issue().to_text(), *where]) == 1
@@ -212,7 +214,7 @@ def test_a_member_is_told_what_a_ticket_is_for(tmp_path, monkeypatch, capsys):
     assert "then totemctl cluster join --replace" in said
 
 
-def test_an_expired_ticket_is_told_of_at_once(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_expired_ticket_is_reported_at_once(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Its member does not listen any more; without a word of it that would be tried again for two minutes."""
     ticket = replace(World().issue(), contacts=(("127.0.0.1", 1),), expires=1_000_000)
     where = ["--config", f"{tmp_path}/corosync.conf", "--state-dir", f"{tmp_path}/state", "--keyfile", f"{tmp_path}/k"]
@@ -223,7 +225,7 @@ def test_an_expired_ticket_is_told_of_at_once(tmp_path: Path, capsys: pytest.Cap
     assert not (tmp_path / "state" / "identity").exists()
 
 
-def test_another_try_is_told_of_with_its_cause(
+def test_a_retry_is_reported_once_with_its_cause(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Once, however often it is tried."""
@@ -245,9 +247,7 @@ def test_another_try_is_told_of_with_its_cause(
     assert said.count("no way\ntrying again") == said.count("nearly\ntrying again") == 1
 
 
-def test_who_replaces_files_has_them_back_if_nothing_comes_of_it(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_failed_join_with_replace_restores_the_files(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """The machine may be a member whose daemon is stopped."""
     (tmp_path / "corosync.conf").write_text("totem {\n version: 2\n cluster_name: lake\n transport: udpu\n}\n")
     (tmp_path / "k").write_text("key")

@@ -31,7 +31,7 @@ def with_links(node):
 
 
 @pytest.mark.parametrize("words", [(), ("list",)])
-def test_each_network_is_shown_with_who_is_reached(run, daemon, capsys, words):
+def test_each_link_is_shown_with_its_reachable_nodes(run, daemon, capsys, words):
     daemon.on("nodes", {"nodes": [with_links(node) for node in NODES["nodes"]]})
     assert run(*words) == 0
     first, second = capsys.readouterr().out.split("Link 1\n")
@@ -46,7 +46,7 @@ def test_each_network_is_shown_with_who_is_reached(run, daemon, capsys, words):
     ]
 
 
-def test_of_the_only_network_the_ring_tells(run, daemon, capsys):
+def test_single_link_status_comes_from_ring_membership(run, daemon, capsys):
     daemon.on("nodes", NODES)
     assert run() == 0
     shown = capsys.readouterr().out
@@ -93,7 +93,7 @@ def test_wrong_usage(run, daemon, capsys, words, told):
 
 
 @pytest.mark.parametrize(("code", "status"), [("failed_operation", 1), ("no_resources", 2)])
-def test_a_refusal_is_told_with_its_exit_status(run, daemon, capsys, code, status):
+def test_a_rejection_is_reported_with_its_exit_status(run, daemon, capsys, code, status):
     def refuse(*_):
         raise FakeRefusal(code, "link 0 cannot go")
 
@@ -114,7 +114,7 @@ def create(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     "words", [("--link", "192.0.2.1", "--link", "198.51.100.1"), ("--link", "198.51.100.1", "--address", "192.0.2.1")]
 )
-def test_a_cluster_begins_on_two_networks(create, tmp_path, capsys, words):
+def test_create_with_two_links(create, tmp_path, capsys, words):
     assert create(*words, "--dry-run") == 0
     shown = capsys.readouterr().out
     assert "ring0_addr: 192.0.2.1\n" in shown
@@ -135,7 +135,7 @@ def test_a_cluster_begins_on_two_networks(create, tmp_path, capsys, words):
         (["127.0.0.1", "::1"], "have different IP versions"),
     ],
 )
-def test_addresses_that_make_no_networks(create, tmp_path, capsys, addresses, told):
+def test_invalid_link_addresses_are_rejected(create, tmp_path, capsys, addresses, told):
     assert create(*(word for address in addresses for word in ("--link", address))) == 1
     assert told in capsys.readouterr().err
     assert not (tmp_path / "c").exists()

@@ -53,7 +53,7 @@ def store(tmp_path, monkeypatch):
         yield store
 
 
-def test_it_is_switched_on_once_and_stays_off_where_somebody_wants_that(machine, tmp_path):
+def test_files_service_is_enabled_once_and_may_stay_disabled(machine, tmp_path):
     state = tmp_path / "files"
     assert files_copy.begin(DEFAULT_FILE, state) == ""
     assert machine.enabled == {FILES_UNIT}
@@ -64,13 +64,13 @@ def test_it_is_switched_on_once_and_stays_off_where_somebody_wants_that(machine,
     assert machine.enabled == set()
 
 
-def test_a_daemon_in_corosyncs_place_does_not_bring_it_along(machine, tmp_path):
+def test_files_service_is_started_explicitly_when_replacing_corosync(machine, tmp_path):
     machine.unit = REPLACING_UNIT
     files_copy.begin(DEFAULT_FILE, tmp_path / "files")
     assert machine.started == {FILES_UNIT}
 
 
-def test_the_files_of_an_earlier_cluster_are_kept_and_out_of_the_way(machine, tmp_path):
+def test_files_of_an_earlier_cluster_are_moved_aside(machine, tmp_path):
     names = ("files.sqlite", "files.sqlite-wal", "files.sqlite-shm")
     for name in names:
         (tmp_path / name).write_text(name)
@@ -81,7 +81,7 @@ def test_the_files_of_an_earlier_cluster_are_kept_and_out_of_the_way(machine, tm
     assert {path.name: path.read_text() for path in aside.iterdir()} == {name: name for name in names}
 
 
-def test_a_node_of_other_files_is_none_of_the_service(machine, tmp_path):
+def test_custom_config_path_leaves_the_service_alone(machine, tmp_path):
     (tmp_path / "files.sqlite").touch()
     files_copy.begin(tmp_path / "corosync.conf", tmp_path)
     assert (tmp_path / "files.sqlite").exists()
@@ -90,7 +90,7 @@ def test_a_node_of_other_files_is_none_of_the_service(machine, tmp_path):
     assert files_copy.start_hint(DEFAULT_FILE) == ""
 
 
-def test_a_service_that_cannot_be_switched_on_is_told_of_and_tried_again(machine, tmp_path, monkeypatch):
+def test_failure_to_enable_the_service_is_reported_and_retried(machine, tmp_path, monkeypatch):
     state = tmp_path / "files"
     with monkeypatch.context() as broken:
         broken.setattr(
@@ -101,7 +101,7 @@ def test_a_service_that_cannot_be_switched_on_is_told_of_and_tried_again(machine
     assert machine.enabled == {FILES_UNIT}
 
 
-def test_one_that_is_masked_is_left_alone(machine, tmp_path, monkeypatch):
+def test_a_masked_service_is_left_alone(machine, tmp_path, monkeypatch):
     monkeypatch.setattr(files_copy, "is_masked", lambda unit: True)
     assert files_copy.begin(DEFAULT_FILE, tmp_path / "files") == ""
     assert machine.enabled == set()
@@ -135,7 +135,7 @@ def test_a_removal_names_the_secrets_that_the_node_has_seen(store, tmp_path, cap
 
 
 @pytest.mark.parametrize("answer", [SILENCE, {}, None, [1], {"entries": [1]}, {"entries": 7}])
-def test_a_removal_does_without_a_store(store, tmp_path, monkeypatch, capsys, answer):
+def test_node_removal_works_without_a_store(store, tmp_path, monkeypatch, capsys, answer):
     monkeypatch.setattr(files_copy, "PATIENCE_S", 0.1)
     store.on("files_list", answer)
     assert removed(tmp_path) == 0
@@ -165,7 +165,7 @@ def findings(**changed):
 
 
 @given(st.lists(st.booleans(), min_size=1, max_size=9))
-def test_the_doctor_knows_whether_one_more_may_fail(here):
+def test_doctor_checks_that_one_more_replica_may_fail(here):
     copies = [{"nodeid": nodeid, "name": f"n{nodeid}", "here": there} for nodeid, there in enumerate(here, 1)]
     if 2 * sum(here) <= len(here):
         # Then the store says why nothing can be changed.

@@ -80,7 +80,7 @@ def fill(files):
     )
 
 
-def test_a_file_goes_in_and_comes_out(told, tmp_path, capsys):
+def test_put_and_get_round_trip(told, tmp_path, capsys):
     (tmp_path / "in").write_bytes(b"\0\xff")
     (tmp_path / "in").chmod(0o600)
     version = told("put", "/a", tmp_path / "in")["version"]
@@ -98,7 +98,7 @@ def test_a_file_goes_in_and_comes_out(told, tmp_path, capsys):
     assert told("get", "--version", version, "/a")["base64"] == "AP8="
 
 
-def test_copies_are_taken_for_lost_only_with_a_yes(tmp_path, monkeypatch, capsys):
+def test_forget_lost_replicas_needs_yes(tmp_path, monkeypatch, capsys):
     copies = [{"nodeid": 1, "name": "n1", "here": True}, {"nodeid": 2, "name": "n2", "here": False}]
     asked = []
     with FakeDaemon(tmp_path / "files.sock") as store:
@@ -111,7 +111,7 @@ def test_copies_are_taken_for_lost_only_with_a_yes(tmp_path, monkeypatch, capsys
             assert asked == done
 
 
-def test_mistakes_are_told_in_a_line(lonely, files, capsys):
+def test_errors_are_reported_in_one_line(lonely, files, capsys):
     files.make_directory("/web")
     for words, status, said in (
         (("get", "/no"), 1, "totemctl: /no does not exist\n"),
@@ -142,7 +142,7 @@ def test_mistakes_are_told_in_a_line(lonely, files, capsys):
     assert (status, "no totemd-files at" in text) == (1, True)
 
 
-def test_a_directory_goes_in_and_comes_out(told, files, tmp_path, monkeypatch):
+def test_directory_put_and_get_round_trip(told, files, tmp_path, monkeypatch):
     monkeypatch.setattr(uploading, "BATCH_BYTES", 500)
     top = tmp_path / "top"
     (top / "sub").mkdir(parents=True)
@@ -156,7 +156,7 @@ def test_a_directory_goes_in_and_comes_out(told, files, tmp_path, monkeypatch):
     assert [entry.path for entry in files.list()] == ["/new", "/private"]
 
 
-def test_a_backup_is_put_back_on_a_new_cluster(lonely, files, told, tmp_path, monkeypatch, capsys):
+def test_a_backup_is_restored_on_a_new_cluster(lonely, files, told, tmp_path, monkeypatch, capsys):
     fill(files)
     before = everything(files)
     archive = tmp_path / "files.tar.gz"
@@ -213,7 +213,7 @@ def test_nothing_is_imported_unless_all_of_it_can_be(told, files, tmp_path, caps
 
 
 @pytest.mark.parametrize("end", ["", ".gz", ".bz2", ".xz"])
-def test_an_archive_that_is_damaged_is_not_taken_for_a_whole_one(tmp_path, end):
+def test_a_damaged_archive_is_detected(tmp_path, end):
     archive = tmp_path / f"a.tar{end}"
     with tarfile.open(archive, f"w:{end[1:]}") as made:
         for name in "abc":
@@ -234,7 +234,7 @@ def test_an_archive_that_is_damaged_is_not_taken_for_a_whole_one(tmp_path, end):
             pass
 
 
-def test_the_database_of_pmxcfs_is_taken_over(told, files, tmp_path):
+def test_a_pmxcfs_database_is_imported(told, files, tmp_path):
     with sqlite3.connect(tmp_path / "config.db") as database:
         database.execute("PRAGMA journal_mode = WAL")
         database.execute(
@@ -268,7 +268,7 @@ def test_the_database_of_pmxcfs_is_taken_over(told, files, tmp_path):
     assert "/nodes/hake/priv" not in found
 
 
-def test_what_was_removed_comes_back(told, files, capsys):
+def test_removed_files_can_be_restored(told, files, capsys):
     fill(files)
     files.make_directory("/web/sub", mode=0o700)
     files.put("/web/sub/deep", b"old", mode=0o604)
@@ -306,7 +306,7 @@ def test_what_was_removed_comes_back(told, files, capsys):
     assert files.get("/private/tls/key").data == b"lost"
 
 
-def test_times_as_people_write_them():
+def test_human_readable_times_are_parsed():
     now = time.time_ns()
     assert abs(moment_from("2h") - (now - 7200 * 10**9)) < 60 * 10**9
     written = moment(now - 86400 * 10**9)
@@ -315,7 +315,7 @@ def test_times_as_people_write_them():
     assert moment(moment_from("00:00")) == f"{moment(now)[:10]} 00:00:00"
 
 
-def test_changes_are_followed(files, capsys):
+def test_watch_follows_changes(files, capsys):
     since = files.put("/a", b"")
     files.put("/b", b"")
     files.rename("/b", "/c")
@@ -344,7 +344,7 @@ def test_a_backup_goes_through_a_pipe(files, tmp_path, monkeypatch):
         assert found.getnames() == [".", "private", "a"]
 
 
-def test_a_copy_that_is_damaged_is_mended(lonely, files, told, capsys):
+def test_verify_repairs_a_damaged_replica(lonely, files, told, capsys):
     fill(files)
     assert told("verify")["equal"]
     damage = "UPDATE contents SET data = 'z' WHERE data = CAST('y' AS BLOB)"

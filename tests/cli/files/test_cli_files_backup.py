@@ -216,7 +216,7 @@ def test_progress_is_shown(store, monkeypatch, capsys):
 @pytest.mark.parametrize(
     ("features", "expected"), [(FEATURES, (0o640, "adm", [])), (0, (0o600, "root", ["/private/key"]))]
 )
-def test_a_secret_gets_its_mode_and_owner_or_is_named(tmp_path, features, expected):
+def test_a_secret_keeps_its_mode_and_owner_or_is_reported(tmp_path, features, expected):
     """The store refuses them as long as any node runs an earlier release."""
     with LonelyFiles(tmp_path / "store", sealed=True) as lonely, open_files(lonely.socket) as files:
         lonely.store.replica.features = features
@@ -282,7 +282,7 @@ def test_put_r_of_an_ordinary_user(store, directory, monkeypatch):
     assert (files.stat("/shared").mode, files.stat("/shared").owner) == (0o777, "root")
 
 
-def test_local_copies_of_secrets_are_for_their_owner_alone(store, directory, tmp_path):
+def test_local_copies_of_secrets_are_owner_only(store, directory, tmp_path):
     (socket, _, _), (top, _) = store, directory
     (top / "key").write_text("secret")
     (top / "key").chmod(0o644)
@@ -294,7 +294,7 @@ def test_local_copies_of_secrets_are_for_their_owner_alone(store, directory, tmp
 
 
 @pytest.mark.parametrize("swapped", ["sub/file", "sub"])
-def test_a_link_that_is_put_in_after_the_scan_is_not_followed(tmp_path, swapped):
+def test_a_symlink_created_after_the_scan_is_not_followed(tmp_path, swapped):
     for top in ("source", "secret"):
         (tmp_path / top / "sub").mkdir(parents=True)
         (tmp_path / top / "sub/file").write_text(top)
@@ -335,7 +335,7 @@ def test_an_archive_of_tar_with_hard_links_and_without_directories(store, tmp_pa
         ([{"name": "a", "type": tarfile.SYMTYPE, "linkname": "\udcff"}], "not UTF-8"),
     ],
 )
-def test_an_impossible_member_is_named(store, members, said):
+def test_an_invalid_archive_member_is_named(store, members, said):
     socket, files, archive = store
     with tarfile.open(archive, "w") as made:
         for fields in members:

@@ -89,7 +89,7 @@ class Running:
             self.end()
 
 
-def test_the_command_s_exit_status_is_handed_on(lonely, files):
+def test_exit_status_of_the_command_is_propagated(lonely, files):
     with Running(lonely, "web", "--lease", "5", "--", "sh", "-c", "echo $TOTEMD_LOCK_TOKEN; exit 7") as running:
         token, status, errors = running.end()
     assert (status, errors) == (7, "")
@@ -104,7 +104,7 @@ def test_the_command_s_exit_status_is_handed_on(lonely, files):
     assert files.locks() == ()
 
 
-def test_it_waits_for_its_turn(lonely, files):
+def test_lock_waits_until_it_is_free(lonely, files):
     with files.lock("web"):
         running = Running(lonely, "--wait", "1d", "web", "--", "echo", "now")
         while not files.locks()[0].waiting:
@@ -130,7 +130,7 @@ def lock_cgroups():
 
 
 @pytest.mark.parametrize("killed", [*combinations(PARTS, 1), *combinations(PARTS, 2)], ids="+".join)
-def test_while_one_part_is_left_no_child_survives(lonely, killed):
+def test_any_surviving_supervisor_process_kills_all_children(lonely, killed):
     """Without a cgroup, as for a user who may not make one."""
     with Running(lonely, "web", "--lease", "2", "--", children=True, cgroup=False) as running:
         running.said.read(1)
@@ -190,7 +190,7 @@ def test_a_pid_namespace_ends_when_all_parts_are_killed(lonely):
         assert running.end()[1] == -9
 
 
-def test_who_is_told_to_end_passes_it_on(lonely, files):
+def test_termination_signal_is_forwarded_to_the_command(lonely, files):
     script = "trap 'echo told; exit 5' TERM; echo begun; while :; do sleep 0.01; done"
     with Running(lonely, "web", "--", "sh", "-c", script) as running:
         running.said.read(1)
@@ -199,7 +199,7 @@ def test_who_is_told_to_end_passes_it_on(lonely, files):
     assert files.locks() == ()
 
 
-def test_what_the_command_leaves_behind_ends_with_it(lonely):
+def test_leftover_processes_are_killed_when_the_command_exits(lonely):
     with Running(lonely, "web", "--", "sh", "-c", "setsid sleep 3600 & exit 3") as running:
         assert running.end() == (b"", 3, "")
 
@@ -220,7 +220,7 @@ def test_without_quorum_the_command_ends_before_the_lease(lonely):
 
 
 @pytest.mark.slow
-def test_it_survives_a_stalled_ring_and_never_runs_on_two_nodes(tmp_path):
+def test_job_survives_a_stalled_ring_and_never_runs_on_two_nodes(tmp_path):
     """The clock is the same for both, since they are on one machine."""
     with Cluster() as cluster:
         for daemon in cluster.daemons:

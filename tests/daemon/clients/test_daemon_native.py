@@ -188,7 +188,7 @@ async def test_requests_beyond_one_turn_are_all_answered(daemon: Daemon) -> None
 
 
 @pytest.mark.trio
-async def test_quiet_multicasts_are_taken_as_the_ring_takes_them(daemon: Daemon) -> None:
+async def test_unacknowledged_multicasts_are_flow_controlled(daemon: Daemon) -> None:
     """More than the send queue holds: none is lost, none overtakes another, and others are served meanwhile."""
     count, size = 600, 4000
     await daemon.operational()
@@ -216,7 +216,7 @@ async def test_quiet_multicasts_are_taken_as_the_ring_takes_them(daemon: Daemon)
 
 
 @pytest.mark.trio
-async def test_client_that_goes_in_the_middle_of_a_frame(daemon: Daemon) -> None:
+async def test_client_disconnects_in_the_middle_of_a_frame(daemon: Daemon) -> None:
     client = await daemon.connect()
     await client.stream.send_all(b"\0\0\1\0half")
     await client.stream.aclose()
@@ -225,9 +225,7 @@ async def test_client_that_goes_in_the_middle_of_a_frame(daemon: Daemon) -> None
 
 @pytest.mark.trio
 @pytest.mark.usefixtures("small_backlog")
-async def test_slow_reader_is_cut_off_with_the_reason_and_others_go_on(
-    daemon: Daemon, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_slow_reader_is_disconnected_and_others_continue(daemon: Daemon, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(clients, "FAREWELL_S", 0.1)
     await daemon.operational()
     slow, quick = await daemon.connect(), await daemon.connect()
@@ -243,7 +241,7 @@ async def test_slow_reader_is_cut_off_with_the_reason_and_others_go_on(
 
 @pytest.mark.trio
 @pytest.mark.usefixtures("small_backlog")
-async def test_slow_reader_that_reads_in_the_end_finds_the_reason(daemon: Daemon) -> None:
+async def test_slow_reader_eventually_reads_the_disconnect_reason(daemon: Daemon) -> None:
     await daemon.operational()
     slow, quick = await daemon.connect(), await daemon.connect()
     await slow.ask("cpg_join", group="g", pid=1)
@@ -286,7 +284,7 @@ async def test_client_that_never_reads_is_not_waited_for_long(daemon: Daemon, mo
 
 
 @pytest.mark.trio
-async def test_stranger_without_a_hello_is_disconnected(daemon: Daemon, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_client_without_a_hello_is_disconnected(daemon: Daemon, monkeypatch: pytest.MonkeyPatch) -> None:
     idle = await daemon.connect()
     monkeypatch.setattr(clients, "HELLO_TIMEOUT_S", 0.1)
     stranger, slow_speaker = await daemon.connect(hello=False), await daemon.connect(hello=False)
@@ -302,7 +300,7 @@ async def test_stranger_without_a_hello_is_disconnected(daemon: Daemon, monkeypa
 
 
 @pytest.mark.trio
-async def test_connections_beyond_the_most_allowed(
+async def test_connections_over_the_limit_are_rejected(
     tmp_path: Path, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(clients, "CLIENTS_MAX", 3)
@@ -321,7 +319,7 @@ async def test_connections_beyond_the_most_allowed(
 
 
 @pytest.mark.trio
-async def test_user_without_the_right_is_told_so(daemon: Daemon, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unauthorized_user_gets_an_access_error(daemon: Daemon, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(clients, "peer_credentials", lambda sock: Credentials(1, 54321, 54321))
     stranger = await daemon.connect(hello=False)
     (last,) = await stranger.rest()
@@ -331,7 +329,7 @@ async def test_user_without_the_right_is_told_so(daemon: Daemon, monkeypatch: py
 
 
 @pytest.mark.trio
-async def test_daemon_that_ends_tells_its_clients(daemon: Daemon) -> None:
+async def test_stopping_daemon_notifies_its_clients(daemon: Daemon) -> None:
     client = await daemon.connect()
     daemon.node.leave(trio.current_time(), "test")
     daemon.clients.flush()
@@ -342,7 +340,7 @@ async def test_daemon_that_ends_tells_its_clients(daemon: Daemon) -> None:
 
 
 @pytest.mark.trio
-async def test_no_descriptor_and_no_session_is_left(daemon: Daemon) -> None:
+async def test_no_descriptor_or_session_leaks(daemon: Daemon) -> None:
     before = len(os.listdir("/proc/self/fd"))
     for _ in range(50):
         client = await daemon.connect()
@@ -375,7 +373,7 @@ def test_clients_cannot_take_all_descriptors(
     assert connections_max(CLIENTS_MAX) == allowed
 
 
-def test_more_descriptors_are_asked_for(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_descriptor_limit_is_raised(monkeypatch: pytest.MonkeyPatch) -> None:
     now = [(256, 4096)]
     monkeypatch.setattr(resource, "getrlimit", lambda which: now[-1])
     monkeypatch.setattr(resource, "setrlimit", lambda which, wanted: now.append(wanted))
@@ -426,7 +424,7 @@ def locked(directory: Path) -> Iterator[None]:
     os.close(descriptor)
 
 
-def test_a_lock_that_anybody_can_take_keeps_no_daemon_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unprivileged_lock_cannot_block_daemon_startup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listener, "STARTING_S", 0.05)
     path = tmp_path / "totemd.sock"
     stale_socket(path)
@@ -437,7 +435,7 @@ def test_a_lock_that_anybody_can_take_keeps_no_daemon_out(tmp_path: Path, monkey
             Listener(path)
 
 
-def test_a_daemon_that_locks_the_directory_alone_is_noticed_and_notices(tmp_path: Path) -> None:
+def test_directory_lock_of_older_daemons_is_honoured_both_ways(tmp_path: Path) -> None:
     path = tmp_path / "totemd.sock"
     with locked(tmp_path), socket.socket(socket.AF_UNIX) as earlier:
         earlier.bind(str(path))
@@ -458,7 +456,7 @@ def directory_in_the_way(path: Path) -> None:
 
 
 @pytest.mark.parametrize("make", [not_a_socket, directory_in_the_way])
-def test_what_is_no_socket_is_not_removed(tmp_path: Path, make: Callable[[Path], None]) -> None:
+def test_a_non_socket_file_is_not_removed(tmp_path: Path, make: Callable[[Path], None]) -> None:
     path = tmp_path / "totemd.sock"
     make(path)
     with pytest.raises(MachineError, match="exists and is not a socket"):
@@ -466,7 +464,7 @@ def test_what_is_no_socket_is_not_removed(tmp_path: Path, make: Callable[[Path],
     assert path.exists()
 
 
-def test_places_where_no_socket_can_be(tmp_path: Path) -> None:
+def test_unusable_socket_paths(tmp_path: Path) -> None:
     before = len(os.listdir("/proc/self/fd"))
     (tmp_path / "file").touch()
     with pytest.raises(MachineError, match=r"cannot listen on .*File exists"):

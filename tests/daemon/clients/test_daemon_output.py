@@ -43,7 +43,7 @@ def test_all_arrives_in_order(steps: list[tuple[list[bytes], int]]) -> None:
     assert not output
 
 
-def test_what_waits_is_no_copy() -> None:
+def test_queued_output_is_not_copied() -> None:
     sock, output = Socket(), Output()
     chunks = [bytes([number]) * 5000 for number in range(100)]
     for chunk in chunks:
@@ -58,7 +58,7 @@ def test_what_waits_is_no_copy() -> None:
     assert sock.taken == b"".join(chunks)
 
 
-def test_the_ring_has_its_turn_between_writes() -> None:
+def test_writes_are_bounded_so_the_ring_is_not_starved() -> None:
     sock, output = Socket(), Output()
     output.write([b"x" * 1000] * 1000, sock.send)
     sock.room = 10**7

@@ -110,7 +110,7 @@ async def test_many_requests_do_not_wait_for_a_client_that_does_not_read(monkeyp
 
 
 @pytest.mark.trio
-async def test_client_that_does_not_read_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_client_that_does_not_read_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backlog, "CLIENT_BACKLOG_BYTES_MAX", 1_000_000)
     monkeypatch.setattr(backlog, "CLIENT_SILENCE_MAX_S", 0.0)
     async with running() as world:
@@ -126,7 +126,7 @@ async def test_client_that_does_not_read_is_cut_off(monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.trio
-async def test_who_has_requests_left_gets_no_turn_for_announcing_more(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_client_with_a_backlog_gets_no_extra_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     async with running() as world:
         client, session = await world.connect()
         connection = world.qb._by_session[session]
@@ -154,7 +154,7 @@ async def test_who_has_requests_left_gets_no_turn_for_announcing_more(monkeypatc
     ("reads", "apart_s", "gathers"),
     [(False, HASTY_S / 2, True), (True, HASTY_S / 2, False), (False, 2 * HASTY_S, False)],
 )
-async def test_requests_gather_if_their_client_does_not_wait(reads: bool, apart_s: float, gathers: bool) -> None:
+async def test_requests_are_batched_if_the_client_does_not_wait(reads: bool, apart_s: float, gathers: bool) -> None:
     async with running() as world:
         client, session = await world.connect()
         (descriptor,), door = world.qb._by_session[session].descriptors, world.qb.door
@@ -176,7 +176,7 @@ async def test_requests_gather_if_their_client_does_not_wait(reads: bool, apart_
 
 
 @pytest.mark.trio
-async def test_clients_come_in_one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_clients_are_accepted_one_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
     turns: list[int] = []
     async with running() as world, trio.open_nursery() as nursery:
         number = 0
@@ -216,7 +216,7 @@ async def test_clients_come_in_one_by_one(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 @pytest.mark.trio
-async def test_users_who_are_not_let_in_cannot_keep_others_out(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unauthorized_users_cannot_lock_others_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(qb_clients, "UNINVITED_MAX", 3)
     monkeypatch.setattr(qb_clients, "STRANGERS_MAX", 4)
     monkeypatch.setattr(qb_clients, "peer_credentials", lambda stream: STRANGER)
@@ -238,7 +238,7 @@ async def test_users_who_are_not_let_in_cannot_keep_others_out(monkeypatch: pyte
             stream.close()
 
 
-def test_datagrams_of_others_without_end(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_datagram_flood_from_other_senders_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     received = 0
 
     def receive(sock: socket.socket, size: int) -> tuple[bytes, Credentials]:
@@ -255,7 +255,7 @@ def test_datagrams_of_others_without_end(monkeypatch: pytest.MonkeyPatch) -> Non
         datagrams.close()
 
 
-def test_sweep_survives_numbers_that_are_no_process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sweep_survives_invalid_pids(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(qb_memory, "DIRECTORY", tmp_path)
     kept = [f"qb-{number}-1-1-x" for number in (2**31, 2**64, "1" * 200, 0, "x", "")]
     for name in (*kept, "qb-999999999-1-1-gone"):
@@ -264,7 +264,7 @@ def test_sweep_survives_numbers_that_are_no_process(tmp_path: Path, monkeypatch:
     assert sorted(path.name for path in tmp_path.iterdir()) == sorted(kept)
 
 
-def test_machine_without_memory_files_is_a_plain_error(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_memfd_support_is_a_clear_error(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(name: str) -> int:
         raise OSError(38, "Function not implemented")
 

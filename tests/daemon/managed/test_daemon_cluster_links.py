@@ -28,7 +28,7 @@ def front(text, members, sealing):
     return made
 
 
-def test_a_member_that_was_taken_out_and_is_still_there_is_in_no_trial():
+def test_a_removed_member_is_left_out_of_the_link_trial():
     tried = []
 
     async def problems(trial, name_of):
@@ -43,7 +43,7 @@ def test_a_member_that_was_taken_out_and_is_still_there_is_in_no_trial():
     assert tried == [[1, 2]]
 
 
-def test_a_second_network_of_an_open_ring_can_go():
+def test_unused_second_link_of_an_unencrypted_ring_can_be_removed():
     """It was never used, which a warning says."""
     text = cluster(SECOND, nodes=2).replace("crypto_cipher: aes256", "crypto_cipher: none")
     assert front(text, (1, 2), None)._not_reached_over({0}) == []
@@ -54,7 +54,7 @@ def test_a_second_network_of_an_open_ring_can_go():
 @pytest.mark.parametrize(
     ("gone", "told"), [(2, "no other link currently reaches n2"), (1, "link 1 no longer exists"), (None, "")]
 )
-def test_two_who_remove_networks_at_once_leave_one_that_works(gone, told):
+def test_concurrent_link_removals_leave_a_working_link(gone, told):
     """Link 0 is out of order. When the other one's change was made first, ours is looked at anew."""
     text = cluster(SECOND, (2, "203.0.113.1"), nodes=2)
 
@@ -83,14 +83,14 @@ def test_two_who_remove_networks_at_once_leave_one_that_works(gone, told):
         assert trio.run(work[0]) == {"number": 1, "version": 7}
 
 
-def test_an_address_that_moves_is_refused_with_what_to_do():
+def test_changing_a_link_address_is_rejected_with_a_remedy():
     before = cluster(SECOND, nodes=2)
     after = before.replace("198.51.100.2", "198.51.100.77").replace("config_version: 1", "config_version: 2")
     (error,) = compare(loaded(before), loaded(after)).errors
     assert "totemctl cluster link remove 1, then totemctl cluster link add" in str(error)
 
 
-def test_a_port_that_leaves_none_for_a_new_network_is_refused():
+def test_port_too_high_for_a_new_link_is_rejected():
     before = cluster(nodes=2).replace("totem {", "totem {\n    interface {\n        mcastport: 65535\n    }", 1)
     after = cluster(SECOND, nodes=2).replace("config_version: 1", "config_version: 2")
     (error,) = compare(loaded(before), loaded(after)).errors

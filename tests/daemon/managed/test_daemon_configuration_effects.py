@@ -113,7 +113,7 @@ def store(name: str) -> StoreChange:
 
 
 @pytest.mark.trio
-async def test_all_is_done_in_order_and_in_threads(world: World, nursery: trio.Nursery) -> None:
+async def test_effects_run_in_order_in_worker_threads(world: World, nursery: trio.Nursery) -> None:
     nursery.start_soon(world.keeper.run)
     for number in range(20):
         world.keeper.perform(store(f"s{number}"))
@@ -127,7 +127,7 @@ async def test_all_is_done_in_order_and_in_threads(world: World, nursery: trio.N
 
 
 @pytest.mark.trio
-async def test_a_slow_disk_keeps_nobody(world: World, nursery: trio.Nursery) -> None:
+async def test_a_slow_write_does_not_block_reads(world: World, nursery: trio.Nursery) -> None:
     world.files.may_go.clear()
     nursery.start_soon(world.keeper.run)
     world.keeper.perform(store("a"))
@@ -142,7 +142,7 @@ async def test_a_slow_disk_keeps_nobody(world: World, nursery: trio.Nursery) -> 
 
 
 @pytest.mark.trio
-async def test_it_is_busy_from_the_effect_until_the_disk_has_it(world: World, nursery: trio.Nursery) -> None:
+async def test_worker_is_busy_until_the_write_is_on_disk(world: World, nursery: trio.Nursery) -> None:
     """Whoever ends the daemon waits for that; looks at the file hold nobody up."""
     nursery.start_soon(world.keeper.run)
     await trio.testing.wait_all_tasks_blocked()
@@ -155,7 +155,7 @@ async def test_it_is_busy_from_the_effect_until_the_disk_has_it(world: World, nu
 
 
 @pytest.mark.trio
-async def test_a_record_that_cannot_be_stored_is_answered(world: World, nursery: trio.Nursery) -> None:
+async def test_a_store_failure_is_returned_as_a_reply(world: World, nursery: trio.Nursery) -> None:
     nursery.start_soon(world.keeper.run)
     world.files.failures.append(MachineError("cannot write: No space left on device"))
     world.keeper.perform(store("a"))
@@ -165,7 +165,7 @@ async def test_a_record_that_cannot_be_stored_is_answered(world: World, nursery:
 
 
 @pytest.mark.trio
-async def test_files_that_cannot_be_written_are_tried_again_and_told_once(world: World, nursery: trio.Nursery) -> None:
+async def test_failed_writes_are_retried_and_logged_once(world: World, nursery: trio.Nursery) -> None:
     nursery.start_soon(world.keeper.run)
     world.files.failures += [MachineError("cannot write: Read-only file system")] * 3
     world.keeper.perform(WriteConfiguration("kept", b"keys"))
@@ -214,7 +214,7 @@ async def test_a_text_that_cannot_be_used_is_refused_with_the_reason(
 
 
 @pytest.mark.trio
-async def test_what_this_machine_objects_to_goes_with_a_texts_meaning(world: World, nursery: trio.Nursery) -> None:
+async def test_local_objections_are_returned_with_the_parsed_config(world: World, nursery: trio.Nursery) -> None:
     text = "totem {\n version: 2\n transport: udpu\n}\nnodelist {\n node {\n  ring0_addr: 192.0.2.1\n }\n}\n"
     meaning = load(text, file="f", resolve=lambda name, version: [], local_addresses=["192.0.2.1"])
     world.parse = {"here": meaning}.get
@@ -226,7 +226,7 @@ async def test_what_this_machine_objects_to_goes_with_a_texts_meaning(world: Wor
 
 
 @pytest.mark.trio
-async def test_an_edit_is_told_once_and_so_is_its_end(world: World, nursery: trio.Nursery) -> None:
+async def test_a_manual_edit_and_its_revert_are_each_logged_once(world: World, nursery: trio.Nursery) -> None:
     nursery.start_soon(world.keeper.run)
     world.files.state = FileState("f", edited=True, problem="differs from version 1")
     await world.until(lambda: world.keeper.state.edited)
@@ -239,7 +239,7 @@ async def test_an_edit_is_told_once_and_so_is_its_end(world: World, nursery: tri
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="root may write everywhere")
-def test_a_directory_that_may_not_be_written_is_told_before_a_change(tmp_path: Path) -> None:
+def test_an_unwritable_directory_is_reported_before_a_change(tmp_path: Path) -> None:
     from totemd.daemon.managed.configuration_files import ConfigurationFiles
 
     tmp_path.chmod(0o500)

@@ -102,7 +102,7 @@ def disk(tmp_path: Path) -> Disk:
     return Disk(tmp_path)
 
 
-def test_the_first_life_adopts_the_file(disk: Disk) -> None:
+def test_the_first_start_adopts_the_file(disk: Disk) -> None:
     files, records = disk.open()
     assert files.committed is not None
     assert (files.committed.version, files.committed.text, files.committed.kind) == (1, TEXT, "create")
@@ -114,7 +114,7 @@ def test_the_first_life_adopts_the_file(disk: Disk) -> None:
     assert disk.open()[0].committed == files.committed
 
 
-def test_all_who_adopt_one_file_make_one_record() -> None:
+def test_adopting_the_same_file_gives_the_same_record() -> None:
     assert adopted(TEXT, 1, CLUSTER_ID) == adopted(TEXT, 1, CLUSTER_ID)
     assert adopted(TEXT + "# a word", 1, CLUSTER_ID).ident == adopted(TEXT, 1, CLUSTER_ID).ident
     assert adopted(TEXT.replace("sea", "lake"), 1, CLUSTER_ID).ident != adopted(TEXT, 1, CLUSTER_ID).ident
@@ -158,7 +158,7 @@ def test_a_crash_anywhere_leaves_one_version_in_all_files(
 
 
 @pytest.mark.parametrize("call", SYSTEM_CALLS[:4])
-def test_a_crash_while_finishing_is_finished_the_next_time(
+def test_a_crash_during_recovery_is_recovered_at_the_next_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
     for number in range(1, 30):
@@ -186,7 +186,7 @@ def test_a_crash_while_finishing_is_finished_the_next_time(
 
 @pytest.mark.parametrize("call", SYSTEM_CALLS[:4])
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EROFS, errno.EIO])
-def test_a_disk_that_fails_is_named_and_the_next_try_does_it(
+def test_a_disk_error_is_reported_and_a_retry_succeeds(
     disk: Disk, monkeypatch: pytest.MonkeyPatch, call: str, number: int
 ) -> None:
     files, _ = disk.open()
@@ -201,9 +201,7 @@ def test_a_disk_that_fails_is_named_and_the_next_try_does_it(
     assert disk.config.read_text() == change.text
 
 
-def test_a_file_that_cannot_be_replaced_keeps_no_daemon_from_starting(
-    disk: Disk, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_unreplaceable_file_does_not_prevent_startup(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     files, _ = disk.open()
     assert files.committed is not None
     change = next_change(files.committed)
@@ -220,7 +218,7 @@ def test_a_file_that_cannot_be_replaced_keeps_no_daemon_from_starting(
     assert (files.look().problem, disk.config.read_text()) == ("", change.text)
 
 
-def test_a_file_edited_by_hand_is_seen_kept_and_not_obeyed(disk: Disk) -> None:
+def test_a_manual_edit_is_detected_kept_and_ignored(disk: Disk) -> None:
     files, _ = disk.open()
     assert files.committed is not None
     edited = TEXT.replace("transport: udpu", "transport: udpu\n    token: 1234")
@@ -239,13 +237,13 @@ def test_a_file_edited_by_hand_is_seen_kept_and_not_obeyed(disk: Disk) -> None:
     assert not again.look().edited
 
 
-def test_comments_and_blanks_are_no_edit(disk: Disk) -> None:
+def test_comments_and_whitespace_are_not_an_edit(disk: Disk) -> None:
     files, _ = disk.open()
     disk.config.write_text("# mine\n" + TEXT.replace("    ", "\t"))
     assert not files.look().edited
 
 
-def test_a_version_that_somebody_wrote_is_put_right(disk: Disk) -> None:
+def test_a_manually_changed_config_version_is_corrected(disk: Disk) -> None:
     """The cluster counts: reloads and commands would take it for what is in force."""
     files, _ = disk.open()
     disk.config.write_text("# mine\n" + with_version(TEXT, 6))
@@ -256,7 +254,7 @@ def test_a_version_that_somebody_wrote_is_put_right(disk: Disk) -> None:
     assert not files.look().problem
 
 
-def test_a_file_that_says_what_becomes_the_next_version_is_not_kept_twice(disk: Disk) -> None:
+def test_an_edit_that_becomes_the_next_version_is_not_backed_up(disk: Disk) -> None:
     files, _ = disk.open()
     assert files.committed is not None
     edited = TEXT.replace("transport: udpu", "transport: udpu\n    token: 1234")
@@ -283,7 +281,7 @@ def test_a_broken_file_is_an_edit(disk: Disk) -> None:
     assert files.look().edited
 
 
-def test_mode_and_link_stay(disk: Disk, tmp_path: Path) -> None:
+def test_file_mode_and_symlink_are_preserved(disk: Disk, tmp_path: Path) -> None:
     real = tmp_path / "real.conf"
     disk.config.rename(real)
     real.chmod(0o640)
@@ -301,7 +299,7 @@ def test_mode_and_link_stay(disk: Disk, tmp_path: Path) -> None:
 
 @given(st.binary(max_size=200))
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_a_damaged_record_is_told_and_kept(disk: Disk, data: bytes) -> None:
+def test_a_damaged_record_is_reported_and_kept(disk: Disk, data: bytes) -> None:
     (disk.state / "changes").mkdir(exist_ok=True)
     file = disk.state / "changes" / "committed"
     file.write_bytes(data)
@@ -317,7 +315,7 @@ def test_records_have_plain_names(disk: Disk, name: str) -> None:
         files.store(name, b"x")
 
 
-def test_who_proposed_a_new_key_may_have_left_by_it(disk: Disk) -> None:
+def test_proposer_of_a_new_key_may_already_use_it(disk: Disk) -> None:
     """Then the version before knows the sender's key."""
     other = new_identity(make)
     listed = ListedNode(2, "ling", "192.0.2.2", other.uuid, other.public_key)
@@ -333,7 +331,7 @@ def test_who_proposed_a_new_key_may_have_left_by_it(disk: Disk) -> None:
     assert disk.sending().sending == NEW_KEYS.sending
 
 
-def test_what_was_edited_before_is_not_overwritten(disk: Disk) -> None:
+def test_backups_of_earlier_edits_are_not_overwritten(disk: Disk) -> None:
     files, _ = disk.open()
     change = files.committed
     assert change is not None
@@ -348,7 +346,7 @@ def test_what_was_edited_before_is_not_overwritten(disk: Disk) -> None:
     assert "token: 1234" in Path(plain).read_text()
 
 
-def test_who_looks_waits_for_who_writes(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_checking_the_file_waits_for_a_concurrent_write(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     """A reload looks at the file from a thread of its own while a new version is written: both would write one file."""
     files, _ = disk.open()
     writing, go_on = threading.Event(), threading.Event()

@@ -65,7 +65,7 @@ def new_front(changes: Changes, proposer: Proposer, parse: ParseText) -> Configu
 
 
 @pytest.mark.trio
-async def test_going_back_does_not_undo_what_was_committed_meanwhile(nursery: trio.Nursery) -> None:
+async def test_rollback_does_not_undo_a_concurrent_commit(nursery: trio.Nursery) -> None:
     changes = Changes()
     proposer = Proposer(changes)
     front = new_front(changes, proposer, lambda text: None)
@@ -86,7 +86,7 @@ async def test_going_back_does_not_undo_what_was_committed_meanwhile(nursery: tr
 
 
 @pytest.mark.trio
-async def test_texts_with_names_that_nobody_finds_leave_threads_for_the_disk(nursery: trio.Nursery) -> None:
+async def test_slow_name_resolution_leaves_threads_for_disk_io(nursery: trio.Nursery) -> None:
     resolved = threading.Event()
     changes = Changes()
 

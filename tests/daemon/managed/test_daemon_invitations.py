@@ -49,7 +49,7 @@ class Place:
                 await trio.sleep(0.01)
 
 
-def test_a_clock_that_is_set_forward_is_in_nobodys_way(tmp_path: Path) -> None:
+def test_a_forward_clock_step_causes_no_error(tmp_path: Path) -> None:
     """By it all tickets have expired, and the port is still held."""
 
     async def main() -> None:
@@ -89,7 +89,7 @@ def test_the_port_is_closed_when_the_last_ticket_is_revoked(tmp_path: Path) -> N
     trio.run(main)
 
 
-def test_who_asks_for_a_ticket_is_told_that_the_port_is_taken(tmp_path: Path) -> None:
+def test_issuing_a_ticket_fails_if_the_port_is_in_use(tmp_path: Path) -> None:
     async def main() -> None:
         place = Place(tmp_path)
         with socket.create_server(("127.0.0.1", place.port)), pytest.raises(OperatorError, match="is the port in use"):
@@ -98,7 +98,7 @@ def test_who_asks_for_a_ticket_is_told_that_the_port_is_taken(tmp_path: Path) ->
     trio.run(main)
 
 
-def test_a_port_that_stays_taken_is_told_of_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_port_that_stays_in_use_is_logged_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Another program has it after a restart, and tickets are valid for days."""
     monkeypatch.setattr(invitations, "LISTEN_AGAIN_S", 0.01)
 
@@ -116,7 +116,7 @@ def test_a_port_that_stays_taken_is_told_of_once(tmp_path: Path, monkeypatch: py
     trio.run(main)
 
 
-def test_tickets_lead_to_the_port_that_is_open(tmp_path: Path) -> None:
+def test_tickets_name_the_port_that_is_listening(tmp_path: Path) -> None:
     """Also when the configuration has another one by now: both tickets are good."""
 
     async def main() -> None:
@@ -133,13 +133,13 @@ def test_tickets_lead_to_the_port_that_is_open(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_the_name_of_a_cluster_may_be_longer_than_a_certificates(tmp_path: Path) -> None:
+def test_cluster_name_may_exceed_the_certificate_name_limit(tmp_path: Path) -> None:
     """Which ended the daemon: X.509 has 64 bytes for one."""
     ticket = trio.run(Place(tmp_path).invitations.invite, 40 * "ж", HOUR, None, 1)
     assert ticket.cluster == 40 * "ж"
 
 
-def test_tickets_that_are_asked_for_together_are_all_given(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_ticket_requests_all_succeed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The port is taken by nobody else while it is being opened for the first one."""
     listen = trio.open_tcp_listeners
 

@@ -18,7 +18,7 @@ def server_with(count: int, authenticated: int) -> JoinServer:
     return server
 
 
-def test_strangers_make_room_and_who_showed_a_ticket_does_not() -> None:
+def test_only_connections_without_a_ticket_are_evicted() -> None:
     server = server_with(CONNECTIONS_MAX, CONNECTIONS_MAX - 1)
     assert server._make_room()
     assert len(server._visitors) == CONNECTIONS_MAX - 1

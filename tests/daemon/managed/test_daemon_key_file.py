@@ -40,7 +40,7 @@ def place(tmp_path: Path) -> Place:
     return Place(tmp_path)
 
 
-def test_what_this_node_seals_with_is_replaced_whatever_it_missed(place: Place) -> None:
+def test_the_active_key_file_is_replaced_despite_missed_rotations(place: Place) -> None:
     file = place.start()
     with pytest.raises(MachineError, match="does not contain this cluster's keys"):
         file.write(FAR.to_bytes())
@@ -52,7 +52,7 @@ def test_what_this_node_seals_with_is_replaced_whatever_it_missed(place: Place) 
     assert KeyRing.parse(place.path.read_bytes()) == FAR.sending_with(FIRST.sending)
 
 
-def test_what_was_used_once_is_replaced_at_a_start_whatever_was_missed(place: Place) -> None:
+def test_a_previously_used_key_file_is_replaced_at_startup(place: Place) -> None:
     """With the new key; former ones of others are not for this node, and its own stay."""
     place.start().use()
     others = KeyRing(FAR.sending, retired=(new_key(make),))
@@ -69,7 +69,7 @@ def test_a_key_ring_with_a_common_key_is_replaced_at_a_start(place: Place, raw: 
 
 
 @pytest.mark.parametrize("content", [PRECIOUS, b"", b"short", FAR.to_bytes(), random.Random(5).randbytes(64)])
-def test_nothing_else_is_overwritten_at_a_start(place: Place, content: bytes) -> None:
+def test_unrelated_files_are_not_overwritten_at_startup(place: Place, content: bytes) -> None:
     place.other.write_bytes(content)
     with pytest.raises(MachineError, match="other does not contain this cluster's keys"):
         place.start(place.other).finish(SECOND.to_bytes())
@@ -79,7 +79,7 @@ def test_nothing_else_is_overwritten_at_a_start(place: Place, content: bytes) ->
     assert place.other.read_bytes() == SECOND.to_bytes()
 
 
-def test_a_new_name_has_the_keys_by_the_next_start(place: Place) -> None:
+def test_a_renamed_key_file_is_written_by_the_next_start(place: Place) -> None:
     """Also on a node that was away when the others agreed to it."""
     file = place.start()
     file.use()
@@ -90,7 +90,7 @@ def test_a_new_name_has_the_keys_by_the_next_start(place: Place) -> None:
     assert file.warning == ""
 
 
-def test_what_has_the_new_name_already_stays(place: Place) -> None:
+def test_an_existing_file_at_the_new_path_is_not_overwritten(place: Place) -> None:
     place.other.write_bytes(PRECIOUS)
     file = place.start()
     file.use()
@@ -101,7 +101,7 @@ def test_what_has_the_new_name_already_stays(place: Place) -> None:
     assert place.other.read_bytes() == PRECIOUS
 
 
-def test_a_file_of_this_nodes_own_follows_no_name(place: Place) -> None:
+def test_a_local_key_file_override_ignores_the_configured_path(place: Place) -> None:
     file = KeyFile(place.path, place.state)
     file.open(place.text(place.state / "elsewhere"))
     file.follow(place.text(place.other))
@@ -127,7 +127,7 @@ def test_a_link_is_followed(place: Place) -> None:
         (FIRST.sending.secret, ""),
     ],
 )
-def test_a_proposed_name_must_have_the_keys(place: Place, content: bytes | None, told: str) -> None:
+def test_a_proposed_key_file_must_contain_the_keys(place: Place, content: bytes | None, told: str) -> None:
     if content is not None:
         place.other.write_bytes(content)
     objection = place.start().objection(SealSettings("aes256", str(place.other)))
@@ -137,7 +137,7 @@ def test_a_proposed_name_must_have_the_keys(place: Place, content: bytes | None,
     assert place.start().objection(None) == ""
 
 
-def test_an_open_ring_has_none(place: Place) -> None:
+def test_key_file_checks_on_an_unencrypted_ring(place: Place) -> None:
     file = KeyFile(None, place.state)
     file.open("totem {\n version: 2\n cluster_id: 1\n crypto_cipher: none\n}\n")
     file.use()

@@ -39,7 +39,7 @@ def state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "state"
 
 
-def test_where_logs_are(state: Path) -> None:
+def test_paths_below_the_log_directory_are_recognized(state: Path) -> None:
     logs = state.parent / "log"
     (logs / "link").symlink_to(state.parent / "elsewhere")
     (logs / "other.log").symlink_to("/etc/passwd")
@@ -63,7 +63,7 @@ def test_a_new_log_file_elsewhere_is_refused_and_not_written(state: Path) -> Non
     assert not Places(state).permitted(elsewhere.logging).to_logfile
 
 
-def test_one_of_a_subsystem_as_well(state: Path) -> None:
+def test_a_subsystem_log_file_elsewhere_is_rejected_too(state: Path) -> None:
     found = Places(state)
     found.open(logging_to(state.parent / "log" / "a"))
     more = "logging {\n logger_subsys {\n  subsys: TOTEM\n  logfile: /etc/cron.d/y\n }\n}\n"
@@ -71,7 +71,7 @@ def test_one_of_a_subsystem_as_well(state: Path) -> None:
     assert "/etc/cron.d/y" in objection
 
 
-def test_what_the_administrator_had_chosen_stays(state: Path) -> None:
+def test_an_existing_log_path_stays_allowed(state: Path) -> None:
     """A cluster that was made of a file, or by an earlier totemd, goes on to log where it did."""
     chosen = logging_to("/srv/logs/totemd.log")
     assert Places(state).permitted(chosen.logging) == chosen.logging
@@ -83,7 +83,7 @@ def test_what_the_administrator_had_chosen_stays(state: Path) -> None:
     assert len(later.objections(logging_to("/srv/logs/another"))) == 1
 
 
-def test_a_name_that_is_not_used_is_no_choice(state: Path) -> None:
+def test_an_unused_log_path_is_not_allowlisted(state: Path) -> None:
     unused = logging_to("/etc/cron.d/x", used="no")
     found = Places(state)
     found.open(unused)
@@ -91,7 +91,7 @@ def test_a_name_that_is_not_used_is_no_choice(state: Path) -> None:
     assert len(found.objections(logging_to("/etc/cron.d/x"))) == 1
 
 
-def test_the_state_directory_stays(state: Path) -> None:
+def test_the_state_directory_cannot_be_changed(state: Path) -> None:
     found = Places(state)
     found.open(logging_to("/a", used="no"))
     (objection,) = found.objections(logging_to("/a", "system {\n state_dir: /etc/x\n}\n", used="no"))

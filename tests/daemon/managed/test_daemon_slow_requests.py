@@ -32,7 +32,7 @@ class Node:
         (MachineError("the disk is full"), Code.FAILED_OPERATION),
     ],
 )
-async def test_a_failure_is_an_answer(error: Exception, code: Code) -> None:
+async def test_a_failure_is_returned_as_an_error_reply(error: Exception, code: Code) -> None:
     answers: list[Any] = []
 
     async def work() -> dict[str, object]:
@@ -54,7 +54,7 @@ async def test_success() -> None:
     assert answers == [{"version": 3}]
 
 
-async def test_a_change_that_waits_is_dropped_when_its_client_is_gone() -> None:
+async def test_a_queued_change_is_dropped_when_its_client_disconnects() -> None:
     """And none is proposed after that: the work ends where it stands."""
     answers: list[Any] = []
     gone: list[Any] = []

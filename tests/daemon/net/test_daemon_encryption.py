@@ -21,7 +21,7 @@ print(" ".join(sorted(found)))
 """
 
 
-def test_open_rings_load_nothing_that_seals() -> None:
+def test_unencrypted_rings_import_no_crypto_modules() -> None:
     done = subprocess.run([sys.executable, "-c", IMPORTS], capture_output=True, text=True, check=True)
     assert done.stdout.split() == ["totemd.config.sealing"]
 
@@ -46,7 +46,7 @@ def test_keys_are_read(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "data", [bytes(64), b"# Here comes the cluster's key.\n", KeyRing(Key.of(bytes(32))).to_bytes()]
 )
-def test_what_anybody_can_guess_is_no_key(tmp_path: Path, data: bytes) -> None:
+def test_a_guessable_key_is_rejected(tmp_path: Path, data: bytes) -> None:
     path = tmp_path / "key"
     path.write_bytes(data)
     with pytest.raises(
@@ -56,21 +56,21 @@ def test_what_anybody_can_guess_is_no_key(tmp_path: Path, data: bytes) -> None:
 
 
 @pytest.mark.parametrize("size", [0, 31, 4097, 100_000])
-def test_no_key_has_that_size(tmp_path: Path, size: int) -> None:
+def test_invalid_key_size_is_rejected(tmp_path: Path, size: int) -> None:
     path = tmp_path / "key"
     path.write_bytes(b"x" * size)
     with pytest.raises(ConfigError, match=rf"^{path}: a key has 32 to 4096 bytes"):
         read_keys(path)
 
 
-def test_no_file_and_no_file_to_read(tmp_path: Path) -> None:
+def test_missing_or_unreadable_key_file(tmp_path: Path) -> None:
     with pytest.raises(MachineError, match=rf"there is no key file {tmp_path}/key; 'totemctl cluster keygen FILE'"):
         read_keys(tmp_path / "key")
     with pytest.raises(MachineError, match=rf"cannot read the key file {tmp_path}: Is a directory"):
         read_keys(tmp_path)
 
 
-def test_who_may_not_read_the_key_is_not_told_to_make_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_permission_error_does_not_suggest_keygen(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> None:
         raise PermissionError(errno.EACCES, "Permission denied")
 

@@ -42,7 +42,7 @@ nodelist {
 CONFIGURATION = load(FILE, file="f", resolve=lambda name, version: [name], local_addresses=[], local_override="a")
 
 
-def test_a_node_has_a_place_on_each_link_of_knet() -> None:
+def test_a_node_is_probed_on_each_knet_link() -> None:
     transport, other = CONFIGURATION.transport, CONFIGURATION.nodes[1]
     assert places_of(other, transport) == [("127.0.0.2", 5405), ("127.0.1.2", 6000)]
     assert places_of(replace(other, links=()), transport) == [("127.0.0.2", 5405)]
@@ -77,7 +77,7 @@ def test_an_answer_on_the_second_link_is_enough(transport: TransportSettings) ->
     assert answers == [(2, True)]
 
 
-def test_what_others_send_to_who_asks_is_thrown_away(transport: TransportSettings) -> None:
+def test_unsolicited_datagrams_are_discarded(transport: TransportSettings) -> None:
     """Else the socket would be readable for ever, and the daemon busy with it."""
 
     async def hear(machines: Machines) -> None:
@@ -96,7 +96,7 @@ def test_what_others_send_to_who_asks_is_thrown_away(transport: TransportSetting
         trio.run(hear, machines)
 
 
-def test_the_highest_port_leaves_one_to_ask_at() -> None:
+def test_probing_works_with_the_highest_port() -> None:
     with closing(Machines(replace(CONFIGURATION.transport, port=65535), lambda *_: None)) as machines:
         machines.ask({2: [("127.0.0.2", 65535)]}, {})
         assert select.select([machines._socket], [], [], 5)[0], "the kernel's refusal"

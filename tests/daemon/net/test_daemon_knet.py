@@ -26,7 +26,7 @@ def test_a_compression_without_its_package_is_refused_with_what_to_install(
 
 
 @pytest.mark.parametrize("model", ["none", "zlib", "lzma", "bzip2"])
-def test_what_python_has_needs_no_package(model: str) -> None:
+def test_builtin_compression_needs_no_package(model: str) -> None:
     configuration = small_configuration("127.0.0.1", transport="knet", totem=f"knet_compression_model: {model}")
     assert with_key(configuration) == configuration
 
@@ -45,7 +45,7 @@ def test_the_key_is_read_and_its_size_checked(tmp_path: Path) -> None:
     assert knet.key == bytes(128)
 
 
-def test_random_bytes_are_given_out_once():
+def test_random_bytes_are_never_reused():
     random_bytes = RandomBytes()
     drawn = [random_bytes(size) for size in (16, 4080, 16, 5000, 4000, 100, *[16] * 1000)]
     assert [len(some) for some in drawn[:6]] == [16, 4080, 16, 5000, 4000, 100]

@@ -29,7 +29,7 @@ def other() -> Iterator[socket.socket]:
         yield opened
 
 
-def test_what_waits_is_sent_once_though_knet_says_something_meanwhile(other: socket.socket) -> None:
+def test_queued_packets_are_sent_once_despite_knet_control_traffic(other: socket.socket) -> None:
     interface = f"mcastport: {other.getsockname()[1]}"
     configuration = small_configuration("127.0.0.1", "127.0.0.2", interface=interface, transport="knet")
     assert configuration.transport.knet is not None
@@ -82,7 +82,7 @@ def taken() -> Iterator[socket.socket]:
         yield opened
 
 
-def test_a_port_that_is_taken_is_named_and_the_others_are_free_again(taken: socket.socket) -> None:
+def test_a_port_in_use_is_named_and_the_other_ports_are_released(taken: socket.socket) -> None:
     port = taken.getsockname()[1]
     configuration = on_two_links(free_port(), port)
     with closing(select.epoll()) as epoll:
@@ -91,7 +91,7 @@ def test_a_port_that_is_taken_is_named_and_the_others_are_free_again(taken: sock
                 KnetTransport(configuration, epoll)
 
 
-def test_a_link_that_cannot_be_opened_by_a_reload_is_passed_over_and_tried_again(taken: socket.socket) -> None:
+def test_a_link_that_fails_to_open_on_reload_is_skipped_and_retried(taken: socket.socket) -> None:
     port = taken.getsockname()[1]
     both = on_two_links(free_port(), port)
     knet = both.transport.knet

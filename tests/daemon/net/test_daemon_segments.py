@@ -42,13 +42,13 @@ def test_runs_keep_all_in_order_and_within_limits(sizes: list[int]) -> None:
 
 
 @given(Sizes)
-def test_what_was_put_together_is_split_alike(sizes: list[int]) -> None:
+def test_coalesced_datagrams_are_split_correctly(sizes: list[int]) -> None:
     for run in runs(filled(sizes)):
         assert split(b"".join(run), [(SOL_UDP, UDP_GRO, pack("=i", len(run[0])))]) == run
 
 
 @given(st.binary(max_size=100), st.lists(st.tuples(st.integers(0, 200), st.integers(0, 200), st.binary(max_size=8))))
-def test_nothing_is_lost_whatever_the_kernel_says(data: bytes, control: list[tuple[int, int, bytes]]) -> None:
+def test_split_loses_no_data_for_any_control_message(data: bytes, control: list[tuple[int, int, bytes]]) -> None:
     assert b"".join(split(data, control)) == data
 
 
@@ -58,7 +58,7 @@ def packets(count: int) -> list[bytes]:
     return [head + number.to_bytes(4, "big") + bytes(1464) for number in range(count)] + [head + b"last"]
 
 
-def test_receiver_that_does_not_ask_for_it_gets_single_datagrams() -> None:
+def test_receiver_without_gro_gets_single_datagrams() -> None:
     """As corosync's are."""
     with (
         closing(socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as sender,

@@ -99,7 +99,7 @@ def silent(transport: Transport) -> bool:
     return transport.receive(lacks_some) == ([], True)
 
 
-def test_messages_that_wake_nobody_come_with_the_token(ends: Ends, port: int) -> None:
+def test_deferred_messages_are_read_with_the_token(ends: Ends, port: int) -> None:
     first, second, _ = (ends.open(configuration) for configuration in configurations(port, "udp"))
     first.broadcast(b"to all")
     assert ends.wait(second)
@@ -125,7 +125,7 @@ def test_multicast_reaches_all_others_and_unicast_one(ends: Ends, port: int, kin
     assert ends.refused == []
 
 
-def test_multicasts_leave_from_one_below_the_port(ends: Ends, port: int) -> None:
+def test_multicast_source_port_is_mcastport_minus_one(ends: Ends, port: int) -> None:
     """As corosync's do, whose firewalls expect it (corosync.conf(5), mcastport)."""
     transport = ends.open(configurations(port, "udp")[0])
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as listener:
@@ -185,7 +185,7 @@ def test_token_waits_for_messages_that_may_be_missing(ends: Ends, port: int) -> 
     assert exhausted
 
 
-def test_token_that_counts_nothing_new_goes_first(ends: Ends, port: int) -> None:
+def test_token_is_processed_first_if_no_message_is_missing(ends: Ends, port: int) -> None:
     first, second, _ = (ends.open(configuration) for configuration in configurations(port, "udp"))
     first.broadcast(b"message")
     first.unicast(2, TOKEN)
@@ -221,7 +221,7 @@ def test_address_of_another_machine(ends: Ends, port: int) -> None:
     assert address_is_up(small_configuration("127.0.0.1").transport)
 
 
-def test_address_is_not_given_up_when_the_kernel_cannot_be_asked(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_address_is_assumed_up_if_the_kernel_query_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     def exhausted(*arguments: object) -> socket.socket:
         raise OSError(24, "Too many open files")
 
@@ -240,7 +240,7 @@ def test_failed_start_leaves_no_descriptor(ends: Ends, port: int) -> None:
     assert len(os.listdir("/proc/self/fd")) == before
 
 
-def test_datagram_that_the_machine_refuses_is_counted_and_told(ends: Ends, port: int) -> None:
+def test_send_errors_are_counted_and_reported(ends: Ends, port: int) -> None:
     transport = ends.open(configurations(port, "udpu")[0])
     transport.unicast(2, bytes(70_000))
     assert transport.send_errors == {"Message too long": 1}
@@ -264,7 +264,7 @@ def test_reopened_transport_goes_on(ends: Ends, port: int, kind: str) -> None:
 
 
 @pytest.mark.parametrize(("kind", "matters"), [("udp", True), ("udpu", False)])
-def test_an_address_on_another_interface_matters_to_multicasts(
+def test_an_address_moving_to_another_interface_affects_multicast(
     ends: Ends, port: int, kind: str, matters: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     transport = ends.open(configurations(port, kind)[0])
@@ -275,7 +275,7 @@ def test_an_address_on_another_interface_matters_to_multicasts(
     assert not transport.has_moved
 
 
-def test_transport_that_cannot_be_reopened_is_deaf_until_it_can(ends: Ends, port: int) -> None:
+def test_transport_receives_nothing_until_reopen_succeeds(ends: Ends, port: int) -> None:
     first, second, _ = (ends.open(configuration) for configuration in configurations(port, "udpu"))
     here = configurations(port, "udpu")[1]
     away = replace(here, transport=replace(here.transport, local_address="198.51.100.1"))
@@ -309,7 +309,7 @@ def packets(count: int) -> list[bytes]:
 
 
 @pytest.mark.parametrize("kind", ["udp", "udpu"])
-def test_multicasts_of_one_visit_arrive_as_they_were(ends: Ends, port: int, kind: str) -> None:
+def test_batched_multicasts_arrive_unchanged(ends: Ends, port: int, kind: str) -> None:
     first, second, third = (ends.open(configuration) for configuration in configurations(port, kind))
     sent = packets(100)
     for data in sent:
@@ -329,7 +329,7 @@ def test_multicasts_leave_before_the_token(ends: Ends, port: int) -> None:
 
 @pytest.mark.parametrize("kind", ["udp", "udpu"])
 @pytest.mark.parametrize("number", [errno.EIO, errno.EINVAL, errno.EMSGSIZE, errno.EOPNOTSUPP])
-def test_who_refuses_gets_them_one_by_one_for_good(
+def test_gso_is_disabled_permanently_once_rejected(
     ends: Ends, port: int, kind: str, number: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked: list[int] = []
@@ -350,7 +350,7 @@ def test_who_refuses_gets_them_one_by_one_for_good(
     assert first.send_errors == {}
 
 
-def test_one_large_datagram_does_not_part_the_others(ends: Ends, port: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_oversized_datagram_does_not_disable_gso(ends: Ends, port: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """The kernel segments nothing that would have to be fragmented as well."""
     together: list[int] = []
     send = segments.send_together

@@ -86,7 +86,7 @@ def rolled_back():
     return group
 
 
-def test_a_rolled_back_disk_is_noticed_by_a_replica_that_has_seen_more_of_it():
+def test_a_rolled_back_disk_is_detected_by_another_replica():
     group = rolled_back()
     assert reasons(group) == {"damaged"}
     assert [group[nodeid].replica.is_damaged for nodeid in (1, 3)] == [True, False]
@@ -116,7 +116,7 @@ def test_an_operator_can_accept_the_loss():
     write(group, 1, "afterwards")
 
 
-def test_the_loss_cannot_be_accepted_beside_a_store_that_knows_no_marks(monkeypatch):
+def test_data_loss_cannot_be_accepted_with_an_older_store_present(monkeypatch):
     group = rolled_back()
     monkeypatch.setattr(replica_module, "FEATURES", 0)
     group[1].replica.go_on(group.now)
@@ -138,7 +138,7 @@ def test_a_hello_has_as_many_fields_as_older_stores_expect():
     at=st.integers(0),
 )
 @settings(max_examples=20)
-def test_the_marks_file_is_read_whole_or_not_at_all(tmp_path_factory, marks, at):
+def test_the_marks_file_is_loaded_completely_or_not_at_all(tmp_path_factory, marks, at):
     database = tmp_path_factory.mktemp("marks") / "files.sqlite"
     MarksFile(database).save(tuple(marks))
     assert MarksFile(database).saved == tuple(marks)
@@ -166,7 +166,7 @@ def change(group, *steps):
     return group[1].answers[number].code
 
 
-def test_private_exists_from_the_start_and_only_its_own_rights_are_fixed():
+def test_private_always_exists_and_only_its_own_permissions_are_fixed():
     group = with_private()
     assert change(group, Put("/private/key", b"k"), SetRights("/private/key", 0o440, "nginx", in_private=True)) == ""
     assert change(group, SetRights("/private", 0o755, in_private=True)) == "access"
@@ -179,7 +179,7 @@ def test_private_exists_from_the_start_and_only_its_own_rights_are_fixed():
     ]
 
 
-def test_a_step_that_older_stores_lack_is_not_sent_in_a_round_with_one(monkeypatch):
+def test_a_new_step_type_is_not_sent_while_an_older_store_is_present(monkeypatch):
     group = with_private()
     assert change(group, Put("/private/key", b"k")) == ""
     monkeypatch.setattr(replica_module, "FEATURES", 0)
@@ -191,6 +191,6 @@ def test_a_step_that_older_stores_lack_is_not_sent_in_a_round_with_one(monkeypat
     assert change(group, Put("/other", b"")) == ""
 
 
-def test_other_changes_of_rights_keep_their_encoding():
+def test_other_permission_changes_keep_their_encoding():
     encoded, _ = checked_operation(Change((SetRights("/a", 0o600),)))
     assert msgpack.unpackb(encoded)[-1] == [5, "/a", 0o600, None, None, None]

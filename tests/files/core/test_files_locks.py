@@ -24,7 +24,7 @@ def apply(state, operation, life=LIFE):
 
 
 @given(st.lists(st.tuples(st.sampled_from(("acquire", "release", "withdraw", "renew", "expire")), st.integers(1, 5))))
-def test_who_comes_first_has_it_first(wanted):
+def test_locks_are_granted_in_fifo_order(wanted):
     state, queue, tokens = new_state(), [], [0]
     for what, session in wanted:
         lock = state.locks.get("l")
@@ -55,7 +55,7 @@ def test_who_comes_first_has_it_first(wanted):
     assert tokens == sorted(tokens)
 
 
-def test_only_who_has_the_token_gives_it_back():
+def test_release_requires_the_fencing_token():
     state = new_state()
     token = apply(state, Acquire("l", 1, 500)).token
     assert apply(state, Acquire("l", 2, 500)).code == "locked"
@@ -75,7 +75,7 @@ def test_a_lock_outlives_its_store():
     assert apply(state, Release("l", token), b"another1").code == ""
 
 
-def test_an_expiry_that_was_overtaken_changes_nothing():
+def test_a_stale_expiry_changes_nothing():
     state = new_state()
     token = apply(state, Acquire("l", 1, 500)).token
     apply(state, Renew("l", token))
@@ -92,7 +92,7 @@ def test_leases_have_bounds(lease_ms, code):
     assert apply(new_state(), Acquire("l", 1, lease_ms)).code == code
 
 
-def test_waiters_have_a_bound_and_go_with_their_stores():
+def test_waiters_are_bounded_and_removed_with_their_store():
     state = new_state()
     codes = [apply(state, Acquire("l", session, 500, waits=True)).code for session in range(WAITERS_MAX + 2)]
     assert codes == [""] * (WAITERS_MAX + 1) + ["busy"]
@@ -158,7 +158,7 @@ def test_a_countdown_starts_with_the_first_round_without_the_holder(rounds):
         assert len(judge.leases.take_expired(now + 100)) == (end != inf)
 
 
-def test_a_silent_member_may_be_the_holder_unless_that_was_seen_elsewhere():
+def test_a_silent_member_may_be_the_holder_unless_seen_elsewhere():
     assert Judge().round(0.0, [ME, OTHER], silent=[OTHER]) == inf
     judge = Judge()
     assert judge.round(0.0, [ME, HOLDER]) == inf

@@ -16,7 +16,7 @@ def notes(nodeid=1, sent=None):
 
 
 @given(st.lists(st.tuples(st.sampled_from((1, 2)), st.text(max_size=3)), max_size=20), st.randoms())
-def test_the_log_is_the_same_in_whatever_order_it_comes(said, random):
+def test_the_log_is_independent_of_arrival_order(said, random):
     sent = []
     writers = {nodeid: notes(nodeid, sent) for nodeid in (1, 2)}
     for nodeid, text in said:
@@ -44,7 +44,7 @@ def test_the_log_keeps_the_last_entries():
         log.say("loud", "x")
 
 
-def test_values_have_bounds_at_their_node_and_at_the_others():
+def test_value_limits_are_enforced_locally_and_remotely():
     own = notes()
     for number in range(VALUES_MAX):
         own.set(f"{number}", b"")
@@ -61,7 +61,7 @@ def test_values_have_bounds_at_their_node_and_at_the_others():
     assert own.values()[2] == {"other": b"1"}
 
 
-def test_nothing_is_sent_where_nobody_hears():
+def test_nothing_is_sent_without_peers():
     sent = []
     alone = notes(1, sent)
     alone.view((1, 1), ())

@@ -73,24 +73,24 @@ messages = st.one_of(
 
 
 @given(operations)
-def test_operations_survive_their_way(operation):
+def test_operations_round_trip(operation):
     assert decode_operation(checked_operation(operation)[0]) == operation
 
 
 @given(messages)
-def test_messages_survive_their_way(message):
+def test_messages_round_trip(message):
     assert decode_message(encode_message(message)) == message
 
 
 @given(messages, st.data())
-def test_a_message_that_is_cut_short_is_none(message, data):
+def test_a_truncated_message_is_rejected(message, data):
     encoded = encode_message(message)
     with pytest.raises(BadPacket):
         decode_message(encoded[: data.draw(st.integers(0, len(encoded) - 1))])
 
 
 @given(messages, st.data())
-def test_of_a_damaged_message_nothing_comes_but_bad_packet(message, data):
+def test_a_corrupt_message_raises_only_bad_packet(message, data):
     encoded = bytearray(encode_message(message))
     for _ in range(data.draw(st.integers(1, 3))):
         encoded[data.draw(st.integers(0, min(len(encoded) - 1, 60)))] = data.draw(st.integers(0, 255))
@@ -103,7 +103,7 @@ def test_of_a_damaged_message_nothing_comes_but_bad_packet(message, data):
 
 
 @given(operations, st.data())
-def test_a_damaged_operation_is_none_or_another_one(operation, data):
+def test_a_corrupt_operation_is_rejected_or_decodes_validly(operation, data):
     encoded = bytearray(checked_operation(operation)[0])
     encoded[data.draw(st.integers(0, len(encoded) - 1))] = data.draw(st.integers(0, 255))
     try:
@@ -129,13 +129,13 @@ def test_a_damaged_operation_is_none_or_another_one(operation, data):
     ],
     ids=["zero", "surrogate", "long", "many steps", "no steps", "negative", "huge", "much"],
 )
-def test_what_nobody_would_take_is_refused_before_it_is_sent(operation):
+def test_invalid_operations_are_rejected_before_sending(operation):
     with pytest.raises(FileError):
         checked_operation(operation)
 
 
 @given(st.lists(operations, max_size=20), st.integers(0, 19))
-def test_a_state_that_was_loaded_goes_on_like_the_one_that_was_stored(wanted, loaded_at):
+def test_a_reloaded_state_behaves_like_the_original(wanted, loaded_at):
     state = new_state()
     for number, operation in enumerate(wanted, 1):
         if number == loaded_at:
@@ -151,7 +151,7 @@ def test_a_state_that_was_loaded_goes_on_like_the_one_that_was_stored(wanted, lo
             state.apply(b"life", number, number, operation)
 
 
-def test_an_operation_that_comes_twice_is_done_once():
+def test_a_duplicate_operation_is_applied_once():
     state = new_state()
     first, _ = state.apply(b"life", 1, 0, Change((Put("a", b"1"),)))
     state.apply(b"life", 2, 0, Change((Put("a", b"2"),)))
@@ -160,7 +160,7 @@ def test_an_operation_that_comes_twice_is_done_once():
     assert facts(state) == known
 
 
-def test_outcomes_are_remembered_up_to_a_number():
+def test_remembered_outcomes_are_bounded():
     state = new_state()
     for number in range(1, OUTCOMES_MAX + 2):
         state.apply(b"life", number, 0, Release("l", 1))
@@ -169,7 +169,7 @@ def test_outcomes_are_remembered_up_to_a_number():
     assert sum(name.startswith("outcome/") for name in state.items()) == OUTCOMES_MAX
 
 
-def test_what_one_copy_did_alone_is_told_from_what_all_did():
+def test_common_prefix_of_diverged_replicas_is_found():
     state = new_state()
     state.begin_epoch(3, ())
     state.apply(b"life", 1, 0, Change((Put("a", b"1"),)))
@@ -204,7 +204,7 @@ print(hashlib.sha256(repr(sorted(facts(state)["items"].items())).encode()).hexdi
 """
 
 
-def test_each_process_makes_the_same_of_the_same_operations():
+def test_applying_operations_is_deterministic_across_processes():
     found = set()
     for seed in ("1", "2"):
         environment = {**os.environ, "PYTHONHASHSEED": seed, "LC_ALL": "C", "TZ": f"UTC{seed}"}
@@ -215,7 +215,7 @@ def test_each_process_makes_the_same_of_the_same_operations():
 
 
 @given(st.binary(max_size=20), st.integers(0, 3))
-def test_large_messages_are_put_together_again(tail, parts):
+def test_large_messages_are_reassembled(tail, parts):
     message = bytes(parts * PART_BYTES) + tail
     joiner = Joiner()
     found = [joiner.take((1, 1), part) for part in split(message)]
@@ -223,7 +223,7 @@ def test_large_messages_are_put_together_again(tail, parts):
 
 
 @given(st.integers(0, 3 * PART_BYTES), st.data())
-def test_a_message_in_two_pieces_has_the_same_parts(size, data):
+def test_a_message_in_two_buffers_splits_the_same(size, data):
     message = Random(size).randbytes(size)
     at = data.draw(st.integers(0, size))
     parts = list(split(message[:at], message[at:]))
@@ -232,12 +232,12 @@ def test_a_message_in_two_pieces_has_the_same_parts(size, data):
 
 
 @given(rounds, numbers, st.lists(st.tuples(numbers, st.binary(max_size=300)), min_size=1))
-def test_operations_in_two_pieces_are_the_same_message(round_, time_ns, numbered):
+def test_operations_encoded_in_two_buffers_give_the_same_message(round_, time_ns, numbered):
     message = Submitted(round_, time_ns, tuple(numbered))
     assert b"".join(encode_submitted(message)) == encode_message(message)
 
 
-def test_parts_whose_beginning_somebody_has_not_got_are_of_no_use():
+def test_fragments_without_their_first_part_are_dropped():
     joiner = Joiner()
     first, *others = split(bytes(PART_BYTES + 1))
     for after, is_whole in [({(1, 1)}, True), ({(1, 1), (3, 3)}, False)]:

@@ -23,7 +23,7 @@ def content(group, nodeid, path):
     return None if found is None else found.data
 
 
-def test_what_is_answered_is_everywhere(group):
+def test_an_acknowledged_write_is_on_all_replicas(group):
     number = group[2].put("a", b"1")
     while number not in group[2].answers:
         assert group.step()
@@ -32,7 +32,7 @@ def test_what_is_answered_is_everywhere(group):
 
 
 @pytest.mark.parametrize(("standing", "is_answered"), [((3,), True), ((2, 3), False), ((1,), True)])
-def test_most_disks_are_enough(group, standing, is_answered):
+def test_a_majority_of_disks_is_enough(group, standing, is_answered):
     for nodeid in standing:
         group[nodeid].disk_stands = True
     number = group[1].put("a", timeout_s=5.0)
@@ -42,7 +42,7 @@ def test_most_disks_are_enough(group, standing, is_answered):
     assert group[1].answers[number].code == ("" if is_answered else "open")
 
 
-def test_a_disk_that_takes_long_costs_no_place_in_the_order(group):
+def test_a_slow_disk_causes_no_extra_ordered_message(group):
     group[3].disk_stands = True
     group.whispers = 0
     before = len(group.said(Progress))
@@ -52,7 +52,7 @@ def test_a_disk_that_takes_long_costs_no_place_in_the_order(group):
     assert len(group.said(Progress)) == before
 
 
-def test_who_stands_still_is_not_waited_for_long(group):
+def test_a_stalled_replica_is_not_waited_for_long(group):
     group[3].stands = True
     number = group[2].put("a")
     group.settle(0.5)
@@ -64,7 +64,7 @@ def test_who_stands_still_is_not_waited_for_long(group):
     group.check_alike(1, 2, 3)
 
 
-def test_the_first_member_may_stand_still_when_others_come_and_go(group):
+def test_the_first_member_may_stall_during_membership_changes(group):
     group[1].stands = True
     group.end(3)
     group.start(3)
@@ -78,7 +78,7 @@ def test_the_first_member_may_stand_still_when_others_come_and_go(group):
     group.check_alike(1, 2, 3)
 
 
-def test_who_stood_still_accuses_nobody(group):
+def test_a_stalled_replica_does_not_suspect_the_others(group):
     group[2].put("a")
     group.step()
     group[2].stands = True
@@ -90,7 +90,7 @@ def test_who_stood_still_accuses_nobody(group):
     assert len(group.said(Begin)) == rounds
 
 
-def test_a_beginning_that_a_power_cut_interrupts_is_made_again():
+def test_initialization_is_redone_after_a_power_loss():
     group = Group()
     group[2].disk_stands = group[3].disk_stands = True
     group.settle(1)
@@ -101,7 +101,7 @@ def test_a_beginning_that_a_power_cut_interrupts_is_made_again():
     group.check_alike(1, 2, 3)
 
 
-def test_files_begin_when_the_last_node_that_is_awaited_is_not_listed_any_more():
+def test_initialization_starts_when_the_last_awaited_node_is_unlisted():
     group = Group()
     group.end(3)
     group.settle(3)
@@ -122,7 +122,7 @@ def behind(group):
     group.part({1, 2, 3})
 
 
-def test_whoever_catches_up_has_each_operation_done_once(group):
+def test_a_catching_up_replica_submits_each_operation_once(group):
     behind(group)
     numbers = []
     while not group.said(CaughtUp) or group[3].replica.behind:
@@ -137,7 +137,7 @@ def test_whoever_catches_up_has_each_operation_done_once(group):
     assert len(sent) == len(set(sent)) == len(numbers)
 
 
-def test_catching_up_goes_on_where_it_was_interrupted(group):
+def test_catch_up_resumes_where_it_was_interrupted(group):
     behind(group)
     while len(group.said(Piece)) < 6:
         assert group.step()
@@ -149,7 +149,7 @@ def test_catching_up_goes_on_where_it_was_interrupted(group):
     assert len(sent) <= len(set(sent)) + 4
 
 
-def test_nonsense_reaches_nobody_also_not_who_is_behind(group):
+def test_invalid_messages_are_rejected_by_lagging_replicas_too(group):
     behind(group)
     while not group.said(Piece):
         assert group.step()
@@ -162,7 +162,7 @@ def test_nonsense_reaches_nobody_also_not_who_is_behind(group):
     group.check_alike(1, 2, 3)
 
 
-def test_what_is_wanted_at_once_goes_together(group):
+def test_concurrent_operations_are_batched(group):
     group.settle(1)
     before = len(group.said(Submitted))
     numbers = [group[1].put(f"n{number}") for number in range(150)]
@@ -171,7 +171,7 @@ def test_what_is_wanted_at_once_goes_together(group):
     assert [len(message.operations) for message in group.said(Submitted)[before:]] == [1, 64, 64, 21]
 
 
-def test_a_program_that_asks_for_the_impossible_holds_up_no_other(group):
+def test_an_invalid_request_does_not_block_other_clients(group):
     with pytest.raises(FileError, match="invalid operation"):
         group[1].put("a\0b")
     number = group[1].put("a")
@@ -179,7 +179,7 @@ def test_a_program_that_asks_for_the_impossible_holds_up_no_other(group):
     assert group[1].answers[number].code == ""
 
 
-def test_what_is_said_after_the_rings_end_does_not_count(group):
+def test_messages_after_the_end_of_the_ring_are_ignored(group):
     """Node 3 has a message that the others lack, so that theirs would get the same version."""
     group.cut({1, 2}, {3})
     lonely, other = group[3].put("a", b"3"), group[1].put("b", b"1")
@@ -195,7 +195,7 @@ def test_what_is_said_after_the_rings_end_does_not_count(group):
     assert group[3].aside == ["/a"]
 
 
-def test_an_older_change_is_answered_when_most_copies_have_the_rounds_beginning():
+def test_an_old_change_is_acked_once_a_majority_has_the_round_start():
     """Else node 5, which is away and has a later version, could prevail over it."""
     group = Group(5)
     group.settle(1)
@@ -235,7 +235,7 @@ def test_an_older_change_is_answered_when_most_copies_have_the_rounds_beginning(
     assert group[2].answers[number].code == ""
 
 
-def test_a_node_with_a_new_disk_has_one_copy(group):
+def test_a_node_with_a_new_disk_has_one_replica(group):
     group.end(3)
     group.start(3, new_disks=True)
     group.settle(2)
@@ -245,7 +245,7 @@ def test_a_node_with_a_new_disk_has_one_copy(group):
     assert group[3].disk.copy in copies
 
 
-def test_copies_change_one_at_a_time(group):
+def test_the_replica_set_changes_one_at_a_time(group):
     """What begins with another one under way is refused, whoever sends it."""
     state = group[1].replica.state
     copies = sorted(state.copies)
@@ -255,7 +255,7 @@ def test_copies_change_one_at_a_time(group):
     assert len(state.copies) == 2
 
 
-def test_a_lock_passes_on_though_the_first_member_stands_still(group):
+def test_a_lock_is_handed_over_while_the_first_member_is_stalled(group):
     group[1].replica.submit(Acquire("l", 1, 500), group.now, 5.0)
     group.settle()
     group[2].replica.submit(Acquire("l", 2, 500, waits=True), group.now, 5.0)
@@ -270,7 +270,7 @@ def test_a_lock_passes_on_though_the_first_member_stands_still(group):
     assert after.token > holder.token
 
 
-def test_without_quorum_all_is_refused_at_once_and_reading_goes_on(group):
+def test_without_quorum_writes_fail_at_once_and_reads_continue(group):
     waiting = group[1].put("a")
     group.part({1}, {2}, {3})
     group.settle(0.1)
@@ -301,7 +301,7 @@ def test_notes_need_no_quorum(group):
     assert group[3].replica.notes.values().keys() == {1, 3}
 
 
-def test_files_outlive_the_loss_of_half_of_their_copies():
+def test_files_survive_the_loss_of_half_of_the_replicas():
     group = Group(2)
     group.settle(1)
     number = group[2].put("a", b"1")
@@ -320,7 +320,7 @@ def test_files_outlive_the_loss_of_half_of_their_copies():
     assert group[1].replica.state.copies.keys() == {group[1].disk.copy, group[2].disk.copy}
 
 
-def test_a_copy_that_was_taken_for_lost_prevails_over_nothing(group):
+def test_a_replica_declared_lost_never_overrides_the_others(group):
     """What it has done alone is put aside, and in no version of another's."""
     group.part({1}, {2, 3})
     group.settle(1)
@@ -343,7 +343,7 @@ def test_a_copy_that_was_taken_for_lost_prevails_over_nothing(group):
     assert group[2].aside == ["/a"]
 
 
-def test_that_copies_are_lost_counts_for_the_moment_in_which_it_is_said():
+def test_declaring_replicas_lost_has_no_later_effect():
     group = Group(4)
     group.settle(1)
     group.end(2, 3, 4)
@@ -357,7 +357,7 @@ def test_that_copies_are_lost_counts_for_the_moment_in_which_it_is_said():
     assert group.writable == set()
 
 
-def test_what_a_member_has_said_of_itself_holds_up_none_of_its_answers(group):
+def test_own_progress_reports_do_not_delay_replies(group):
     group[1].put("a")
     group.settle()
     group.now = group[1].replica.next_deadline()

@@ -59,11 +59,11 @@ def state():
     ],
     ids=str,
 )
-def test_rights(state, caller, step, code):
+def test_permissions(state, caller, step, code):
     assert state.apply(b"life", 2, 0, Change((step,), caller))[0].code == code
 
 
-def test_what_is_new_is_its_makers(state):
+def test_a_new_entry_is_owned_by_its_creator(state):
     wanted = (Put("home/new", b"", rights=Rights(0o4777, "root", "root")), MakeDirectory("home/d"))
     state.apply(b"life", 2, 0, Change(wanted, ALICE))
     found = state.tree.at("home/new")
@@ -71,7 +71,7 @@ def test_what_is_new_is_its_makers(state):
     assert state.tree.at("home/d").owner == "alice"
 
 
-def test_what_is_private_is_roots_alone(state):
+def test_private_entries_are_root_only(state):
     found = state.tree.at("private/key")
     assert (found.mode, found.owner) == (0o600, "root")
     for step in (SetRights("private/key", 0o644), SetRights("private", owner="alice"), Rename("private/key", "key")):

@@ -44,24 +44,24 @@ def none(number, **more):
     ],
     ids=["quorum", "newer", "older", "a new disk", "strangers", "one is away", "a beginning that came to nothing"],
 )
-def test_why_it_does_not_go_on(hellos, reason):
+def test_reasons_why_a_round_is_blocked(hellos, reason):
     assert outcome(*hellos) == reason
     assert reason in REASONS
 
 
-def test_the_newest_state_prevails_and_the_epoch_is_a_new_one():
+def test_the_newest_state_wins_and_starts_a_new_epoch():
     old, new = first_version(2) + 900, first_version(3) + 1
     found = outcome(hello(1, old, promised=5), hello(2, new, promised=3), hello(4, new, promised=3))
     assert (found.synced, found.source, found.epoch) == ({(2, 1), (4, 1)}, (2, 1), 6)
     assert found.members == {(1, 1), (2, 1), (4, 1)}
 
 
-def test_a_digest_that_few_have_does_not_prevail():
+def test_a_minority_digest_does_not_win():
     found = outcome(hello(1, digest=b"a"), hello(2, digest=b"b"), hello(3, digest=b"b"))
     assert found.synced == {(2, 1), (3, 1)}
 
 
-def test_other_files_take_no_part():
+def test_replicas_of_another_store_are_excluded():
     found = outcome(hello(1, store=b"T"), hello(2), hello(3))
     assert found.store == b"S"
     assert found.members == {(2, 1), (3, 1)}
@@ -69,7 +69,7 @@ def test_other_files_take_no_part():
     assert outcome(hello(1, first_version(9), store=b"A", copies=COPIES[:1]), hello(2)).store == b"A"
 
 
-def test_new_files_begin_with_all_or_where_an_operator_says_so():
+def test_initialization_needs_all_nodes_or_an_operator_override():
     found = outcome(none(1), none(2), none(3))
     assert sorted(copy.nodeid for copy in found.founded.values()) == [1, 2, 3]
     found = outcome(none(1), none(2, founds=True))
@@ -77,7 +77,7 @@ def test_new_files_begin_with_all_or_where_an_operator_says_so():
 
 
 @given(st.data())
-def test_of_two_decisions_one_majority_of_copies_knows_the_other(data):
+def test_intersecting_majorities_make_epochs_unique(data):
     """Promises that are kept make epochs unique."""
     promised = dict.fromkeys(range(1, 6), 0)
     epochs = []
@@ -97,7 +97,7 @@ def test_of_two_decisions_one_majority_of_copies_knows_the_other(data):
     assert epochs == sorted(set(epochs))
 
 
-def test_so_many_copies_begin_as_there_may_be():
+def test_initial_replicas_are_capped_at_the_maximum():
     many = [replace(none(1, listed=COPIES_MAX + 6), copy=bytes([number]) * 16) for number in range(1, COPIES_MAX + 7)]
     found = decide({(number, 1): Peer(one) for number, one in enumerate(many, 1)}, b"round...")
     assert len(found.founded) == len(found.copies) == COPIES_MAX

@@ -82,7 +82,7 @@ class Model:
 
 
 @given(st.lists(steps, max_size=30))
-def test_steps_do_what_they_do_in_a_simple_file_system(wanted):
+def test_steps_match_a_model_file_system(wanted):
     state, model = new_state(), Model()
     for number, step in enumerate(wanted, 1):
         before = dict(model.entries)
@@ -98,7 +98,7 @@ def test_steps_do_what_they_do_in_a_simple_file_system(wanted):
 
 
 @given(st.lists(operations, max_size=12), changes)
-def test_a_change_that_fails_at_any_step_leaves_everything_as_it_was(before, failing):
+def test_a_change_that_fails_at_any_step_is_rolled_back(before, failing):
     state = new_state()
     for number, operation in enumerate(before, 1):
         state.apply(b"life", number, number, operation)
@@ -113,7 +113,7 @@ def test_a_change_that_fails_at_any_step_leaves_everything_as_it_was(before, fai
 
 
 @given(st.lists(operations, max_size=25), st.integers(0, 24))
-def test_how_everything_was_stays_known_while_it_is_changed(wanted, frozen_at):
+def test_a_snapshot_is_stable_during_changes(wanted, frozen_at):
     state = new_state()
     buckets = range(len(state.tree.buckets))
     frozen = None
@@ -127,13 +127,13 @@ def test_how_everything_was_stays_known_while_it_is_changed(wanted, frozen_at):
 
 
 @pytest.mark.parametrize(("data", "code"), [(b"1234", ""), (b"12345", ""), (b"123456", "too_big")])
-def test_a_file_has_as_much_as_the_limit_says_and_no_more(data, code):
+def test_file_size_limit_is_enforced(data, code):
     state = new_state()
     state.apply(b"life", 1, 0, SetLimits(5, 100, 100))
     assert state.apply(b"life", 2, 0, Change((Put("a", data),)))[0].code == code
 
 
-def test_all_files_together_have_as_much_as_the_limits_say():
+def test_total_limits_are_enforced():
     state = new_state()
     state.apply(b"life", 1, 0, SetLimits(5, 8, 4))
     codes = [
@@ -172,11 +172,11 @@ def test_all_files_together_have_as_much_as_the_limits_say():
         ("private/l", "key", True),
     ],
 )
-def test_links_lead_nowhere_else(place, aim, is_safe):
+def test_symlinks_cannot_escape_the_tree(place, aim, is_safe):
     assert is_safe_link(tuple(place.split("/")), aim) == is_safe
 
 
-def test_buckets_that_make_no_tree_are_refused_and_change_nothing():
+def test_buckets_that_form_an_invalid_tree_are_rejected():
     state = new_state()
     state.apply(b"life", 1, 0, Change((MakeDirectory("d"), Put("d/f", b"x"))))
     known = facts(state)
@@ -203,7 +203,7 @@ def test_buckets_that_make_no_tree_are_refused_and_change_nothing():
     assert facts(state) == known
 
 
-def test_what_entries_have_in_common_takes_memory_once():
+def test_shared_entry_attributes_are_interned():
     made = (Entry(ident, 2**40, f"{ident}", FILE, ident, 0, 0o644, "somebody", "people") for ident in (2**50, 2**51))
     one, other = (entry_from(unpack(entry.encode())) for entry in made)
     assert (one.owner, one.group, one.mode) == ("somebody", "people", 0o644)
@@ -213,7 +213,7 @@ def test_what_entries_have_in_common_takes_memory_once():
     assert one.version is one.ident
 
 
-def test_who_may_not_is_told_so():
+def test_a_forbidden_change_of_the_root_directory_is_rejected():
     tree = new_state().tree
     with pytest.raises(FileError, match="root directory"):
         tree.remove("/", 1, 0)
@@ -224,7 +224,7 @@ def make(tree_state, *wanted, caller=None):
     return tree_state.apply(b"life", tree_state.count + 1, 0, change)[0].code
 
 
-def test_no_path_is_longer_than_can_be_asked_for():
+def test_path_length_is_limited():
     state = new_state()
     chains = {}
     for top in "ab":
@@ -238,7 +238,7 @@ def test_no_path_is_longer_than_can_be_asked_for():
     assert facts(state)["paths"] == known
 
 
-def test_no_path_has_more_names_than_can_be_walked_quickly():
+def test_path_depth_is_limited():
     state = new_state()
     steps = [MakeDirectory("/".join("d" * depth)) for depth in range(1, DEPTH_MAX + 1)]
     assert make(state, *steps) == ""
@@ -256,7 +256,7 @@ def test_no_path_has_more_names_than_can_be_walked_quickly():
     ],
     ids=["rename", "renames", "removal", "removals"],
 )
-def test_a_users_change_does_not_keep_all_copies_busy(monkeypatch, wanted, code):
+def test_the_cost_of_a_user_change_is_bounded(monkeypatch, wanted, code):
     monkeypatch.setattr(state, "LOOKS_MAX", 5)
     monkeypatch.setattr(rights, "LOOKS_MAX", 5)
     alice = rights.Caller("alice", ("alice",))
@@ -270,7 +270,7 @@ def test_a_users_change_does_not_keep_all_copies_busy(monkeypatch, wanted, code)
     assert make(found, Remove("home", whole=True)) == ""
 
 
-def test_a_fault_in_one_operation_ends_no_copy(monkeypatch):
+def test_an_exception_in_one_operation_does_not_stop_the_replica(monkeypatch):
     state = new_state()
     make(state, Put("a", b"1"))
     known = facts(state)["entries"]

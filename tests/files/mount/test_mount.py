@@ -120,7 +120,7 @@ def shell(text, place):
     return subprocess.run(["sh", "-euc", text], cwd=place, capture_output=True, text=True, timeout=300, check=False)
 
 
-def test_programs_change_files_on_one_node_and_find_them_on_the_other(here, there):
+def test_changes_on_one_node_are_visible_on_the_other(here, there):
     (here / "old").write_text("old")
     texts = {
         "echo one > f": "one\n",
@@ -156,7 +156,7 @@ def test_the_exit_of_a_child_publishes_nothing(program, here, there):
     assert (done.stderr, done.stdout) == ("first\nsecond\nold\n", "first\nsecond\nthird\n")
 
 
-def test_what_a_child_writes_after_the_opener_has_closed_is_published_at_its_end(here, there):
+def test_a_child_writing_after_the_opener_closed_is_published_at_exit(here, there):
     with (here / "f").open("w") as file:
         child = subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=file)
     child.communicate(b"late")
@@ -267,7 +267,7 @@ def test_an_open_file_outlives_its_name(loses_its_name, here, there):
     assert not (there / "f").exists() or (there / "f").read_text() == "after"
 
 
-def test_a_long_directory_is_listed_whole_and_anew(nodes, here):
+def test_a_large_directory_is_listed_completely_and_refreshed(nodes, here):
     names = {f"{number} {'ü' * (number % 100)}" for number in range(900)}
     with open_files(nodes[0].socket) as files:
         files.change([{"do": "put", "path": f"/work/{name}", "data": b""} for name in names])
@@ -278,7 +278,7 @@ def test_a_long_directory_is_listed_whole_and_anew(nodes, here):
     os.close(directory)
 
 
-def test_what_is_open_follows_its_directory(here):
+def test_open_handles_follow_a_renamed_directory(here):
     (here / "d").mkdir()
     directory = os.open(here / "d", os.O_RDONLY)
     (here / "d").rename(here / "e")
@@ -289,7 +289,7 @@ def test_what_is_open_follows_its_directory(here):
     os.close(directory)
 
 
-def test_an_open_file_lives_on_when_another_node_has_a_directory_at_its_name(here, there):
+def test_an_open_file_survives_replacement_by_a_directory(here, there):
     (here / "f").write_text("before")
     with (here / "f").open() as file:
         (there / "f").unlink()
@@ -298,7 +298,7 @@ def test_an_open_file_lives_on_when_another_node_has_a_directory_at_its_name(her
         assert file.read() == "before"
 
 
-def test_times_sizes_and_room_are_as_programs_say_and_find_them(nodes, here, there):
+def test_times_sizes_and_free_space_are_reported_correctly(nodes, here, there):
     content = os.urandom(1 << 20)
     (here / "f").write_bytes(content)
     os.truncate(here / "f", 300_001)
@@ -321,7 +321,7 @@ def refusal(call):
     return None
 
 
-def test_what_does_not_hold_everywhere_is_refused(here):
+def test_operations_without_cluster_wide_semantics_are_rejected(here):
     file = here / "f"
     file.write_text("text")
     with file.open("r+") as opened:
@@ -342,7 +342,7 @@ def test_what_does_not_hold_everywhere_is_refused(here):
     assert refusal(lambda: os.chown(file, 4_000_000_000, -1)) == errno.EINVAL
 
 
-def test_rights_are_those_of_users(here):
+def test_user_permissions_are_enforced(here):
     (here / "secret").touch()
     (here / "secret").chmod(0o640)
     (here / "shared").mkdir()
@@ -364,7 +364,7 @@ def test_rights_are_those_of_users(here):
     assert as_nobody("cat secret", *as_backup).stdout == "secret"
 
 
-def test_who_opens_a_file_goes_by_the_limit_of_that_moment(nodes, here):
+def test_the_size_limit_at_open_time_applies(nodes, here):
     (here / "f").write_bytes(b"x")
     with open_files(nodes[0].socket) as files:
         before = files.status()["limits"]["file_bytes"]
@@ -430,7 +430,7 @@ def test_a_killed_mount_leaves_nothing_that_hangs(nodes):
     node.mount()
 
 
-def test_without_quorum_nothing_is_written_and_everything_read(nodes, here):
+def test_without_quorum_the_mount_is_read_only(nodes, here):
     (here / "f").write_text("there")
     for node in nodes[1:]:
         node.daemon.kill()
@@ -470,7 +470,7 @@ def test_ordinary_tools_put_secrets_into_private(tmp_path):
     ]
 
 
-def test_a_damaged_journal_does_not_take_acknowledged_writes_out_of_the_tree(nodes, capsys):
+def test_a_damaged_journal_does_not_lose_acknowledged_writes(nodes, capsys):
     damaged, intact, away = nodes
 
     def status(node):

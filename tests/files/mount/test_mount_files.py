@@ -147,7 +147,7 @@ LIVES = st.lists(st.tuples(st.sampled_from([0, os.O_APPEND, os.O_TRUNC]), st.lis
 
 @given(lives=LIVES)
 @settings(max_examples=40, suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_a_file_is_as_a_local_one(lives, program, files, tmp_path):
+def test_a_file_behaves_like_a_local_one(lives, program, files, tmp_path):
     local = tmp_path / "f"
     local.write_bytes(b"")
     program.write(b"")
@@ -178,7 +178,7 @@ FATES = st.sampled_from(["", "told", "done", "lost"])
 @example(turns=[(0, "done"), (0, "told")])
 @example(turns=[(0, "done"), (1, "told"), (0, "lost"), (0, "done"), (1, "told"), (0, "")])
 @settings(max_examples=20, suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_what_is_appended_is_there_once(turns, lonely, files):
+def test_appends_are_applied_exactly_once(turns, lonely, files):
     files.put("/f", b"")
     programs = [Program(lonely) for _ in range(3)]
     numbers = [program.begin(os.O_WRONLY | os.O_APPEND) for program in programs]
@@ -197,7 +197,7 @@ def test_what_is_appended_is_there_once(turns, lonely, files):
     assert [[line for line in lines if line.startswith(str(who))] for who in range(3)] == said
 
 
-def test_who_reads_gets_one_version_and_then_the_next(program, files):
+def test_a_reader_gets_one_version_and_then_the_next(program, files):
     files.put("/f", b"old old")
     with program.open(os.O_RDONLY) as number:
         assert program.mount.read(number, 3, 0) == b"old"
@@ -212,7 +212,7 @@ def test_who_reads_gets_one_version_and_then_the_next(program, files):
         assert program.mount.read(number, 100, 0) == b"new and longer, and more", "what is open lives on"
 
 
-def test_who_reads_gets_no_mix_where_there_is_no_room(lonely, files):
+def test_a_reader_never_mixes_versions_under_memory_pressure(lonely, files):
     program = Program(lonely, Budget(0))
     files.put("/f", b"old")
     with program.open(os.O_RDONLY) as number:
@@ -224,7 +224,7 @@ def test_who_reads_gets_no_mix_where_there_is_no_room(lonely, files):
         assert program.mount.read(number, 100, 0) == b"another one, and longer"
 
 
-def test_a_file_that_was_renamed_is_still_the_one_that_is_written(program, files):
+def test_writes_follow_a_renamed_file(program, files):
     files.put("/f", b"")
     with program.open(os.O_WRONLY) as number:
         program.pwrite(number, b"mine", 0)
@@ -233,7 +233,7 @@ def test_a_file_that_was_renamed_is_still_the_one_that_is_written(program, files
     assert (files.get("/f").data, files.get("/g").data) == (b"another one", b"mine")
 
 
-def test_who_changes_what_others_have_changed_is_told(program, files):
+def test_a_conflicting_write_gets_estale(program, files):
     files.put("/f", b"abc")
     with program.open(os.O_RDONLY), program.open(os.O_RDWR) as number:
         program.pwrite(number, b"B", 1)
@@ -249,7 +249,7 @@ def test_who_changes_what_others_have_changed_is_told(program, files):
     assert files.get("/f").data == b"new"
 
 
-def test_what_a_program_has_changed_itself_is_no_change_of_others(program, files):
+def test_own_earlier_write_is_not_a_conflict(program, files):
     files.put("/f", b"abc")
     with program.open(os.O_RDWR) as number:
         program.pwrite(number, b"B", 1)
@@ -277,14 +277,14 @@ def test_an_emptied_file_is_empty_when_it_is_closed(program, files):
     assert program.read() == files.get("/f").data == b""
 
 
-def test_a_time_that_is_set_while_a_file_is_written_stays(program, files):
+def test_mtime_set_during_a_write_is_kept(program, files):
     with program.open(os.O_WRONLY) as number:
         program.pwrite(number, b"copied", 0)
         program.mount.set_mtime(program.at("/f"), 7)
     assert (files.get("/f").data, files.stat("/f").mtime_ns) == (b"copied", 7)
 
 
-def test_the_limits_of_the_files_hold(program, files):
+def test_file_size_limits_are_enforced(program, files):
     files.put("/f", b"x")
     with program.open(os.O_WRONLY) as number:
         program.pwrite(number, b"x", (1 << 20) - 1)
@@ -293,7 +293,7 @@ def test_the_limits_of_the_files_hold(program, files):
     assert files.stat("/f").size == 1 << 20
 
 
-def test_who_opens_many_files_keeps_nobody_from_writing(lonely, files):
+def test_many_open_files_do_not_block_writers(lonely, files):
     budget = Budget(100)
     program = Program(lonely, budget)
     opened = []
@@ -310,7 +310,7 @@ def test_who_opens_many_files_keeps_nobody_from_writing(lonely, files):
     assert (budget.free_bytes, program.mount.backend.reserved_bytes) == (100, 0)
 
 
-def test_a_file_that_is_there_is_not_replaced_if_it_must_not_be(program, files):
+def test_rename_noreplace_keeps_the_existing_file(program, files):
     files.put("/f", b"f")
     files.put("/g", b"g")
     assert refused(lambda: program.mount.rename(program.top, "f", program.top, "g", RENAME_NOREPLACE)) == errno.EEXIST
@@ -318,7 +318,7 @@ def test_a_file_that_is_there_is_not_replaced_if_it_must_not_be(program, files):
     assert files.get("/g").data == b"g"
 
 
-def test_what_lies_there_is_judged_whatever_the_kernel_has_seen_before(program, files):
+def test_permissions_are_checked_despite_kernel_caching(program, files):
     files.make_directory("/d", mode=0o700)
     files.make_directory("/shared", mode=0o777)
     files.put("/d/f", b"secret", mode=0o600)
@@ -357,7 +357,7 @@ def test_what_lies_there_is_judged_whatever_the_kernel_has_seen_before(program, 
     mount.remove(shared, "f", is_directory=False)
 
 
-def test_names_that_are_not_known_here_are_roots_and_give_nobody_rights(program, files):
+def test_unknown_owners_map_to_root_and_grant_no_access(program, files):
     files.put("/f", b"", mode=0o664)
     files.set_rights("/f", owner="nobody-knows-them")
     assert (program.stat("/f").uid, program.stat("/f").mode & 0o777) == (0, 0o660)
@@ -365,7 +365,7 @@ def test_names_that_are_not_known_here_are_roots_and_give_nobody_rights(program,
     assert (program.stat("/f").gid, program.stat("/f").mode & 0o777) == (0, 0o600)
 
 
-def test_without_quorum_changes_are_refused_at_once_and_reading_goes_on(program, lonely, files, monkeypatch):
+def test_without_quorum_writes_fail_at_once_and_reads_continue(program, lonely, files, monkeypatch):
     monkeypatch.setattr(mount_calls, "CONFIRMED_MAX_S", 0.0)
     files.put("/f", b"there")
     mount = program.mount
@@ -398,7 +398,7 @@ def test_without_quorum_changes_are_refused_at_once_and_reading_goes_on(program,
     mount.flush(number)
 
 
-def test_who_reads_is_served_while_others_wait_to_write(lonely, files, monkeypatch):
+def test_readers_are_served_while_writers_wait(lonely, files, monkeypatch):
     files.put("/f", b"there")
     held = []
     monkeypatch.setattr(mount_calls, "CHANGES_MAX", 2)
@@ -421,7 +421,7 @@ def test_who_reads_is_served_while_others_wait_to_write(lonely, files, monkeypat
     assert [entry.path for entry in files.list()] == ["/f", "/first", "/second"]
 
 
-def test_a_store_that_was_restarted_is_found_again(program, lonely, files):
+def test_mount_reconnects_to_a_restarted_store(program, lonely, files):
     program.write(b"before")
     lonely.stop()
     # No store process starts faster.
@@ -440,7 +440,7 @@ def test_a_directory_may_have_thousands_of_files(program, files):
     assert program.names("/many") == [".", "..", *names]
 
 
-def test_of_many_open_directories_the_oldest_are_listed_anew(program, files, monkeypatch):
+def test_oldest_cached_listings_are_evicted_and_reread(program, files, monkeypatch):
     monkeypatch.setattr(mount_requests, "LISTED_MAX", 7)
     requests = mount_requests.Requests(program.mount, lambda: None)
 

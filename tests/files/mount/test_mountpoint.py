@@ -82,7 +82,7 @@ def test_local_files_are_moved_aside_and_named_until_they_are_removed(place, gua
     assert (guard(place), capsys.readouterr().err) == (0, "")
 
 
-def test_a_file_that_is_written_while_the_guard_is_set_is_kept(place, guard, monkeypatch):
+def test_a_file_written_while_the_guard_is_being_set_is_kept(place, guard, monkeypatch):
     protect, late = mountpoint._protect, ["one", "two"]
 
     def write_first(directory):
@@ -107,7 +107,7 @@ def test_another_file_system_is_left_alone(place, guard, capsys):
         mountpoint.unmount(place)
 
 
-def test_the_guard_outlasts_each_end_of_the_mount(place, guard, tmp_path):
+def test_the_guard_persists_however_the_mount_ends(place, guard, tmp_path):
     assert guard(place) == 0
     with LonelyFiles(tmp_path / "store") as store:
         with mounted(store.socket, place):

@@ -26,7 +26,7 @@ class Calls:
 
 @settings(max_examples=40, deadline=None)
 @given(st.lists(st.tuples(st.sampled_from([0, 100, 61_000, 260_000]), st.booleans()), max_size=30), st.integers(0, 99))
-def test_posts_arrive_whole_and_in_order_however_little_the_socket_takes(posts, seed):
+def test_posts_arrive_intact_and_in_order_despite_partial_writes(posts, seed):
     random = Random(seed)
     wanted = [(random.randbytes(size), more) for size, more in posts] + [(b"the last", False)]
     calls, decoder, arrived = Calls(), FrameDecoder(), []

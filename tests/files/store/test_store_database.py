@@ -56,7 +56,7 @@ def reload(path):
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=20)
 @given(st.lists(operations, max_size=15), st.booleans())
-def test_what_was_written_is_there_again(tmp_path_factory, wanted, at_once):
+def test_written_state_is_reloaded(tmp_path_factory, wanted, at_once):
     path = tmp_path_factory.mktemp("files") / "files.sqlite"
     database = Database(path)
     database.load(COPY)
@@ -84,7 +84,7 @@ def test_a_store_that_is_killed_loses_nothing(tmp_path):
     database.close()
 
 
-def test_a_write_that_fails_leaves_what_was_there(tmp_path):
+def test_a_failed_write_keeps_the_previous_state(tmp_path):
     database = Database(tmp_path / "files.sqlite")
     database.load(COPY)
     state = begin(database)
@@ -102,7 +102,7 @@ def test_a_write_that_fails_leaves_what_was_there(tmp_path):
     assert loaded.promised == 4
 
 
-def test_a_full_disk_is_an_error_that_ends(tmp_path):
+def test_a_full_disk_is_a_recoverable_error(tmp_path):
     database = Database(tmp_path / "files.sqlite")
     database.load(COPY)
     state = begin(database)
@@ -121,7 +121,7 @@ def test_a_full_disk_is_an_error_that_ends(tmp_path):
 
 @settings(max_examples=25, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.integers(0, 10**6), st.binary(min_size=1, max_size=40))
-def test_a_damaged_file_is_told_and_never_served(tmp_path, place, damage):
+def test_a_damaged_file_is_reported_and_never_served(tmp_path, place, damage):
     path = tmp_path / "whole.sqlite"
     if not path.exists():
         database = Database(path)
@@ -146,7 +146,7 @@ def test_a_damaged_file_is_told_and_never_served(tmp_path, place, damage):
     assert found == (tmp_path / "digest").read_bytes()
 
 
-def test_no_second_store_uses_it(tmp_path):
+def test_a_second_store_cannot_open_the_database(tmp_path):
     first = Database(tmp_path / "files.sqlite")
     with pytest.raises(MachineError, match="in use by another totemd-files"):
         Database(tmp_path / "files.sqlite")
@@ -200,7 +200,7 @@ def test_older_versions_do_not_fill_a_small_disk(tmp_path, monkeypatch):
     database.close()
 
 
-def test_a_version_in_between_is_kept_though_the_disk_was_slow(tmp_path):
+def test_an_intermediate_version_is_kept_on_a_slow_disk(tmp_path):
     database = Database(tmp_path / "files.sqlite")
     database.load(COPY)
     state = begin(database)
@@ -210,7 +210,7 @@ def test_a_version_in_between_is_kept_though_the_disk_was_slow(tmp_path):
     database.close()
 
 
-def test_what_is_too_old_is_counted_once(tmp_path, monkeypatch):
+def test_pruning_computes_the_total_size_once(tmp_path, monkeypatch):
     """All copies do it at the same time, and changes wait for it."""
     database = Database(tmp_path / "files.sqlite")
     database.load(COPY)

@@ -106,7 +106,7 @@ def small(monkeypatch):
 
 
 @pytest.mark.parametrize("is_roomy", [True, False])
-def test_the_journal_takes_its_room_where_there_is_much_and_keeps_what_it_has(tmp_path, monkeypatch, is_roomy):
+def test_the_journal_preallocates_only_with_enough_free_space(tmp_path, monkeypatch, is_roomy):
     async def write():
         async with writing(tmp_path / "a") as writer:
             await writer.begin()
@@ -125,7 +125,7 @@ def test_the_journal_takes_its_room_where_there_is_much_and_keeps_what_it_has(tm
     assert facts(loaded(image).state) == written
 
 
-def test_what_was_written_is_there_whenever_it_ends(tmp_path, small):
+def test_written_state_survives_a_crash_at_any_point(tmp_path, small):
     async def write():
         async with writing(tmp_path / "a") as writer:
             await writer.begin()
@@ -141,7 +141,7 @@ def test_what_was_written_is_there_whenever_it_ends(tmp_path, small):
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=8)
 @given(wanted=st.lists(operations, min_size=1, max_size=15), lost=st.integers(0, 10**6))
-def test_a_write_that_the_machines_end_cuts_short_is_there_or_not(tmp_path_factory, wanted, lost):
+def test_a_write_interrupted_by_power_loss_is_atomic(tmp_path_factory, wanted, lost):
     directory = tmp_path_factory.mktemp("files") / "a"
 
     async def write():
@@ -163,7 +163,7 @@ def test_a_write_that_the_machines_end_cuts_short_is_there_or_not(tmp_path_facto
     trio.run(write)
 
 
-def test_older_versions_are_those_of_all_changes(tmp_path):
+def test_old_versions_include_every_change(tmp_path):
     async def write():
         async with writing(tmp_path / "a") as writer:
             await writer.begin()
@@ -179,7 +179,7 @@ def test_older_versions_are_those_of_all_changes(tmp_path):
     trio.run(write)
 
 
-def test_a_disk_that_refuses_is_told_and_tried_again(tmp_path, monkeypatch):
+def test_a_disk_error_is_reported_and_retried(tmp_path, monkeypatch):
     """The journal has no room, and then the database neither."""
     full = OSError(errno.ENOSPC, "No space left on device")
     refusing = []
@@ -215,7 +215,7 @@ def test_a_disk_that_refuses_is_told_and_tried_again(tmp_path, monkeypatch):
     trio.run(work)
 
 
-def test_a_store_begins_while_its_database_takes_nothing(tmp_path, small, monkeypatch):
+def test_a_store_starts_while_its_database_is_unwritable(tmp_path, small, monkeypatch):
     """And whenever it ends then, what the journal has is enough."""
 
     def refuse(*_):
@@ -243,7 +243,7 @@ def test_a_store_begins_while_its_database_takes_nothing(tmp_path, small, monkey
     trio.run(write)
 
 
-def test_a_new_database_takes_nothing_of_another_ones_journal(tmp_path):
+def test_a_new_database_ignores_the_journal_of_another(tmp_path):
     async def write():
         async with writing(tmp_path / "a") as writer:
             await writer.begin()
@@ -276,7 +276,7 @@ def test_a_journal_of_earlier_versions_is_read(tmp_path):
     assert facts(loaded(image).state) == wanted
 
 
-def test_a_copy_with_the_digests_of_format_2_is_taken_over(tmp_path, monkeypatch):
+def test_a_replica_with_format_2_digests_is_migrated(tmp_path, monkeypatch):
     async def write(directory):
         async with writing(directory) as writer:
             if not writer.state.version:
@@ -300,7 +300,7 @@ def test_a_copy_with_the_digests_of_format_2_is_taken_over(tmp_path, monkeypatch
         loaded(image)
 
 
-def test_a_journal_that_lacks_something_is_told(tmp_path):
+def test_a_gap_in_the_journal_is_reported(tmp_path):
     async def write():
         async with writing(tmp_path / "a") as writer:
             await writer.begin()
@@ -357,7 +357,7 @@ def test_a_damaged_byte_loses_nothing_silently_but_the_last_batch(tmp_path_facto
     shutil.rmtree(image)
 
 
-def test_a_file_system_that_writes_first_keeps_a_thread_waiting_and_not_the_store(tmp_path, monkeypatch):
+def test_blocking_writes_wait_in_a_thread_not_in_the_store(tmp_path, monkeypatch):
     begin, begun = KernelWrites.begin, []
 
     def slowly(self, *arguments):
@@ -379,7 +379,7 @@ def test_a_file_system_that_writes_first_keeps_a_thread_waiting_and_not_the_stor
     assert facts(loaded(tmp_path / "a").state) == wanted
 
 
-def test_a_start_leaves_the_processor_to_others(tmp_path, monkeypatch):
+def test_startup_runs_at_a_lower_cpu_priority(tmp_path, monkeypatch):
     load, priorities = Database.load, []
 
     def watched(self, new_copy):

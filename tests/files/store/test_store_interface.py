@@ -84,7 +84,7 @@ def arguments_of(words):
     return [(name, not mark) for name, mark in re.findall(r"(\w+)(\??)", words)]
 
 
-def test_the_chapter_has_all_requests_and_steps():
+def test_docs_list_all_requests_and_steps():
     table = {name: request.arguments for name, request in REQUESTS.items()}
     for written, known in ((rows("request"), table), (rows("do"), STEP_ARGUMENTS)):
         assert {name: arguments_of(words) for name, words in written.items()} == {
@@ -133,7 +133,7 @@ def answer_to(client, name, arguments):
 @settings(max_examples=200, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(name=st.sampled_from(sorted(REQUESTS)), arguments=st.dictionaries(words, values | usual, max_size=4))
 @example(name="files_barrier", arguments={"timeout_s": -10})
-def test_nonsense_gets_an_answer_and_harms_nobody(files, name, arguments):
+def test_garbage_gets_an_error_reply_and_does_no_harm(files, name, arguments):
     arguments.pop("wait_s", None)
     assert answer_to(files, name, arguments) in ("", "bad_request", *ERRNOS)
     assert files.status()["writable"]
@@ -152,7 +152,7 @@ def test_a_frame_that_is_no_request_is_answered(lonely, frame):
     assert reply.error.code == "bad_request"
 
 
-def test_who_speaks_something_else_is_told_so_and_let_go(lonely, files):
+def test_another_protocol_is_rejected_and_disconnected(lonely, files):
     with socket.socket(socket.AF_UNIX) as stranger:
         stranger.connect(str(lonely.socket))
         stranger.sendall(b"GET / HTTP/1.1\r\n\r\n")
@@ -178,7 +178,7 @@ steps = st.one_of(
 
 @settings(max_examples=500)
 @given(steps, st.sampled_from([USER, Caller("root", ("root",))]))
-def test_what_is_accepted_all_copies_understand(given, caller):
+def test_accepted_changes_decode_on_all_replicas(given, caller):
     try:
         change = Change((step_from(given, 1),), caller)
     except BadRequest:
@@ -186,7 +186,7 @@ def test_what_is_accepted_all_copies_understand(given, caller):
     assert decode_operation(checked_operation(change)[0]) == change
 
 
-def test_a_fault_of_ours_ends_one_connection_and_is_told(lonely, files, monkeypatch):
+def test_an_internal_error_closes_one_connection_and_is_logged(lonely, files, monkeypatch):
     monkeypatch.setattr(interface, "entry_map", lambda *_: 1 / 0)
     files.put("/a", b"")
     with pytest.raises(TotemdClientError):
@@ -196,7 +196,7 @@ def test_a_fault_of_ours_ends_one_connection_and_is_told(lonely, files, monkeypa
     assert [severity for severity, text in lonely.said if "ZeroDivisionError" in text] == ["error"]
 
 
-def test_a_fault_in_who_follows_changes_ends_no_store(lonely, files):
+def test_an_error_in_a_watcher_does_not_stop_the_store(lonely, files):
     lonely.store.followers.append(lambda _: 1 / 0)
     files.put("/a", b"")
     assert files.stat("/a").size == 0
@@ -206,7 +206,7 @@ def test_a_fault_in_who_follows_changes_ends_no_store(lonely, files):
 # Programs that do not read
 
 
-def test_who_does_not_read_gets_everything_later_and_holds_up_nobody(lonely, files):
+def test_a_slow_reader_gets_all_replies_and_blocks_nobody(lonely, files):
     content = bytes(1024 * 1024)
     files.put("/large", content)
     idle = connect(lonely)
@@ -219,7 +219,7 @@ def test_who_does_not_read_gets_everything_later_and_holds_up_nobody(lonely, fil
     assert all(reply.value["data"] == content for reply in idle._replies.values())
 
 
-def test_nonsense_behind_requests_does_not_spoil_their_answers(lonely, files):
+def test_trailing_garbage_does_not_corrupt_earlier_replies(lonely, files):
     files.put("/large", bytes(1024 * 1024))
     client = connect(lonely)
     frames = [client._protocol.request(Request("files_get", {"path": "/large"}, None))[1] for _ in range(10)]
@@ -230,7 +230,7 @@ def test_nonsense_behind_requests_does_not_spoil_their_answers(lonely, files):
     assert not [text for severity, text in lonely.said if severity == "error"]
 
 
-def test_who_does_not_take_events_is_told_to_read_anew(lonely, files, monkeypatch):
+def test_a_watcher_that_falls_behind_is_told_to_reread(lonely, files, monkeypatch):
     monkeypatch.setattr(outbox, "EVENTS_BYTES_MAX", 2000)
     waiting = outbox.Outbox()
     versions = count(1)
@@ -255,7 +255,7 @@ def begin(client, name, /, **arguments):
     return ident
 
 
-def test_what_an_ordinary_user_has_waiting_is_little(lonely, files, as_user):
+def test_pending_requests_of_an_ordinary_user_are_bounded(lonely, files, as_user):
     files.put("/a", b"", mode=0o666)
     files.set_rights("/a", owner="alice")
     client = connect(lonely)
@@ -265,7 +265,7 @@ def test_what_an_ordinary_user_has_waiting_is_little(lonely, files, as_user):
     assert list(client._replies) == asked
 
 
-def test_a_daemon_that_hangs_is_given_no_more(lonely, files):
+def test_a_hung_daemon_is_sent_no_more_changes(lonely, files):
     content, taken, has_all = b"content" * 300, [], threading.Event()
 
     def hang(_connection, _ident, arguments):
@@ -292,7 +292,7 @@ names = st.text("ab-.0é", min_size=1, max_size=3).filter(lambda name: name.stri
 
 @settings(max_examples=30, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(paths=st.sets(st.lists(names, min_size=1, max_size=4).map(tuple), max_size=12), size=st.integers(1, 5))
-def test_a_list_in_parts_is_the_whole_list(files, paths, size):
+def test_a_paginated_list_is_complete(files, paths, size):
     directories = sorted({path[:depth] for path in paths for depth in range(1, len(path) + 1)})
     wanted = ["/" + "/".join(path) for path in directories]
     if wanted:
@@ -305,7 +305,7 @@ def test_a_list_in_parts_is_the_whole_list(files, paths, size):
         files.remove(entry.path, whole=True)
 
 
-def test_all_files_are_copied_as_they_were_at_one_moment(files, monkeypatch):
+def test_export_is_a_consistent_snapshot(files, monkeypatch):
     monkeypatch.setattr(interface, "PART_BYTES", 1)
     files.change(
         [
@@ -381,7 +381,7 @@ def test_ordinary_users_do_not_learn_what_they_may_not_see(files, as_user):
         assert refused(as_user, name, **needed).code == "access"
 
 
-def test_root_alone_changes_files_for_others(files, as_user):
+def test_only_root_may_act_for_other_users(files, as_user):
     files.make_directory("/shared", mode=0o777)
     files.put("/secret", b"")
     for_bob = {"caller": ["bob", "staff", "web"]}
@@ -393,7 +393,7 @@ def test_root_alone_changes_files_for_others(files, as_user):
     assert refused(as_user, "files_change", steps=taken, caller=["root", "root"]).code == "access"
 
 
-def test_ordinary_users_are_told_of_what_they_may_see(files, as_user):
+def test_ordinary_users_get_events_only_for_visible_paths(files, as_user):
     files.make_directory("/secret", mode=0o700)
     files.make_directory("/open")
     with as_user.watch("/") as all_, as_user.watch("/secret/x") as secret:
@@ -441,7 +441,7 @@ def test_one_user_cannot_take_all_locks(files, as_user, monkeypatch):
     assert ask(files, "lock_acquire", name="alice/3", lease_ms=3600000)["token"]
 
 
-def test_one_user_cannot_have_all_changes_told(lonely, as_user, monkeypatch):
+def test_one_user_cannot_take_all_watches(lonely, as_user, monkeypatch):
     monkeypatch.setattr(interface, "USER_SUBSCRIPTIONS_MAX", 2)
     others = [connect(lonely), connect(lonely)]
     for client in others:
@@ -462,7 +462,7 @@ def test_one_user_cannot_take_all_connections(lonely, files, as_user, monkeypatc
     assert ask(others[0], "files_status")["writable"]
 
 
-def test_secrets_are_there_in_sealed_rings_alone(files, tmp_path):
+def test_secrets_require_an_encrypted_ring(files, tmp_path):
     with pytest.raises(Refused, match=r"set totem\.secauth"):
         files.make_directory("/private")
     (tmp_path / "sealed").mkdir()
@@ -472,7 +472,7 @@ def test_secrets_are_there_in_sealed_rings_alone(files, tmp_path):
         assert sealed.stat("/private/key").mode == 0o600
 
 
-def test_changes_beyond_the_limits_are_refused_in_plain_words(files):
+def test_changes_over_the_limits_get_a_clear_error(files):
     with pytest.raises(Refused, match="at most 1000 steps, not 1001"):
         files.change([{"do": "directory", "path": f"/d{number}"} for number in range(1001)])
     with pytest.raises(Refused, match=r"too large: at most 1114112 bytes"):
@@ -480,14 +480,14 @@ def test_changes_beyond_the_limits_are_refused_in_plain_words(files):
     assert files.list() == ()
 
 
-def test_a_hash_alone_seals_nothing(tmp_path):
+def test_a_hash_alone_does_not_count_as_encryption(tmp_path):
     lonely = LonelyFiles(tmp_path)
     lonely.daemon.on("status", {**STATUS, "configuration": sealed_by("sha256 alone")})
     with lonely, open_files(lonely.socket) as files, pytest.raises(Refused, match="crypto_cipher"):
         files.make_directory("/private")
 
 
-def test_nodes_that_were_only_seen_at_some_time_are_not_listed(tmp_path):
+def test_formerly_seen_nodes_are_not_listed(tmp_path):
     lonely = LonelyFiles(tmp_path)
     seen = {**NODES["nodes"][1], "name": None, "address": None}
     lonely.daemon.on("nodes", {"nodes": [NODES["nodes"][0], seen]})
@@ -498,7 +498,7 @@ def test_nodes_that_were_only_seen_at_some_time_are_not_listed(tmp_path):
 # Watching
 
 
-def test_a_watch_tells_what_concerns_it(files):
+def test_a_watch_reports_only_matching_paths(files):
     files.make_directory("/web")
     with files.watch("/web/conf") as changes:
         files.put("/other", b"")
@@ -525,7 +525,7 @@ def test_a_watch_from_a_version_on_misses_nothing(files, lonely):
         assert changes.next_change(30).what == "all"
 
 
-def test_of_a_large_change_many_are_told_at_once(files, monkeypatch):
+def test_a_large_change_is_reported_as_one_event(files, monkeypatch):
     monkeypatch.setattr(watching, "TELLS_MAX", 2)
     with files.watch() as changes:
         files.change([{"do": "put", "path": path, "data": b""} for path in ("/a", "/b")])
@@ -547,7 +547,7 @@ def test_a_subscription_can_end(lonely, files):
 # Ends
 
 
-def test_what_a_program_waited_for_is_not_given_to_it_when_it_is_gone(lonely, files):
+def test_a_lock_is_not_granted_to_a_disconnected_waiter(lonely, files):
     with files.lock("web", lease_s=3600):
         gone = connect(lonely)
         _, frame = gone._protocol.request(
@@ -563,7 +563,7 @@ def test_what_a_program_waited_for_is_not_given_to_it_when_it_is_gone(lonely, fi
         pass
 
 
-def test_who_has_waited_has_a_lock_when_the_others_agree(lonely, files):
+def test_a_waiter_gets_the_lock_once_the_replicas_agree(lonely, files):
     token = ask(files, "lock_acquire", name="web", lease_ms=3600000)["token"]
     waits = connect(lonely)
     ident = begin(waits, "lock_acquire", name="web", lease_ms=3600000, wait_s=60)
@@ -575,7 +575,7 @@ def test_who_has_waited_has_a_lock_when_the_others_agree(lonely, files):
     assert (lock.token, lock.renewals) == (waits._replies[ident].value["token"], 1)
 
 
-def test_a_lock_of_which_nobody_knows_whether_it_came_is_given_back(lonely, files, monkeypatch):
+def test_a_lock_with_an_unknown_outcome_is_released(lonely, files, monkeypatch):
     do = lonely.store.do
 
     async def unsure(operation, timeout_s):
@@ -589,7 +589,7 @@ def test_a_lock_of_which_nobody_knows_whether_it_came_is_given_back(lonely, file
     assert files.locks() == ()
 
 
-def test_a_lock_is_not_given_back_with_an_earlier_attempt_to_have_it(lonely, files, monkeypatch):
+def test_cleanup_of_an_earlier_attempt_does_not_release_the_lock(lonely, files, monkeypatch):
     monkeypatch.setattr(lock_requests, "GIVE_UP_AGAIN_S", 0.01)
     do, asked = lonely.store.do, []
 
@@ -608,7 +608,7 @@ def test_a_lock_is_not_given_back_with_an_earlier_attempt_to_have_it(lonely, fil
     assert [lock.token for lock in files.locks()] == [token]
 
 
-def test_a_change_whose_program_has_ended_is_done_all_the_same(lonely, files):
+def test_a_change_completes_after_its_client_disconnects(lonely, files):
     gone = connect(lonely)
     steps = [{"do": "put", "path": "/a", "data": b""}]
     with files.watch() as changes:
@@ -617,7 +617,7 @@ def test_a_change_whose_program_has_ended_is_done_all_the_same(lonely, files):
         assert changes.next_change(30).path == "/a"
 
 
-def test_programs_are_told_that_the_store_ends(lonely):
+def test_clients_are_notified_when_the_store_stops(lonely):
     client = connect(lonely)
     lonely.stop()
     with pytest.raises(CutOff, match="totemd-files is stopping"):
@@ -636,7 +636,7 @@ def test_without_quorum_changes_are_refused_and_files_are_read(lonely, files):
     assert files.get("/a").data == b"x"
 
 
-def test_what_became_of_a_change(files, lonely):
+def test_outcome_of_a_change_can_be_queried(files, lonely):
     answer = ask(files, "files_change", steps=[{"do": "put", "path": "/a", "data": b""}])
     assert files.outcome(answer["name"]).state == "done"
     assert files.outcome(answer["name"]).version == answer["version"]
@@ -648,7 +648,7 @@ def test_what_became_of_a_change(files, lonely):
     assert refused(files, "files_outcome", name="x").code == "bad_request"
 
 
-def test_what_became_of_the_first_change_is_forgotten_as_well(files, monkeypatch):
+def test_outcome_of_the_first_change_expires_too(files, monkeypatch):
     monkeypatch.setattr(state, "OUTCOMES_MAX", 3)
     steps = [{"do": "put", "path": "/a", "data": b""}]
     names = [ask(files, "files_change", steps=steps)["name"] for _ in range(3)]
@@ -657,7 +657,7 @@ def test_what_became_of_the_first_change_is_forgotten_as_well(files, monkeypatch
     assert files.outcome(names[2]).state == "done"
 
 
-def test_the_other_end_is_named(tmp_path):
+def test_connection_errors_name_totemd_files(tmp_path):
     with pytest.raises(TotemdClientError, match=r"no totemd-files at .*: there is no such socket\. Start totemd-files"):
         open_files(tmp_path / "none")
     assert issubclass(ProtocolError, TotemdClientError)

@@ -11,7 +11,7 @@ HEADERS = {"x86_64": "x86_64-linux-gnu/asm/unistd_64.h", "aarch64": "asm-generic
 
 
 @pytest.mark.parametrize("machine", _CALLS)
-def test_they_are_those_of_the_kernels_headers(machine):
+def test_syscall_numbers_match_the_kernel_headers(machine):
     header = Path("/usr/include") / HEADERS[machine]
     if not header.exists():
         pytest.skip(f"there is no {header}")

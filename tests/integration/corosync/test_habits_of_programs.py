@@ -57,7 +57,7 @@ def programs(node: Node, directory: Path, count: int, *arguments: object) -> Ite
 @pytest.mark.parametrize(
     ("members", "arguments"), [(1, ("threads", 1500)), (3, ("between", 40, 3)), (1, ("pause", 60))], ids=str
 )
-def test_who_goes_on_reading_gets_everything(
+def test_a_client_that_keeps_reading_gets_everything(
     make_lab: LabMaker, tmp_path: Path, members: int, arguments: tuple[object, ...]
 ) -> None:
     node = lone_node(make_lab)

@@ -46,7 +46,7 @@ def test_both_daemons_give_the_same(node: Node, make_lab: LabMaker, scenario: st
 
 
 @pytest.mark.parametrize("kinds", ["CT", "TT", "CTT"])
-def test_members_on_nodes_of_both_kinds_have_one_history(make_lab: LabMaker, tmp_path: Path, kinds: str) -> None:
+def test_members_on_corosync_and_totemd_see_one_history(make_lab: LabMaker, tmp_path: Path, kinds: str) -> None:
     lab = make_lab(kinds)
     lab.start()
     lab.wait_formed()

@@ -132,7 +132,7 @@ def test_crash_and_immediate_restart(make_lab: LabMaker, libcpg_program: Path) -
 
 
 @again_when_a_real_node_aborts
-def test_either_daemon_goes_on_with_the_ring_number_of_the_other(make_lab: LabMaker) -> None:
+def test_either_daemon_continues_from_the_ring_number_of_the_other(make_lab: LabMaker) -> None:
     lab = make_lab("TTT", QUICK)
     lab.start()
     numbers = [ring_number(lab)]

@@ -68,7 +68,7 @@ def test_two_node_with_three_nodes_makes_all_wait(make_lab: LabMaker) -> None:
 
 
 @again_when_a_real_node_aborts
-def test_a_node_that_breaks_ties_is_taken_out(make_lab: LabMaker) -> None:
+def test_the_tie_breaker_node_is_removed(make_lab: LabMaker) -> None:
     ring = settings(auto_tie_breaker="1", auto_tie_breaker_node="1 2", wait_for_all="1")
     lab = make_lab("TCTC", ring)
     lab.start()
@@ -113,7 +113,7 @@ def test_a_quorum_device_loses_a_vote(make_lab: LabMaker) -> None:
         ({"two_node": "1"}, "quorum.two_node", "3 2Node Quorate WaitForAll"),
     ],
 )
-def test_a_file_that_no_daemon_starts_with_is_taken_as_by_corosync(
+def test_reload_of_an_unstartable_file_behaves_like_corosync(
     make_lab: LabMaker, options: dict[str, str], said: str, verdict: str
 ) -> None:
     ring = settings(**options)
@@ -127,7 +127,7 @@ def test_a_file_that_no_daemon_starts_with_is_taken_as_by_corosync(
     assert wait_until(lambda: f"{said}: cannot be used together" in lab.node(2).log_text(), 5), lab.describe()
 
 
-def test_a_running_node_is_not_thrown_out_by_another_id(make_lab: LabMaker) -> None:
+def test_a_running_node_is_not_evicted_by_an_id_change(make_lab: LabMaker) -> None:
     ring = settings()
     lab = make_lab("TT", ring)
     one, two = lab.nodes
@@ -153,7 +153,7 @@ def test_a_running_node_is_not_thrown_out_by_another_id(make_lab: LabMaker) -> N
 
 
 @again_when_a_real_node_aborts
-def test_what_all_nodes_must_change_at_once_waits_and_the_rest_is_taken(make_lab: LabMaker) -> None:
+def test_reload_defers_cluster_wide_keys_and_applies_the_rest(make_lab: LabMaker) -> None:
     ring = settings()
     lab = make_lab("TC", ring)
     ours = lab.node(1)
@@ -179,7 +179,7 @@ def test_what_all_nodes_must_change_at_once_waits_and_the_rest_is_taken(make_lab
 
 
 @again_when_a_real_node_aborts
-def test_a_reload_names_who_did_not_take_its_file(make_lab: LabMaker) -> None:
+def test_a_reload_names_nodes_that_rejected_their_file(make_lab: LabMaker) -> None:
     lab = make_lab("TTC", settings())
     one, two, _ = lab.nodes
     assert isinstance(one, TotemdNode)

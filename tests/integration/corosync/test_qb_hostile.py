@@ -44,7 +44,7 @@ def nothing_left(node: Node, descriptors_before: int) -> bool:
     return wait_until(lambda: shared_memory(node) == [] and descriptors(node) <= descriptors_before, PATIENCE_S)
 
 
-def test_crowds_and_crashes_leave_nothing(make_lab: LabMaker) -> None:
+def test_many_or_crashing_clients_leak_nothing(make_lab: LabMaker) -> None:
     node = lone_node(make_lab).node(1)
     before = descriptors(node)
     client(node, "connect", 450)
@@ -67,7 +67,7 @@ def test_hostile_clients_harm_nobody_else(make_lab: LabMaker) -> None:
     assert "was disconnected: a request of 4294967295 bytes" in node.log_text()
 
 
-def test_daemon_sweeps_what_a_killed_one_has_left(make_lab: LabMaker) -> None:
+def test_daemon_cleans_up_shared_memory_of_a_killed_daemon(make_lab: LabMaker) -> None:
     lab = lone_node(make_lab)
     node = lab.node(1)
     honest = subprocess.Popen(
@@ -87,7 +87,7 @@ def test_daemon_sweeps_what_a_killed_one_has_left(make_lab: LabMaker) -> None:
     assert sorted(shared_memory(node)) == ["other", "qb-1-2-3-ours", "qb-999999999-1-1-foreign"]
 
 
-def test_names_that_are_taken_are_left_alone(make_lab: LabMaker) -> None:
+def test_socket_names_in_use_are_left_alone(make_lab: LabMaker) -> None:
     lab = make_lab("T", RingSettings(token_ms=800, token_coefficient_ms=0))
     node = lab.node(1)
     holder = subprocess.Popen(
@@ -114,7 +114,7 @@ def test_other_users_are_let_in_by_file_or_key(make_lab: LabMaker) -> None:
     assert wait_until(lambda: shared_memory(node) == [], PATIENCE_S)
 
 
-def test_clients_come_too_early(make_lab: LabMaker) -> None:
+def test_clients_connect_before_the_first_synchronization(make_lab: LabMaker) -> None:
     """Until the first synchronization there is nothing to be told."""
     lab = make_lab("T", RingSettings(token_ms=800, token_coefficient_ms=0))
     node = lab.node(1)
@@ -165,7 +165,7 @@ def test_nothing_is_lost_while_the_ring_changes(make_lab: LabMaker) -> None:
     assert (sender.returncode, errors) == (0, "")
 
 
-def test_daemon_that_is_told_not_to_serve_libraries(make_lab: LabMaker) -> None:
+def test_libqb_ipc_can_be_disabled(make_lab: LabMaker) -> None:
     lab = make_lab("T", RingSettings(token_ms=800, token_coefficient_ms=0))
     node = lab.node(1)
     node.conf.write_text(node.conf.read_text() + "system {\n  qb_ipc: no\n}\n")

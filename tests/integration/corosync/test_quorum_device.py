@@ -191,7 +191,7 @@ def with_devices(lab: Lab, stack: ExitStack, directory: Path) -> list[Qdevice]:
 @pytest.mark.slow
 @pytest.mark.qdevice
 @pytest.mark.parametrize("kinds", ["TT", "CT"])
-def test_corosyncs_own_device_decides_a_tie(make_lab: LabMaker, devices: ExitStack, tmp_path: Path, kinds: str) -> None:
+def test_corosync_qdevice_breaks_a_tie(make_lab: LabMaker, devices: ExitStack, tmp_path: Path, kinds: str) -> None:
     @again_when_a_real_node_aborts
     def script(make_lab: LabMaker) -> None:
         devices.close()

@@ -10,7 +10,7 @@ from totemd_lab.upstream import ABORT, ATTEMPTS, again_when_a_real_node_aborts
 
 
 @pytest.mark.parametrize(("log", "plays"), [(f"corosync: Assertion `range < {ABORT}.", ATTEMPTS), ("fine", 1)])
-def test_played_again_only_after_an_abort(log: str, plays: int) -> None:
+def test_a_test_is_retried_only_after_a_corosync_abort(log: str, plays: int) -> None:
     played = []
 
     def make_lab(kinds: str, settings: Any = None) -> Any:

@@ -145,7 +145,7 @@ def talk(nodes: list[Machine], text: bytes) -> None:
 
 
 @pytest.mark.parametrize("transport", ["knet", "udpu"])
-def test_a_ring_by_hand_becomes_a_managed_cluster(machines: Machines, transport: str) -> None:
+def test_a_manually_configured_ring_becomes_a_managed_cluster(machines: Machines, transport: str) -> None:
     nodes = ring_by_hand(machines, transport)
     talk(nodes, b"before ")
     first = begin(nodes[0], "--yes")
@@ -170,7 +170,7 @@ def test_a_ring_by_hand_becomes_a_managed_cluster(machines: Machines, transport:
     assert "have changed since" in nodes[0].run("adopt", "--undo", "--yes", *nodes[0].files, status=1)
 
 
-def test_who_is_interrupted_comes_after_the_others(machines: Machines) -> None:
+def test_an_interrupted_node_finishes_adoption_later(machines: Machines) -> None:
     hake, ling, tope = nodes = ring_by_hand(machines, "knet")
     first = Asked(hake)
     # Interrupted before all are ready: it is waited for.
@@ -199,7 +199,7 @@ def test_who_is_interrupted_comes_after_the_others(machines: Machines) -> None:
     talk(nodes, b"all ")
 
 
-def test_the_way_back(machines: Machines) -> None:
+def test_adoption_can_be_undone(machines: Machines) -> None:
     nodes = ring_by_hand(machines, "udpu")
     files = [machine.config.read_bytes() for machine in nodes]
     first = begin(nodes[0], "--yes")
@@ -218,7 +218,7 @@ def test_the_way_back(machines: Machines) -> None:
     assert not any(machine.key.exists() for machine in nodes)
 
 
-def test_what_is_refused_changes_nothing(machines: Machines) -> None:
+def test_a_rejected_adoption_changes_nothing(machines: Machines) -> None:
     hake, ling, tope = nodes = ring_by_hand(machines, "udpu")
     before = [machine.config.read_bytes() for machine in nodes]
     assert "no other node of this ring is leading" in end(begin(ling, code_of(bytes(16))), 1)["error"]

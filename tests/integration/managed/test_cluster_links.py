@@ -30,7 +30,7 @@ def all_up(machine: Machine, networks: int, nodes: int) -> bool:
     return all(len(network["nodes"]) == nodes and all(node["up"] for node in network["nodes"]) for network in found)
 
 
-def test_networks_come_and_go_while_the_cluster_runs(machines: Machines) -> None:
+def test_links_are_added_and_removed_while_the_cluster_runs(machines: Machines) -> None:
     hake, ling, tope = [machines.add(name, number) for number, name in enumerate(("hake", "ling", "tope"), 1)]
     machines.create(hake, "--link", further(hake), token_ms=3000)
     # Where its own address is not plain it is asked for, and nothing is left of the try.

@@ -60,7 +60,7 @@ def no_ring_formed(machines: list[Machine], logged_before: list[int]) -> None:
         assert " formed: " not in news or "the token was lost" in news, news
 
 
-def test_the_life_of_a_cluster(machines: Machines) -> None:
+def test_cluster_lifecycle(machines: Machines) -> None:
     hake, ling = machines.add("hake", 1), machines.add("ling", 2)
     machines.create(hake, token_ms=2000)
     first = ticket(hake)
@@ -199,7 +199,7 @@ def test_the_last_node_cannot_leave(one: Machines) -> None:
     assert hake.is_settled(1)
 
 
-def test_tickets_that_are_not_right(one: Machines) -> None:
+def test_invalid_tickets(one: Machines) -> None:
     hake, ling = one.all["hake"], one.add("rudd", 2)
     right = parse_ticket(ticket(hake))
     before = unmoved([hake])
@@ -250,7 +250,7 @@ def test_r07_duplicates(one: Machines) -> None:
     assert unmoved([hake]) == before
 
 
-def test_a_way_that_is_blocked_is_named(one: Machines) -> None:
+def test_a_blocked_network_path_is_reported(one: Machines) -> None:
     """The joiner's port is taken, as by a daemon that runs there: nothing can be proven, and nothing is changed."""
     hake, ling = one.all["hake"], one.add("cod", 2)
     before = unmoved([hake])
@@ -260,7 +260,7 @@ def test_a_way_that_is_blocked_is_named(one: Machines) -> None:
     assert unmoved([hake]) == before
 
 
-def test_what_create_refuses_and_shows(tmp_path: Path) -> None:
+def test_create_rejects_bad_input_and_supports_a_dry_run(tmp_path: Path) -> None:
     machine = Machine(tmp_path, "hake", 1)
     options = ["--address", "127.0.0.1", *machine.files]
     assert "has 17 characters; at most 15" in machine.run("create", "YOUR-CLUSTER-NAME", *options, status=1)
@@ -276,7 +276,7 @@ def test_what_create_refuses_and_shows(tmp_path: Path) -> None:
     assert "is already a node" in machine.run("create", "sea", *options, status=1)
 
 
-def test_strangers_at_the_door_cost_nothing(one: Machines) -> None:
+def test_bad_clients_on_the_join_port_do_not_block_a_join(one: Machines) -> None:
     """Slow, silent, huge and senseless clients, plain and in TLS: they are cut off, and a node joins meanwhile."""
     hake, ling = one.all["hake"], one.add("ling", 2)
     text = ticket(hake)
@@ -313,7 +313,7 @@ def keys_of(machine: Machine) -> set[bytes]:
     return {key.secret for key in KeyRing.parse(machine.key.read_bytes()).all()}
 
 
-def test_nobody_gets_a_key_from_before_its_time(machines: Machines) -> None:
+def test_a_node_never_gets_a_key_from_before_it_joined(machines: Machines) -> None:
     """Neither right after a change of keys, nor with the next one, nor by catching up with one that it missed."""
     hake, ling, tope = (machines.add(name, number) for number, name in enumerate(("hake", "ling", "tope"), 1))
     machines.create(hake, token_ms=2000)
@@ -338,7 +338,7 @@ def test_nobody_gets_a_key_from_before_its_time(machines: Machines) -> None:
     assert before < keys_of(tope)
 
 
-def test_who_breaks_off_its_join_is_left_without_a_key(machines: Machines) -> None:
+def test_an_aborted_join_leaves_the_joiner_without_a_valid_key(machines: Machines) -> None:
     hake = machines.add("hake", 1)
     machines.create(hake, token_ms=2000)
     text = ticket(hake)
@@ -365,7 +365,7 @@ def test_who_breaks_off_its_join_is_left_without_a_key(machines: Machines) -> No
     settled([hake, ling])
 
 
-def test_nobody_comes_in_who_did_not_hear_the_members(one: Machines) -> None:
+def test_a_joiner_must_prove_that_it_reached_the_members(one: Machines) -> None:
     hake = one.all["hake"]
     before = unmoved([hake])
     known = parse_ticket(ticket(hake))
@@ -377,7 +377,7 @@ def test_nobody_comes_in_who_did_not_hear_the_members(one: Machines) -> None:
     assert unmoved([hake]) == before
 
 
-def test_the_join_of_another_node_is_nobody_elses(machines: Machines) -> None:
+def test_a_join_cannot_be_hijacked(machines: Machines) -> None:
     """With a good ticket, and all that the world-readable configuration has of a node that is still joining, somebody
     gets no key and does not undo its join: its daemon starts, and counts."""
     hake, ling = machines.add("hake", 1), machines.add("ling", 2)
@@ -405,7 +405,7 @@ def test_the_join_of_another_node_is_nobody_elses(machines: Machines) -> None:
     settled([hake, ling])
 
 
-def test_a_node_that_is_counted_joins_no_more(machines: Machines) -> None:
+def test_a_voting_member_is_no_longer_marked_as_joining(machines: Machines) -> None:
     """Also when nobody waited for it: what a later join may write anew is not its files."""
     hake, ling = machines.add("hake", 1), machines.add("ling", 2)
     machines.create(hake, token_ms=2000)

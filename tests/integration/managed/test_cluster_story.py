@@ -12,7 +12,7 @@ STORY = Path(__file__).parents[3] / "examples" / "cluster_story.sh"
 
 @pytest.mark.root
 @pytest.mark.slow
-def test_the_story_goes_as_told() -> None:
+def test_the_walkthrough_runs_as_documented() -> None:
     told = subprocess.run(
         [STORY],
         env={**os.environ, "TOTEMD_BIN": str(Path(sys.executable).parent)},

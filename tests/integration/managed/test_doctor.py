@@ -45,7 +45,7 @@ def verdicts(findings: Findings, check: str) -> set[str]:
     return {finding["verdict"] for finding in findings.get(check, [])}
 
 
-def test_a_network_that_is_fit(make_lab: LabMaker) -> None:
+def test_a_healthy_network(make_lab: LabMaker) -> None:
     """Without daemons by probes alone, and beside a ring by its own evidence as well."""
     lab = make_lab("TT", RingSettings("udp"))
     for findings in examine(lab).values():
@@ -93,7 +93,7 @@ def test_each_link_of_knet(make_lab: LabMaker) -> None:
         assert all(finding["text"].endswith(" % lost") for finding in findings["link"])
 
 
-def test_a_switch_that_forgot_who_listens(make_lab: LabMaker) -> None:
+def test_a_switch_that_drops_multicast_is_detected(make_lab: LabMaker) -> None:
     lab = make_lab("TT", RingSettings("udp"))
     drop_multicasts(lab.node(2), 100)
     found = examine(lab)
@@ -104,7 +104,7 @@ def test_a_switch_that_forgot_who_listens(make_lab: LabMaker) -> None:
         assert "querier" in finding["remedy"]
 
 
-def test_a_way_that_is_too_narrow_and_an_interface_that_is_down(make_lab: LabMaker) -> None:
+def test_small_path_mtu_and_a_down_interface_are_detected(make_lab: LabMaker) -> None:
     lab = make_lab("TTT", RingSettings("udp"))
     run(lab.node(2).place, ["ip", "link", "set", "eth0", "mtu", "1400"])
     run(lab.node(3).place, ["ip", "link", "set", "eth0", "down"])
@@ -117,7 +117,7 @@ def test_a_way_that_is_too_narrow_and_an_interface_that_is_down(make_lab: LabMak
 
 
 @pytest.mark.parametrize("version", ["ipv4", "ipv6"])
-def test_a_lone_doctor_finds_the_way_that_is_too_narrow(make_lab: LabMaker, version: str) -> None:
+def test_a_single_doctor_detects_a_small_path_mtu(make_lab: LabMaker, version: str) -> None:
     ipv6 = RingSettings("udpu", totem={"ip_version": "ipv6"}, network="fd00:78::{}", prefix_length=64)
     lab = make_lab("TTT", ipv6 if version == "ipv6" else RingSettings("udp"))
     run(lab.node(2).place, ["ip", "link", "set", "eth0", "mtu", "1400"])

@@ -67,9 +67,7 @@ def write(path: Path, text: str) -> str:
     return str(path)
 
 
-def test_a_change_made_on_one_node_is_in_force_on_all(
-    cluster: ManagedCluster, nodes: list[ManagedNode], tmp_path: Path
-) -> None:
+def test_a_change_on_one_node_applies_to_all(cluster: ManagedCluster, nodes: list[ManagedNode], tmp_path: Path) -> None:
     before = version(nodes[0])
     file = write(tmp_path / "new.conf", token_changed(nodes[1].text()))
     assert "token" in nodes[1].ctl("cluster", "config", "diff", file, check=1).stdout
@@ -119,7 +117,7 @@ def fill(node: ManagedNode) -> Path:
 
 
 @pytest.mark.root
-def test_one_full_disk_stops_no_change(cluster: ManagedCluster, full_disk: ManagedNode, tmp_path: Path) -> None:
+def test_one_full_disk_does_not_block_a_change(cluster: ManagedCluster, full_disk: ManagedNode, tmp_path: Path) -> None:
     """The others change the configuration without it, and are told why. It stays a member, and when it comes back with
     the old version it gets the new one."""
     cluster.wait_quorate()
@@ -156,7 +154,7 @@ def test_one_full_disk_stops_no_change(cluster: ManagedCluster, full_disk: Manag
     assert version(full_disk) == version(first) > before
 
 
-def test_what_cannot_be_is_refused_with_reasons_and_changes_nothing(nodes: list[ManagedNode], tmp_path: Path) -> None:
+def test_invalid_changes_are_rejected_with_reasons(nodes: list[ManagedNode], tmp_path: Path) -> None:
     before, text = version(nodes[0]), nodes[0].text()
     lost = text.replace("        nodeid: 2\n", "        nodeid: 2\n        quorum_votes: 5\n")
     refused = nodes[0].ctl("cluster", "config", "apply", write(tmp_path / "lost.conf", lost), check=1)
@@ -179,7 +177,7 @@ def test_what_cannot_be_is_refused_with_reasons_and_changes_nothing(nodes: list[
     assert nodes[0].text() == text
 
 
-def test_a_file_edited_by_hand_is_told_of_not_obeyed_and_proposed(
+def test_a_manual_edit_is_reported_ignored_and_can_be_proposed(
     cluster: ManagedCluster, nodes: list[ManagedNode]
 ) -> None:
     node, before = nodes[1], version(nodes[1])
@@ -356,9 +354,7 @@ def test_a_crash_at_any_step_costs_neither_quorum_nor_the_change(
     new_version(cluster, others[0], before)
 
 
-def test_without_quorum_a_node_goes_back_by_itself_until_there_is(
-    cluster: ManagedCluster, nodes: list[ManagedNode]
-) -> None:
+def test_a_node_rolls_back_by_itself_until_it_has_quorum(cluster: ManagedCluster, nodes: list[ManagedNode]) -> None:
     before = version(nodes[0])
     with nodes[0].client() as client:
         outcome = client.config_propose(token_changed(nodes[0].text()), rollback_after_s=1)

@@ -54,7 +54,7 @@ class Files:
             process.wait(WAIT_S)
 
 
-def test_written_here_is_read_there(make_lab):
+def test_a_write_on_one_mount_is_visible_on_the_others(make_lab):
     require_mounts()
     lab = make_lab("TTT", RingSettings())
     lab.start()

@@ -55,7 +55,7 @@ def pid(machine: BootedMachine, unit: str) -> str:
     return machine.property(unit, "MainPID")
 
 
-def test_they_come_with_the_cluster_and_stay_apart_from_its_daemon(room: MachineRoom) -> None:
+def test_files_services_start_with_the_cluster_but_run_separately(room: MachineRoom) -> None:
     machine = room.power_on(1, 0, {"totemd.service.d/lab.conf": "[Service]\nRestartSec=100ms\n"}, [])
     create = ("totemctl", "cluster", "create", "sea", "--transport", "udpu")
     assert "totemd-files" not in told(machine, *create), "nothing is left to do"
@@ -118,7 +118,7 @@ def restore_as_documented(machine: BootedMachine) -> None:
     told(machine, *command[1].split())
 
 
-def test_they_come_with_a_daemon_in_corosyncs_place(room: MachineRoom) -> None:
+def test_files_services_start_when_totemd_replaces_corosync(room: MachineRoom) -> None:
     """Which is root's, and trusts the user of its service all the same. And a store that hangs is ended alone."""
     machine = room.power_on(1, 0, {"totemd-files.service.d/lab.conf": "[Service]\nWatchdogSec=5s\n"}, [])
     told(machine, "totemctl", "replace-corosync")

@@ -161,7 +161,7 @@ def all_online(machines: list[BootedMachine]) -> None:
 
 
 @booted
-def test_a_resource_runs_on_all_the_way(machines: list[BootedMachine]) -> None:
+def test_a_resource_keeps_running_throughout_the_migration(machines: list[BootedMachine]) -> None:
     """What the page says, with pacemaker: to totemd, to a managed cluster, and back."""
     for machine in machines:
         told(machine, "systemctl", "enable", "corosync.service", "pacemaker.service")

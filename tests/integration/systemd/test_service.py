@@ -62,7 +62,7 @@ def guest_starts(machine: BootedMachine) -> list[str]:
 
 
 @pytest.mark.corosync
-def test_the_daemon_is_nobody_and_serves_everybody_that_it_should(power_on: PowerOn, programs: Path) -> None:
+def test_the_daemon_is_unprivileged_and_serves_permitted_users(power_on: PowerOn, programs: Path) -> None:
     machine = power_on(1, 1, more=f"uidgid {{\nuid: {CLIENT_UID}\n}}\n")
     machine.wait_active("totemd-quorum.target")
     # The status is written down anew every two seconds.
@@ -147,7 +147,7 @@ def test_real_time_priority_is_permitted(power_on: PowerOn) -> None:
     assert machine.property("totemd.service", "LimitRTPRIO") == "99"
 
 
-def test_files_that_root_has_put_there_become_the_daemons(power_on: PowerOn) -> None:
+def test_files_created_by_root_are_chowned_to_the_daemon(power_on: PowerOn) -> None:
     machine = power_on(1, 1)
     machine.wait_active("totemd.service")
     machine.systemctl("stop", "totemd.service")
@@ -183,7 +183,7 @@ def test_a_reload_and_what_the_daemon_may_write(power_on: PowerOn) -> None:
     assert "Permission denied" in machine.run(*see, "ls /root")[1]
 
 
-def test_a_loop_that_stands_still_is_ended_and_the_guests_go_on(power_on: PowerOn) -> None:
+def test_a_stalled_event_loop_is_restarted_and_guests_keep_running(power_on: PowerOn) -> None:
     machine = power_on(1, 1, units={"totemd.service.d/watchdog.conf": "[Service]\nWatchdogSec=2s\n"})
     machine.wait_active("guest.service")
     before, guest = daemon_pid(machine), machine.property("guest.service", "MainPID")
@@ -199,7 +199,7 @@ def test_a_loop_that_stands_still_is_ended_and_the_guests_go_on(power_on: PowerO
     assert machine.property("totemd-quorum.target", "ActiveState") == "active"
 
 
-def test_a_daemon_that_is_killed_has_its_last_will_said(power_on: PowerOn) -> None:
+def test_last_will_is_sent_when_the_daemon_is_killed(power_on: PowerOn) -> None:
     """Whoever ends it, and whether or not all processes of the unit get the signal; none of them is left behind."""
     other, machine = (power_on(number, 2) for number in (1, 2))
     keepers = ["pgrep", "--full", "daemon/crash_notifier.py"]
@@ -219,7 +219,7 @@ def test_a_daemon_that_is_killed_has_its_last_will_said(power_on: PowerOn) -> No
     assert other.journal().count("crashed: 2") == 2
 
 
-def test_a_unit_behind_the_target_starts_after_quorum_and_never_before(power_on: PowerOn) -> None:
+def test_a_unit_after_the_target_starts_only_with_quorum(power_on: PowerOn) -> None:
     order = [1, 2, 3]
     random.shuffle(order)
     first, *_ = machines = [power_on(order[0], 3)]
@@ -301,7 +301,7 @@ def test_a_cluster_is_made_joined_and_changed_by_the_service_itself(power_on: Po
     assert wait_until(lambda: why in second.property("totemd.service", "StatusText"), PATIENCE_S), second.journal()
 
 
-def test_who_is_killed_or_taken_out_by_another_node_stays_down(power_on: PowerOn) -> None:
+def test_a_node_killed_or_removed_by_another_stays_down(power_on: PowerOn) -> None:
     first, second = (power_on(number, 0) for number in (1, 2))
     told(first, "totemctl", "cluster", "create", "sea", "--node-name", "hake", "--token-ms", "700")
     told(first, "systemctl", "restart", "totemd.service")

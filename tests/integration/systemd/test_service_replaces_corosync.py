@@ -126,7 +126,7 @@ def test_nothing_starts_corosync_beside_totemd(room: MachineRoom) -> None:
     assert running(machine, "corosync.service") == corosync
 
 
-def test_a_second_name_of_totemd_is_no_second_daemon(room: MachineRoom) -> None:
+def test_a_unit_alias_does_not_start_a_second_daemon(room: MachineRoom) -> None:
     machine = boot(room, 1, 1, "totemd.service")
     machine.wait_active("totemd.service")
     # Two units that become one: systemd may take over the state of either, so both are to be the same.
@@ -150,7 +150,7 @@ def test_a_second_name_of_totemd_is_no_second_daemon(room: MachineRoom) -> None:
     assert is_totemd(machine, "corosync.service")
 
 
-def test_in_corosyncs_place(room: MachineRoom) -> None:
+def test_totemd_runs_as_corosync_service(room: MachineRoom) -> None:
     """By the calls of pcs, of an administrator and of the package's scripts."""
     machine = boot(room, 1, 1, "totemd.service", "guest.service")
     machine.wait_active("totemd.service")
@@ -198,7 +198,7 @@ def test_in_corosyncs_place(room: MachineRoom) -> None:
 
 
 @pytest.mark.qdevice
-def test_the_quorum_device_starts_and_stops_with_it(room: MachineRoom) -> None:
+def test_the_quorum_device_starts_and_stops_with_totemd(room: MachineRoom) -> None:
     device = device_section("127.0.0.1", net_tls="off")
     machine = boot(room, 1, 1, quorum=f"quorum {{\n{device}}}\n")
     told(machine, "sh", "-c", "echo 'COROSYNC_QNETD_OPTIONS=\"-s off\"' >/etc/default/corosync-qnetd")

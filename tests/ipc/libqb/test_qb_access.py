@@ -47,7 +47,7 @@ def codes(world: World, credentials: Credentials, key: str) -> set[Code]:
 
 
 @pytest.mark.parametrize("managed", [False, True])
-def test_keys(managed: bool) -> None:
+def test_cmap_key_permissions(managed: bool) -> None:
     world = a_world(managed=managed)
     for credentials in ADMINISTRATORS:
         for key in (*RIGHTS, *QUORUM):
@@ -60,7 +60,7 @@ def test_keys(managed: bool) -> None:
 
 
 @pytest.mark.parametrize("managed", [False, True])
-def test_votes(managed: bool) -> None:
+def test_votequorum_permissions(managed: bool) -> None:
     world = a_world(managed=managed)
     listed = LibraryClient(world.services, votequorum.SERVICE, LISTED)
     four = (4).to_bytes(4, "little")
@@ -79,7 +79,7 @@ def test_votes(managed: bool) -> None:
             assert client.result(function, fields)[1] is not Code.ACCESS, function
 
 
-def test_totemds_own_groups() -> None:
+def test_internal_groups_are_restricted() -> None:
     world = a_world(managed=False)
     name = (12).to_bytes(8, "little") + b"totemd.files".ljust(128, b"\0")
     join = name + LISTED.pid.to_bytes(8, "little") + bytes(8)

@@ -63,7 +63,7 @@ batches = st.lists(st.lists(sizes, max_size=12), min_size=1, max_size=12)
     back=st.integers(0, 3),
     spoil=st.none() | st.tuples(st.integers(0, 11), st.integers(0, SIZE - 1), st.integers(0, 255)),
 )
-def test_taking_many_gives_what_taking_one_gives(
+def test_batch_reads_match_single_reads(
     batches: list[list[int]], count: int, back: int, spoil: tuple[int, int, int] | None
 ) -> None:
     data = Memory(bytes(SIZE), SIZE)
@@ -92,7 +92,7 @@ def test_taking_many_gives_what_taking_one_gives(
 
 
 @given(batches=batches, read=st.lists(st.integers(0, 12), max_size=12))
-def test_writing_many_leaves_what_writing_one_leaves(batches: list[list[int]], read: list[int]) -> None:
+def test_batch_writes_match_single_writes(batches: list[list[int]], read: list[int]) -> None:
     files = [(Memory(bytes(ring.HEADER_SIZE), ring.HEADER_SIZE), Memory(bytes(SIZE), SIZE), Count()) for _ in range(2)]
     writers = [RingWriter(*each, SIZE) for each in files]
     readers = [RingReader(*each, SIZE, MESSAGE_MAX) for each in files]
@@ -206,7 +206,7 @@ requests = st.lists(
 
 @settings(max_examples=60)
 @given(rounds=st.lists(requests, min_size=1, max_size=4), room=st.integers(0, 60), joins=st.booleans())
-def test_requests_together_are_served_as_one_by_one(rounds: list[list[bytes]], room: int, joins: bool) -> None:
+def test_batched_requests_match_single_requests(rounds: list[list[bytes]], room: int, joins: bool) -> None:
     single, many = Client(room, joins=joins), Client(room, joins=joins)
     for together in rounds:
         handled = 0

@@ -219,7 +219,7 @@ def test_several_links(world: World) -> None:
     assert client.answer(GET_NODE_ADDRS, pack("=Ixxxx", 2), ADDRESSES).count == 2
 
 
-def test_nothing_is_said_of_a_node_that_knet_does_not_know(world: World) -> None:
+def test_status_of_a_node_unknown_to_knet_fails(world: World) -> None:
     response = networked(world, TwoLinks()).ask(NODESTATUSGET, pack("=IxxxxIxxxx", 9, 1))
     assert response is not None
     assert (len(response), HEADER.parse(response).error) == (32, Code.FAILED_OPERATION)
@@ -280,7 +280,7 @@ def test_kills_that_are_refused(world: World) -> None:
 # --- shutting down
 
 
-def test_without_voters_the_node_goes_down(world: World) -> None:
+def test_shutdown_proceeds_without_voters(world: World) -> None:
     client = voter(world)  # who asks has no vote
     assert client.flags(TRYSHUTDOWN, REQUEST) is Code.OK
     assert client.questions() == []
@@ -317,7 +317,7 @@ def test_voters_are_asked_and_the_answer_follows_the_last(
     assert goes_down(world) == (code is Code.OK)
 
 
-def test_who_does_not_answer_in_time_objects(world: World) -> None:
+def test_a_voter_that_times_out_vetoes(world: World) -> None:
     asked = voter(world)
     client = CfgClient(world)
     assert client.asks_shutdown()
@@ -336,7 +336,7 @@ def test_one_vote_at_a_time(world: World) -> None:
     assert other.flags(TRYSHUTDOWN, IMMEDIATE) is Code.OK
 
 
-def test_a_voter_that_goes_agrees(world: World) -> None:
+def test_a_voter_that_disconnects_counts_as_yes(world: World) -> None:
     stays, goes, closes = voter(world), voter(world), voter(world)
     client = CfgClient(world)
     assert client.asks_shutdown()
@@ -346,7 +346,7 @@ def test_a_voter_that_goes_agrees(world: World) -> None:
     assert client.late() == (RESPONSES[TRYSHUTDOWN], Code.OK)
 
 
-def test_a_voter_that_comes_is_asked(world: World) -> None:
+def test_a_new_voter_is_asked_too(world: World) -> None:
     first = voter(world)
     client = CfgClient(world)
     assert client.asks_shutdown()
@@ -358,7 +358,7 @@ def test_a_voter_that_comes_is_asked(world: World) -> None:
     assert client.late()[1] is Code.BUSY
 
 
-def test_a_shutdown_ends_with_its_client(world: World) -> None:
+def test_a_shutdown_is_cancelled_when_its_client_disconnects(world: World) -> None:
     asked = voter(world)
     client = CfgClient(world)
     assert client.asks_shutdown()
@@ -370,7 +370,7 @@ def test_a_shutdown_ends_with_its_client(world: World) -> None:
     assert CfgClient(world).asks_shutdown()
 
 
-def test_replies_that_nobody_asked_for(world: World) -> None:
+def test_unsolicited_shutdown_replies_are_rejected(world: World) -> None:
     assert voter(world).flags(REPLYTOSHUTDOWN, YES) is Code.ACCESS
 
 
@@ -405,7 +405,7 @@ def test_the_result_of_a_reload_reaches_the_caller(world: World, error: str | No
     assert world.cmap.get("config.reload_status").value == code
 
 
-def test_reloads_of_others_answer_nobody_here(world: World) -> None:
+def test_remote_reloads_send_no_local_reply(world: World) -> None:
     client = CfgClient(world)
     world.deliver(2, encode_reload_config(ReloadConfig(2, 1)))
     world.host.reloads.pop(0)(None)
@@ -417,7 +417,7 @@ def test_a_reload_needs_room_in_the_queue(world: World) -> None:
     assert CfgClient(world).code(RELOAD_CONFIG) is Code.TRY_AGAIN
 
 
-def test_logs_are_opened_anew(world: World) -> None:
+def test_log_files_are_reopened(world: World) -> None:
     assert CfgClient(world).code(REOPEN_LOG_FILES) is Code.OK
     assert world.host.logs_reopened == 1
 

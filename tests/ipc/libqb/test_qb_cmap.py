@@ -135,7 +135,7 @@ NUMBERS = dict(zip(list(CmapType)[:10], (1, 1, 2, 2, 4, 4, 8, 8, 4, 8), strict=T
 
 
 @given(st.sampled_from(sorted(NUMBERS, key=lambda kind: kind.value)), st.binary(min_size=8, max_size=8))
-def test_numbers_survive(kind: CmapType, raw: bytes) -> None:
+def test_numbers_round_trip(kind: CmapType, raw: bytes) -> None:
     data = raw[: NUMBERS[kind]]
     entry = decode_value(kind.value, data)
     if entry.value == entry.value:  # a NaN's bytes may differ
@@ -170,7 +170,7 @@ def test_layout_of_the_event(handle: int, kind: TrackKind, new: CmapEntry | None
         assert data == (b"" if side is None else encode_value(side))
 
 
-def test_a_string_has_no_nul_on_its_way_here(client: Client) -> None:
+def test_a_string_is_set_without_nul_and_returned_with_it(client: Client) -> None:
     assert client.set("a.key", STRING, b"hello") is Code.OK
     reply = client.get("a.key", 0)
     assert (reply.length, reply.type, reply.value) == (6, 11, b"")
@@ -219,7 +219,7 @@ def test_names(client: Client, key: bytes, expected: Code) -> None:
     assert client.code(DELETE, name(key)) is after
 
 
-def test_a_names_length_is_believed_as_far_as_there_is_a_name(client: Client) -> None:
+def test_name_length_field_is_bounded_by_the_name(client: Client) -> None:
     assert client.code(DELETE, name(b"abc", 0xFFFF)) is Code.NAME_TOO_LONG
     client.set("abc", U8, b"\1")
     assert client.code(DELETE, name(b"abcdef", 3)) is Code.OK
@@ -243,7 +243,7 @@ def test_a_names_length_is_believed_as_far_as_there_is_a_name(client: Client) ->
         (BINARY.value, b"x" * 16385),
     ],
 )
-def test_values_that_are_none(client: Client, kind: int, value: bytes) -> None:
+def test_invalid_values_are_rejected(client: Client, kind: int, value: bytes) -> None:
     assert client.set("a.key", kind, value) is Code.INVALID_PARAM
     assert client.get("a.key", 0).header.error == Code.NOT_EXIST
 
@@ -253,7 +253,7 @@ def test_a_value_that_is_longer_than_its_request(client: Client, length: int) ->
     assert client.code(SET, set_fields("a.key", BINARY.value, b"x", length)) is Code.INVALID_PARAM
 
 
-def test_read_only_is_said_first(client: Client) -> None:
+def test_read_only_error_takes_precedence(client: Client) -> None:
     for value in (b"\1", b"\1\1"):
         assert client.set("totem.version", U8, value) is Code.ACCESS
     assert client.code(DELETE, name("system.x")) is Code.ACCESS
@@ -283,7 +283,7 @@ def test_short_requests(client: Client, function: int) -> None:
         assert client.code(function, name("abc")[:-1]) is Code.INVALID_PARAM
 
 
-def test_iteration_goes_by_ascii_and_sees_what_comes(client: Client) -> None:
+def test_iteration_is_in_ascii_order_and_sees_new_keys(client: Client) -> None:
     for number in (1, 10, 2, 20, 3):
         client.set(f"a.{number}", U8, b"\1")
     assert client.keys("a.") == ["a.1", "a.10", "a.2", "a.20", "a.3"]
@@ -304,7 +304,7 @@ def test_iteration_goes_by_ascii_and_sees_what_comes(client: Client) -> None:
     assert client.next(handle).header.error == Code.BAD_HANDLE
 
 
-def test_iterators_are_bounded_and_each_connections_own(world: World, client: Client) -> None:
+def test_iterators_are_bounded_and_per_connection(world: World, client: Client) -> None:
     handles = [client.handle(ITER_INIT, name("")) for _ in range(QB_ITERATORS_MAX)]
     assert client.code(ITER_INIT, name("")) is Code.NO_SECTIONS
     other = Client(world.services, SERVICE)
@@ -339,11 +339,11 @@ def test_trackers_echo_the_clients_handles(client: Client) -> None:
 
 
 @pytest.mark.parametrize("kinds", [16, 32, 15 + 16, 0xFFFFFFFF])
-def test_kinds_that_are_none(client: Client, kinds: int) -> None:
+def test_invalid_track_kinds_are_rejected(client: Client, kinds: int) -> None:
     assert client.code(TRACK_ADD, name("a.b") + kinds.to_bytes(8, "little") + u64(1)) is Code.INVALID_PARAM
 
 
-def test_everything_is_the_empty_prefix(client: Client) -> None:
+def test_the_empty_prefix_tracks_everything(client: Client) -> None:
     client.track("", ALL, 1)
     client.track("", ALL | PREFIX, 2)
     client.track("a.b", 0, 3)
@@ -364,7 +364,7 @@ def test_trackers_are_bounded_and_end_with_their_connection(world: World, client
 
 
 @pytest.mark.parametrize("number", [0, 1])
-def test_who_goes_away_does_not_look_at_the_trackers_of_others(
+def test_disconnect_does_not_scan_the_trackers_of_other_clients(
     client: Client, number: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """There may be ten thousand of them."""

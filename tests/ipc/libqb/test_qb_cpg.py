@@ -334,7 +334,7 @@ def test_a_multicast_is_encoded_once_for_all_local_processes(world: World) -> No
     assert (fields.nodeid, fields.pid, fields.data) == (1, 1, b"to all")
 
 
-def test_all_connections_are_told_in_the_same_bytes(world: World) -> None:
+def test_all_connections_share_the_same_encoded_event(world: World) -> None:
     clients = [joined(world, b"g", 1), joined(world, b"g", 2), Client(world, 3)]
     for client in clients:
         client.take()
@@ -451,7 +451,7 @@ def test_iterations_are_bounded(world: World) -> None:
     assert client.iterate(1) not in handles
 
 
-def test_the_ring_is_told_to_everybody_after_the_groups(world: World) -> None:
+def test_the_ring_event_follows_the_group_events(world: World) -> None:
     idle, member = Client(world, 1), joined(world, b"g", 2)
     world.begin_ring(1, 2)
     world.finish_ring((2, wire.encode_join_list(wire.JoinList((wire.JoinListEntry(7, b"g"),)))))
@@ -477,7 +477,7 @@ def test_the_first_configuration_on_demand(world: World) -> None:
 
 
 @given(st.integers(0, 12), st.binary(max_size=300))
-def test_no_bytes_do_any_harm(function: int, body: bytes) -> None:
+def test_arbitrary_bytes_do_no_harm(function: int, body: bytes) -> None:
     world = World()
     world.form(1)
     client = joined(world, b"g")
@@ -640,7 +640,7 @@ def test_hostile_paths(world: World, memory: FileBuffers, tmp_path: Path) -> Non
     assert descriptors() == before
 
 
-def test_nodes_without_files_refuse(world: World) -> None:
+def test_zero_copy_is_rejected_without_file_support(world: World) -> None:
     assert allocate(Client(world), b"/dev/shm/corosync_zerocopy-Ab1xYz", 100) == (0, Code.NOT_SUPPORTED)
     with pytest.raises(ServiceError):
         world.services.shared_buffers.open(b"", 0, ROOT)

@@ -18,7 +18,7 @@ REQUEST = struct.Struct("=i4xi4xI4x")
 
 
 @given(st.binary(min_size=24, max_size=24))
-def test_any_bytes_are_a_bounded_request_or_none(data: bytes) -> None:
+def test_arbitrary_bytes_give_a_bounded_request_or_an_error(data: bytes) -> None:
     ident, size, _ = REQUEST.unpack(data)
     if (ident, size) == (-1, 24):
         assert 12328 <= handshake.decode_request(data) <= 1048576
@@ -32,7 +32,7 @@ def test_size_is_what_the_client_wants_within_bounds(wanted: int) -> None:
     assert handshake.decode_request(REQUEST.pack(-1, 24, wanted)) == min(max(wanted, 12328), 1048576)
 
 
-def test_answers_are_where_libqb_looks_for_them() -> None:
+def test_reply_layout_matches_libqb() -> None:
     reply = handshake.accept(ConnectionType.SHARED_MEMORY, 1048576, 7, "/a", "/b", "/c")
     assert len(reply) == 12328
     assert struct.unpack_from("=i4xi4xi4xiIQ", reply) == (-1, 12328, 0, 1, 1048576, 7)
@@ -40,7 +40,7 @@ def test_answers_are_where_libqb_looks_for_them() -> None:
     assert handshake.refuse(11) == struct.pack("=i4xi4xi", -1, 12328, -11).ljust(12328, b"\0")
 
 
-def test_name_is_filled_to_the_end_of_the_address() -> None:
+def test_abstract_socket_name_is_padded() -> None:
     assert abstract_address("cpg") == b"\0cpg" + bytes(104)
 
 

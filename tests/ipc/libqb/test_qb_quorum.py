@@ -115,7 +115,7 @@ def world_of_one(*, provider: bool = True) -> World:
 
 
 @pytest.mark.parametrize("provider", [False, True])
-def test_the_type_says_whether_anybody_counts_votes(provider: bool) -> None:
+def test_quorum_type_shows_whether_a_provider_is_configured(provider: bool) -> None:
     world = world_of_one(provider=provider)
     client = Client(world, 0)
     for function, fields, ident in ((3, b"", 4), (4, u32(0), 5), (4, u32(1), 5)):
@@ -165,7 +165,7 @@ def test_tracking(model: int, idents: list[int], flags: int, at_once: bool, late
     assert [ident for ident, _ in client.events()] == (idents if later else [])
 
 
-def test_events_stand_before_the_answer_that_asked_for_them() -> None:
+def test_events_precede_the_reply_that_requested_them() -> None:
     world = world_of_one()
     order: list[str] = []
 
@@ -179,7 +179,7 @@ def test_events_stand_before_the_answer_that_asked_for_them() -> None:
     assert order == ["event", "event", "answer"]
 
 
-def test_the_present_state_has_nobody_joined_or_left() -> None:
+def test_current_state_has_no_joined_or_left_nodes() -> None:
     world = world_of_one()
     ring = world.form(1, 2)
     client = Client(world, 1)
@@ -190,7 +190,7 @@ def test_the_present_state_has_nobody_joined_or_left() -> None:
     assert list(verdict.view) == [1, 2]
 
 
-def test_who_joins_and_who_leaves() -> None:
+def test_joined_and_left_lists() -> None:
     world = world_of_one()
     client = Client(world, 1)
     client.track(CHANGES_ONLY)
@@ -215,7 +215,7 @@ def test_tracking_twice_repeats_the_state_and_is_refused() -> None:
     assert [ident for ident, _ in client.events()] == [3]
 
 
-def test_stopping_is_always_fine() -> None:
+def test_trackstop_always_succeeds() -> None:
     world = world_of_one()
     client = Client(world, 1)
     assert client.result(2) == (2, Code.OK)
@@ -238,7 +238,7 @@ def test_a_closed_connection_hears_nothing() -> None:
 
 
 @given(st.integers(0, 4), st.binary(max_size=40))
-def test_no_bytes_do_any_harm(function: int, body: bytes) -> None:
+def test_arbitrary_bytes_do_no_harm(function: int, body: bytes) -> None:
     world = world_of_one()
     client = Client(world, 0)
     client.ask(function, body)

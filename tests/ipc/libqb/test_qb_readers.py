@@ -105,7 +105,7 @@ def sessions(world: World) -> QbSessions:
 
 
 @pytest.mark.parametrize("service", QB_SERVICES.values(), ids=QB_SERVICES)
-def test_only_what_changes_nothing_is_served(world: World, sessions: QbSessions, service: QbService) -> None:
+def test_only_read_only_requests_are_served(world: World, sessions: QbSessions, service: QbService) -> None:
     allowed = set()
     for ident in range(service.functions):
         code, _ = Client(sessions, service).ask(ident, name(PUBLIC[0]) + bytes(600))
@@ -115,7 +115,7 @@ def test_only_what_changes_nothing_is_served(world: World, sessions: QbSessions,
     assert world.host.queue == []
 
 
-def test_a_reader_is_told_what_others_are(world: World, sessions: QbSessions) -> None:
+def test_a_reader_gets_the_same_replies_as_others(world: World, sessions: QbSessions) -> None:
     for service, ident in ((quorum.SERVICE, 0), (votequorum.SERVICE, 0), (cfg.SERVICE, 0), (cfg.SERVICE, 6)):
         answers = [Client(sessions, service, credentials).ask(ident) for credentials in (READER, ROOT)]
         assert answers[0] == answers[1]
@@ -126,7 +126,7 @@ def name(key: str) -> bytes:
     return len(key).to_bytes(8, "little") + key.encode().ljust(256, b"\0")
 
 
-def test_keys_of_other_programs_are_not_seen(world: World, sessions: QbSessions) -> None:
+def test_keys_of_other_clients_are_hidden(world: World, sessions: QbSessions) -> None:
     client = Client(sessions, cmap.SERVICE)
     for key in PUBLIC:
         assert client.ask(GET, name(key) + bytes(8))[0] is Code.OK, key
@@ -140,7 +140,7 @@ def test_keys_of_other_programs_are_not_seen(world: World, sessions: QbSessions)
     assert seen.isdisjoint(SECRET)
 
 
-def test_nor_heard_of(world: World, sessions: QbSessions) -> None:
+def test_keys_of_other_clients_are_not_tracked(world: World, sessions: QbSessions) -> None:
     client = Client(sessions, cmap.SERVICE)
     every_change_of_all = (15).to_bytes(8, "little") + bytes(8)
     assert client.ask(TRACK, name("") + every_change_of_all)[0] is Code.OK
@@ -154,7 +154,7 @@ def test_nor_heard_of(world: World, sessions: QbSessions) -> None:
     assert client.ask(TRACK, name("") + every_change_of_all)[0] is Code.NO_RESOURCES
 
 
-def test_readers_keep_nobody_else_out(world: World, sessions: QbSessions) -> None:
+def test_readers_cannot_exhaust_connections(world: World, sessions: QbSessions) -> None:
     assert sessions.refusal(Credentials(7, 4321, 4321)) == errno.EACCES
     clients = [Client(sessions, cpg.SERVICE) for _ in range(READERS_MAX)]
     assert sessions.refusal(READER) == errno.EMFILE

@@ -116,11 +116,11 @@ class AgainstLibqb(RuleBasedStateMachine):
 
 @pytest.mark.corosync
 @pytest.mark.parametrize("we_write", [True, False], ids=["libqb reads", "libqb writes"])
-def test_ring_is_libqbs(we_write: bool) -> None:
+def test_ring_buffer_matches_libqb(we_write: bool) -> None:
     run_state_machine_as_test(type("Machine", (AgainstLibqb,), {"we_write": we_write}))
 
 
-def test_semaphores_of_this_machine_are_known() -> None:
+def test_semaphore_layout_of_this_host_is_supported() -> None:
     check_machine()
 
 
@@ -136,7 +136,7 @@ def test_semaphores_of_this_machine_are_known() -> None:
     ),
     count=st.integers(0, 2**31),
 )
-def test_spoilt_ring_is_an_error_or_nothing(header: bytes, data: bytes, count: int) -> None:
+def test_corrupt_ring_buffer_gives_an_error_or_nothing(header: bytes, data: bytes, count: int) -> None:
     """However it is spoilt: messages of bounded size, nothing, or BadRing."""
     reader = RingReader(Memory(header, ring.HEADER_SIZE), Memory(data, SIZE), Count(count), SIZE, MESSAGE_MAX)
     with suppress(BadRing):
@@ -149,7 +149,7 @@ def test_spoilt_ring_is_an_error_or_nothing(header: bytes, data: bytes, count: i
 
 
 @given(places=st.lists(st.binary(max_size=12), max_size=30), size=st.integers(0, MESSAGE_MAX))
-def test_reader_that_lies_about_its_place(places: list[bytes], size: int) -> None:
+def test_a_bogus_read_pointer_cannot_cause_out_of_bounds_writes(places: list[bytes], size: int) -> None:
     """What is written stays within the ring, whatever place the client claims to have."""
     header = Memory(bytes(ring.HEADER_SIZE))
     writer = RingWriter(header, Memory(bytes(SIZE)), Count(), SIZE)

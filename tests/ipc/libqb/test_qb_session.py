@@ -132,13 +132,13 @@ def test_refusals_are_bare_responses(ident: int, size: int | None, code: Code) -
     assert world.ask(ECHO, b"abc") == (ECHO, 27, Code.OK)
 
 
-def test_bytes_behind_the_message_are_not_the_services() -> None:
+def test_trailing_bytes_are_not_passed_to_the_service() -> None:
     world = World()
     assert world.ask(ECHO, b"abcdef", 19) == (ECHO, 27, Code.OK)
     assert world.link.responses[-1][24:] == b"abc"
 
 
-def test_client_says_goodbye() -> None:
+def test_client_disconnect_request() -> None:
     world = World()
     assert world.ask(-3) is None
     assert world.session.closing == ""
@@ -173,7 +173,7 @@ def test_multicasts_without_room_wait_and_keep_their_order() -> None:
         (5, True, True, HOLD),
     ],
 )
-def test_flow_word(service_id: int, synchronizing: bool, critical: bool, word: int) -> None:
+def test_flow_control_word(service_id: int, synchronizing: bool, critical: bool, word: int) -> None:
     world = World(service_id)
     for _ in range(3):
         world.session.set_flow(synchronizing=synchronizing, critical=critical)
@@ -183,7 +183,7 @@ def test_flow_word(service_id: int, synchronizing: bool, critical: bool, word: i
     assert world.link.words == ([HOLD, RUN] if word == HOLD else [])
 
 
-def test_answer_that_comes_later() -> None:
+def test_deferred_reply() -> None:
     world = World()
     assert world.ask(LATER) is None
     world.front.port.send_event(b"event")
@@ -234,7 +234,7 @@ def test_a_lot_is_written_in_several_turns(monkeypatch: pytest.MonkeyPatch) -> N
     assert not world.session.goes_on
 
 
-def test_client_that_does_not_read_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_that_does_not_read_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backlog, "CLIENT_BACKLOG_BYTES_MAX", 5000)
     monkeypatch.setattr(backlog, "CLIENT_SILENCE_MAX_S", -1.0)
     world = World()
@@ -249,7 +249,7 @@ def test_client_that_does_not_read_is_cut_off(monkeypatch: pytest.MonkeyPatch) -
     assert (world.session.queued_bytes, world.front.closed, world.with_work) == (0, 1, {})
 
 
-def test_who_has_much_to_read_sends_no_faster_than_it_reads(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_client_with_a_backlog_is_throttled(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(session, "QB_UNREAD_BYTES", 1000)
     world = World()
     request = REQUEST_HEADER.pack(MULTICAST, 116) + bytes(100)
@@ -268,7 +268,7 @@ def test_who_has_much_to_read_sends_no_faster_than_it_reads(monkeypatch: pytest.
     assert len(world.front.multicasts) == 3
 
 
-def test_who_reads_only_behind_its_next_message_is_not_kept_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_throttled_client_that_must_send_first_is_not_blocked_forever(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(session, "QB_UNREAD_TOGETHER_BYTES", 1000)
     monkeypatch.setattr(session, "QB_UNREAD_BYTES", 500)
     world = World()
@@ -291,7 +291,7 @@ def test_message_that_the_client_cannot_take_ends_the_connection() -> None:
 
 
 @pytest.mark.parametrize("how", ["respond", "send_event", "flush"])
-def test_spoilt_memory_ends_the_connection_from_wherever_it_is_found(how: str) -> None:
+def test_corrupt_shared_memory_closes_the_connection(how: str) -> None:
     world = World()
     world.link.room = 0
     world.session.send_event(b"waits")

@@ -85,7 +85,7 @@ def test_connections_are_counted(desk: Desk) -> None:
     assert [desk.read(f"global.{word}").value for word in ("active", "closed")] == [1, 0]
 
 
-def test_a_connections_block(desk: Desk) -> None:
+def test_per_connection_statistics(desk: Desk) -> None:
     session = desk.open(4711, "a name")
     (block,) = desk.blocks()
     assert block == "service0.4711.0x1"
@@ -124,7 +124,7 @@ def test_trackers_are_told_of_whole_blocks(desk: Desk) -> None:
     assert told(TrackKind.DELETE) == names
 
 
-def test_a_watcher_that_goes_is_not_told_of_itself(desk: Desk) -> None:
+def test_a_disconnecting_watcher_gets_no_event_about_itself(desk: Desk) -> None:
     session = desk.open(takes=False)
     for message in (choose_statistics(), track_clients()):
         session.receive(message)
@@ -148,7 +148,7 @@ def track_clients() -> bytes:
 @pytest.mark.parametrize(
     "key", ["", "global", "global.x", "service0.1.0x1", "service0.4711.0x1.x", "service0.4711.0x1."]
 )
-def test_keys_that_are_none(desk: Desk, key: str) -> None:
+def test_unknown_keys(desk: Desk, key: str) -> None:
     desk.open()
     with pytest.raises(ServiceError) as caught:
         desk.read(key)

@@ -191,7 +191,7 @@ def test_info_tells_of_options_and_of_a_device_by_flags(world: World) -> None:
     assert client.info().flags & (InfoFlag.TWO_NODE | InfoFlag.WAIT_FOR_ALL)
 
 
-def test_votes_that_exceed_their_field_are_the_most_it_can_say(world: World) -> None:
+def test_vote_totals_saturate_at_the_field_maximum(world: World) -> None:
     world.begin_ring(1, 2, 3)
     world.finish_ring(
         (2, encode_nodeinfo(NodeInfo(2, 2**32 - 1, 3, 0))), (3, encode_nodeinfo(NodeInfo(3, 2**32 - 1, 3, 0)))
@@ -250,7 +250,7 @@ def test_a_tracker_gets_the_present_state_before_its_answer_and_changes_after(wo
 
 
 @pytest.mark.parametrize("flags", [0, CURRENT, CHANGES, CHANGES_ONLY])
-def test_who_tracks_and_asks_again_gets_the_state_but_keeps_its_context(world: World, flags: int) -> None:
+def test_tracking_again_returns_the_state_and_keeps_the_context(world: World, flags: int) -> None:
     client = VotingClient(world)
     assert client.track(CHANGES, 1) is Code.OK
     client.take()
@@ -271,7 +271,7 @@ def test_nodes_are_listed_in_order_whenever_they_came(world: World) -> None:
     assert [event[3] for event in events if event[0] == "nodelist"][-1] == [1, 4, 9]
 
 
-def test_a_verdict_that_flips_is_told_at_once(world: World) -> None:
+def test_a_quorum_change_is_reported_at_once(world: World) -> None:
     two_nodes(world)
     client = VotingClient(world)
     client.track(CHANGES_ONLY)
@@ -279,7 +279,7 @@ def test_a_verdict_that_flips_is_told_at_once(world: World) -> None:
     assert client.events() == [("quorum", 7, 0, [(1, MEMBER), (2, MEMBER)])]
 
 
-def test_nobody_is_told_after_the_end(world: World) -> None:
+def test_no_events_after_disconnect(world: World) -> None:
     client = VotingClient(world)
     client.track(CHANGES)
     client.take()
@@ -296,7 +296,7 @@ def test_without_a_provider_there_is_nothing_to_connect_to() -> None:
 # --- the quorum device
 
 
-def test_a_device_registers_polls_and_goes(world: World) -> None:
+def test_a_device_registers_polls_and_unregisters(world: World) -> None:
     ring = world.form(1)
     client = VotingClient(world)
     assert client.registered() is Code.OK
@@ -368,7 +368,7 @@ def test_a_registration_completes_when_its_client_has_gone(world: World) -> None
     assert VotingClient(world).info().flags & InfoFlag.QDEVICE_REGISTERED
 
 
-def test_the_vote_of_a_device_whose_client_has_gone_runs_out(world: World) -> None:
+def test_the_vote_of_a_disconnected_device_expires(world: World) -> None:
     votes = world.votequorum
     assert votes is not None
     votes.reconfigure(replace(votes.electorate.settings, device_model="net", device_votes=2, expected_votes=3))
@@ -447,7 +447,7 @@ def test_a_request_without_all_its_fields_is_refused(world: World, function: int
     assert client.result(function, bytes(least - 1))[1] is Code.INVALID_PARAM
 
 
-def test_a_name_without_an_end_is_refused(world: World) -> None:
+def test_an_unterminated_name_is_rejected(world: World) -> None:
     client = VotingClient(world)
     assert client.status(REGISTER, b"x" * 256) is Code.INVALID_PARAM
     assert client.status(POLL, b"x" * 280) is Code.INVALID_PARAM

@@ -44,7 +44,7 @@ def world(request: pytest.FixtureRequest) -> World:
 
 
 @pytest.mark.parametrize(("do", "given"), VOTES)
-def test_votes_are_changed_by_administrators_alone(world: World, do: str, given: dict[str, object]) -> None:
+def test_only_administrators_change_votes(world: World, do: str, given: dict[str, object]) -> None:
     code, message = world.client(LISTED).refused(do, **given)
     assert (code, message) == ("access", "only root and the daemon's own user may do this")
     assert world.host.queue == []
@@ -53,7 +53,7 @@ def test_votes_are_changed_by_administrators_alone(world: World, do: str, given:
         assert answer.get("error", {}).get("code") != "access"
 
 
-def test_a_new_session_is_begun_by_administrators_alone(world: World) -> None:
+def test_only_administrators_renew_the_session(world: World) -> None:
     code, message = world.client().refused("renew_session")
     assert (code, message.partition(":")[0]) == ("not_supported", "this ring is unencrypted")
     renewed: list[None] = []
@@ -65,7 +65,7 @@ def test_a_new_session_is_begun_by_administrators_alone(world: World) -> None:
 
 
 @pytest.mark.parametrize("key", GUARDED_KEYS)
-def test_keys_that_give_rights_are_changed_by_administrators_alone(world: World, key: str) -> None:
+def test_only_administrators_change_access_keys(world: World, key: str) -> None:
     listed = world.client(LISTED)
     for credentials in ADMINISTRATORS:
         client = world.client(credentials)
@@ -78,7 +78,7 @@ def test_keys_that_give_rights_are_changed_by_administrators_alone(world: World,
 
 
 @pytest.mark.parametrize("key", FREE_KEYS)
-def test_other_keys_are_everybodys(world: World, key: str) -> None:
+def test_any_permitted_user_changes_other_keys(world: World, key: str) -> None:
     client = world.client(LISTED)
     client.ok("cmap_set", key=key, type="u32", value=1)
     client.ok("cmap_adjust", key=key, step=1)
@@ -89,14 +89,14 @@ def test_other_keys_are_everybodys(world: World, key: str) -> None:
 @pytest.mark.parametrize(
     ("managed", "how"), [(False, "to corosync.conf, and reload"), (True, "using totemctl cluster config edit")]
 )
-def test_a_stranger_is_told_how_to_be_let_in(managed, how):
+def test_an_unauthorized_user_is_told_how_to_get_access(managed, how):
     refusal = AccessPolicy(0, AccessSettings(), managed=managed).refusal(Credentials(1, 1000, 1000))
     assert refusal is not None
     assert refusal.endswith(f"add a section uidgid with the line uid: 1000 {how}")
 
 
 @pytest.mark.parametrize("group", RESERVED_GROUPS)
-def test_totemds_own_groups_are_for_administrators_alone(world: World, group: bytes) -> None:
+def test_internal_groups_are_for_administrators_only(world: World, group: bytes) -> None:
     members = [world.client(credentials) for credentials in ADMINISTRATORS]
     for member in members:
         member.joined(group)
@@ -124,5 +124,5 @@ def test_totemds_own_groups_are_for_administrators_alone(world: World, group: by
 
 
 @pytest.mark.parametrize("group", FREE_GROUPS)
-def test_other_groups_are_everybodys(world: World, group: bytes) -> None:
+def test_any_permitted_user_joins_other_groups(world: World, group: bytes) -> None:
     world.client(LISTED).joined(group)

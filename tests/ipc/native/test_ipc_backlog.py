@@ -27,7 +27,7 @@ steps = st.lists(st.tuples(st.integers(0, 5), st.integers(-700, 700)), max_size=
 
 
 @given(steps=steps)
-def test_the_one_with_the_most_is_cut_off(steps: list[tuple[int, int]]) -> None:
+def test_the_client_with_the_largest_backlog_is_disconnected(steps: list[tuple[int, int]]) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(backlog, "CLIENT_BACKLOG_BYTES_MAX", ONE)
         patch.setattr(backlog, "CLIENT_SILENCE_MAX_S", -1.0)
@@ -61,7 +61,7 @@ def test_the_one_with_the_most_is_cut_off(steps: list[tuple[int, int]]) -> None:
         assert not together._waiting
 
 
-def test_many_clients_that_do_not_read_are_cut_off_one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_clients_that_do_not_read_are_disconnected_one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backlog, "CLIENTS_BACKLOG_BYTES_MAX", 500_000)
     world = World()
     world.form(1)
@@ -84,7 +84,7 @@ def test_many_clients_that_do_not_read_are_cut_off_one_by_one(monkeypatch: pytes
     assert world.services.backlog.total_bytes == 0
 
 
-def test_who_reads_is_not_cut_off_for_one_large_message_to_many(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_large_message_to_many_disconnects_no_reader(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backlog, "CLIENTS_BACKLOG_BYTES_MAX", 500_000)
     together = Backlog(Clock())
     cut: list[str] = []
@@ -97,7 +97,7 @@ def test_who_reads_is_not_cut_off_for_one_large_message_to_many(monkeypatch: pyt
     assert not cut
 
 
-def test_the_user_for_whom_most_waits_pays(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_user_with_the_largest_backlog_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backlog, "CLIENTS_BACKLOG_BYTES_MAX", 500_000)
     together = Backlog(Clock())
     cut: list[int] = []
@@ -107,7 +107,7 @@ def test_the_user_for_whom_most_waits_pays(monkeypatch: pytest.MonkeyPatch) -> N
     assert set(cut) == {2}
 
 
-def test_who_goes_on_reading_may_have_much_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_active_reader_may_have_a_large_backlog(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backlog, "CLIENT_BACKLOG_BYTES_MAX", ONE)
     clock, cut = Clock(), dict[str, str]()
     together = Backlog(clock)
@@ -121,7 +121,7 @@ def test_who_goes_on_reading_may_have_much_waiting(monkeypatch: pytest.MonkeyPat
     assert reader.queued_bytes == together.total_bytes == 100 * (ONE - 1)
 
 
-def test_who_has_read_lately_is_cut_off_last(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_recent_reader_is_disconnected_last(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backlog, "CLIENT_BACKLOG_BYTES_MAX", ONE)
     monkeypatch.setattr(backlog, "CLIENTS_BACKLOG_BYTES_MAX", 10 * ONE)
     clock, cut = Clock(), dict[str, str]()

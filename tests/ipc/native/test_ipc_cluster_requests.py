@@ -61,7 +61,7 @@ def cluster(world: World) -> Cluster:
 
 
 @pytest.mark.parametrize(("do", "given"), REQUESTS)
-def test_a_cluster_that_is_kept_by_hand_says_so(world: World, do: str, given: dict[str, object]) -> None:
+def test_an_unmanaged_cluster_replies_not_supported(world: World, do: str, given: dict[str, object]) -> None:
     error = world.client().reply(do, **given)["error"]
     assert error["code"] == "not_supported"
     assert "configured manually" in error["message"]
@@ -69,7 +69,9 @@ def test_a_cluster_that_is_kept_by_hand_says_so(world: World, do: str, given: di
 
 @pytest.mark.parametrize(("do", "given"), REQUESTS)
 @pytest.mark.parametrize(("uid", "may"), [(0, True), (DAEMON_UID, True), (ALLOWED_UID, False)])
-def test_who_may(world: World, cluster: Cluster, do: str, given: dict[str, object], uid: int, may: bool) -> None:
+def test_only_administrators_may_make_cluster_requests(
+    world: World, cluster: Cluster, do: str, given: dict[str, object], uid: int, may: bool
+) -> None:
     """A program that may use the socket may still not decide who belongs to the cluster: a ticket is a key."""
     client = Client(world, Credentials(1, uid, uid))
     client.send({"hello": {"protocol": 1, "client": "test"}})
@@ -81,7 +83,7 @@ def test_who_may(world: World, cluster: Cluster, do: str, given: dict[str, objec
     assert may or answers[0]["error"]["code"] == "access"
 
 
-def test_what_is_handed_on(world: World, cluster: Cluster) -> None:
+def test_requests_are_forwarded_with_their_arguments(world: World, cluster: Cluster) -> None:
     client = world.client()
     client.ask("cluster_invite", ttl_s=60, node_name="ling", votes=2)
     client.ask("cluster_invite")
@@ -102,7 +104,7 @@ def test_what_is_handed_on(world: World, cluster: Cluster) -> None:
     ]
 
 
-def test_answers_come_when_they_are_there(world: World, cluster: Cluster) -> None:
+def test_replies_are_sent_when_ready(world: World, cluster: Cluster) -> None:
     client = world.client()
     first, second = client.ask("cluster_invite"), client.ask("cluster_leave")
     assert client.take() == []
@@ -114,7 +116,7 @@ def test_answers_come_when_they_are_there(world: World, cluster: Cluster) -> Non
     ]
 
 
-def test_an_answer_to_somebody_who_is_gone_does_no_harm(world: World, cluster: Cluster) -> None:
+def test_a_reply_to_a_disconnected_client_is_dropped(world: World, cluster: Cluster) -> None:
     client = world.client()
     client.ask("cluster_leave")
     client.session.closed()
@@ -122,7 +124,7 @@ def test_an_answer_to_somebody_who_is_gone_does_no_harm(world: World, cluster: C
     assert client.take() == []
 
 
-def test_whoever_works_is_told_that_nobody_waits_any_more(world: World, cluster: Cluster) -> None:
+def test_the_worker_is_notified_when_its_client_disconnects(world: World, cluster: Cluster) -> None:
     client, ended = world.client(), []
     client.ask("cluster_remove", node="3")
     client.ask("cluster_leave")
@@ -156,6 +158,6 @@ def test_whoever_works_is_told_that_nobody_waits_any_more(world: World, cluster:
         ("cluster_leave", {"now": True}),
     ],
 )
-def test_what_is_no_request(world: World, cluster: Cluster, do: str, given: dict[str, object]) -> None:
+def test_malformed_requests_are_rejected(world: World, cluster: Cluster, do: str, given: dict[str, object]) -> None:
     assert world.client().reply(do, **given)["error"]["code"] == "bad_request"
     assert cluster.asked == []

@@ -72,14 +72,14 @@ def configuration(world: World) -> Configuration:
     return world.services.replicated
 
 
-def test_what_is_there_is_answered_at_once(client: Client) -> None:
+def test_read_requests_are_answered_at_once(client: Client) -> None:
     assert client.ok("config_show") == {"version": 7}
     assert client.ok("config_show", version=3) == {"version": 3}
     assert client.refused("config_show", version=404) == ("not_exist", "there is no version 404")
     assert client.ok("config_history") == {"entries": []}
 
 
-def test_a_change_is_handed_on_with_who_asks(world: World, client: Client) -> None:
+def test_a_change_is_forwarded_with_its_caller(world: World, client: Client) -> None:
     client.ask("config_propose", text="t", base_version=7, what="why", rollback_after_s=5)
     client.ask("config_propose", text="t")
     client.ask("config_rollback", version=6)
@@ -95,7 +95,7 @@ def test_a_change_is_handed_on_with_who_asks(world: World, client: Client) -> No
     ]
 
 
-def test_answers_come_when_they_are_there(world: World, client: Client) -> None:
+def test_replies_are_sent_when_ready(world: World, client: Client) -> None:
     first = client.ask("config_propose", text="t")
     second = client.ask("config_rotate_key")
     assert client.take() == []
@@ -108,7 +108,7 @@ def test_answers_come_when_they_are_there(world: World, client: Client) -> None:
     ]
 
 
-def test_an_answer_for_a_client_that_is_gone_goes_nowhere(world: World, client: Client) -> None:
+def test_a_reply_to_a_disconnected_client_is_dropped(world: World, client: Client) -> None:
     client.ask("config_propose", text="t")
     client.session.closed()
     configuration(world).waiting[0](OUTCOME)
@@ -132,7 +132,7 @@ def test_only_root_and_the_daemons_user_change_anything(
     ("request_name", "arguments"),
     [*CHANGES, ("config_show", {}), ("config_history", {}), ("config_validate", {"text": "t"})],
 )
-def test_a_cluster_that_is_kept_by_hand_has_nothing_of_this(request_name: str, arguments: dict[str, object]) -> None:
+def test_an_unmanaged_cluster_replies_not_supported(request_name: str, arguments: dict[str, object]) -> None:
     world = World()
     world.form(1)
     code, message = world.client().refused(request_name, **arguments)

@@ -75,7 +75,7 @@ def test_arbitrary_bytes_decode_or_are_bad_frames(data: bytes, cuts: list[int], 
         (b"\x81\xa1a" * 3000 + b"\xc0", "StackError"),
     ],
 )
-def test_what_is_no_request_frame_is_refused_for_good(body: bytes, text: str) -> None:
+def test_an_invalid_frame_breaks_the_stream_permanently(body: bytes, text: str) -> None:
     decoder = FrameDecoder()
     with pytest.raises(BadFrame, match="(?i)" + text):
         decoder.feed(framed(body))

@@ -13,7 +13,7 @@ def world():
     return world
 
 
-def test_events_are_asked_for_and_followed(world):
+def test_events_are_queried_and_tracked(world):
     client, history = world.client(), world.services.history
     history.note("started", "node 1 started", (1,), {"first": True})
     (event,) = client.ok("history")["events"]
@@ -43,7 +43,7 @@ def test_wrong_arguments_are_named(world, given):
     assert next(iter(given)) in text
 
 
-def test_a_service_notes_a_rescued_file_and_nothing_else(world):
+def test_a_service_may_record_only_rescued_files(world):
     client = world.client()
     assert client.ok("history_note", kind="file_rescued", text="could not commit /f") == {}
     assert client.refused("history_note", kind="quorum_lost", text="forged")[0] == "bad_request"
@@ -51,12 +51,12 @@ def test_a_service_notes_a_rescued_file_and_nothing_else(world):
     assert (event["kind"], event["nodes"], event["text"]) == ("file_rescued", [1], "node 1 could not commit /f")
 
 
-def test_a_node_without_one_says_so():
+def test_a_node_without_history_replies_not_supported():
     client = World().client()
     assert client.refused("history")[0] == client.refused("history_track")[0] == "not_supported"
 
 
-def test_a_client_that_goes_is_forgotten(world):
+def test_a_disconnected_client_is_unsubscribed(world):
     client = world.client()
     client.ok("history_track")
     client.session.closed()

@@ -42,7 +42,7 @@ def test_each_change_is_encoded_once_and_kept_once(monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.parametrize("count", [1, 5, 100])
-def test_the_frame_is_that_of_any_event(count: int) -> None:
+def test_shared_encoding_matches_a_normal_event_frame(count: int) -> None:
     """However it is put together."""
     world = World()
     world.form(1)

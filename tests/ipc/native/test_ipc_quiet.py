@@ -27,7 +27,7 @@ def delivered(frames: list[Frame]) -> list[Any]:
     return [frame["data"]["data"] for frame in frames if frame.get("event") == "deliver"]
 
 
-def test_what_is_queued_has_no_reply() -> None:
+def test_a_queued_multicast_gets_no_reply() -> None:
     world, client = member()
     client.send(*(quiet(b"%d" % number, guarantee="agreed") for number in range(5)), quiet(b"5"))
     assert client.take() == []
@@ -37,14 +37,14 @@ def test_what_is_queued_has_no_reply() -> None:
     assert len(frames) == 6
 
 
-def test_safe_ones_are_safe() -> None:
+def test_the_safe_guarantee_is_honoured() -> None:
     world, client = member()
     world.host.safe.clear()
     client.send(quiet(b"1", guarantee="agreed"), quiet(b"2", guarantee="safe"), quiet(b"3", guarantee="agreed"))
     assert world.host.safe == [False, True, False]
 
 
-def test_what_is_wrong_is_replied_and_stops_nothing() -> None:
+def test_errors_get_a_reply_and_do_not_stop_later_multicasts() -> None:
     world, client = member()
     client.send(
         quiet(b"1", guarantee="agreed"),
@@ -61,7 +61,7 @@ def test_what_is_wrong_is_replied_and_stops_nothing() -> None:
     assert delivered(client.take()) == [b"1", b"last"]
 
 
-def test_whispers_are_for_one_node_and_multicast_where_nobody_knows_them() -> None:
+def test_unordered_unicast_targets_one_node_or_falls_back_to_multicast() -> None:
     world, client = member()
     client.send(quiet(b"1", only=2), quiet(b"2", 5, only=0))
     assert [frame["error"]["code"] for frame in client.take()] == ["bad_request"]
@@ -72,7 +72,7 @@ def test_whispers_are_for_one_node_and_multicast_where_nobody_knows_them() -> No
     assert (event["event"], event["data"]) == ("whisper", {"group": b"g", "nodeid": 1, "pid": 7, "data": b"x"})
 
 
-def test_without_room_they_wait_and_all_behind_them() -> None:
+def test_a_full_queue_blocks_later_requests_in_order() -> None:
     world, client = member()
     world.host.room = 2
     client.send(*(quiet(b"%d" % number, guarantee="agreed") for number in range(5)), {"id": 9, "do": "ping"})
@@ -93,7 +93,7 @@ def test_without_room_they_wait_and_all_behind_them() -> None:
     assert not [frame for frame in seen if frame.get("event") == "ready"], "nobody was refused"
 
 
-def test_while_the_ring_synchronizes_they_wait() -> None:
+def test_multicasts_wait_during_synchronization() -> None:
     world, client = member()
     world.begin_ring(1, 2)
     client.send(quiet(b"1", guarantee="agreed"))
@@ -105,7 +105,7 @@ def test_while_the_ring_synchronizes_they_wait() -> None:
     assert delivered(client.take()) == [b"1"]
 
 
-def test_who_was_refused_is_told_when_to_ask_again() -> None:
+def test_a_rejected_client_gets_a_ready_event() -> None:
     world, client = member()
     world.host.room = 0
     client.send({"id": 1, "do": "cpg_multicast", "with": {"group": b"g", "data": b"x"}}, quiet(b"1"))
@@ -115,7 +115,7 @@ def test_who_was_refused_is_told_when_to_ask_again() -> None:
     assert client.session.blocked
 
 
-def test_who_goes_while_blocked_leaves_nothing() -> None:
+def test_disconnect_while_blocked_leaks_nothing() -> None:
     world, client = member()
     world.host.room = 0
     client.send(quiet(b"1"))
@@ -126,7 +126,7 @@ def test_who_goes_while_blocked_leaves_nothing() -> None:
     assert not client.session.blocked
 
 
-def test_bytes_that_are_no_frame_end_the_connection_when_their_turn_comes() -> None:
+def test_an_invalid_frame_closes_the_connection_when_reached() -> None:
     world, client = member()
     world.host.room = 0
     client.send(quiet(b"1"))
@@ -152,7 +152,7 @@ frames = st.lists(
 
 @settings(max_examples=100)
 @given(sent=frames)
-def test_quiet_ones_do_what_others_do(sent: list[tuple[bytes, object, str | None, int]]) -> None:
+def test_quiet_and_acknowledged_multicasts_are_equivalent(sent: list[tuple[bytes, object, str | None, int]]) -> None:
     outcomes = []
     for silent in (False, True):
         world, client = member()

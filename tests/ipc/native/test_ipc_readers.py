@@ -34,7 +34,7 @@ def test_few_requests_are_for_readers() -> None:
 
 
 @pytest.mark.parametrize("reader", [READER, BY_GROUP])
-def test_a_reader_looks(world: World, reader: Credentials) -> None:
+def test_a_reader_can_query_and_track(world: World, reader: Credentials) -> None:
     client = world.client(reader)
     for do in ("status", "nodes", "stats"):
         assert client.ok(do) == world.client().ok(do)
@@ -71,7 +71,7 @@ def fitting(argument: Argument) -> object:
     raise AssertionError(f"no value fits {argument.name}, which must be {argument.kind.allowed}")
 
 
-def test_who_tells_alerts_knows_who_else_does_and_says_nothing(world: World) -> None:
+def test_an_alerter_sees_the_other_alerters_but_cannot_send(world: World) -> None:
     teller = Credentials(9, 1236, 1236)
     assert world.client(teller).welcome[0]["error"]["code"] == "access"
     world.policy.settings = AccessSettings(reader_uids=(READER.uid, teller.uid), alerts_uid=teller.uid)
@@ -96,14 +96,14 @@ def test_quiet_multicasts_of_a_reader_are_refused_one_by_one(world: World) -> No
     assert world.host.queue == []
 
 
-def test_who_is_listed_for_more_has_more(world: World) -> None:
+def test_full_access_overrides_read_only_access(world: World) -> None:
     for credentials in (ROOT, Credentials(8, DAEMON_UID, BY_GROUP.gid), Credentials(9, 1, BY_GROUP.gid)):
         world.client(credentials).joined(b"chat")
     let_in = AccessPolicy(DAEMON_UID, world.policy.settings, lambda key: key == f"uidgid.gid.{BY_GROUP.gid}")
     assert [let_in.reads_only(reader) for reader in (READER, BY_GROUP)] == [True, False]
 
 
-def test_a_reload_takes_no_connection_more_or_less_rights(world: World) -> None:
+def test_a_reload_does_not_change_rights_of_open_connections(world: World) -> None:
     reader, listed = world.client(READER), world.client(Credentials(9, 1, 1))
     world.policy.settings = AccessSettings(uids=(READER.uid,))
     assert reader.refused("cpg_groups")[0] == "access"
@@ -111,7 +111,7 @@ def test_a_reload_takes_no_connection_more_or_less_rights(world: World) -> None:
     world.client(READER).joined(b"chat")
 
 
-def test_readers_keep_nobody_else_out(world: World) -> None:
+def test_readers_cannot_exhaust_connections(world: World) -> None:
     clients = [world.client(READER) for _ in range(READERS_MAX)]
     (answer,) = world.client(BY_GROUP).welcome
     assert answer["error"]["code"] == "no_resources"

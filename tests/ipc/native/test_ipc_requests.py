@@ -57,7 +57,7 @@ def deliver_event(ident: int, data: bytes, pid: int = PID, nodeid: int = 1) -> d
 # the node
 
 
-def test_what_the_node_answers(world: World, client: Client) -> None:
+def test_basic_queries(world: World, client: Client) -> None:
     world.host.now = 12.5
     assert client.ok("ping") == {"time": 12.5}
     assert client.ok("status") == {"cluster_name": "lab", "nodeid": 1}
@@ -74,7 +74,7 @@ def test_arguments_may_be_left_out_altogether(client: Client) -> None:
 # track
 
 
-def test_track_replies_with_the_present_and_follows_every_step(world: World, client: Client) -> None:
+def test_track_returns_the_current_state_and_every_change(world: World, client: Client) -> None:
     now = client.ok("track", current=True)
     ring = {"rep": 1, "seq": 1, "id": "1.1"}
     assert now["membership"] == {
@@ -158,7 +158,7 @@ def test_untrack_is_not_for_groups(client: Client) -> None:
     assert "cpg_leave" in text
 
 
-def test_a_tracking_client_that_goes_is_forgotten(world: World, client: Client) -> None:
+def test_a_disconnected_tracker_is_unsubscribed(world: World, client: Client) -> None:
     client.ok("track")
     client.ok("cmap_track", prefix="a")
     client.session.closed()
@@ -226,7 +226,7 @@ def test_a_client_may_name_the_process(world: World, client: Client) -> None:
     assert client.take()[0]["data"]["members"] == [member(99)]
 
 
-def test_rejoining_waits_for_the_leave_and_is_told_when_to_ask_again(world: World, client: Client) -> None:
+def test_rejoin_waits_for_the_leave_and_gets_a_ready_event(world: World, client: Client) -> None:
     client.joined(b"g")
     client.ok("cpg_leave", group=b"g")
     assert client.refused("cpg_join", group=b"g")[0] == "try_again"
@@ -245,7 +245,7 @@ def test_a_leave_may_follow_the_join_at_once(world: World, client: Client) -> No
     client.ok("cpg_join", group=b"g")
 
 
-def test_what_is_not_joined_cannot_be_used(client: Client) -> None:
+def test_a_group_must_be_joined_before_use(client: Client) -> None:
     code, text = client.refused("cpg_multicast", group=b"g", data=b"x")
     assert (code, "cpg_join" in text) == ("not_exist", True)
     assert client.refused("cpg_leave", group=b"g")[0] == "not_exist"
@@ -345,7 +345,7 @@ def test_a_client_that_dies_leaves_its_groups_as_procdown(world: World) -> None:
     assert [group["group"] for group in watcher.ok("cpg_groups")["groups"]] == [b"g"]
 
 
-def test_other_nodes_processes_come_speak_and_go(world: World, client: Client) -> None:
+def test_remote_processes_join_send_and_leave(world: World, client: Client) -> None:
     ident = client.joined(b"g")
     world.begin_ring(1, 2)
     world.finish_ring((2, wire.encode_join_list(wire.JoinList((wire.JoinListEntry(7, b"g"),)))))
@@ -370,7 +370,7 @@ def test_other_nodes_processes_come_speak_and_go(world: World, client: Client) -
     ]
 
 
-def test_a_message_is_encoded_once_for_all_who_hear_it(world: World) -> None:
+def test_a_message_is_encoded_once_for_all_recipients(world: World) -> None:
     clients = [world.client(Credentials(pid, 0, 0)) for pid in range(1, 5)]
     for client in clients:
         client.joined(b"g")
@@ -556,7 +556,7 @@ def test_shutdown_waits_for_the_voters(world: World, client: Client) -> None:
     assert client.take() == [{"id": ident, "ok": {}}]
 
 
-def test_who_asks_for_a_shutdown_and_goes_has_not_asked(world: World, client: Client) -> None:
+def test_a_shutdown_request_is_cancelled_on_disconnect(world: World, client: Client) -> None:
     voter = Voter()
     world.cfg.track_start(voter)
     client.ask("shutdown")
@@ -594,7 +594,7 @@ def test_a_local_reload_asks_nobody_and_needs_no_ring(world: World, client: Clie
     assert (answer["id"], answer["error"]["code"]) == (asked, "failed_operation")
 
 
-def test_requests_that_wait_are_bounded_and_have_ids_of_their_own(world: World, client: Client) -> None:
+def test_pending_requests_are_bounded_and_have_unique_ids(world: World, client: Client) -> None:
     ids = [client.ask("reload") for _ in range(16)]
     assert client.refused("reload")[0] == "busy"
     client.send({"id": ids[0], "do": "reload"})
@@ -614,7 +614,7 @@ def test_a_reload_that_ends_after_its_client_is_no_error(world: World, client: C
     assert client.take() == []
 
 
-def test_nothing_is_promised_by_a_reload_that_cannot_start(world: World, client: Client) -> None:
+def test_a_reload_that_cannot_start_gets_try_again(world: World, client: Client) -> None:
     world.host.room = 0
     for _ in range(20):
         assert client.refused("reload")[0] == "try_again"

@@ -18,7 +18,7 @@ from worlds.ipc_world import DAEMON_UID, HELLO, ROOT, Client, World
 MALLORY = Credentials(1, 1001, 2002)
 
 
-def test_hello_tells_who_the_daemon_is() -> None:
+def test_hello_identifies_the_daemon() -> None:
     client = World().client()
     assert client.welcome == [
         {
@@ -49,7 +49,7 @@ def test_hello_tells_who_the_daemon_is() -> None:
         ({"hello": {"protocol": 1, "client": 5}}, "client is the number 5"),
     ],
 )
-def test_a_wrong_hello_is_told_what_is_supported_and_ends(frame: dict[str, object], text: str) -> None:
+def test_a_wrong_hello_gets_the_supported_versions_and_is_closed(frame: dict[str, object], text: str) -> None:
     client = Client(World())
     client.send(frame, HELLO)
     (answer,) = client.take()
@@ -165,7 +165,7 @@ REQUESTS = st.fixed_dictionaries({"id": st.integers(0, 5), "do": NAMES, "with": 
 
 
 @given(st.lists(REQUESTS, max_size=12), st.integers(1, 200))
-def test_any_request_is_answered_or_promised(requests: list[dict[str, object]], step: int) -> None:
+def test_any_request_is_answered_or_deferred(requests: list[dict[str, object]], step: int) -> None:
     world = World()
     world.form(1)
     client = world.client()
@@ -194,7 +194,7 @@ def test_one_turn_handles_a_bounded_number_of_requests() -> None:
     assert not client.session.has_pending_input
 
 
-def test_a_client_that_does_not_read_is_cut_off_at_the_backlog(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_client_is_disconnected_at_the_backlog_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backlog, "CLIENT_SILENCE_MAX_S", -1.0)
     world = World()
     world.form(1)
@@ -217,7 +217,7 @@ def test_a_client_that_does_not_read_is_cut_off_at_the_backlog(monkeypatch: pyte
     assert len(frames) == rounds + 1
 
 
-def test_what_was_written_no_longer_counts() -> None:
+def test_written_bytes_leave_the_backlog() -> None:
     client = World().client()
     client.ask("ping")
     size = client.session.backlog_bytes
@@ -260,7 +260,7 @@ def test_a_reply_that_fits_no_frame_is_an_error() -> None:
         (AccessSettings(), Credentials(1, 1001, 0), False),
     ],
 )
-def test_who_may_use_the_socket(settings: AccessSettings, peer: Credentials, allowed: bool) -> None:
+def test_socket_access_control(settings: AccessSettings, peer: Credentials, allowed: bool) -> None:
     client = World(access=settings).client(peer)
     assert ("hello" in client.welcome[0]) is allowed
     assert (client.session.closing is None) is allowed
@@ -307,7 +307,7 @@ def test_ready_follows_synchronization() -> None:
     assert client.take() == [{"event": "ready", "of": 0, "data": {}}]
 
 
-def test_a_session_that_is_gone_waits_for_nothing() -> None:
+def test_a_closed_session_is_no_longer_waiting() -> None:
     world = World()
     client = world.client()
     assert client.refused("cpg_join", group=b"g")[0] == "try_again"
@@ -317,7 +317,7 @@ def test_a_session_that_is_gone_waits_for_nothing() -> None:
     assert client.session.closing == "the client closed the connection"
 
 
-def test_subscriptions_are_bounded_and_have_ids_of_their_own() -> None:
+def test_subscriptions_are_bounded_and_have_unique_ids() -> None:
     client = World().client()
     client.send({"id": 0, "do": "cmap_track"})
     assert client.take()[0]["error"]["code"] == "bad_request"
