@@ -16,7 +16,7 @@ from totemd.sim.world import World
 
 
 def impaired(verb, *arguments):
-    impairments = Impairments(1, lambda: None)
+    impairments = Impairments(1)
     impairments.apply(verb, 2, 0.0, *arguments)
     return impairments
 
@@ -139,16 +139,3 @@ def test_the_help_names_every_set(capsys):
     with pytest.raises(SystemExit):
         main(["simulate", "--help"])
     assert set(re.findall(r"[\w-]+", capsys.readouterr().out)) >= set(PRESETS)
-
-
-@pytest.mark.parametrize("limit", [576, 1200, 1400])
-def test_a_black_hole_takes_effect_with_the_first_packet_that_it_drops(limit):
-    onsets = []
-    impairments = Impairments(1, lambda: onsets.append(True))
-    for round_number in (1, 2):
-        impairments.apply("blackhole", 2, 0.0, limit, 0)
-        assert impairments.ring_delay_s(1, 2, 0.0, limit, unicast=False) == 0
-        assert len(onsets) == round_number - 1
-        for size in (limit + 1, 1500):
-            assert impairments.ring_delay_s(1, 2, 0.0, size, unicast=False) is None
-        assert len(onsets) == round_number

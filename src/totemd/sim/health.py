@@ -76,11 +76,6 @@ class HealthLog:
             self._onset(wait_s)
         self.sample()
 
-    def fault_took_effect(self) -> None:
-        """Record that a dormant fault has affected a packet for the first time, which is its real onset."""
-        self._onset(0.0)
-        self.sample()
-
     def stalled(self, nodeid: NodeId, *, clock_stops_s: float = 0.0) -> None:
         """Record that a daemon has stalled, possibly together with its clock."""
         now = self._world.now

@@ -313,3 +313,7 @@ class Limits:
     """The time within which the messages of a healthy majority must arrive."""
     refusals: tuple[tuple[float, NodeId], ...] = ()
     """The time and node of each rejected multicast."""
+    oversize_drops: tuple[float, ...] = ()
+    """The times at which an MTU black hole dropped a packet, in order."""
+    grace_s: float = 0.0
+    """How long after the onset of a fault a healthy majority need not make progress."""

@@ -21,8 +21,6 @@ class Direction:
     jitter_s: float = 0.0
     """Each packet is delayed by up to this much more."""
     mtu_bytes: float = inf
-    dropped_oversize: bool = False
-    """Whether the current MTU limit has dropped a packet."""
     filtered: bool = False
     """A firewall blocks the ring's port."""
 
@@ -53,7 +51,6 @@ class Impairment:
     def blackhole(self, now: float, inbound_bytes: float, outbound_bytes: float) -> None:
         """Silently drop larger IP packets; 0 means no limit."""
         self.inbound.mtu_bytes, self.outbound.mtu_bytes = inbound_bytes or inf, outbound_bytes or inf
-        self.inbound.dropped_oversize = self.outbound.dropped_oversize = False
 
     def steal(self, now: float, thief_answers: float) -> None:
         """Route the node's unicast to another host, which either refuses it with ICMP or stays silent."""
@@ -86,10 +83,10 @@ _SOUND: Final = Impairment()
 class Impairments:
     """The impaired nodes of one run. They have their own random numbers, so other traffic is unaffected."""
 
-    def __init__(self, seed: int, on_first_oversize_drop: Callable[[], None]) -> None:
-        """An MTU black hole has no effect until it drops a packet; `on_first_oversize_drop` is called then."""
+    def __init__(self, seed: int) -> None:
         self.nodes: dict[NodeId, Impairment] = {}
-        self._on_first_oversize_drop = on_first_oversize_drop
+        self.oversize_drops: list[float] = []
+        """The times at which an MTU black hole dropped a packet."""
         self._random = Random(f"{seed} impairments").random
 
     def apply(self, verb: str, nodeid: NodeId, now: float, *arguments: float) -> None:
@@ -104,12 +101,9 @@ class Impairments:
         sender, receiver = self.nodes.get(source, _SOUND), self.nodes.get(target, _SOUND)
         if sender.outbound.filtered or receiver.inbound.filtered or (unicast and receiver.stolen):
             return None
-        for direction in (sender.outbound, receiver.inbound):
-            if size > direction.mtu_bytes:
-                if not direction.dropped_oversize:
-                    direction.dropped_oversize = True
-                    self._on_first_oversize_drop()
-                return None
+        if size > min(sender.outbound.mtu_bytes, receiver.inbound.mtu_bytes):
+            self.oversize_drops.append(now)
+            return None
         return self._delay_s(sender, receiver, now)
 
     def probe_delay_s(self, asker: NodeId, target: NodeId, now: float) -> float | None:

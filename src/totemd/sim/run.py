@@ -5,6 +5,7 @@ from typing import Final
 from totemd.record import record
 from totemd.sim.checkers import check_all
 from totemd.sim.device import configured_votes
+from totemd.sim.health import GRACE_TIMEOUTS
 from totemd.sim.history import History, Limits, Violation
 from totemd.sim.impairments import IMPAIRMENT_ACTIONS
 from totemd.sim.schedules.faults import Faults
@@ -101,6 +102,8 @@ def limits_of(world: World) -> Limits:
         health=tuple(world.health.changes) if detects and not lies else (),
         delivery_s=timeouts.slow_delivery_s if delays else timeouts.failure_s,
         refusals=tuple(world.health.refusals),
+        oversize_drops=tuple(world.impairments.oversize_drops),
+        grace_s=GRACE_TIMEOUTS * timeouts.failure_s,
     )
 
 

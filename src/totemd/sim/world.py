@@ -188,7 +188,7 @@ class World:
         self._renumbered: dict[NodeId, tuple[NodeId, NodeId]] = {}
         self.network = Network(schedule.seed, schedule.nodes, schedule.path)
         self.health = HealthLog(self)
-        self.impairments = Impairments(schedule.seed, self.health.fault_took_effect)
+        self.impairments = Impairments(schedule.seed)
         self.links: Links | None = None
         """The knet links; None if the transport is udp."""
         if schedule.links:

@@ -101,14 +101,22 @@ def _with_majority(
 
 
 def _windows(chronicle: Chronicle, limits: Limits) -> Iterator[tuple[frozenset[NodeId], float, float]]:
-    """Yield each protected majority with the interval in which it must make progress."""
+    """Yield each protected majority with the intervals in which it must make progress.
+
+    A majority cannot notice an MTU black hole before it drops a packet, so the first such drop starts a grace period.
+    """
     current, since = frozenset[NodeId](), 0.0
     progress_from = 0.0
     for event, majority in _with_majority(chronicle, limits):
         due = event.progress_from if isinstance(event, Health) else progress_from
         if (majority, due) != (current, progress_from):
             if current:
-                yield current, max(since, progress_from), event.time
+                begin = max(since, progress_from)
+                drop = next((time for time in limits.oversize_drops if since <= time < event.time), None)
+                if drop is not None:
+                    yield current, begin, drop
+                    begin = max(begin, drop + limits.grace_s)
+                yield current, begin, event.time
             current, since, progress_from = majority, event.time, due
 
 
