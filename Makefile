@@ -1,10 +1,10 @@
-# The commands of this project. The virtual environment is made on first use and again when pyproject.toml changes.
+# Development commands. The virtual environment is created on first use and updated when pyproject.toml changes.
 
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 PYTEST_ARGS ?=
-# Two processors are enough for four: tests with daemons mostly wait (tests/lab/lanes.py).
+# Two CPUs are enough for four workers: tests with daemons mostly wait (tests/lab/lanes.py).
 WORKERS ?= 4
 SECONDS ?= 60
 MIXED ?=
@@ -15,23 +15,23 @@ BENCH_ARGS ?=
 .PHONY: help demo test test-bytecode quick lint compiled bench fuzz chaos man pages docs install deb image image-test clean FORCE
 
 help:
-	@echo "make demo    three daemons on this machine: one order, a crash, quorum lost and healed (no root)"
-	@echo "make test    lint and all tests; those with network namespaces and real corosync need root (see README.md)"
-	@echo "make quick   lint, and the tests that neither start daemons nor take long: a minute, while you write"
-	@echo "make lint    ruff, mypy, import-linter"
-	@echo "make fuzz    coverage-guided fuzzing of all that takes bytes from outside; SECONDS=60 for all targets together"
-	@echo "make chaos   faults on five real daemons (root); SECONDS=60 of faults, MIXED=1 with real corosync, SEED= to repeat"
-	@echo "make bench   totemd beside corosync, all in one run (root); BENCH_ARGS=--quick in 5 minutes, BENCH_ARGS=--help"
-	@echo "make compiled the hot modules compiled (C compiler), in .venv-compiled, to be measured beside the plain form"
-	@echo "make install the daemon, its user and its units on this machine, started nowhere (root; docs/service.md);"
-	@echo "             it, deb and image compile the hot modules where they can, a minute or two: COMPILE=0 goes without"
-	@echo "make deb     Debian packages, into build (docs/service.md)"
-	@echo "make image   an image for containers, by docker, podman or buildah; BASE= to build on another Debian (docs/service.md)"
-	@echo "make image-test  three containers of that image as a cluster (root, buildah)"
-	@echo "make man     man pages and shell completion (bash, zsh, fish), into build/man and build/completion"
+	@echo "make demo    run three local daemons: ordered messages, a crash, quorum lost and regained (no root)"
+	@echo "make test    run lint and all tests; tests with network namespaces or real corosync need root (see README.md)"
+	@echo "make quick   run lint and the fast tests that start no daemon (about a minute)"
+	@echo "make lint    run ruff, mypy and import-linter"
+	@echo "make fuzz    fuzz all parsers of external input, guided by coverage; SECONDS=60 is the total for all targets"
+	@echo "make chaos   inject faults into five real daemons (root) for SECONDS=60; MIXED=1 includes corosync, SEED= repeats a run"
+	@echo "make bench   benchmark totemd against corosync (root); BENCH_ARGS=--quick takes 5 minutes, BENCH_ARGS=--help lists options"
+	@echo "make compiled install a build with compiled hot modules into .venv-compiled (needs a C compiler)"
+	@echo "make install install the daemon, its user and its units on this host, without starting them (root; docs/service.md)"
+	@echo "             install, deb and image compile the hot modules if possible (a minute or two); COMPILE=0 skips that"
+	@echo "make deb     build the Debian packages, into build (docs/service.md)"
+	@echo "make image   build a container image with docker, podman or buildah; BASE= selects another Debian image (docs/service.md)"
+	@echo "make image-test  test that image in a cluster of three containers (root, buildah)"
+	@echo "make man     generate man pages and shell completion (bash, zsh, fish), into build/man and build/completion"
 	@echo "make pages   regenerate docs/commands.md, configuration.md, limits.md and metrics.md from the code"
 	@echo "make docs    build the manual as a site, into build/site; fails on any broken link"
-	@echo "make clean   remove what the above made"
+	@echo "make clean   remove generated files"
 
 $(VENV)/installed: pyproject.toml
 	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
@@ -54,7 +54,7 @@ quick: lint
 test-bytecode: $(VENV)/installed
 	$(BIN)/pytest --collect-only -qq >/dev/null || true
 
-# Daemons are those that people get; whatever else is tested is the source.
+# Tests start daemons from the installed build; everything else is tested from source.
 test: .venv-compiled/installed lint test-bytecode
 	TOTEMD_LAB_PYTHON=$(CURDIR)/.venv-compiled/bin/python $(BIN)/pytest -n $(WORKERS) $(PYTEST_ARGS)
 
@@ -83,7 +83,7 @@ SHIPPED := pyproject.toml hatch_build.py LICENSE src protocol/totemd_protocol ex
 	@find $(SHIPPED) -name __pycache__ -prune -o -type f -exec sha256sum {} + | LC_ALL=C sort >$@.new
 	@if cmp -s $@.new $@; then rm $@.new; else mv $@.new $@; fi
 
-# What people install has an environment of its own, so that no stale library stands beside the source.
+# The compiled build has its own environment, so that stale extension modules cannot shadow the source.
 .venv-compiled/installed: .venv-compiled/sources
 	test -x .venv-compiled/bin/python || $(PYTHON) -m venv .venv-compiled
 	.venv-compiled/bin/python -m pip install --quiet --disable-pip-version-check ".[web]"
@@ -111,7 +111,7 @@ $(VENV)/docs-installed: $(VENV)/installed
 docs: $(VENV)/docs-installed
 	$(BIN)/python -m mkdocs build --strict
 
-# What is given on the command line (DESTDIR=, IMAGE= ...) is in the environment of these.
+# Variables from the command line (DESTDIR=, IMAGE= ...) reach these scripts through the environment.
 install:
 	packaging/install
 

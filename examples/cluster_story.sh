@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# The life of a cluster on four machines, told by the commands that an administrator types: created, joined by three,
-# one loses power and is removed, comes back with its old disk and is kept out, and joins again as a new node.
+# Demonstrate a managed cluster of four hosts with the commands that an administrator types. Three nodes join the first;
+# one loses power and is removed, is rejected when it returns with its old disk, and joins again as a new node.
 #
-#   sudo examples/cluster_story.sh            (root: each machine is a set of namespaces on this one, on one bridge)
+#   sudo examples/cluster_story.sh            (root: each host is a set of local namespaces, all on one bridge)
 #   TOTEMD_BIN=/opt/totemd/bin sudo -E ...    where totemd and totemctl are, if not in ../.venv/bin or PATH
 #
-# Exit status 0: everything went as told. The machines, their disks and the bridge are gone at the end.
+# Exit status 0: all checks passed. The hosts, their disks and the bridge are removed at the end.
 set -euo pipefail
 here=$(cd "$(dirname "$0")/.." && pwd)
 if [ -z "${TOTEMD_BIN:-}" ]; then
@@ -116,7 +116,7 @@ first_child "${machine[switch]}"
 on_switch sh -c 'ip link set lo up; ip link add br0 type bridge mcast_snooping 0; ip link set br0 up'
 for number in 1 2 3 4; do new_machine "${names[$((number - 1))]}" "$number"; done
 
-say "hake: a new cluster, of one node"
+say "hake creates a cluster of one node"
 type_on hake "totemctl cluster create sea --token-ms 1000"
 type_on hake "$start"
 type_on hake "totemctl cluster wait-quorum --timeout 20"
@@ -138,12 +138,12 @@ done
 expect "expected votes" "$(status_of hake | field votes.expected)" 4
 expect "configurations" "$(for name in "${names[@]}"; do config_of "$name"; done | sort -u | wc -l)" 1
 
-say "pike loses its power"
+say "pike loses power"
 inside pike sh -c 'ip link set eth0 down; kill -KILL $(pgrep -x totemd || pgrep -f bin/totemd)'
 await 30 members_are hake 3
 type_on hake "totemctl cluster nodes --all"
 
-say "hake removes it: out of the nodelist, and a new key for the others, in one change"
+say "hake removes pike from the nodelist and replaces the key, in one change"
 type_on hake "totemctl cluster remove pike"
 await 10 members_are hake 3
 type_on hake "totemctl cluster status"
@@ -163,7 +163,7 @@ for name in hake ling tope; do
     expect "configuration of $name" "$(config_of "$name")" "$configuration"
 done
 why=$(inside pike grep -ci "removed" /var/lib/totemd.log || true)
-[ "$why" -gt 0 ] || { echo "cluster_story: pike does not say why it is out" >&2; exit 1; }
+[ "$why" -gt 0 ] || { echo "cluster_story: pike does not log why it is excluded" >&2; exit 1; }
 
 say "pike joins again, under a new identity"
 inside pike sh -c 'kill -TERM $(pgrep -x totemd || pgrep -f bin/totemd) 2>/dev/null; sleep 1' || true

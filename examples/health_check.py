@@ -12,16 +12,16 @@ import sys
 from totemd.client import QuorumStatus, TotemdClientError, open_client
 
 REQUEST_S = 5.0
-"""How long a request may take to come."""
+"""The timeout for reading a request."""
 
 
 class Health:
-    """What is known now, and who asks for it."""
+    """The current quorum state, and the HTTP handler that reports it."""
 
     quorate = False
 
     async def follow(self, socket: str | None) -> None:
-        """Know of quorum at any time; without a daemon there is none."""
+        """Track quorum. Without a daemon, report no quorum."""
         while True:
             try:
                 async with open_client(socket, name="health-check") as client, client.track() as events:
@@ -35,7 +35,7 @@ class Health:
             await asyncio.sleep(1.0)
 
     async def answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """One request of HTTP, whatever it asks for."""
+        """Answer one HTTP request, regardless of its path."""
         try:
             async with asyncio.timeout(REQUEST_S):
                 await reader.readuntil(b"\r\n\r\n")
@@ -43,7 +43,7 @@ class Health:
                 writer.write(f"HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n".encode())
                 await writer.drain()
         except (OSError, EOFError, asyncio.LimitOverrunError):
-            # It went away, or says nothing that a load balancer says.
+            # The client disconnected or sent no valid request.
             pass
         finally:
             writer.close()

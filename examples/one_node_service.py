@@ -1,5 +1,5 @@
 """A small service that runs on one node at a time. Start it on all: one of them answers on a port, and if its node
-fails another one does. What it says is in the cluster's files, and can be changed while it runs.
+fails another one does. Its greeting is stored in the shared files, and can be changed while it runs.
 
     echo '{"port": 7000, "text": "hello"}' | totemctl files put /greeter.json
     python examples/one_node_service.py [SOCKET]
@@ -28,7 +28,7 @@ async def greet(text: str, stream: trio.SocketStream) -> None:
 
 
 async def serve(files: AsyncFiles) -> None:
-    """With the settings as they are; anew whenever they change."""
+    """Serve with the current settings, and restart whenever they change."""
     async with files.watch(SETTINGS) as changes:
         while True:
             settings = json.loads((await files.get(SETTINGS)).data or b"{}")

@@ -2,8 +2,8 @@
 
     python examples/replicated_counter.py [SOCKET]
 
-It is kept in the cluster's files. Two who add at the same moment both count: a sum is written only if it was made of
-the present one, and else made anew. Without quorum nothing is added, and all nodes still show what was.
+The sum is stored in the shared files. Concurrent additions all count: a write succeeds only if the file is unchanged
+since it was read, and is retried otherwise. Without quorum nothing is added, and each node shows the last value.
 """
 
 import sys
@@ -16,7 +16,7 @@ PATH = "/counter"
 
 
 async def present(files: AsyncFiles) -> tuple[int, int]:
-    """The sum, and the version of the file that has it."""
+    """Return the sum and the version of its file."""
     try:
         entry = await files.get(PATH)
     except Refused as error:
@@ -33,7 +33,7 @@ async def add(files: AsyncFiles, number: int) -> None:
             await files.put(PATH, b"%d" % (total + number), if_version=version)
             return
         except Refused as error:
-            # Somebody was faster: once more.
+            # Another node wrote first, so retry.
             if error.code not in ("conflict", "exists"):
                 raise
 

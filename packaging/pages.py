@@ -145,7 +145,7 @@ MEANINGS: Final = {
     "quorum.last_man_standing_window": "ms for which a smaller ring must be stable before the expected votes are "
     "lowered",
     "quorum.auto_tie_breaker": "1: in an even split, one half keeps quorum",
-    "quorum.auto_tie_breaker_node": "the half that wins: that with the `lowest` or `highest` node id, or with the "
+    "quorum.auto_tie_breaker_node": "which half wins: the one with the `lowest` or `highest` node id, or with the "
     "first of a list of ids",
     "quorum.allow_downscale": "1: lower the expected votes when a node leaves cleanly",
     "quorum.expected_votes_tracking": "1: expect the highest number of votes ever seen, also after a restart",
@@ -203,7 +203,7 @@ In a [managed cluster](clusters.md#change-the-configuration), change the configu
 run `totemctl reload`. The column "takes effect" says what a new value needs: a *reload*, a *restart* of the daemon, or
 a *restart of all* nodes at the same time.
 
-To change how quickly the cluster gives up a failed host, set `silence` in section `totem`. See
+To change how quickly the cluster excludes a failed host, set `silence` in section `totem`. See
 [the failure timeout](guarantees.md#the-failure-timeout).
 """
 

@@ -1,8 +1,8 @@
-# Alerts for clusters of totemd, docs/monitoring.md. In prometheus.yml:
+# Alerting rules for totemd clusters; see docs/monitoring.md. In prometheus.yml:
 #   rule_files: [/usr/share/totemd/monitoring/totemd.rules.yml]
 #
-# Metrics get the name of their cluster from totemd_info, by job and instance. An alert about the whole cluster comes once,
-# however many nodes see it.
+# The cluster label is joined from totemd_info on job and instance. An alert about the whole cluster fires once,
+# however many nodes report the problem.
 groups:
   - name: totemd
     rules:
@@ -16,7 +16,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.cluster }}: no node has quorum"
-          description: "Nothing is decided until nodes are back: totemctl cluster status."
+          description: "The cluster accepts no changes until enough nodes return. Run totemctl cluster status."
 
       - alert: TotemdNodeWithoutQuorum
         expr: |
@@ -26,8 +26,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.cluster }}: {{ $labels.node }} runs without quorum, and others have it"
-          description: "It is cut off, or kept out: totemctl cluster status there says why."
+          summary: "{{ $labels.cluster }}: {{ $labels.node }} has no quorum, but other nodes do"
+          description: "The node is cut off or excluded. Run totemctl cluster status on it for the reason."
 
       - alert: TotemdNodeMissing
         expr: max by (cluster, node) (totemd_member * on (job, instance) group_left (cluster) totemd_info) == 0
@@ -35,8 +35,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.cluster }}: {{ $labels.node }} is in no ring"
-          description: "Its machine or its daemon is down, or it never joined."
+          summary: "{{ $labels.cluster }}: {{ $labels.node }} is not a member of any ring"
+          description: "The host or its daemon is down, or the node never joined."
 
       - alert: TotemdDown
         expr: totemd_up == 0
@@ -44,19 +44,19 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "the totemd of {{ $labels.instance }} does not answer"
-          description: "systemctl status totemd"
+          summary: "totemd on {{ $labels.instance }} is not responding"
+          description: "Check systemctl status totemd."
 
       - alert: TotemdNoMetrics
         expr: time() - node_textfile_mtime_seconds{file=~"(.*/)?totemd.prom"} > 180
         labels:
           severity: warning
         annotations:
-          summary: "the metrics of totemd on {{ $labels.instance }} are old"
-          description: "systemctl status totemd-metrics.timer totemd-metrics"
+          summary: "the totemd metrics on {{ $labels.instance }} are stale"
+          description: "Check systemctl status totemd-metrics.timer totemd-metrics."
 
       - alert: TotemdNoReserve
-        # Fewer votes than expected are here, and without the member with the most there is no quorum.
+        # Votes are missing, and losing the member with the most votes would cost quorum.
         expr: |
           max by (cluster) (
             (
@@ -78,8 +78,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.cluster }}: another node that fails may cost quorum"
-          description: "Bring back the nodes that are missing."
+          summary: "{{ $labels.cluster }}: one more node failure may cost quorum"
+          description: "Bring the missing nodes back."
 
       - alert: TotemdLinkDown
         expr: ha_cluster_corosync_rings * on (job, instance) group_left (cluster, node) totemd_info == 0
@@ -88,10 +88,10 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.cluster }}: link {{ $labels.number }} of {{ $labels.node }} does not reach all members"
-          description: "The ring goes on over another link: totemctl nodes --all says which do not work."
+          description: "The ring continues on another link. Run totemctl nodes --all to see which links are down."
 
       - alert: TotemdLoss
-        # Of each node the best way to another member: who loses packets itself does so on all.
+        # Use each node's best path to another member: a faulty node loses packets on all its paths.
         expr: |
           min by (cluster, node) (
             max by (job, instance, node) (totemd_loss_ratio) * on (job, instance) group_left (cluster) totemd_info
@@ -101,23 +101,23 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.cluster }}: {{ $labels.node }} loses {{ $value | humanizePercentage }} of its packets"
-          description: "Look at cable, switch port and interface there: ip -s link."
+          description: "Check the host's cable, switch port and interface counters (ip -s link)."
 
       - alert: TotemdRestless
         expr: increase(totemd_ring_operational_entered_total[10m]) * on (job, instance) group_left (cluster, node) totemd_info > 5
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.cluster }}: the members of {{ $labels.node }}'s ring change again and again"
-          description: "The daemon's log gives the reason of each change."
+          summary: "{{ $labels.cluster }}: the membership of {{ $labels.node }}'s ring keeps changing"
+          description: "The daemon's log gives the reason for each change."
 
       - alert: TotemdStalls
         expr: increase(totemd_stalls_total[10m]) * on (job, instance) group_left (cluster, node) totemd_info > 5
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.cluster }}: {{ $labels.node }}'s daemon stands still at times"
-          description: "Its machine is overloaded, or does not let it run: all messages of the cluster wait for it."
+          summary: "{{ $labels.cluster }}: {{ $labels.node }}'s daemon stalls repeatedly"
+          description: "The host is overloaded or does not schedule the daemon, which delays all messages in the cluster."
 
       - alert: TotemdWarning
         expr: totemd_warnings * on (job, instance) group_left (cluster, node) totemd_info > 0
@@ -126,7 +126,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.cluster }}: {{ $labels.node }} has a warning: {{ $labels.kind }}"
-          description: "totemctl cluster status there says what to do."
+          description: "Run totemctl cluster status on that node for advice."
 
       - alert: TotemdConfigurationsDiffer
         expr: |
@@ -136,5 +136,5 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.cluster }}: nodes have different versions of the configuration"
-          description: "In a ring configured by hand make the files alike and reload; else: totemctl cluster status."
+          summary: "{{ $labels.cluster }}: nodes have different configuration versions"
+          description: "In a ring configured by hand, make the files identical and reload. Otherwise run totemctl cluster status."

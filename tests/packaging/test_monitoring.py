@@ -123,7 +123,7 @@ def test_alerts(scenes, tmp_path):
         "exp_labels": {"severity": "critical", "cluster": cluster},
         "exp_annotations": {
             "summary": f"{cluster}: no node has quorum",
-            "description": "Nothing is decided until nodes are back: totemctl cluster status.",
+            "description": "The cluster accepts no changes until enough nodes return. Run totemctl cluster status.",
         },
     }
     texts = {"alertname": "TotemdNoQuorum", "eval_time": at_the_end_of(3), "exp_alerts": [lost]}
