@@ -64,7 +64,7 @@ def cluster(world: World) -> Cluster:
 def test_an_unmanaged_cluster_replies_not_supported(world: World, do: str, given: dict[str, object]) -> None:
     error = world.client().reply(do, **given)["error"]
     assert error["code"] == "not_supported"
-    assert "configured manually" in error["message"]
+    assert "kept by hand" in error["message"]
 
 
 @pytest.mark.parametrize(("do", "given"), REQUESTS)

@@ -137,7 +137,7 @@ def test_an_unmanaged_cluster_replies_not_supported(request_name: str, arguments
     world.form(1)
     code, message = world.client().refused(request_name, **arguments)
     assert code == "not_supported"
-    assert "configured manually" in message
+    assert "kept by hand" in message
 
 
 @pytest.mark.parametrize(

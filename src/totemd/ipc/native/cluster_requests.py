@@ -47,10 +47,11 @@ class ClusterPort(Protocol):
 
 def not_managed(then: str) -> ServiceError:
     """Return the error for a request that needs a managed cluster. `then` is appended to the advice."""
+    # `totemctl --json cluster ...` prints this text, and the compatibility tests compare it with the released versions.
     return ServiceError(
         Code.NOT_SUPPORTED,
-        "this cluster is configured manually: it has no totem.cluster_id (totemctl cluster create makes a managed "
-        f"cluster). Edit corosync.conf on all nodes{then}",
+        "this cluster's configuration is kept by hand: it has no totem.cluster_id (totemctl cluster create makes a "
+        f"cluster that has). Edit corosync.conf on all nodes{then}",
     )
 
 
