@@ -335,7 +335,7 @@ async def test_stopping_daemon_notifies_its_clients(daemon: Daemon) -> None:
     daemon.clients.flush()
     await daemon.clients.drain()
     (last,) = await client.rest()
-    assert last == {"event": "closing", "of": 0, "data": {"reason": "the daemon stops: test"}}
+    assert last == {"event": "closing", "of": 0, "data": {"reason": "the daemon is stopping: test"}}
     assert not any("was disconnected" in line for line in daemon.log)
 
 

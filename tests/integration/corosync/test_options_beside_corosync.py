@@ -190,5 +190,5 @@ def test_a_reload_names_nodes_that_rejected_their_file(make_lab: LabMaker) -> No
     assert status == 1, text
     assert "n2 (2) rejected its file and keeps its previous configuration: " in text
     assert 'totem.token: expected an integer in range (0..4294967295), but "about ' in text
-    assert "not known here: n3 (3)" in text
+    assert "No reload result from n3 (3)." in text
     assert lab.wait_formed() == before
