@@ -178,7 +178,7 @@ def test_the_majority_names_the_node_the_evidence_and_the_next_attempt(run, loss
 @pytest.mark.parametrize("line", ["status", "cluster status", "why"])
 def test_the_excluded_node_names_the_nodes_that_exclude_it(run, lossy, line):
     text = "".join(run(line, node_of(lossy, 3))[1:])
-    assert "n3 (3) is kept in quarantine by n" in text
+    assert "n3 (3) is quarantined by n" in text
     assert "is quarantined" not in text
 
 
@@ -187,7 +187,7 @@ def test_causes_top_summary_and_gauge_of_a_quarantine(lossy, healthy):
     assert [(each.cause, each.nodes) for each in (majority, excluded)] == [("quarantined", (3,)), ("excluded", (3,))]
     assert all("totemctl cluster readmit 3" in each.remedy for each in (majority, excluded))
     assert "are lost; next attempt in " in top_text(lossy, 1)
-    assert "is kept in quarantine by" in top_text(lossy, 3)
+    assert "is quarantined by" in top_text(lossy, 3)
     assert summary(node_of(lossy, 3)).endswith("; quarantined by node 1, 2")
     nodes = node_of(healthy, 1), node_of(lossy, 1), node_of(lossy, 3)
     assert [metrics.stats(node)["ring"]["quarantined_nodes"] for node in nodes] == [0, 1, 0]
@@ -269,4 +269,4 @@ def test_readmit_errors(run, daemon, line, code, status, text):
 
 def test_readmit_on_the_excluded_node_says_where_to_run_it(run, lossy):
     status, _, err = run("cluster readmit n3", node_of(lossy, 3))
-    assert (status, err) == (1, "totemctl: n3 (3) is kept in quarantine by n1 (1), n2 (2): run the command there\n")
+    assert (status, err) == (1, "totemctl: n3 (3) is quarantined by n1 (1), n2 (2): run the command there\n")

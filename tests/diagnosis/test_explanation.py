@@ -89,7 +89,7 @@ def test_a_one_way_link_failure(cluster):
         (found,) = cluster.explained(nodeid)
         assert (found.cause, found.sentence) == ("cut", sentence)
     found, excluded = cluster.explained(3)
-    assert excluded.sentence == "node 3 is kept in quarantine by nodes 1, 2"
+    assert excluded.sentence == "node 3 is quarantined by nodes 1, 2"
     assert found.sentence == f"there is no quorum (1 of 3 votes present, 2 needed): {sentence}"
     assert "expected" not in found.remedy
 

@@ -42,7 +42,9 @@ def test_a_node_with_a_small_mtu_stays_out(make_lab: LabMaker, kinds: str) -> No
     assert isinstance(small, TotemdNode)
     assert wait_until(lambda: all(node.view() for node in lab.nodes), WAIT_S), lab.describe()
     send_and_hear(lab.nodes[1])
-    assert wait_until(lambda: "stays out of the others' ring" in small.control("status")[1], WAIT_S), lab.describe()
+    assert wait_until(lambda: "This node is excluded from the ring" in small.control("status")[1], WAIT_S), (
+        lab.describe()
+    )
     status, text = small.control("status")
     assert status == 2
     assert "eth0 carries 1500 bytes, full packets have 8983" in text

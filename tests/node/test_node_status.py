@@ -190,10 +190,10 @@ def test_clients_connecting_during_shutdown_are_rejected(formed: Lone) -> None:
     formed.node.leave(formed.now)
     assert any(isinstance(effect, Exit) for effect in formed.effects)
     session = formed.node.open_session(Credentials(1, 0, 0), formed.now)
-    assert session.closing == "the daemon stops"
+    assert session.closing == "the daemon is stopping"
     formed.node.session_receive(session, encode_frame({"hello": {"protocol": 1, "client": "late"}}), formed.now)
     output = b"".join(session.take_output())
-    assert b"the daemon stops" in output
+    assert b"the daemon is stopping" in output
     assert b"hello" not in output
 
 

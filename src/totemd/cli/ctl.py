@@ -621,7 +621,7 @@ Runs of minutes with production timeouts:
   on-udp, on-udpu, on-knet, on-encrypted, on-managed
                        fix the kind of ring, which otherwise the seed picks
 
-Exit status: 0 no violation, 1 violation, 64 wrong usage, 130 ended with Ctrl-C.
+Exit status: 0 no violation, 1 violation, 64 usage error, 130 interrupted.
 
 examples:
   totemctl simulate --seeds 1000 --nodes 2-9

@@ -65,9 +65,10 @@ def waiting_lines(configuration: ConfigurationInForce | None) -> Iterable[str]:
 
 
 def kept_out_lines(kept_out: KeptOut | None) -> Iterable[str]:
-    """Yield lines that explain why this node stays out of the other nodes' ring, and what to do."""
+    """Yield lines that explain why this node is excluded from the ring, and what to do."""
     if kept_out is not None:
-        yield f"This node stays out of the others' ring: {printable(kept_out.text)}, and theirs do not arrive here."
+        problem = printable(kept_out.text)
+        yield f"This node is excluded from the ring: {problem}, and those of other nodes do not arrive."
         yield f"To do: {printable(kept_out.remedy)}. Next attempt in {kept_out.again_in_s:.0f} s."
 
 

@@ -263,7 +263,7 @@ FAMILIES: Final = (
         "totemd_warnings",
         ("kind",),
         "warnings of `status` by kind; also refused (number of nodes that refuse this node) and kept out (this node "
-        "stays out of the others' ring)",
+        "is excluded from the ring)",
         _warnings,
     ),
     Family(

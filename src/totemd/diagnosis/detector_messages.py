@@ -27,7 +27,7 @@ def exclusion_text(status: Status) -> str:
     """Say which nodes keep this one in quarantine; empty if none does."""
     if not status.excluded_by:
         return ""
-    return f"node {status.nodeid} is kept in quarantine by {listed(status.excluded_by)}"
+    return f"node {status.nodeid} is quarantined by {listed(status.excluded_by)}"
 
 
 def lease_text(status: Status) -> str:

@@ -111,7 +111,7 @@ def _kept_out(status: Status) -> Iterator[Explanation]:
             "refused", f"{listed(by)} refuse{'s' * (len(by) == 1)} node {me}: it {text}", remedy, "", (me,)
         )
     if status.kept_out is not None:
-        text = f"node {me} stays out of the others' ring: {status.kept_out.text}"
+        text = f"node {me} is excluded from the ring: {status.kept_out.text}"
         yield Explanation("mtu", text, status.kept_out.remedy, "", (me,))
 
 

@@ -433,7 +433,7 @@ class Node:
         self.sessions[session] = None
         if self.stopping:
             # The client would otherwise see a ring that this node has left.
-            session.close("the daemon stops")
+            session.close("the daemon is stopping")
         return session
 
     def session_receive(self, session: Session, data: bytes, now: float) -> None:

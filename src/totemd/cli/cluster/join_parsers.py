@@ -152,8 +152,8 @@ All nodes must run the same version of totemd and be in the ring. Nothing change
 confirm on the first one. Then all daemons restart at once, and messages pause for 2 to 5 seconds. pacemaker restarts
 with the daemon, so put it in maintenance mode first. The old and new rings expect the same votes, so they can never
 both have quorum. An interrupted node can catch up (--finish), and all nodes can go back (--undo). If the file sets
-neither `token` nor `silence`, the failure timeout changes from the token timeout to the default of a managed cluster: 1
-s, 5 s in guests.
+neither `token` nor `silence`, the failure timeout changes from the token timeout to the default of a managed cluster:
+1 s, 5 s in guests.
 
 Exit status: 0 done, 1 refused or error, 2 no quorum, 64 usage error, 130 interrupted.
 

@@ -66,8 +66,8 @@ def _about_key(document: Section, keyfile: Path) -> str:
 def _elsewhere() -> str:
     return f"""\
 The other nodes still expect its vote. On one of them run `totemctl cluster remove {socket.gethostname()}` (or use the
-name or id that they know it by), which also rotates the key. If they have no quorum without this node, run `totemctl
-cluster expected N --yes` first. Do not start this node with the old files again, and separate any storage that it
+name or id that they know it by), which also rotates the key. If they have no quorum without this node, first run
+`totemctl cluster expected N --yes`. Do not start this node with the old files again, and separate any storage that it
 shares with them."""
 
 

@@ -52,7 +52,7 @@ example:
         "If a change times out, the command prints the change's name and exits with status 4. Use that name later,\n"
         "on any node, to find out whether the change was applied.",
         """\
-Exit status: 0 applied, 1 not applied (and never will be) or error, 2 no quorum, 4 unknown, 64 wrong usage.""",
+Exit status: 0 applied, 1 not applied (and never will be) or error, 2 no quorum, 4 unknown, 64 usage error.""",
     )
     outcome.add_argument("name", metavar="CHANGE", help="the name of the change")
 

@@ -57,7 +57,7 @@ def _add_views(commands: Commands) -> None:
         "cli.files.reading:status",
         "show whether the files are writable, and list the replicas",
         epilog="""\
-Exit status: 0 writable, 2 read-only, 1 error (such as totemd-files not running), 64 wrong usage.
+Exit status: 0 writable, 2 read-only, 1 error (such as totemd-files not running), 64 usage error.
 
 example:
   totemctl files status >/dev/null && echo writable""",
@@ -138,7 +138,7 @@ def _add_wait(commands: Commands) -> None:
         "node before the command began. That needs quorum and a majority of the replicas. Neither totemd nor\n"
         "totemd-files has to be running yet.",
         """\
-Exit status: 0 ready, 2 not ready within the timeout, 1 error, 64 wrong usage, 130 ended with Ctrl-C.
+Exit status: 0 ready, 2 not ready within the timeout, 1 error, 64 usage error, 130 interrupted.
 
 example:
   totemctl files wait --timeout 60 && cat /etc/totemd/shared/web/nginx.conf""",
@@ -216,7 +216,7 @@ def _add_administration(commands: Commands) -> None:
         "Make every replica that is present check its data in memory and on disk. Corruption in one is repaired from\n"
         "the other. Requires root.",
         """\
-Exit status: 0 equal, 1 not equal or error, 2 no quorum, 64 wrong usage, 130 ended with Ctrl-C.""",
+Exit status: 0 equal, 1 not equal or error, 2 no quorum, 64 usage error, 130 interrupted.""",
     )
     log = commands.add(
         "log",

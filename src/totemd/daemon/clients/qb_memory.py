@@ -156,7 +156,7 @@ class SharedSemaphore:
     def value(self) -> int:
         data = self._file.read(ring.SEMAPHORE, _WORD.size)
         if len(data) < _WORD.size:
-            raise BadRing("a ring buffer's header has been cut off")
+            raise BadRing("a ring buffer's header was truncated")
         value: int = _WORD.unpack(data)[0]
         return value
 

@@ -69,7 +69,7 @@ class KeptOut:
             "TOTEM",
             f"this node is excluded from the ring: {self._problem}, and those of other nodes do not arrive",
         )
-        node.log("err", "TOTEM", f"to fix: {self._remedy}")
+        node.log("err", "TOTEM", f"to do: {self._remedy}")
         self._until = node.now + self._wait_s
         self._wait_s = min(2 * self._wait_s, AGAIN_MAX_S)
         core.membership.keep_silent(True)

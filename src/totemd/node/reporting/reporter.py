@@ -311,11 +311,11 @@ def _all_warnings(node: "Node") -> Iterator[RingWarning]:
     yield from (warning for warning in status.warnings(node) if warning.kind != LINK_DOWN)
     members = () if node.membership is None else node.membership.members
     for refusal in status.refusals(node, members):
-        text = f"node {refusal['nodeid']} refuses node {node.nodeid}: it {refusal['text']}; to fix: {refusal['remedy']}"
+        text = f"node {refusal['nodeid']} refuses node {node.nodeid}: it {refusal['text']}; to do: {refusal['remedy']}"
         yield RingWarning("refused", (node.nodeid,), text)
     kept_out = node.kept_out.status()
     if kept_out is not None:
-        text = f"node {node.nodeid} is excluded from the ring: {kept_out['text']}; to fix: {kept_out['remedy']}"
+        text = f"node {node.nodeid} is excluded from the ring: {kept_out['text']}; to do: {kept_out['remedy']}"
         yield RingWarning("kept out", (node.nodeid,), text)
 
 

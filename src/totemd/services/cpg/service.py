@@ -119,7 +119,7 @@ class Cpg:
         if other is not None or (group, self._host.nodeid, pid) in self._table:
             raise ServiceError(Code.TRY_AGAIN, f"process {pid} of this node is still leaving the group")
         if self._dismissed is not None:
-            raise ServiceError(Code.TRY_AGAIN, "the daemon stops")
+            raise ServiceError(Code.TRY_AGAIN, "the daemon is stopping")
         if len(self._local) >= CPG_PROCESSES_PER_NODE_MAX or len(self._table) >= CPG_PROCESSES_MAX:
             raise ServiceError(Code.NO_RESOURCES, "too many processes are in groups")
         self._multicast(wire.encode_proc_join(wire.ProcChange(group, pid, CpgReason.JOIN)))
