@@ -479,7 +479,7 @@ def test_separate_moves_all_cluster_files_aside(
     assert files_below(aside) == {"corosync.conf", "authkey", "changes/committed", "ringid_1"}
     assert aside.stat().st_mode & 0o777 == 0o700
     assert files_below(tmp_path) == {str((aside / name).relative_to(tmp_path)) for name in files_below(aside)}
-    assert ctl.main([*node, "--i-know"]) == 1
+    assert ctl.main([*node, "--yes"]) == 1
     assert "nothing to move aside" in capsys.readouterr().err
 
 

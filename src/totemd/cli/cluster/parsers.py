@@ -171,7 +171,7 @@ example:
   totemctl cluster separate --i-know""",
     )
     separate.add_argument(
-        "--i-know", action="store_true", help="move the files (default: only show what would be done)"
+        "--i-know", "--yes", action="store_true", help="move the files (default: only show what would be done)"
     )
     separate.add_argument("--keyfile", metavar="FILE", help=_KEYFILE)
     add_file_options(separate)
