@@ -51,10 +51,15 @@ class Upper(Protocol):
         """Flush partly packed messages into the send queue: a valid token has arrived."""
 
     def token_sent(self) -> None:
-        """Run a synchronization step, if one is due: the token has been forwarded or parked."""
+        """Run a step of service synchronization, if one is due. Called after this node has forwarded or parked the
+        token."""
 
     def waits_for_token(self) -> bool:
-        """Return whether `token_received` or `token_sent` has work to do."""
+        """Return whether the upper layer needs a token visit, to flush packed messages or to run a synchronization
+        step."""
 
     def switch_reassembly(self) -> None:
-        """Use the transitional reassembly buffers until sync completes: the old ring's last packets are delivered."""
+        """Switch to separate buffers for reassembling fragmented messages, until service synchronization completes.
+
+        The ring calls this during a membership change, after it has delivered the old ring's last packets.
+        """

@@ -26,9 +26,10 @@ Random: TypeAlias = Callable[[], float]
 """A source of random numbers in [0, 1). Like time, randomness is injected by the caller."""
 
 LOAN_RETRANSMITS: Final = 10
-"""Number of times a lent token is retransmitted within one token retransmit timeout."""
+"""Number of times a lent token (one sent directly to a node that wants to send) is retransmitted within one token
+retransmit timeout."""
 LOAN_ANSWER_S: Final = 0.05
-"""Maximum wait for evidence that a lent token has arrived."""
+"""Maximum wait for evidence that a token lent to another node has arrived, before it is retransmitted."""
 
 
 class Core:
@@ -87,7 +88,7 @@ class Core:
 
     @property
     def rest_s(self) -> float:
-        """The time for which the token of an idle ring rests."""
+        """The time for which the token of an idle ring stays at one node before it must rotate again."""
         hold_s = self.parameters.token_hold_timeout_s
         if not self.detector.guards:
             return hold_s

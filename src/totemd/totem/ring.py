@@ -43,7 +43,8 @@ from totemd.wire.packets import (
 )
 
 LOOPBACK_STEPS = 4
-"""Maximum loopback packets handled per input. Otherwise a single node's token would block the caller until it parks."""
+"""Maximum number of packets sent to this node itself that are handled per input. Without a limit, the token of a
+single-node ring would block the caller until it parks."""
 
 
 class Ring:
@@ -243,14 +244,16 @@ class Ring:
             self._run_loopback()
 
     def renounce_grants(self, now: float) -> None:
-        """Give back all lease grants of this ring, which is about to continue without this node."""
+        """Stop counting the other members' votes and tell them, so that they need not wait for this node's quorum lease
+        to expire. Used when the ring is about to continue without this node."""
         core = self._core
         core.now = now
         if not core.membership.has_left:
             heartbeats.renounce_all(core)
 
     def note_release(self, join: Join, now: float) -> None:
-        """Process a join or leave from a node that is barred from the ring, only to release this node's grant to it."""
+        """Process a join or leave from a node that is barred from the ring, only to end the quorum lease granted to
+        that node."""
         core = self._core
         core.now = now
         if not core.membership.has_left:
@@ -263,7 +266,8 @@ class Ring:
             last_will.renew_will(self._core)
 
     def hand_will_over(self) -> None:
-        """Emit the last will again, so that it is encrypted with the current key."""
+        """Emit the last will (the leave sent if the daemon crashes) once more, so that it is encrypted with the current
+        key."""
         if self._core.membership.will is not None:
             self._core.emit(self._core.membership.will)
 
@@ -305,17 +309,23 @@ class Ring:
             grants.report(core)
 
     def assume_previous_grants(self, bound_s: float, now: float) -> None:
-        """Honour any grants of the previous incarnation. `bound_s` bounds its failure timeout plus announced pause."""
+        """After a restart, assume that every listed node may still count this node's vote under a quorum lease granted
+        before.
+
+        `bound_s` is an upper bound on the previous incarnation's failure timeout plus announced pause.
+        """
         self._core.now = now
         grants.assume_previous_grants(self._core, bound_s)
 
     def needed_bound_s(self, now: float) -> float:
-        """Return the failure timeout plus announced pause that a restarted daemon would have to wait out."""
+        """Return the failure timeout plus announced pause for which a restarted daemon must honour this node's quorum
+        leases."""
         self._core.now = now
         return grants.needed_bound_s(self._core)
 
     def bound_stored(self, seconds: float, now: float) -> None:
-        """Record that `seconds` is on disk as the failure timeout plus pause that a restarted daemon will wait out."""
+        """Record that `seconds` is now on disk as the failure timeout plus pause for which a restarted daemon would
+        honour the quorum leases granted before."""
         self._core.now = now
         grants.bound_stored(self._core, seconds)
 
@@ -329,7 +339,7 @@ class Ring:
         return grants.pause_is_granted(self._core)
 
     def is_quarantined(self, nodeid: NodeId) -> bool:
-        """Return whether a node has to pass a probation before it may join."""
+        """Return whether a node is excluded from the ring until its links have been tested and found healthy."""
         return nodeid in self._core.detector.quarantine.cases
 
     def readmit(self, nodeid: NodeId, now: float) -> None:
@@ -341,7 +351,8 @@ class Ring:
         self._core.detector.hosts.answered(nodeid, has_daemon=has_daemon)
 
     def effects_performed(self, now: float) -> None:
-        """Resume after the disk write has completed and all effects queued after it have been performed."""
+        """Resume the protocol after the ring number has been written to disk and all effects queued after it are
+        done."""
         core = self._core
         core.now = now
         stored_number.is_durable(core)

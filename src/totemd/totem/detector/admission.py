@@ -31,7 +31,10 @@ def is_strict(core: Core) -> bool:
 
 
 def is_waiting(core: Core, case: Case) -> bool:
-    """Return whether the quarantine wait of a node still applies."""
+    """Return whether an excluded node must still wait before its links are tested for a return to the ring.
+
+    The wait applies only while the ring has quorum without the excluded nodes.
+    """
     return core.now < case.not_before and is_strict(core)
 
 
@@ -48,7 +51,7 @@ def is_refused_by(core: Core, nodeid: NodeId, now: float, flag: int = REFUSES) -
 
 
 def is_kept_out_by_others(core: Core, nodeid: NodeId) -> bool:
-    """Return whether a member has recently said that it objects to a node."""
+    """Return whether any ring member has recently reported, in a heartbeat, that node `nodeid` must stay excluded."""
     return any(_has_said(core, member, nodeid, core.now, OBJECTS) for member in core.membership.memb)
 
 
@@ -59,7 +62,10 @@ def _has_said(core: Core, sender: NodeId, about: NodeId, now: float, flag: int) 
 
 
 def bars(core: Core, nodeid: NodeId) -> bool:
-    """Return whether this node rejects a node that others propose, because it must still wait or fails probation."""
+    """Return whether this node rejects an excluded node even if other nodes propose it for a new ring.
+
+    That is the case while the node's quarantine wait is running, or while its link to this node is faulty.
+    """
     case = core.detector.quarantine.cases.get(nodeid)
     if case is None or case.admitted or core.now < case.passed_until:
         return False
@@ -78,7 +84,7 @@ def objects(core: Core, nodeid: NodeId) -> bool:
 
 
 def refuses(core: Core, nodeid: NodeId) -> bool:
-    """Return whether this node or another member objects to an excluded node."""
+    """Return whether this node or another ring member wants a quarantined node to stay out of the ring."""
     case = core.detector.quarantine.cases.get(nodeid)
     if case is None or case.admitted:
         return False
@@ -107,7 +113,8 @@ def ignores(core: Core, sender: NodeId, join: Join | None = None) -> bool:
 
 
 def admit(core: Core, nodeid: NodeId) -> bool:
-    """Admit a node that a peer has proposed as a candidate. Return False if this node bars it."""
+    """Let a node that a peer has proposed take part in forming the next ring. Return False if its quarantine forbids
+    that."""
     if bars(core, nodeid):
         return False
     if nodeid in core.detector.quarantine.cases:
@@ -124,7 +131,7 @@ def note_present(core: Core, nodeid: NodeId) -> None:
 
 
 def judge_probations(core: Core, probed: Collection[NodeId]) -> None:
-    """Update the probation of every reachable excluded node.
+    """Update the probation (the link test that precedes a return to the ring) of every reachable excluded node.
 
     Nodes not in `probed` are judged by heartbeats alone, because other members probe them.
     """

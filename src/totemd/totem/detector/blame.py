@@ -14,7 +14,8 @@ Cut: TypeAlias = tuple[NodeId, NodeId]
 """A directed path, as (sender, receiver)."""
 
 CLEARLY_WORSE: Final = 0.1
-"""Two nodes' other links count as equally good unless their `strain` differs by this much."""
+"""Minimum difference in average `strain` (a link's loss or delay, from 0 to 1) for one node's links to count as worse
+than another's, when choosing which node to exclude."""
 
 
 @record
@@ -29,7 +30,8 @@ class Measurement:
 
     @property
     def is_faulty(self) -> bool:
-        """Whether the path counts as evidence against its two ends."""
+        """Whether the path is in bad condition, which counts as evidence for excluding one of the two nodes at its
+        ends."""
         return self.condition is not Condition.GOOD
 
 

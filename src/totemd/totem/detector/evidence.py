@@ -39,13 +39,14 @@ def responsive(core: Core, nodes: Collection[NodeId]) -> list[NodeId]:
 
 
 def report_of(core: Core, reporter: NodeId, about: NodeId) -> PeerReport | None:
-    """Return the current report of node `reporter` on node `about`, if there is one."""
+    """Return what node `reporter` said about its link from node `about` in a recent heartbeat, or None."""
     link = core.detector.links.get(reporter)
     return None if link is None else link.report_on(about, core.now, core.detector.timing)
 
 
 def is_silent_to_all(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> bool:
-    """Return whether neither this node nor any of the witnesses hears a node, and the token does not get past it."""
+    """Return whether node `nodeid` appears to be down: the token has stopped arriving, and neither this node nor any of
+    the peers in `witnesses` hears it."""
     detector = core.detector
     if core.now - detector.visited_at <= detector.timing.silent_s:
         return False

@@ -1,4 +1,7 @@
-"""The glue between the quorum lease, the ring and the quorum service (protocol/, chapter "Quorum lease")."""
+"""The glue between the quorum lease, the ring and the quorum service (protocol/, chapter "Quorum lease").
+
+A grant is a node's time-limited promise to a member that its vote will not count in any ring without that member.
+"""
 
 from collections.abc import Collection
 from math import inf
@@ -9,20 +12,26 @@ from totemd.totem.core import Core, State
 from totemd.totem.detector.timing import Timing
 
 PAUSE_EXCHANGE_S: Final = 1.0
-"""Time for which heartbeats are sent after a pause is announced, to exchange the longer grants."""
+"""Time for which heartbeats are sent after a node announces a pause, so that the members can extend their quorum leases
+to cover it."""
 SHORTEN_HEARTBEATS: Final = 3
-"""Number of heartbeats that give the longer grants back when a pause ends early."""
+"""Number of heartbeats that tell peers to shorten the extended quorum leases when an announced pause ends early."""
 
 
 def assume_previous_grants(core: Core, bound_s: float) -> None:
-    """Honour any grants of the previous incarnation. `bound_s` bounds its failure timeout plus announced pause."""
+    """After a restart, assume that every listed node may still count this node's vote under a quorum lease granted
+    before.
+
+    `bound_s` is an upper bound on the previous incarnation's failure timeout plus announced pause.
+    """
     listed = core.detector.voting.votes()
     until = core.now + Timing(bound_s, len(listed)).lease_s
     core.detector.lease.restarted(listed.keys(), until, core.membership.ring.seq)
 
 
 def report(core: Core) -> None:
-    """Tell the quorum service which votes count now, and note when that may change."""
+    """Tell the quorum service which members' votes are covered by a valid lease, and schedule a check for the next
+    expiry."""
     detector, lease, membership, now = core.detector, core.detector.lease, core.membership, core.now
     counted: frozenset[NodeId] | None = None
     detector.lease_deadline = inf
@@ -52,13 +61,14 @@ def report(core: Core) -> None:
 
 
 def may_grant(core: Core, holder: NodeId) -> bool:
-    """Return whether a member is still in this node's view. A member that is being excluded gets no more grants."""
+    """Return whether this node may renew the quorum lease of member `holder`: only if that member is not being
+    excluded."""
     membership = core.membership
     return holder in membership.proc and holder not in membership.failed
 
 
 def length_s(core: Core, holder: NodeId, asked_at: float) -> float:
-    """Return the duration of a grant to `holder`.
+    """Return the duration of the quorum lease that this node grants to member `holder`.
 
     The grant covers the holder's announced pause, and also this node's own pause if the others need its vote. It never
     lasts longer than a restarted daemon would honour it.
@@ -74,7 +84,8 @@ def length_s(core: Core, holder: NodeId, asked_at: float) -> float:
 
 
 def release(core: Core, holder: NodeId, ring_seq: int, *, gone: bool = False) -> None:
-    """End the grant to a node that has left or stopped counting this node's vote, in ring `ring_seq` or later."""
+    """End the quorum lease granted to `holder`, which has left or stopped counting this node's vote in ring `ring_seq`
+    or later."""
     detector = core.detector
     released = detector.lease.release(holder, ring_seq)
     # The departure is reported to other nodes, so it must not come from an earlier incarnation's leave.
@@ -97,9 +108,10 @@ def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
 
 
 def is_covered(core: Core, bound_s: float) -> bool:
-    """Return whether grants are allowed for a failure timeout plus pause of `bound_s`.
+    """Return whether this node may grant quorum leases for a failure timeout plus announced pause of `bound_s` seconds.
 
-    If they are not, first ask for the new bound to be stored on disk.
+    A restarted daemon must know how long to honour earlier leases. So if `bound_s` exceeds both the configured timeout
+    and the value on disk, first ask for it to be stored.
     """
     if bound_s > max(core.detector.stored_bound_s, core.parameters.silence_s):
         core.detector.voting.store_bound(bound_s)
@@ -107,7 +119,8 @@ def is_covered(core: Core, bound_s: float) -> bool:
 
 
 def needed_bound_s(core: Core) -> float:
-    """Return the failure timeout plus pause that covers all outstanding grants and any that can be made now."""
+    """Return the duration to keep on disk so that a restarted daemon honours all quorum leases that this node has
+    granted or can grant now. It is expressed as a failure timeout plus announced pause."""
     detector = core.detector
     timing = detector.timing
     pause_s = max(0.0, max(detector.pauses.values(), default=0.0) - core.now)
@@ -117,7 +130,8 @@ def needed_bound_s(core: Core) -> float:
 
 
 def bound_stored(core: Core, seconds: float) -> None:
-    """Record the bound that is now on disk, which a restarted daemon would wait out."""
+    """Record that `seconds` is now on disk as the failure timeout plus pause for which a restarted daemon would honour
+    the quorum leases granted before."""
     core.detector.stored_bound_s = seconds
     if core.detector.pauses:
         _exchange_longer_grants(core)

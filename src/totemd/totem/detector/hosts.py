@@ -13,7 +13,8 @@ from totemd.totem.causes import Departure
 
 ASK_AGAIN_S: Final = 0.3
 ASK_TIMES: Final = 4
-"""Kernels rate-limit ICMP: they answer a short burst from each host, and then one request a second."""
+"""Maximum number of ICMP probes to a silent node's host. Kernels rate-limit ICMP: they answer a short burst from each
+host, and then one request a second."""
 
 SURVEY_AFTER_S: Final = 0.1
 SURVEY_AGAIN_S: Final = 0.35
@@ -30,7 +31,7 @@ class Hosts:
         self.survey_deadline = inf
         self._usually_answer: set[NodeId] = set()
         self._surveyed: set[NodeId] = set()
-        """The hosts that have answered in the current survey."""
+        """The hosts that have answered in the current round of routine ICMP probes."""
         self._survey_times = 0
         self._next_survey_at = -inf
         self._answers: dict[NodeId, bool] = {}
@@ -39,7 +40,8 @@ class Hosts:
         """Time of the last probe and number of probes, for each host since its daemon was last heard."""
 
     def begin_ring(self, stayed: Collection[NodeId], now: float, *, survey: bool) -> None:
-        """Forget the answers about the previous ring."""
+        """Discard the hosts' ICMP replies when a new ring is installed. If `survey` is set, schedule routine probes of
+        them."""
         self._answers, self._asked = {}, {}
         self._surveyed.intersection_update(stayed)
         self._survey_times = 0
@@ -84,7 +86,8 @@ class Hosts:
             self._answers.pop(nodeid, None)
 
     def all_heard(self) -> None:
-        """Discard all replies, because the token has visited every member."""
+        """Discard all ICMP replies from hosts, because the token has visited every member and so all daemons are
+        running."""
         self._answers, self._asked = {}, {}
 
     def is_up(self, nodeid: NodeId) -> bool:

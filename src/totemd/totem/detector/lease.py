@@ -23,20 +23,24 @@ from typing import Final
 from totemd.ids import NodeId
 
 DRIFT: Final = 0.01
-"""The fraction by which a holder shortens each grant, to allow for clock drift."""
+"""The fraction by which a node shortens each quorum lease that it receives, to allow for clock drift between nodes."""
 
 
 class Lease:
-    """The grants that one node holds and has given. All times are by this node's clock."""
+    """The quorum lease grants that one node holds and has given. All times are by this node's clock.
+
+    A grant is a node's time-limited promise to a member that its vote will not count in any ring without that member.
+    """
 
     def __init__(self, me: NodeId) -> None:
         self._me = me
         self.members: tuple[NodeId, ...] = ()
         """The members of the installed ring; empty if that ring has no lease."""
         self.withheld: set[NodeId] = set()
-        """Members that owed a grant outside the ring when it formed, and have not granted since."""
+        """Members whose votes do not count yet: when the ring formed, their votes were still promised to a node outside
+        it, and they have not granted a lease since."""
         self.forfeited = False
-        """Whether all grants are void until the next ring."""
+        """Whether this node has given up its claim to quorum, so that no member's vote counts until the next ring."""
         self._ring_seq = 0
         self._held: dict[NodeId, float] = {}
         self._together_since: dict[NodeId, int] = {}
@@ -64,7 +68,8 @@ class Lease:
     # The token
 
     def token_begins(self, members: tuple[NodeId, ...], ring_seq: int, length_s: float) -> None:
-        """Start carrying grants among `members` on a new ring's token. If `members` is empty, it carries none."""
+        """Let the rotations of a new ring's token renew the quorum leases among `members`. If `members` is empty, they
+        renew none."""
         self._record_token()
         self._token_members, self._token_ring_seq, self._token_length_s = members, ring_seq, length_s
         self._passed_at = self.lap_begun_at = -inf
@@ -80,7 +85,8 @@ class Lease:
         self._passed_at = now
 
     def _record_token(self) -> None:
-        """Enter the grants of the last token visit into the tables. This is deferred to keep the visit cheap."""
+        """Record the leases given and received through the last token visit. This is deferred to keep the visit
+        cheap."""
         self._record_promises()
         if self._token_ring_seq == self._ring_seq:
             for nodeid in self._together_since:
@@ -97,12 +103,14 @@ class Lease:
     # The grantor
 
     def restarted(self, nodes: Collection[NodeId], until: float, ring_seq: int) -> None:
-        """Assume that the previous incarnation has granted to all `nodes`, in rings below `ring_seq`."""
+        """Assume that before its restart, this node granted all `nodes` a lease lasting to `until`, in rings below
+        `ring_seq`."""
         for nodeid in nodes:
             self._promise(nodeid, until, ring_seq)
 
     def grant(self, holder: NodeId, until: float, now: float) -> bool:
-        """Make a grant to a member if that is allowed, and return whether it was made."""
+        """Promise this node's vote to member `holder` up to time `until`, if allowed. Return whether the promise was
+        made."""
         if holder not in self.members or self._withholds(now):
             return False
         self._promise(holder, until, self._ring_seq)
@@ -142,7 +150,8 @@ class Lease:
         return True
 
     def shorten(self, holder: NodeId, ring_seq: int, until: float) -> None:
-        """Make a grant expire by `until`, because the holder has called `truncate` in ring `ring_seq`."""
+        """Make the lease granted to `holder` expire by `until`, because that node has shortened its own record of the
+        lease (with `truncate`) in ring `ring_seq`."""
         self._record_token()
         if holder in self._given and ring_seq >= self._given[holder][1]:
             self._given[holder] = min(until, self._given[holder][0]), ring_seq
@@ -160,7 +169,10 @@ class Lease:
     def install(
         self, members: tuple[NodeId, ...], ring_seq: int, stayed: Collection[NodeId], withheld: Collection[NodeId]
     ) -> None:
-        """Count the grants of a new ring from now on, and older ones of the members that `stayed` with this node."""
+        """Switch the quorum lease to a newly installed ring.
+
+        Leases received earlier stay valid only if they come from members that `stayed` in the same ring as this node.
+        """
         self._record_token()
         self.members, self._ring_seq, self.withheld = members, ring_seq, set(withheld)
         kept = {nodeid: seq for nodeid, seq in self._together_since.items() if nodeid in stayed and nodeid in members}
@@ -192,7 +204,8 @@ class Lease:
         self._held.pop(grantor, None)
 
     def held_until(self) -> dict[NodeId, float]:
-        """Return when the grant of each other member ends, whether it counts or is withheld."""
+        """Return, for each other member, when the lease that it granted to this node expires, even if its vote is
+        withheld."""
         self._record_token()
         return {nodeid: self._held.get(nodeid, -inf) for nodeid in self.members if nodeid != self._me}
 

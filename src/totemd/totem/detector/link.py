@@ -11,11 +11,13 @@ SAMPLES: Final = 32
 """Number of heartbeats, and of probes, over which loss is measured."""
 LOSSY_SHARE: Final = 0.15
 LOSSY_BURSTS: Final = 3
-"""A link is lossy if it loses LOSSY_SHARE in at least this many separate bursts. A single outage does not count."""
+"""Minimum number of separate loss bursts for a link to count as lossy; it must also lose the fraction LOSSY_SHARE of
+its packets. A single outage does not count."""
 PROBES_JUDGED: Final = 4
-"""A probe size counts as blocked after this many consecutive losses."""
+"""Number of consecutive lost probes of one size (small or full) after which the link counts as blocking that size."""
 REORDERED_MAX: Final = 1024
-"""A packet number further than this from the newest belongs to another incarnation."""
+"""Maximum distance of a reordered packet's number from the newest. A larger distance means that the peer has
+restarted."""
 
 HEARTBEAT_NUMBERS: Final = 1 << 32
 PROBE_NUMBERS: Final = 1 << 16
@@ -25,7 +27,7 @@ class Arrivals:
     """A sliding window that records which of the most recent numbered packets have arrived."""
 
     def __init__(self, numbers: int) -> None:
-        """Numbers wrap around at `numbers`."""
+        """Create an empty arrival window for packet numbers that wrap around at `numbers`."""
         self._numbers = numbers
         self.newest = 0
         self._arrived: list[bool] = []
@@ -54,7 +56,7 @@ class Arrivals:
             self.newest, self._arrived = number, [False]
 
     def forget(self) -> None:
-        """Start measuring again."""
+        """Discard the record of which packets have arrived, so that loss is measured from scratch."""
         self._arrived = []
 
     def samples(self, parity: int = -1) -> list[bool]:
@@ -96,7 +98,8 @@ class Link:
         """The reports in the peer's newest heartbeat, by node."""
 
     def ask(self, now: float) -> None:
-        """Start measuring, unless a measurement is already running."""
+        """Record that the peer is being asked for heartbeats from `now` on, and reset the loss measurements. Do nothing
+        if it is being asked already."""
         if self.asked_since == inf:
             self.asked_since = now
             self.forget()
@@ -123,7 +126,8 @@ class Link:
         self.round_trip_s += (max(round_trip_s, 0.0) - self.round_trip_s) / 2
 
     def is_silent(self, now: float, timing: Timing) -> bool:
-        """Return whether nothing has arrived for a while, although the peer is asked."""
+        """Return whether the peer has sent no heartbeat or join for `timing.silent_s`, although it is asked for
+        heartbeats."""
         return now - max(self.heard_at, self.asked_since) > timing.silent_s
 
     def report_on(self, nodeid: NodeId, now: float, timing: Timing) -> PeerReport | None:
@@ -137,7 +141,8 @@ class Link:
         return samples.count(False) / len(samples) if samples else 0.0
 
     def carries(self, *, full_size: bool) -> bool:
-        """Return whether one of the last probes of that size has arrived."""
+        """Return whether the link has delivered any of the peer's last few full-size probes (or small ones, without
+        `full_size`)."""
         return any(self.probes.samples(0 if full_size else 1)[-PROBES_JUDGED:])
 
     def condition(self, now: float, timing: Timing) -> Condition:

@@ -20,7 +20,10 @@ def neighbours(me: NodeId, nodes: Collection[NodeId]) -> list[NodeId]:
 
 
 def share(me: NodeId, members: Collection[NodeId], tested: Collection[NodeId]) -> list[NodeId]:
-    """Return the nodes on probation that member `me` probes. A majority of members together covers all of them."""
+    """Return the excluded nodes, out of `tested`, whose links member `me` must probe before they may return.
+
+    The work is divided so that a majority of members together covers all of them.
+    """
     place = sum([nodeid < me for nodeid in members])
     mine = [nodeid for at, nodeid in enumerate(sorted(tested)) if (place - at) % max(1, len(members)) < FAN_OUT]
     return neighbours(me, mine)

@@ -11,15 +11,21 @@ from totemd.wire.heartbeat import Condition
 
 FIRST_WAIT_S: Final = 5.0
 WAIT_MAX_S: Final = 300.0
-"""The quarantine wait doubles with each strike. It is scaled down if the failure timeout is below one second."""
+"""Maximum time that an excluded node must wait before it may try to rejoin.
+
+The wait doubles with each strike (an eviction blamed on the node). It is scaled down if the failure timeout is below
+one second.
+"""
 FORGIVEN_AFTER_S: Final = 300.0
-"""One strike is forgiven for each such period that a node has been back in the ring."""
+"""Time that a node must be back in the ring for one strike (an eviction blamed on it) to be forgiven."""
 PROBATION_HEARTBEATS: Final = 10
-"""Length of a first probation, in heartbeat intervals."""
+"""Time for which an excluded node's links must be free of faults before its first return, in heartbeat intervals."""
 LONG_PROBATION_S: Final = 12.0
-"""Probation after flapping or a repeated eviction: longer than the uptime of a link that flaps enough to matter."""
+"""Time for which a node's links must be free of faults before it returns after flapping or a repeated eviction. It
+exceeds the uptime of a link that flaps enough to matter."""
 PRESENT_S: Final = 5.0
-"""A running node is heard within this time, because even an idle ring sends a merge detect every 2 s."""
+"""Time for which an excluded node counts as running after it was last heard. Even an idle ring sends a merge detect
+every 2 s."""
 
 
 class Reason(Enum):
@@ -47,9 +53,9 @@ class Case:
         self.heard_at = -inf
         """When this node or another member last heard the node."""
         self.clean_since = inf
-        """The time since which the probation has seen no fault."""
+        """The time since which the excluded node's links have been tested without a fault; inf if they have not."""
         self.passed_until = -inf
-        """The time until which the probation counts as passed."""
+        """The time until which the excluded node counts as having passed the link test (probation) for its return."""
         self.admitted = False
         """Whether the node is a candidate for the ring that is being formed."""
 
@@ -76,12 +82,13 @@ class Case:
 
 
 class Quarantine:
-    """The excluded nodes, and the strikes of those that have returned."""
+    """The nodes excluded from the ring, and the strikes (evictions blamed on a node) of those that have returned."""
 
     def __init__(self) -> None:
         self.cases: dict[NodeId, Case] = {}
         self._records: dict[NodeId, tuple[int, float]] = {}
-        """The strikes and the time of return of each node that has returned."""
+        """For each node that has returned from quarantine, the number of evictions blamed on it and the time of its
+        return."""
 
     def exclude(self, nodeid: NodeId, reason: Reason, now: float) -> Case:
         """Exclude a node until it has passed a probation."""
@@ -95,7 +102,10 @@ class Quarantine:
         return case
 
     def strike(self, nodeid: NodeId, now: float, timing: Timing) -> None:
-        """Give an excluded node a strike and a wait. A first silence costs no wait: it may be a reboot or a cable."""
+        """Count an eviction against an excluded node, and set how long it must wait before it may try to rejoin.
+
+        A first eviction for silence costs no wait, because the cause may be a reboot or an unplugged cable.
+        """
         case = self.cases[nodeid]
         case.strikes += 1
         if case.strikes > 1 or case.reason is not Reason.SILENT:
@@ -103,19 +113,21 @@ class Quarantine:
             case.not_before = now + min(wait_s, WAIT_MAX_S)
 
     def close(self, nodeid: NodeId, now: float) -> None:
-        """End the exclusion of a node, and remember its strikes."""
+        """End the exclusion of a node, and remember how many evictions were blamed on it."""
         case = self.cases.pop(nodeid, None)
         if case is not None and case.strikes:
             self._records[nodeid] = case.strikes, now
 
     def forgive(self, nodeid: NodeId, now: float) -> None:
-        """End the exclusion of a node that was silent because it had crashed, and take that strike back."""
+        """End the exclusion of a node that was silent because it had crashed, and do not count that eviction against
+        it."""
         case = self.cases[nodeid]
         case.strikes = max(0, case.strikes - 1)
         self.close(nodeid, now)
 
     def readmit(self, nodeid: NodeId, now: float) -> None:
-        """End the wait of a node and forget its strikes. It still has to pass a short probation."""
+        """End a node's quarantine wait and forget its earlier evictions. Its links must still pass a short test before
+        it rejoins."""
         self._records.pop(nodeid, None)
         if nodeid in self.cases:
             self.cases[nodeid].strikes = 0

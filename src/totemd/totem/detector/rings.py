@@ -14,7 +14,7 @@ from totemd.totem.effects import AskMachines
 
 
 def gather_begins(core: Core) -> None:
-    """Start watching the formation of a ring."""
+    """Schedule the failure detector when this node enters GATHER, so that it notices if forming the new ring stalls."""
     detector = core.detector
     if detector.lease.members and not detector.guards and core.membership.state is State.OPERATIONAL:
         # A single-node ring has no token to show progress.
@@ -23,7 +23,7 @@ def gather_begins(core: Core) -> None:
 
 
 def recovery_begins(core: Core) -> None:
-    """Let the new ring's token carry grants, if all its members take part in the lease."""
+    """Let the new ring's token renew the quorum leases, if all members of that ring take part in the lease."""
     membership = core.membership
     members = membership.new_memb if membership.tried_timeouts else ()
     timing = Timing(max(membership.tried_timeouts, default=0.0), len(members))
@@ -66,7 +66,10 @@ def exclude_failed(core: Core) -> dict[NodeId, Departure]:
 
 
 def _open_case(core: Core, nodeid: NodeId, measured: Mapping[Cut, Measurement]) -> Reason:
-    """Exclude a node. It gets a strike if there is evidence against it and a majority continues without it."""
+    """Quarantine a node and return the reason.
+
+    The eviction counts against the node (a strike) if there is evidence against it and a majority continues without it.
+    """
     detector, ring = core.detector, core.membership.new_memb
     # A fault between two excluded nodes is no evidence against either.
     links = {cut: path for cut, path in measured.items() if nodeid in cut and (cut[0] in ring or cut[1] in ring)}

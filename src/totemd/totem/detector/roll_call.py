@@ -14,7 +14,8 @@ INTERVAL_PER_MEMBER_S: Final = 10.0
 """The ring sends one roll call packet every ten seconds, regardless of its size."""
 
 UNHEARD_AFTER: Final = 3.5
-"""A member unheard for this many intervals is unreachable: three packets in a row are not lost by chance."""
+"""Number of roll call intervals after which an unheard member is unreachable. Three packets in a row are not lost by
+chance."""
 
 
 class RollCall:
@@ -36,7 +37,11 @@ class RollCall:
         self.deadline = now + first_s
 
     def speak(self, now: float) -> tuple[NodeId, ...] | None:
-        """Take this node's turn. Return the members that it hears, or None if it is too early to tell."""
+        """Return the members that this node hears, for its periodic roll call packet, and schedule the next such
+        packet.
+
+        Return None if the ring is too young to tell.
+        """
         self.deadline = now + self._interval_s
         return self._heard(now) if self._knows(now) else None
 

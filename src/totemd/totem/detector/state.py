@@ -28,10 +28,11 @@ class Voting(Protocol):
         """Return whether this node claims quorum now."""
 
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
-        """Count only the votes of the `granted` members from now on, or those of all members if it is None."""
+        """Count only the votes of the `granted` members (those with a valid quorum lease), or all votes if it is
+        None."""
 
     def store_bound(self, seconds: float) -> None:
-        """Store on disk that this node may make grants for a failure timeout plus pause of `seconds`.
+        """Store on disk that this node may grant quorum leases for a failure timeout plus announced pause of `seconds`.
 
         Call `Ring.bound_stored` when the write is durable.
         """
@@ -74,29 +75,35 @@ class Detector:
         """The failure timeout that each member requests; empty in a ring without a lease."""
         self.timing = Timing(timeout_s, 1)
         self.guards = False
-        """Whether the ring has a lease and more than one member."""
+        """Whether the ring is guarded by the failure detector: it uses the quorum lease and has more than one
+        member."""
         self.pauses: dict[NodeId, float] = {}
         """The end of each member's announced pause."""
         self.pause_granted_at = inf
-        """The time since which this node's grants cover the announced pauses."""
+        """The time since which the quorum leases that this node grants are long enough to cover the announced
+        pauses."""
         self.shorten_until = -inf
-        """The time until which heartbeats give back the longer grants of a pause that ended early."""
+        """The time until which heartbeats tell peers to shorten the leases that were extended for a pause that ended
+        early."""
         self.renounced = False
-        """Whether this node has given back all grants of the ring."""
+        """Whether this node has stopped counting the other members' votes for the rest of this ring, and told them
+        so."""
         self.gone: set[NodeId] = set()
-        """Members whose leave or last will has released this node's grant."""
+        """Members that have left or crashed, so that the quorum lease that this node granted to them has ended
+        early."""
         # The lease
         self.counted: frozenset[NodeId] | None = None
         """The set of counted votes that was last reported to the quorum service."""
         self.lease_deadline = inf
-        """A lower bound on the expiry of every counted grant."""
+        """A lower bound on the time at which the first quorum lease that this node relies on expires."""
         self.stored_bound_s = 0.0
-        """The longest failure timeout plus pause that a restarted daemon would wait out."""
+        """The failure timeout plus announced pause, as stored on disk, for which a restarted daemon would honour
+        earlier leases."""
         # Progress
         self.progress_at = 0.0
         """When the token last showed that the ring works."""
         self.visited_at = -inf
-        """When the token last visited a settled ring."""
+        """When the token last visited this node, in a ring that all members are known to have installed."""
         self.token_aru = 0
         self.token_seq = 0
         """The highest message number that the installed ring's token has carried."""
@@ -116,9 +123,10 @@ class Detector:
         """Whether heartbeats are being sent."""
         self.answer_until = -inf
         self.measure_until = -inf
-        """Heartbeats and probes continue for a while after a stall, to collect evidence."""
+        """The time until which heartbeats and probes continue after a stall, to collect evidence about faulty links."""
         self.judge_after = -inf
-        """No node is given up before this time: peers need time to reply, also after this node has been stalled."""
+        """The earliest time at which a node may be declared failed. Peers need time to reply, also after this node has
+        stalled."""
         self.send_at = -inf
         self.sent_at = -inf
         self.number = 0
@@ -154,7 +162,7 @@ class Detector:
         return 2 * sum([votes.get(nodeid, 0) for nodeid in nodes]) > sum(votes.values())
 
     def note_progress(self, now: float, aru: int, seq: int, rested_s: float) -> None:
-        """Record a token visit in a settled ring.
+        """Record a token visit, and whether it shows that the installed ring is making progress.
 
         The ring is making progress if messages become stable and the token is not persistently slow.
         """

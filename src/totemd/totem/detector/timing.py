@@ -5,7 +5,8 @@ from typing import Final
 from totemd.config.model import TotemParameters
 
 REST_MAX_S: Final = 0.25
-"""The longest rest of an idle token, whose rotations must renew the leases."""
+"""Maximum time that an idle token stays at one node. It must keep rotating, because its rotations renew the quorum
+leases."""
 INTERVAL_MAX_S: Final = 0.1
 CROWD: Final = 16
 """The heartbeat interval grows by one step for every CROWD nodes, because nodes of all rings receive each heartbeat."""
@@ -14,8 +15,11 @@ RENEWAL_PER_MEMBER_S: Final = 0.002
 """The time that a node has to renew its lease after an outage as long as the failure timeout."""
 SAFE_LAPS_MARGIN_S: Final = 0.75
 SLOW_PER_MEMBER_S: Final = 0.005
-"""With a failure timeout of one second, the three rotations of a SAFE message must fit into the timeout. With a long
-one, the ring tolerates nearly as much delay as corosync does."""
+"""Time added per member to the threshold above which a token rotation counts as slow.
+
+With a failure timeout of one second, the three rotations of a SAFE message must fit into the timeout. With a long one,
+the ring tolerates nearly as much delay as corosync does.
+"""
 
 
 class Timing:
@@ -27,12 +31,13 @@ class Timing:
         """The failure timeout: a shorter outage costs neither membership nor quorum."""
         self.rest_s = min(REST_MAX_S, timeout_s / 4)
         self.lease_s = timeout_s + 2 * self.rest_s + RENEWAL_S + RENEWAL_PER_MEMBER_S * members
-        """The duration of a grant. The token's grants are one rest old on arrival, and renewed one rest later."""
+        """The duration of a quorum lease. It includes two idle periods of the token (`rest_s`), because a lease carried
+        by the token is one such period old on arrival and is renewed one period later."""
         step_s = min(INTERVAL_MAX_S, timeout_s / 8)
         self.interval_s = step_s * (1 + max(members, listed) // CROWD)
         """The interval between heartbeats."""
         self.urgent_s = min(3 * self.interval_s, timeout_s / 2)
-        """Within this time before its lease expires, a node asks for grants four times as often."""
+        """The remaining quorum lease time below which a node asks its peers for renewal four times as often."""
         self.late_s = self.rest_s + step_s + RENEWAL_PER_MEMBER_S * members / 2
         """Heartbeats start when the ring has made no progress for this long."""
         self.silent_s = max(2.5 * self.interval_s, timeout_s / 3)
@@ -42,7 +47,8 @@ class Timing:
         self.stall_s = timeout_s - self.rest_s
         """A ring that makes no progress for this long is stalled, and the detector looks for the cause."""
         self.slow_lap_s = max(timeout_s - SAFE_LAPS_MARGIN_S, timeout_s / 4) + SLOW_PER_MEMBER_S * members
-        """A ring whose rotations repeatedly take longer than this also counts as stalled."""
+        """The token rotation time above which a rotation is slow. A ring with repeated slow rotations counts as
+        stalled."""
         self.slow_link_s = 0.75 * self.slow_lap_s
         """A link with a longer round trip than this is slow."""
         self.memory_s = 15 * timeout_s

@@ -22,18 +22,22 @@ from totemd.wire import heartbeat as wire
 from totemd.wire.heartbeat import Condition
 
 MARKS: Final = 3
-"""A node is sick after being blamed for a stall this many times. Within one stall, marks are half a failure timeout
-apart, so a single outage shorter than the failure timeout is never enough."""
+"""Number of times a node must be blamed for a ring stall before it is evicted as sick.
+
+During one stall, a node is blamed at most every half failure timeout, so a single outage shorter than the failure
+timeout is never enough.
+"""
 MEASURE_TIMEOUTS: Final = 5
 """Links are measured for this many failure timeouts after a stall."""
 PATIENCE_LEASES: Final = 3
-"""Totem's own timers are postponed by at most this many leases beyond the longest wait for a silent node."""
+"""Maximum time, in lease durations, by which the detector postpones the token and consensus timeouts beyond the longest
+wait for a silent node."""
 
 
 def _contacts(core: Core) -> dict[NodeId, float]:
-    """Return the time until which each member that has not been given up counts as in contact.
+    """Return, for each member not declared failed, the time until which this node counts as in contact with it.
 
-    Contact lasts as long as a grant, whether the member made one or withholds its vote.
+    Contact lasts as long as a quorum lease, whether the member granted one or withholds its vote.
     """
     detector = core.detector
     length_s = detector.timing.lease_s * (1 - DRIFT)
@@ -54,7 +58,7 @@ def loses_quorum_by(core: Core, time: float) -> bool:
 
 
 def judge(core: Core, peers: list[NodeId], *, late: bool) -> float:
-    """Give up the nodes whose verdict is due. Return the time at which the next verdict could be due."""
+    """Start a new ring without the peers that are found to be down, sick or unreachable. Return when to check again."""
     detector, now = core.detector, core.now
     answering = evidence.responsive(core, peers)
     lost = [nodeid for nodeid in peers if nodeid not in answering]
@@ -86,14 +90,16 @@ def judge(core: Core, peers: list[NodeId], *, late: bool) -> float:
 
 
 def give_up(core: Core, cause: Cause) -> None:
-    """Continue without the nodes of `cause`. Peers follow only if this node reaches a majority without them."""
+    """Start forming a ring without the nodes in `cause`. Peers follow only if this node reaches a majority without
+    them."""
     rest = [nodeid for nodeid in evidence.peers(core) if nodeid not in cause.nodes]
     backed = core.detector.is_majority([core.me, *evidence.responsive(core, rest)])
     gather.give_up(core, cause, unilateral=bool(core.detector.lease.members) and not backed)
 
 
 def _down_at(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> float:
-    """Return when a silent node is given up."""
+    """Return the time at which a silent node is declared down, or inf unless all `witnesses` also report it as
+    silent."""
     detector, timing = core.detector, core.detector.timing
     reports = [evidence.report_of(core, witness, nodeid) for witness in witnesses if witness != nodeid]
     if any(report is None or report.condition != Condition.SILENT for report in reports):
@@ -155,7 +161,7 @@ def _recover_loan(core: Core, peers: list[NodeId]) -> bool:
 
 
 def _mark(core: Core, nodeid: NodeId, *, is_silent: bool) -> int:
-    """Blame a node for a stall, and return its number of recent marks.
+    """Blame a node for a ring stall, and return how many times it has been blamed recently.
 
     A continuous silence counts only once, and an announced pause never counts.
     """

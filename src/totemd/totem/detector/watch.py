@@ -22,7 +22,7 @@ ANSWER_INTERVALS: Final = 3
 
 
 def run(core: Core) -> None:
-    """Send heartbeats and reach verdicts that are due, then reschedule the timer."""
+    """Run the failure detector: send heartbeats and evict failed nodes if that is due, then reschedule the timer."""
     detector, now, timing = core.detector, core.now, core.detector.timing
     was_stalled = now - detector.deadline > timing.interval_s
     if not detector.active or was_stalled:
@@ -75,7 +75,8 @@ def _is_late(core: Core) -> bool:
 
 
 def _lease_is_old(core: Core) -> bool:
-    """Return whether a grant may expire before the token is next found to be late."""
+    """Return whether a quorum lease may expire before a late token would be noticed, so that heartbeats must renew
+    it."""
     detector = core.detector
     return detector.guards and detector.lease_deadline < core.now + 2 * detector.timing.late_s
 

@@ -32,16 +32,17 @@ from totemd.wire.packets import (
 )
 
 PACKETS_MAX: Final = 512
-"""Maximum multicasts between two rotations."""
+"""Maximum number of packets multicast with the resting token before it must make a full rotation."""
 
 BYTES_MAX: Final = 1 << 20
-"""Maximum bytes between two rotations. Every receiver's buffer holds this much."""
+"""Maximum bytes multicast with the resting token before it must make a full rotation. Every receiver's buffer holds
+this much."""
 
 ASKS_MAX: Final = 3
-"""After this many unanswered loan requests, the node forces a rotation."""
+"""Number of unanswered requests to borrow the idle token after which a node forces a full token rotation."""
 
 HOPS_MAX: Final = 2
-"""Maximum number of times a loan request is forwarded."""
+"""Maximum number of times a request to borrow the idle token is forwarded towards the node that holds it."""
 
 
 def packets_max(core: Core) -> int:
@@ -175,7 +176,7 @@ def _account(core: Core, seq: int) -> None:
 
 
 def rest_ends(core: Core) -> None:
-    """Start a rotation, because the rest timer has expired."""
+    """Start a token rotation, because the idle token has stayed at this node for the maximum time."""
     lending = core.lending
     lending.hold_deadline = inf
     if lending.parked:
@@ -342,7 +343,7 @@ def _send_ask(core: Core, nodeid: NodeId) -> None:
 
 
 def ask_again(core: Core) -> None:
-    """Retry an unanswered loan request, or fall back to a rotation."""
+    """Retry an unanswered request to borrow the idle token, or fall back to forcing a full rotation."""
     lending = core.lending
     lending.ask_deadline = inf
     if not core.ordering.current_queue() and not core.upper.waits_for_token():
@@ -378,7 +379,8 @@ def handle_ask(core: Core, ask: TokenAsk) -> None:
 
 
 def _forward(core: Core, ask: TokenAsk) -> None:
-    """Forward a loan request to the token holder. If it cannot catch up with the token, force a rotation instead."""
+    """Forward a request to borrow the token to the node that holds it. Force a rotation if the request cannot catch
+    up."""
     membership = core.membership
     rep = membership.ring.rep
     target = core.lending.holder

@@ -24,29 +24,39 @@ from totemd.wire.packets import DIRECT_LAP, PLAIN_TOKEN_SIZE, Lap, pack_plain_to
 US_PER_S: Final = 1_000_000
 
 QUIET_S: Final = 0.005
-"""Time for which messages not yet confirmed by a rotation may wait for further messages."""
+"""Time that the resting token waits for further messages before it rotates to confirm those already sent."""
 
 RARE_QUIET_S: Final = 0.001
-"""The same for the first messages after a rest of at least QUIET_S - RARE_QUIET_S. Messages that rare each get their
-own rotation anyway, and the rotation is what recovers a lost one."""
+"""Time that the resting token waits before it rotates to confirm the first messages after an idle period.
+
+It replaces QUIET_S if the ring was idle for at least QUIET_S - RARE_QUIET_S. Such infrequent messages each get their
+own rotation anyway, and the rotation is what recovers a lost one.
+"""
 
 QUIET_MEMBERS: Final = 16
 QUIET_PER_MEMBER_S: Final = 0.003
-"""Additional wait per member beyond QUIET_MEMBERS. A rotation then takes as long as QUIET_S, and a rotation after every
-message would leave no CPU time for the messages."""
+"""Time per member beyond QUIET_MEMBERS that the resting token waits before it rotates to confirm sent messages.
+
+In a ring that large, a rotation takes as long as QUIET_S, and a rotation after every message would leave no CPU time
+for the messages.
+"""
 
 RESTING_SEQ_MAX: Final = 0x70000000 - 2 * SEQUENCE_WINDOW
 """Above this sequence number the token never rests, so that a regular visit renews the ring before numbers run out."""
 
 BUSY_LAPS: Final = 4
-"""The token keeps rotating until this many consecutive rotations were not worth their cost."""
+"""Number of consecutive rotations with little traffic after which the token of a busy ring may rest again."""
 
 HURRIED_LAPS: Final = 2
-"""Rotations without a rest after a delayed token. Renewing the leases takes two."""
+"""Number of rotations that the token makes without resting after it was delayed. Renewing the quorum leases takes
+two."""
 
 VISITS_PER_LOAN: Final = 4
-"""Approximate cost of requesting and receiving a loan, in token visits. A rotation is worthwhile if several nodes sent,
-and it carried more packets than loans would have at the same cost."""
+"""Approximate cost of borrowing the idle token, in token visits.
+
+Keeping the token rotating is worthwhile if several nodes sent in a rotation, and it carried more packets than borrowing
+would have at the same cost.
+"""
 
 
 def in_force(core: Core) -> bool:
@@ -107,7 +117,7 @@ def pass_on(core: Core, data: bytes, seq: int, aru: int, *, asks_nothing: bool =
 
 
 def _hurries(core: Core) -> bool:
-    """Return whether the token must rotate again immediately, because a slow rotation has left the leases old."""
+    """Return whether the token must rotate again immediately, to renew the quorum leases after a slow rotation."""
     lending, detector = core.lending, core.detector
     slow_s = detector.timing.late_s - detector.timing.rest_s
     was_held_up = detector.guards and core.now - detector.lease.lap_begun_at > slow_s
@@ -198,7 +208,7 @@ def show_aru(core: Core, aru: int, aru_addr: NodeId, seq: int) -> tuple[int, Nod
 
 
 def _made_anew(core: Core) -> bytes:
-    """Rebuild the parked token to include everything sent since, as if this node had sent it."""
+    """Rebuild the parked token to account for all messages sent since it was parked, as if this node had sent them."""
     lending = core.lending
     target = lending.target
     if in_force(core):
@@ -218,7 +228,8 @@ def _made_anew(core: Core) -> bytes:
 
 
 def has_rested(core: Core) -> bool:
-    """Return whether the last rotation was a while ago and nothing has been sent since."""
+    """Return whether the token has been idle for at least QUIET_S - RARE_QUIET_S, with no message sent since its last
+    rotation."""
     lending = core.lending
     return lending.seq == lending.base and core.now + core.rest_s - lending.rest_end >= QUIET_S - RARE_QUIET_S
 

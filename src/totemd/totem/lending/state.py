@@ -12,7 +12,8 @@ class Lending:
 
     def __init__(self) -> None:
         self.unreached: set[NodeId] = set()
-        """Nodes that lost a loan or stopped responding, and have not responded since. They get rotations, not loans."""
+        """Nodes to which the idle token is not lent directly; it makes a full rotation for them instead. They lost a
+        lent token or stopped responding, and have not responded since."""
         self.hurried_laps = 0
         self.held = False
         """Whether the token of an idle ring rests, as far as this node knows."""
@@ -37,14 +38,15 @@ class Lending:
         self.called = False
         """Whether the token rests after the current or most recent rotation, so that senders must request it."""
         self.cancelled = False
-        """Whether a node has requested another rotation since then."""
+        """Whether a node has requested one more token rotation since the current or most recent one began."""
         # The token that rests here or, at the representative, the token that it has lent out
         self.holding = False
         """Whether this node holds the token on loan."""
         self.lent = False
         """Whether this node, as the representative, has lent out its resting token."""
         self.restable = False
-        """Whether the parked token has no retransmit requests, so that it can be rebuilt from the fields below."""
+        """Whether the parked token has no retransmit requests, so that it can be rebuilt from its saved header
+        fields."""
         self.seq = 0
         """The seq field of the resting token."""
         self.base = 0
@@ -63,14 +65,16 @@ class Lending:
         self.retrans_flg = 0
         # Loan requests
         self.asks: dict[NodeId, int] = {}
-        """The nodes that have requested a loan here, each with the token_seq of the last visit that it saw."""
+        """The nodes that have asked this node to lend them the token, each with the token_seq of the last visit that it
+        saw."""
         self.holder = 0
         """The holder of the resting token, as far as this node knows."""
         self.ask_deadline = inf
         self.asks_sent = 0
         # The most recent loan sent by this node
         self.loan_out = False
-        """Whether the arrival of the loan is still unconfirmed."""
+        """Whether this node has sent the idle token directly to another node, and has no confirmation of its arrival
+        yet."""
         self.given_to = 0
         self.given_seq = 0
         self.given_token_seq = 0
@@ -90,7 +94,7 @@ class Lending:
         """Rotations since all SAFE messages were confirmed to have reached every member."""
 
     def suspend(self) -> None:
-        """Drop the token: the node gathers, or has left."""
+        """Discard the resting or borrowed token, because this node is forming a new ring or has left."""
         self.held = self.parked = self.wanted = False
         self.hold_deadline = inf
         self.reset()
@@ -100,7 +104,8 @@ class Lending:
         self.held = held
 
     def note_traffic(self) -> None:
-        """Stop the rest timer: the token has shown a new message."""
+        """Cancel the timer that ends the token's idle period, because the token's seq shows that a new message was
+        sent."""
         self.hold_deadline = inf
 
     def note_safe(self, seq: int) -> None:
@@ -116,13 +121,14 @@ class Lending:
         self.holder = nodeid
 
     def reconsider(self) -> None:
-        """Decide again what to do with a token that rests here: the configuration has changed."""
+        """Schedule a new decision on whether to use, lend or rotate a token that rests here, after a configuration
+        change."""
         self.wanted = self.wanted or self.parked or self.holding
 
     def avoid(self, nodes: Collection[NodeId]) -> None:
-        """Stop lending to these nodes."""
+        """Stop lending the idle token directly to these nodes, because it may be lost on the way."""
         self.unreached.update(nodes)
 
     def is_reachable(self, nodeid: NodeId) -> None:
-        """Lend to this node again."""
+        """Allow the idle token to be lent directly to node `nodeid`, which has been found reachable."""
         self.unreached.discard(nodeid)

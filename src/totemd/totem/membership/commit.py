@@ -52,9 +52,10 @@ def handle_commit_token_in_gather(core: Core, token: CommitToken) -> None:
 
 
 def _refuse(core: Core, token: CommitToken) -> None:
-    """Reject a proposal that omits nodes we see or includes nodes we know have failed; views only grow.
+    """Reject a proposed ring that omits one of this node's candidates or includes a node known to have failed.
 
-    Nodes that wait in COMMIT for the proposal ignore joins older than it, so our join must carry its ring number.
+    The sets of known and failed nodes only grow during a gather. Nodes that wait in COMMIT for the proposal ignore
+    joins older than it, so our join must carry its ring number.
     """
     membership = core.membership
     membership.refused_ring_seq = token.ring.seq
@@ -63,7 +64,8 @@ def _refuse(core: Core, token: CommitToken) -> None:
 
 
 def enter_commit(core: Core, token: CommitToken) -> None:
-    """Fill in this node's entry, make the ring number durable, and forward the token."""
+    """Enter COMMIT: fill in this node's entry in the commit token, make the ring number durable, and forward the
+    token."""
     membership = core.membership
     core.stats.commit_entered += 1
     membership.change_state(State.COMMIT)
@@ -118,7 +120,11 @@ def is_complete(core: Core, token: CommitToken) -> bool:
 
 
 def _fill_in_lease(core: Core, token: CommitToken) -> tuple[int, ...]:
-    """Add this node's failure timeout and whether it withholds its vote. Without a timeout, disable the lease."""
+    """Return the commit token's lease entries, with this node's failure timeout and whether it withholds its vote
+    added.
+
+    Return no entries, which disables the quorum lease for the ring, if this or an earlier node has no failure timeout.
+    """
     if not token.leases or not core.parameters.silence_s:
         return ()
     own = round(core.parameters.silence_s * 1000)
@@ -134,7 +140,10 @@ def timeouts_of(token: CommitToken) -> tuple[float, ...]:
 
 
 def _fill_in(core: Core, entries: tuple[CommitEntry, ...], index: int) -> tuple[CommitEntry, ...]:
-    """Put our entry at `index`. Clear received_flg for members of our old ring whose aru is below the highest."""
+    """Return the commit token's entries with this node's position in its old ring inserted at `index`.
+
+    Clear received_flg for the members of that old ring whose aru is below the highest.
+    """
     membership, ordering = core.membership, core.ordering
     membership.received_flg = ordering.old_aru == ordering.old_high
     mine = CommitEntry(membership.old_ring, ordering.old_aru, ordering.high_delivered, int(membership.received_flg))

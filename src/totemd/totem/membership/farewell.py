@@ -54,7 +54,7 @@ class Farewell:
             self._end()
 
     def handle_timer(self) -> None:
-        """Retry or finish when the acknowledgement timeout expires."""
+        """Resend the leave message or stop waiting, when the timeout for its acknowledgement expires."""
         if self._heard:
             # The nodes that acknowledged will tell the rest. Another leave would make a corosync node abandon its new
             # ring.

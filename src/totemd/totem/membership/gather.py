@@ -79,7 +79,8 @@ def join_interval_s(core: Core) -> float:
 
 
 def send_join(core: Core) -> None:
-    """Multicast our view. This node receives it too, which is how a single node reaches consensus."""
+    """Multicast a join with this node's proc and failed sets. This node receives it too, so a single node reaches
+    consensus."""
     membership = core.membership
     membership.join_deadline = core.now + join_interval_s(core)
     core.stats.memb_join_tx += 1
@@ -106,7 +107,10 @@ def _flags(core: Core) -> int:
 
 
 def resume(core: Core) -> float:
-    """Resume consensus immediately if the grants that this node waited for have ended; else return their expiry."""
+    """Resume a gather that waits for quorum leases granted to outside nodes to expire.
+
+    If they have ended, schedule a join immediately. Return their expiry time if they have not, and inf otherwise.
+    """
     membership = core.membership
     if membership.state is not State.GATHER or not membership.waiting:
         return inf
@@ -118,7 +122,7 @@ def resume(core: Core) -> float:
 
 
 def give_up(core: Core, cause: Cause, *, unilateral: bool) -> None:
-    """Gather without the nodes of `cause`. `unilateral` means that no majority backs the decision."""
+    """Mark the nodes in `cause` as failed and enter GATHER. `unilateral` means that no majority backs the decision."""
     membership = core.membership
     if not cause.nodes:
         return
@@ -136,14 +140,15 @@ def _overtake_proposal(core: Core) -> None:
 
 
 def add_candidate(core: Core, nodeid: NodeId) -> None:
-    """Add a node to proc. The failure detector counts its silence from now."""
+    """Add a node to the proc set (the nodes considered for the next ring). The failure detector counts its silence from
+    now."""
     if nodeid not in core.membership.proc:
         core.membership.proc[nodeid] = None
         heartbeats.note_heard(core, nodeid)
 
 
 def readmit(core: Core, nodes: list[NodeId]) -> None:
-    """Gather with nodes that have passed their probation."""
+    """Start forming a new ring that includes `nodes`, which were quarantined and whose links have tested as healthy."""
     for nodeid in nodes:
         add_candidate(core, nodeid)
     if nodes:
@@ -229,7 +234,7 @@ def handle_join(core: Core, join: Join) -> None:
 
 
 def note_release(core: Core, join: Join) -> None:
-    """End the grant to the sender of a leave, or of a member's join that lists this node as failed.
+    """End the quorum lease granted to a node that leaves, or to a member whose join lists this node as failed.
 
     After this node restarts, the sender is not a member, and may still count the previous incarnation's grant.
     """
@@ -255,7 +260,10 @@ def _note_sender(core: Core, join: Join) -> bool:
 
 
 def is_late(core: Core, sender: NodeId, ring_seq: int) -> bool:
-    """Return whether a packet was overtaken by its sender's later leave. A new incarnation resends such packets."""
+    """Return whether a packet is stale: its sender sent it before a leave that has already arrived.
+
+    Dropping it is safe, because a restarted node resends such packets.
+    """
     seq, until = core.membership.farewells.get(sender, (0, 0.0))
     if core.now >= until:
         core.membership.farewells.pop(sender, None)
@@ -333,7 +341,8 @@ def _is_stale(core: Core, join: Join) -> bool:
 
 
 def _will_refuse(core: Core, join: Join) -> bool:
-    """Return whether the sender's view differs from the commit token. Views only grow, so it will reject the token."""
+    """Return whether the sender of `join` will reject the current commit token, because its proc or failed set has
+    nodes that the proposal does not reflect. Those sets only grow during a gather."""
     membership = core.membership
     if not set(join.proc_list) <= membership.proc.keys():
         return True
@@ -343,7 +352,7 @@ def _will_refuse(core: Core, join: Join) -> bool:
 
 
 def _absorb(core: Core, join: Join) -> bool:
-    """Merge a join into our view, and return whether the view changed."""
+    """Merge a join's proc and failed lists into this node's sets, and return whether they changed."""
     membership = core.membership
     sender = join.system_from
     if sender in membership.failed:
@@ -401,7 +410,10 @@ def _merge(core: Core, join: Join) -> None:
 
 
 def _is_outvoted(core: Core, join: Join) -> bool:
-    """Return whether the sender unilaterally gave up nodes that we still reach, and a majority remains without it."""
+    """Return whether to treat the sender of `join` as failed instead of the nodes that it declared failed on its own.
+
+    That is the case if this node still reaches some of those nodes, and a majority remains without the sender.
+    """
     others = [nodeid for nodeid in evidence.peers(core) if nodeid != join.system_from]
     answering = evidence.responsive(core, others)
     if set(answering).isdisjoint(join.failed_list):

@@ -26,7 +26,7 @@ def encode_leave(core: Core, ring_seq: int, features: int = 0) -> bytes:
 
 
 def renew_will(core: Core) -> None:
-    """Give the crash notifier a new will if this node's view of the membership has changed."""
+    """Update the last will (the leave that the crash notifier sends if the daemon dies), if its content has changed."""
     will = _will(core)
     if will != core.membership.will:
         core.membership.will = will
@@ -50,9 +50,10 @@ def _will(core: Core) -> LastWill:
 
 
 def counts(core: Core, will: Join) -> bool:
-    """Return whether a will is new, and comes from the latest incarnation of a node in our view.
+    """Return whether to accept a last will (a leave sent for a crashed daemon).
 
-    A restarted node begins with a higher ring number than before, so a late duplicate cannot evict it.
+    It must be new, and come from the latest incarnation of a node in our proc set. A restarted node begins with a
+    higher ring number than before, so a late duplicate cannot evict it.
     """
     membership = core.membership
     sender = will.system_from

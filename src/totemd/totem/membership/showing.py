@@ -12,7 +12,7 @@ from totemd.wire.hearing import ROLL, decode_heard, encode_heard
 from totemd.wire.packets import MergeDetect, encode_merge_detect
 
 SHOW_S: Final = 2.0
-"""Maximum interval between merge detects in a ring whose token rests only briefly."""
+"""Maximum interval between the merge detect packets of an idle ring that has a failure detector."""
 
 
 def merge_detect(core: Core, heard: bytes = b"") -> bytes:
@@ -22,7 +22,10 @@ def merge_detect(core: Core, heard: bytes = b"") -> bytes:
 
 
 def show_idle_ring(core: Core) -> None:
-    """Send the representative's merge detect. Shorter rests of the token do not make them more frequent."""
+    """Multicast a merge detect so that other rings discover this idle ring, if this node is its representative.
+
+    The packets are rate-limited, so they do not become more frequent when the idle token rotates more often.
+    """
     membership = core.membership
     show_s = min(SHOW_S, core.parameters.token_hold_timeout_s) if core.detector.guards else 0.0
     membership.ring_was_shown(core.now + show_s)

@@ -22,7 +22,8 @@ RING_SEQ_MAX: Final = 1 << 62
 """The upper limit of ring numbers. No legitimate number comes close, and accepting one would exhaust them for good."""
 
 RING_SEQ_MARGIN: Final = 1024
-"""Number of ring numbers reserved on disk in advance, so a write may take as long as a hundred attempts at a ring."""
+"""Number of ring sequence numbers reserved on disk in advance. With this reserve, a slow disk write can last for a
+hundred attempts to form a ring without delaying any."""
 
 
 class State(Enum):
@@ -73,11 +74,14 @@ class Membership:
         self.look_around_until = 0.0
         """A newly started node forms no single-node ring before this time, to let other nodes reply."""
         self.waiting = False
-        """Whether this node's last join said that it waits for a grant to expire."""
+        """Whether this node's last join said that it delays the new ring until a quorum lease that it granted
+        expires."""
         self.waited_at = -inf
-        """When another node's join last said so."""
+        """When another node's join last said that it delays the new ring until a quorum lease that it granted
+        expires."""
         self.unilateral = False
-        """Whether this node has given up nodes without a majority's backing, since the last installation."""
+        """Whether this node has declared nodes failed without a majority's backing, since the last ring was
+        installed."""
         self.fresh = True
         """Whether this incarnation has not yet been in a ring with others."""
         self.failed_to_receive = False
@@ -116,10 +120,11 @@ class Membership:
         self.storing = False
         """Whether the current ring's number is still waiting to be written to disk."""
         self.withheld_token: bytes | None = None
-        """A token that this node sent to itself during that write."""
+        """A token that this node sent to itself, held back until the ring number has been written to disk."""
         # Commit and recovery
         self.saved = False
-        """Whether a ring has been tried since the last installation."""
+        """Whether the state of the last installed ring has been saved for recovery, which happens on first entering
+        COMMIT."""
         self.new_memb: tuple[NodeId, ...] = ()
         self.trans: tuple[NodeId, ...] = ()
         self.largest_part: tuple[NodeId, ...] = ()
@@ -132,7 +137,8 @@ class Membership:
         self.tried_timeouts: tuple[float, ...] = ()
         """The failure timeout of each node of `new_memb`; empty if that ring has no lease."""
         self.tried_withheld: tuple[NodeId, ...] = ()
-        """The nodes of `new_memb` that initially withhold their votes."""
+        """The members of the ring being formed whose votes do not count at first, being still promised to a node
+        outside it."""
         self.recovery_queue: deque[Mcast] = deque()
         self.recovered: set[int] = set()
         """Sequence numbers of the old messages that have been resent on the ring being formed."""
@@ -182,7 +188,8 @@ class Membership:
         return max(self.ring.seq, self.refused_ring_seq)
 
     def is_credible(self, ring_seq: int) -> bool:
-        """Return whether a peer's ring number is plausible. Otherwise one packet could exhaust the numbers."""
+        """Return whether a peer's ring number is plausible. Without this check, one packet could exhaust the ring
+        numbers."""
         return ring_seq < max(self.token_ring_seq, RING_SEQ_USUAL) + RING_SEQ_STRIDE
 
     def all_announced(self, feature: int, nodes: Iterable[NodeId]) -> bool:
@@ -194,7 +201,7 @@ class Membership:
         return members[(members.index(self.me) + 1) % len(members)]
 
     def change_state(self, state: State) -> None:
-        """Enter `state`; a transition that the table lacks is a bug."""
+        """Enter membership state `state`. Raise AssertionError if TRANSITIONS does not allow the change."""
         if state not in TRANSITIONS[self.state]:
             raise AssertionError(f"no transition from {self.state.value} to {state.value}")
         self.state = state
@@ -206,11 +213,11 @@ class Membership:
         self.join_deadline = self.consensus_deadline = self.merge_deadline = inf
 
     def announce(self, features: int) -> None:
-        """Announce further features in joins."""
+        """Add the bits in `features` to the feature flags that this node announces in its joins."""
         self.announced |= features
 
     def state_nodelist(self, nodelist: bytes) -> None:
-        """Append this nodelist to joins and merge detects; empty: none."""
+        """Set the encoded nodelist that is appended to joins and merge detects. If it is empty, nothing is appended."""
         self.nodelist = nodelist
 
     def keep_silent(self, silent: bool) -> None:
@@ -236,5 +243,5 @@ class Membership:
         self.merge_deadline = inf
 
     def ring_was_shown(self, until: float) -> None:
-        """Note a merge detect; the next one is not sent before `until`."""
+        """Record that a merge detect packet was sent, and suppress the next one before time `until`."""
         self.merge_deadline, self.shown_until = inf, until

@@ -8,9 +8,9 @@ from totemd.totem.effects import PersistRingSeq
 
 
 def stored_at_start(stored: int, margin: int = RING_SEQ_MARGIN) -> int:
-    """Return the number that a new incarnation stores before it uses any.
+    """Return the ring sequence number that a starting daemon writes to disk before it uses any, given the `stored` one.
 
-    It reserves two margins: if all nodes restart together, the others may have stored up to one margin more.
+    It reserves twice `margin` numbers: if all nodes restart together, the others may have stored up to `margin` more.
     """
     return _ahead(stored, 2 * margin)
 
@@ -21,14 +21,15 @@ def begin(core: Core) -> None:
 
 
 def look_ahead(core: Core) -> None:
-    """Reserve more ring numbers if half of the margin has been used."""
+    """Reserve more ring sequence numbers on disk, in the background, if half of the current reserve has been used."""
     membership = core.membership
     if membership.asked_ring_seq - membership.token_ring_seq < membership.ring_seq_margin // 2:
         _store_ahead(core, _ahead(membership.token_ring_seq, membership.ring_seq_margin))
 
 
 def claim(core: Core, seq: int) -> None:
-    """Make sure that a number of at least `seq` is on disk before any later packet is sent. Usually it already is."""
+    """Make sure that a ring number of at least `seq` is on disk before any later packet is sent. Usually it already
+    is."""
     membership = core.membership
     if seq > membership.durable_ring_seq:
         asked = membership.asked_ring_seq
@@ -41,9 +42,10 @@ def claim(core: Core, seq: int) -> None:
 
 
 def renew(core: Core, *, lost_members: bool) -> None:
-    """Restore the full margin after a ring is installed, which also checks that the disk is still writable.
+    """Refill the reserve of ring numbers on disk after a ring is installed. This also checks that the disk is writable.
 
-    If members were lost, reserve a second margin: they may return with their stored number, one margin above the ring.
+    If members were lost, reserve twice as many: they may return with their stored number, which is one reserve above
+    the ring's.
     """
     _store_ahead(
         core, _ahead(core.membership.token_ring_seq, core.membership.ring_seq_margin * (2 if lost_members else 1))
@@ -51,7 +53,7 @@ def renew(core: Core, *, lost_members: bool) -> None:
 
 
 def is_durable(core: Core) -> None:
-    """Record that all pending writes have completed, and release a token that was held back."""
+    """Record that the ring number is now on disk, and release any token that was held back during the write."""
     membership = core.membership
     token, membership.withheld_token = membership.withheld_token, None
     if token is not None:
@@ -61,7 +63,7 @@ def is_durable(core: Core) -> None:
 
 
 def _store_ahead(core: Core, seq: int) -> None:
-    """Store `seq` in the background. It must be at least as high as any number used."""
+    """Write ring number `seq` to disk in the background. It must be at least as high as any ring number used."""
     membership = core.membership
     if seq == membership.asked_ring_seq:
         return

@@ -37,7 +37,10 @@ def token_expired(core: Core) -> None:
 
 
 def consensus_expired(core: Core) -> None:
-    """Give up the nodes that have not agreed in time. If all have, wait a token timeout for the proposal."""
+    """Handle the consensus timeout: declare failed the nodes that have not agreed on the membership.
+
+    If all have agreed, wait one token timeout for the commit token.
+    """
     membership = core.membership
     missing = sorted(candidates(core) - membership.consensus)
     if verdicts.postpones(core):

@@ -12,9 +12,11 @@ LAP_GROWS: Final = 2
 """Maximum growth factor of the expected rotation time. A single stall does not predict the next rotation."""
 SEARCHES_ALIKE: Final = 4
 SEARCHES_DOUBLED: Final = 10
-"""The wait between searches doubles after every SEARCHES_ALIKE of them, at most SEARCHES_DOUBLED times."""
+"""Maximum number of times that the representative doubles its wait between retransmissions of an overdue token. The
+wait doubles after every SEARCHES_ALIKE retransmissions."""
 SEARCH_S: Final = 0.1
-"""Maximum wait between searches in a ring with a failure detector, which must resume promptly after a short outage."""
+"""Maximum wait between retransmissions of an overdue token in a ring with a failure detector, which must resume
+promptly after a short outage."""
 
 
 def send_token(core: Core, nodeid: NodeId, data: bytes) -> None:
@@ -30,13 +32,14 @@ def forward_token(core: Core, data: bytes) -> None:
 
 
 def start_heartbeat_timer(core: Core) -> None:
-    """Start corosync's second loss timer, if it is configured [MEM-16]."""
+    """Start corosync's heartbeat timer (`heartbeat_failures_allowed`), which detects token loss early, if configured
+    [MEM-16]."""
     if core.heartbeat_timeout_s is not None:
         core.ordering.heartbeat_deadline = core.now + core.heartbeat_timeout_s
 
 
 def resend_token(core: Core) -> None:
-    """Send the stored token again."""
+    """Retransmit the token that this node sent last, and schedule the next retransmission."""
     membership, ordering = core.membership, core.ordering
     if ordering.token_copy is None:
         return
@@ -54,7 +57,10 @@ def resend_token(core: Core) -> None:
 
 
 def _search_again_s(core: Core) -> float:
-    """Return the wait before the next search. A search can be lost like the token, so a large ring needs several."""
+    """Return how long the representative waits before it retransmits an overdue token once more.
+
+    A retransmission can be lost like the original, so a large ring needs several.
+    """
     answer_s = _lap_answer_s(core)
     again_s: float = answer_s * (1 << min(core.ordering.searches // SEARCHES_ALIKE, SEARCHES_DOUBLED))
     return min(again_s, max(SEARCH_S, answer_s)) if core.detector.guards else again_s
@@ -84,7 +90,11 @@ def end_lap(core: Core) -> None:
 
 
 def handle_copy(core: Core) -> None:
-    """Handle a duplicate of the last token: a search, which members forward until it reaches the representative."""
+    """Handle a duplicate of the last token received.
+
+    The representative retransmits an overdue token (a "search"). Members respond by resending their own last token, so
+    that the search travels around the ring.
+    """
     ordering = core.ordering
     if core.membership.is_representative:
         # A duplicate soon after a search shows that the token was only slow. Later duplicates come from members that

@@ -5,7 +5,7 @@ from typing import Final
 from totemd.config.model import TotemParameters
 
 BURST_PACKETS: Final = 44
-"""Packets per burst: this many of the usual size fit into one system call."""
+"""Number of packets of the usual size that fit into one system call, and so are sent as one burst."""
 
 WIDE_WINDOW_PACKETS: Final = 4 * BURST_PACKETS
 """Packets per rotation if all members support the direct token. WIDE_WINDOW_BYTES lowers it for large packets."""

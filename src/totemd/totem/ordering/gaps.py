@@ -21,7 +21,10 @@ ANSWER_S: Final = 0.005
 
 
 def ask(core: Core, nodeid: NodeId, up_to: int) -> None:
-    """Ask member `nodeid` for the messages above our highest one, through `up_to`. Each is requested only once."""
+    """Ask member `nodeid` to retransmit the messages after the highest one received here, through number `up_to`.
+
+    Each message is requested this way only once.
+    """
     membership, ordering = core.membership, core.ordering
     first = max(ordering.high, ordering.gap_high) + 1
     count = up_to + 1 - first

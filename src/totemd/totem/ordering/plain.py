@@ -79,7 +79,8 @@ def visit_plainly(core: Core, data: bytes, sender: NodeId) -> bool:
 
 
 class NextToken:
-    """A template of the next token, for a node that only has to forward it."""
+    """A description of the next expected token, with which a node that has nothing to send can forward it on the fast
+    path."""
 
     __slots__ = ("fcc_max", "like", "me", "sender", "target")
 
@@ -89,7 +90,8 @@ class NextToken:
         self.target = target
         """`sender` is this node's predecessor in the ring, and `target` its successor."""
         self.like = like
-        """The expected datagram, apart from its counters. Its token_seq is that of the previous token."""
+        """A sample of the expected token datagram, apart from its counters. Its token_seq is that of the previous
+        token."""
         self.fcc_max = fcc_max
 
 

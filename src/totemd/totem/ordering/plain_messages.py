@@ -102,7 +102,7 @@ def room_in_a_row(core: Core) -> int:
 
 
 def take_next(core: Core, sender: NodeId, data: bytes, now: float) -> bool:
-    """Accept one message as `take_in_order` does, but leave its delivery to the caller.
+    """Store one received message on the fast path and count it as delivered. The caller performs the delivery.
 
     The caller has checked everything except the sequence numbers: it is a fast-path message of this ring from `sender`.
     Return False without changing anything if it is not the next message, or an earlier one is still undelivered.

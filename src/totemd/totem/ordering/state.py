@@ -11,7 +11,7 @@ from totemd.totem.ordering.window import Window
 LAP_ANSWER_S: Final = 0.025
 """The shortest time that the representative waits for a rotating token before it sends it again [ORD-34]."""
 LAP_PATIENCE: Final = 2
-"""The representative waits for this multiple of the expected rotation time."""
+"""Multiple of the expected rotation time that the representative waits before it retransmits the token."""
 
 UNSET_TOKEN_SEQ: Final = 0xFFFFFFFF
 
@@ -40,7 +40,8 @@ class Ordering:
         self.unserved: dict[int, tuple[float, int]] = {}
         """Requests in the token for messages that this node also lacks, with their start times and visit counts."""
         self.resent: set[int] = set()
-        """The messages that were retransmitted at the last visit with requests."""
+        """Sequence numbers of the messages that this node retransmitted the last time the token carried retransmit
+        requests."""
         self.gap_high = 0
         """The highest sequence number that was requested directly from a member."""
         self.gap_awaited_until = -inf
@@ -75,13 +76,15 @@ class Ordering:
         self.lap_begun_at = inf
         """When this representative last started a rotation."""
         self.searches = 0
-        """The number of times it has resent the token in this rotation."""
+        """The number of times that this node, as the representative, has retransmitted the token in the current
+        rotation."""
         self.lap_s = LAP_ANSWER_S / LAP_PATIENCE
         """How long the next rotation is expected to take."""
         self.copied_at = -inf
-        """When this member last forwarded a search."""
+        """When this member last resent its token in response to a duplicate token from its predecessor."""
         self.found_at = -inf
-        """When the token came back after a search; reset when a duplicate also arrives."""
+        """When the token returned to the representative after it had to be retransmitted; reset when a duplicate also
+        arrives."""
         # Timers
         self.token_deadline = inf
         self.retransmit_deadline = inf
@@ -122,7 +125,7 @@ class Ordering:
         self.old_aru, self.old_high, self.old_safe_up_to = self.aru, self.high, self.safe_up_to
 
     def restore(self) -> None:
-        """Return to the position in the last installed ring: a recovery has failed."""
+        """Restore the last installed ring's aru and highest message number, after recovery on a new ring has failed."""
         self.aru, self.high = self.old_aru, self.old_high
 
     def begin_recovery(self, now: float) -> None:
@@ -137,7 +140,8 @@ class Ordering:
         self.aru_count = self.seq_unchanged = self.last_seq = self.passed_seq = 0
 
     def begin_ring(self, last_recovered: int) -> None:
-        """Continue in the new ring after its recovery messages."""
+        """Switch to the new ring's message window, continuing after `last_recovered`, the number of its last recovery
+        message."""
         self.window, self.recovery_window = self.recovery_window, Window()
         self.window.release(last_recovered)
         self.high_delivered = last_recovered
@@ -154,7 +158,8 @@ class Ordering:
         self.waiting_trans_ack = True
 
     def synchronized(self) -> None:
-        """Let ordinary packets flow, after those that the transitional queue still holds."""
+        """Resume sending ordinary packets after service synchronization. Packets left in the transitional queue go
+        first."""
         self.waiting_trans_ack = False
         self.queue.extendleft(reversed(self.transitional_queue))
         self.transitional_queue.clear()
@@ -180,7 +185,7 @@ class Ordering:
         self.seq_unchanged = 0
 
     def take_loan(self, token_seq: int) -> None:
-        """Count a lent token as the newest one seen."""
+        """Record the token_seq of a borrowed token as the newest seen, so that duplicates of it are recognized."""
         self.my_token_seq = token_seq
 
     def count_sent(self, packets: int, seq: int) -> None:

@@ -26,11 +26,14 @@ RING_SEQ_END = 0x70000000
 """A ring is renewed when its message numbers reach this value, long before their comparison could wrap."""
 
 CALM_VISITS = 3
-"""After this many visits without a message or a retransmit request, every node's mcast count is 0."""
+"""Number of token visits without a message or a retransmit request after which the token's flow control count must be
+0."""
 
 VAIN_VISITS: Final = 20
-"""Visits after which an unserved retransmit request can no longer be explained by repeated loss, which is common for
-long, fragmented messages."""
+"""Minimum number of token visits with an unserved retransmit request before the message counts as lost on all nodes.
+
+Fewer can be explained by repeated packet loss, which is common for long, fragmented messages.
+"""
 
 SLOWER_S: Final = 0.005
 """A multicast that is missing at two visits this far apart is lost, not merely slower than the token."""
