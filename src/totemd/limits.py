@@ -68,7 +68,7 @@ FRAME_SIZE_MAX = MESSAGE_SIZE_MAX + 65536
 """Maximum size of a frame on the native socket, in bytes."""
 
 FILES_STEPS_MAX = 1000
-"""Maximum steps in one change to the shared files."""
+"""Maximum number of operations in one change to the shared files."""
 
 FILES_BUFFER_BYTES = MESSAGE_SIZE_MAX // 2
 """Buffer size requested for the sockets that carry shared files; the kernel doubles it. A file then fits in one write
@@ -146,7 +146,7 @@ VOTES_MAX = 0x7FFFFFFF
 """Maximum votes of one node in a managed cluster."""
 
 TICKET_TTL_MAX_S = 7 * 86400
-"""Maximum lifetime of a ticket in seconds. While it is valid, a ticket grants as much as a key."""
+"""Maximum lifetime of a join ticket in seconds. While it is valid, a ticket gives as much access as the cluster key."""
 
 HISTORY_BYTES_PER_NODE_MAX = 40 * 1024
 """Maximum size of one node's history, which all nodes replicate: a few hundred events. The history of a full ring fits

@@ -12,7 +12,10 @@ _BYTES_32: Final = Struct(">BI")
 
 
 def packed_up_to_bytes(value: object, size: int) -> bytes:
-    """Pack `value`, which must end with an empty byte string, for the caller to append `size` bytes in its place."""
+    """Return the msgpack encoding of `value` without the content of its final byte string, which the caller appends.
+
+    `value` must end with an empty byte string as a placeholder. The result declares that string as `size` bytes long.
+    """
     packed: bytes = msgpack.packb(value)
     return packed[: -_BYTES_8.size] + bytes_head(size)
 

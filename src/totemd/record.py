@@ -42,7 +42,11 @@ if TYPE_CHECKING:
 else:
 
     def replace(one, **changes):
-        """Do the same as `dataclasses.replace` in a third of the time. The record must have more than one field."""
+        """Return a copy of record `one` with the fields in `changes` replaced. The record must have more than one
+        field.
+
+        This takes a third of the time of `dataclasses.replace`.
+        """
         kind = one.__class__
         made = list(kind._record_values(one))
         for name, value in changes.items():

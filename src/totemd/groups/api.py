@@ -8,7 +8,7 @@ from totemd.totem.api import RingMembership
 
 
 class RingPort(Protocol):
-    """The ring, as the groups layer uses it.
+    """The interface of the Totem ring that the groups layer sends its packets through.
 
     The ring has two send queues. The transitional queue is in use from startup, and from each ring installation, until
     `synchronized()`; the regular queue is in use otherwise. When the ring delivers a transitional configuration to
@@ -51,10 +51,11 @@ class GroupsUpper(Protocol):
         """Handle a transitional or regular membership."""
 
     def token_sent(self) -> None:
-        """Run a synchronization step, if one is due: the token has been forwarded."""
+        """Run a step of service synchronization, if one is due. Called after this node has forwarded the token."""
 
     def waits_for_token(self) -> bool:
-        """Return whether `token_sent` has work to do."""
+        """Return whether the upper layer needs a token visit, because it has a synchronization step to run in
+        `token_sent`."""
 
 
 class QueueLevel(IntEnum):

@@ -54,7 +54,7 @@ _RESTART: Final = encode_group_packet(0, 0, [group_header(b"void")])
 
 _SPARE_PACKETS: Final = 2
 _FLOW_CONTROL_OVERHEAD: Final = 24
-"""Flow control counts a message's packets as if each held this many bytes less."""
+"""Bytes subtracted from a packet's payload size when flow control estimates how many packets a message needs."""
 
 
 @dataclass(slots=True)
@@ -106,7 +106,8 @@ class Groups:
         self._held_bytes = 0
         self._level = QueueLevel.LOW
         self._level_free = -1
-        """The free space when the level was last computed. The level is recomputed only if this changes."""
+        """The free space in the send queue when its fill level was last computed. The level is recomputed only if this
+        changes."""
         self._left: tuple[NodeId, ...] = ()
 
     # Called by the layer above
@@ -170,9 +171,10 @@ class Groups:
         return count
 
     def synchronization_completed(self) -> None:
-        """Switch back to the regular send queue and reassembly set, because the last barrier has been delivered.
+        """Switch back to the regular send queue and reassembly buffers, because service synchronization has completed.
 
-        The packer holds only whole messages, so they can go to the regular queue instead of getting stuck in the other.
+        The packer holds only whole messages, so they can go to the regular queue instead of getting stuck in the
+        transitional one.
         """
         self._ring.synchronized()
         self.reassembly.switch(transitional=False)
@@ -260,12 +262,17 @@ class Groups:
     # Sending
 
     def _has_room(self, size: int) -> bool:
-        """Return whether a message fits the queue. This never underestimates the packets, including the open one."""
+        """Return whether the send queue has room for a message of `size` bytes, in addition to the partly filled
+        packet.
+
+        The number of packets needed is never underestimated.
+        """
         available = self._ring.send_queue_free - _SPARE_PACKETS
         return available >= size // self._per_packet + 1
 
     def _has_turn(self) -> bool:
-        """Return whether a new message may be packed. Outside synchronization, held messages must go first."""
+        """Return whether a new message may be sent now. Messages that were held back during synchronization must go
+        first, so this tries to send them."""
         if self._held and self._synchronized:
             self._release()
         return not (self._held and self._synchronized)
@@ -288,7 +295,10 @@ class Groups:
         self._ring.request_token()
 
     def _flush(self) -> None:
-        """Queue the open packet. If the queue is full (the ring has just switched queues), it stays in the packer."""
+        """Move the partly filled packet from the packer to the ring's send queue.
+
+        If the queue is full (the ring has just switched queues), the packet stays in the packer.
+        """
         if not self._packer.empty and self._ring.send_queue_free:
             payload = self._packer.flush()
             if payload is not None:

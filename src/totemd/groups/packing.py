@@ -57,11 +57,12 @@ class Packer:
 
     @property
     def empty(self) -> bool:
-        """Whether there is nothing to flush."""
+        """Whether the packer holds no partly filled packet."""
         return not self._pieces
 
     def packets_needed(self, size: int) -> int:
-        """Return an upper bound on the packets that adding `size` bytes produces, including the one left open."""
+        """Return an upper bound on the packets needed to add a message of `size` bytes, including a partly filled
+        one."""
         largest_piece = self.payload_size - PART_OVERHEAD
         return 1 - (-size // largest_piece)
 
@@ -83,7 +84,7 @@ class Packer:
         return complete
 
     def flush(self) -> Payload | None:
-        """Close and return the open packet, or return None if there is none."""
+        """Finish and return the partly filled packet, or return None if there is none."""
         return self._close() if self._pieces else None
 
     def _close(self) -> Payload:

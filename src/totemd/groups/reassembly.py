@@ -17,7 +17,7 @@ from totemd.limits import PROCESSOR_COUNT_MAX, REASSEMBLY_SIZE_MAX
 from totemd.wire.groups import PART_OVERHEAD, continued_as, decode_group_packet
 
 SHORT_BYTES: Final = 512
-"""A piece shorter than this is merged with the next one, because each stored piece has a memory overhead."""
+"""Size in bytes below which a stored fragment is merged with the next one, because each has a memory overhead."""
 
 
 @dataclass(slots=True)
@@ -57,22 +57,29 @@ _Set: TypeAlias = dict[NodeId, _Unfinished]
 
 
 class Reassembly:
-    """The partial messages of all senders. The transitional set is in use initially."""
+    """The partly received messages of all senders.
+
+    There are two sets of buffers: a transitional one for use during service synchronization and initially, and a
+    regular one.
+    """
 
     def __init__(self) -> None:
         self.stats = ReassemblyStats()
         self._regular: _Set = {}
         self._transitional: _Set = {}
         self.current = self._transitional
-        """The set in use, which the senders' next packets may continue. Callers must not modify it."""
+        """The partly received messages, by sender, that the next packets may continue. Callers must not modify them."""
 
     @property
     def transitional(self) -> bool:
-        """Whether the transitional set is in use."""
+        """Whether the transitional reassembly buffers, which serve during service synchronization, are in use."""
         return self.current is self._transitional
 
     def switch(self, *, transitional: bool) -> None:
-        """Select the set for subsequent packets. Partial messages in the other set are kept until it is used again."""
+        """Select the transitional or the regular reassembly buffers for subsequent packets.
+
+        Partial messages in the other buffers are kept until those are used again.
+        """
         self.current = self._transitional if transitional else self._regular
 
     def forget(self, nodes: Iterable[NodeId]) -> None:
@@ -87,7 +94,10 @@ class Reassembly:
         return sum(one.size for part in (self._regular, self._transitional) for one in part.values())
 
     def take_middle(self, sender: NodeId, payload: bytes) -> bool:
-        """Append a packet that holds only a middle fragment. For any other packet, change nothing and return False."""
+        """Add a packet to its sender's partial message and return True, if it holds only the next middle fragment.
+
+        For any other packet, change nothing and return False.
+        """
         waiting = self.current.get(sender)
         if waiting is None:
             return False

@@ -7,9 +7,11 @@ from totemd.knet.link import Link
 
 
 def choose_ways(links: Collection[Link], mode: LinkMode) -> list[Link]:
-    """Return the links to use: the highest-priority one in passive mode, those that take turns in rr, all in active.
+    """Return the links over which to send packets to a node.
 
-    In passive and rr mode, suspect links are skipped while others are available. If no link is up, all are tried.
+    Passive mode uses the link with the highest priority. In rr mode the returned links take turns, and active mode uses
+    all that are up. In passive and rr mode, links with an overdue ping are skipped while others are available. If no
+    link is up, all are tried.
     """
     up = [link for link in links if link.up]
     if not up:

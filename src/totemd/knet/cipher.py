@@ -36,7 +36,7 @@ class Cipher(Protocol):
 
 
 class Clear:
-    """No encryption."""
+    """The null cipher, which passes datagrams through without encryption or authentication."""
 
     def close(self, data: bytes) -> bytes:
         return data
@@ -57,7 +57,8 @@ class Authenticated:
         from cryptography.hazmat.primitives.hmac import HMAC
 
         self._begun = HMAC(key, getattr(hashes, hash_name.upper())())
-        """A keyed HMAC that is copied for each datagram: setting the key takes longer than a short datagram does."""
+        """An HMAC object with the key already set. It is copied for each datagram, because setting the key takes longer
+        than hashing a short datagram."""
         self._size = HASHES[hash_name]
 
     def _digest(self, data: bytes) -> bytes:

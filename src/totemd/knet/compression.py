@@ -24,7 +24,7 @@ _LEVELS: Final = {"zlib": (1, 9), "lzma": (0, 9), "bzip2": (1, 9), "zstd": (1, 2
 
 
 class Compression(Protocol):
-    """A compression model."""
+    """The interface of a compression algorithm (a "model" in knet's terms)."""
 
     def compress(self, data: bytes, level: int, /) -> bytes:
         """Compress `data`. The result is usually, but not always, shorter."""
@@ -159,7 +159,7 @@ def load(model: str) -> Compression:
 
 
 def usual_level(model: str, level: int) -> int:
-    """Clamp `level` to the range in which the model actually compresses."""
+    """Clamp the compression `level` to the range in which algorithm `model` actually compresses."""
     least, most = _LEVELS.get(model, (1, 65537))
     return min(max(level, least), most)
 

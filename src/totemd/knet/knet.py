@@ -46,8 +46,8 @@ from totemd.limits import IP_UDP_HEADERS
 from totemd.wire.packets import DIRECT_LAP, PacketType
 
 COUNT_TOLD_EVERY: Final = SEQUENCE_MAX // 8
-"""After this many messages, ping all nodes with the current sequence number. A node that receives few of the messages
-could otherwise lose track of it."""
+"""Number of sent messages after which this node pings all nodes with its current sequence number. A node that receives
+few of the messages could otherwise lose track of it."""
 
 _TYPE: Final = 3
 _TARGET: Final = slice(9, 13)
@@ -72,7 +72,8 @@ class Knet:
         self.dropped: Counter[str] = Counter()
         self._watch = Watch(self, self._choose_ways)
         self.overhead_bytes = 0
-        """Always 0: knet fragments packets, so it does not reduce their maximum size."""
+        """Bytes by which this transport reduces the ring's maximum packet size. Always 0, because knet fragments
+        packets."""
         self._random_bytes = random_bytes
         self._changed = changed
         self.protection = protection
@@ -82,7 +83,8 @@ class Knet:
         self.on_unlisted: Callable[[str, int, NodeId], None] = _nobody
         """Callback for pings from an unlisted node or a wrong address, with their source, link and node id."""
         self.on_next: Callable[[NodeId], None] = _nobody
-        """Callback with the sender of each datagram that uses the protection set by `receive_also`."""
+        """Callback with the sender's node id, for each datagram that arrives under the new cipher and key set by
+        `receive_also`."""
         self._cipher: Cipher = make_cipher(protection, random_bytes)
         self._open_with(None)
         self._usual_mode = self._mode = LinkMode.PASSIVE
@@ -146,11 +148,16 @@ class Knet:
         self._watch.plan()
 
     def receive_also(self, protection: Protection | None) -> None:
-        """Also accept datagrams under `protection`, calling `on_next` for each. None accepts only the current one."""
+        """Accept datagrams under the cipher and key in `protection`, in addition to the current ones, during a key
+        change.
+
+        `on_next` is called for each such datagram. With None, accept only the current cipher and key.
+        """
         self._open_with(None if protection is None else make_cipher(protection, self._random_bytes), is_next=True)
 
     def send_with(self, protection: Protection) -> None:
-        """Send under `protection` from now on. Datagrams under the previous one are still accepted."""
+        """Switch outgoing datagrams to the cipher and key in `protection`. Incoming ones under the previous key stay
+        accepted."""
         self.protection = protection
         former, self._cipher = self._cipher, make_cipher(protection, self._random_bytes)
         self._open_with(former)
@@ -315,7 +322,7 @@ class Knet:
         ]
 
     def wrap_will(self, packet: bytes, number: int) -> list[bytes]:
-        """Return the datagrams that carry the last will over link `number` after this daemon has exited.
+        """Return the datagrams that carry the last will (the leave sent if this daemon crashes) over link `number`.
 
         A ping first resets the sequence numbers, because their final value is not known in advance.
         """

@@ -15,11 +15,13 @@ from totemd.measures import Latencies, Losses
 QUICK_S: Final = 0.2
 """Ping interval for a link that may be about to come up, or may just have failed."""
 QUICK_FOR_S: Final = 5.0
-"""The fast ping interval applies for this long after startup, or after the peer was last heard."""
+"""Time for which a link that is not up is pinged at the fast interval, after startup or after the peer was last
+heard."""
 
 DOUBT_S: Final = 0.1
 DOUBT_LATENCIES: Final = 4
-"""A ping that is unanswered after DOUBT_S plus this many latencies makes the link suspect, and others are preferred."""
+"""Multiple of a link's latency that is added to DOUBT_S to give the time allowed for a ping reply. After that, the link
+is suspect and other links are preferred."""
 
 MTU_MIN: Final = {False: 576, True: 1280}
 MTU_MAX: Final = 65535
@@ -97,7 +99,7 @@ class Link:
 
     @property
     def was_heard(self) -> bool:
-        """Whether anything has ever been received from the peer."""
+        """Whether anything has ever been received from the peer over this link."""
         return self.heard_at > self._born or self.answered > 0
 
     def configure(self, settings: LinkSettings, now: float, wire: Wire) -> None:
@@ -134,7 +136,8 @@ class Link:
         self._plan()
 
     def _make_up_for_pause(self, now: float) -> None:
-        """Extend the timeout by the time that this node was stalled, since the peer is not to blame for that silence.
+        """Extend the link's ping timeout by the time that this node was stalled, since the peer is not to blame for
+        that silence.
 
         Call this before recording a ping, which moves `next_at`.
         """
@@ -151,7 +154,7 @@ class Link:
             self._plan()
 
     def was_asked(self, now: float) -> None:
-        """Record that a multicast ping was also sent over this link."""
+        """Record that the peer was pinged on this link by multicast, which counts like a ping of the link's own."""
         self._make_up_for_pause(now)
         if not self.up or self._pinged_at <= self._ponged_at:
             self._note_ping(now)
@@ -281,7 +284,10 @@ class Link:
         wire.probe(self, size)
 
     def _unanswered(self, now: float, wire: Wire) -> None:
-        """Handle a probe timeout. If probes of this size keep getting lost while pings get through, it is too large."""
+        """Handle the timeout of an MTU probe by retrying it or probing a smaller size.
+
+        A size counts as too large if its probes keep getting lost while pings get through.
+        """
         size, self._probe_until = self._probe, inf
         if not self.up or self.doubted:
             # Pings are not getting through either, so the loss says nothing about the size.

@@ -12,7 +12,10 @@ UNFINISHED_MAX: Final = 32
 
 
 class Peer:
-    """Another node, or this node itself, which has a single link that is always up."""
+    """knet's state for one node: its links, and deduplication and reassembly of its messages.
+
+    The local node has an entry too, with a single link that is always up.
+    """
 
     def __init__(self, nodeid: NodeId) -> None:
         self.nodeid = nodeid
@@ -23,7 +26,8 @@ class Peer:
         self.knows_start = False
         """Whether the peer has answered a ping, and so knows that this node's sequence numbers have restarted."""
         self._highest = SEQUENCE_MAX
-        """The last message's counter: its sequence number, plus SEQUENCE_MAX for each wraparound or restart."""
+        """The peer's highest sequence number, extended so that it never decreases: SEQUENCE_MAX is added for each
+        wraparound or restart."""
         self._window = Window(0)
         self._unfinished: dict[tuple[int, int], Unfinished] = {}
 
@@ -79,10 +83,10 @@ class Peer:
         return whole if self.take(number) else None
 
     def _counter(self, number: int) -> int:
-        """Convert a sequence number to a counter.
+        """Convert a 16-bit sequence number to the extended counter, which does not wrap, that duplicate detection uses.
 
-        A number that is more than a window behind counts as ahead: this node has missed messages, or the peer's
-        restart.
+        A number that is more than a window behind the highest counts as a newer one: this node has missed messages, or
+        the peer's restart.
         """
         behind = (self._highest - number) % SEQUENCE_MAX
         return self._highest - behind if behind < WINDOW_SIZE else self._highest + SEQUENCE_MAX - behind

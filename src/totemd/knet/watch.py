@@ -13,11 +13,14 @@ from totemd.wire.heartbeat import STALLED
 from totemd.wire.packets import PacketType
 
 DOUBT_S: Final = 0.5
-"""Time for which all links are used after the ring has lost a packet."""
+"""Time for which packets are sent over all links at once after the ring has lost a packet."""
 
 LOAN_POLLS: Final = 1
-"""Retransmissions of a token loan that do not indicate loss. A borrower acknowledges only a duplicate, so a healthy
-ring repeats a loan once whenever the borrower has nothing to send."""
+"""Number of retransmissions of a lent token (one sent directly to a node) that do not indicate packet loss.
+
+The receiver acknowledges only a duplicate, so a healthy ring repeats the token once whenever the receiver has nothing
+to send.
+"""
 
 _TYPE: Final = 3
 _FLAGS: Final = 4
@@ -83,7 +86,7 @@ class Watch:
         self.plan()
 
     def plan(self) -> None:
-        """Recompute `next_deadline`."""
+        """Recompute `next_deadline`, the time at which the earliest link timer is due."""
         deadline = self._all_until if self._all_until > -inf else inf
         for link in self._links:
             if link.next_at < deadline:

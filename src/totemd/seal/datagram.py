@@ -14,7 +14,8 @@ _HEADER: Final = Struct("<4sB4sI16sQ")
 _PREFIX: Final = Struct("<4sB4sI16s")
 HEADER_SIZE: Final = _HEADER.size
 PREFIX_SIZE: Final = _PREFIX.size
-"""Size of the header without the counter: the prefix shared by all datagrams of one session, key and kind."""
+"""Size of the header without the packet counter. This prefix is the same in all datagrams with the same sender
+incarnation, key and type."""
 NONCE_AT: Final = 25
 """Offset of the nonce, the last 12 bytes of the header: four bytes of the session id, which is part of the key
 derivation anyway, and the counter."""

@@ -1,7 +1,8 @@
 """The challenge-response handshake that admits nodes (chapter "Sealed datagrams", "The handshake" and "Admission").
 
-A session's packets are accepted only after it has answered a fresh challenge and the `judge` callback has admitted it.
-Challenges are addressed to a node, not to a session, so replays of old sessions cannot crowd out the live one.
+A session is one run of a node's daemon, identified by a random id. Its packets are accepted only after it has answered
+a fresh challenge (a nonce to echo) and the `judge` callback has admitted it. Challenges are addressed to a node, not to
+a session, so replays of old sessions cannot crowd out the live one.
 """
 
 from collections import Counter
@@ -19,24 +20,26 @@ from totemd.seal.telling import Telling, who
 from totemd.seal.verdict import Reason, Verdict, refused
 
 ASK_REFUSED_INTERVAL_S: Final = 1.0
-"""Interval between challenges to a session that was rejected. Its configuration or ours may have changed since."""
+"""Interval between authentication requests to a peer daemon that was rejected. It is retried because its configuration
+or ours may have changed since."""
 NONCE_LIFE_S: Final = 2.0
-"""Time within which a challenge must be answered."""
+"""Time within which a peer must answer an authentication request by echoing its nonce."""
 TAKEOVER_S: Final = 0.3
-"""Time that an admitted session has to prove that it is alive when another session claims the same node id."""
+"""Time that an authenticated peer daemon has to prove that it is alive when another daemon claims the same node id."""
 PROBE_INTERVAL_S: Final = 0.06
-"""Interval between challenges during that time, so that one lost packet does not evict a live session."""
+"""Interval between liveness checks of an authenticated peer daemon while another daemon claims its node id. The check
+is repeated so that one lost packet does not evict a live daemon."""
 NONCES_ANSWERED: Final = 4
 SHUNNED_S: Final = 5.0
 """Time for which a node's packets are ignored after it has rejected us, because a ring that works in only one direction
-never settles. A node that later admits us sends a new ruling."""
+never settles. It ends early if the node reports that it now admits us."""
 RULING_S: Final = 0.1
-"""Time until that ends if the node challenges us again but no ruling arrives. An admission is sent only once, and may
-be lost."""
+"""Time after which a node that had rejected us is no longer ignored, if it asks us to authenticate again and then
+reports no result. An admission is sent only once, and may be lost."""
 
 
 class Environment(Protocol):
-    """The interface through which the handshake uses its `Seal`."""
+    """The callbacks through which the handshake sends messages and updates the encryption layer (`Seal`)."""
 
     def send_message(self, target: NodeId | None, message: Message, key_ident: bytes) -> None:
         """Encrypt a control message under the given key, and queue it for `target`, or for all nodes if None."""
@@ -45,11 +48,11 @@ class Environment(Protocol):
         """Return the id of the key that encrypts the ring's packets."""
 
     def session_lost(self, session: Session) -> None:
-        """Stop accepting the session's packets."""
+        """Stop accepting packets from `session`, one authenticated run of a peer's daemon."""
 
 
 class Handshake:
-    """The handshake state machine, which decides which sessions are admitted."""
+    """The handshake state machine, which authenticates peer daemons and decides whose packets are accepted."""
 
     def __init__(
         self,
@@ -74,16 +77,18 @@ class Handshake:
         self._telling = Telling(log)
         self._counters = counters
         self._waiting: dict[NodeId, Peer] = {}
-        """The nodes that have a candidate session waiting to take over."""
+        """The nodes whose id is claimed by a second daemon, which takes over unless the first proves that it is
+        alive."""
         self._budgets = (Limiter(1000, 500), Limiter(50, 50))
-        """Rate limits on messages to unknown sessions: one for active keys, one for retired keys."""
+        """Rate limits on handshake messages to unauthenticated senders: one for active keys, one for retired keys."""
 
     # Sending challenges
 
     def ask(
         self, nodeid: NodeId, session: bytes, key_ident: bytes, retired: bool, now: float, *, eager: bool = False
     ) -> None:
-        """Challenge a node, subject to rate limits, after an authentic datagram from a session that is not admitted."""
+        """Ask a node to authenticate, subject to rate limits, after a validly encrypted datagram from a sender not yet
+        admitted."""
         peer = self.peers.remember(nodeid)
         if peer is None:
             self._counters["too many nodes"] += 1
@@ -106,9 +111,11 @@ class Handshake:
     def hear(
         self, header: Header, message: Message, session: Session | None, retired: bool, now: float
     ) -> tuple[bytes, Credentials] | None:
-        """Handle a decrypted control message. For a Body, return its data and the sender's credentials.
+        """Handle a decrypted control message. For a payload message (`Body`), return its data and the sender's
+        credentials.
 
-        `session` is None if the session is unknown; otherwise the message has already passed its replay window.
+        `session` is None if the sender has not authenticated; otherwise the message has already passed the replay
+        check.
         """
         if isinstance(message, Response):
             self._hear_response(header, message, session, retired, now)
@@ -203,7 +210,10 @@ class Handshake:
     # Admission
 
     def _welcome(self, peer: Peer, session: Session, nonce: bytes, now: float) -> None:
-        """Admit an acceptable session. If the node already has one, first check whether that one is still alive."""
+        """Admit a peer daemon whose credentials are acceptable.
+
+        If another daemon is already admitted under that node id, first check whether that one is still alive.
+        """
         if peer.full is None:
             self._accept(peer, session, nonce, now)
         elif peer.candidate is None:
@@ -224,13 +234,13 @@ class Handshake:
         self._telling.admitted(session, now)
 
     def _refuse(self, peer: Peer, dealings: Dealings, session: Session, nonce: bytes, now: float) -> None:
-        """Notify a session of its rejection, and keep the state that it needs to catch up."""
+        """Tell a peer daemon that it is rejected, and keep the state that it needs to update its configuration."""
         self._demote(peer, dealings, session)
         self._rule(session, nonce)
         self._telling.refused(peer, session.verdict, f"{who(session)} is refused", now, here=True)
 
     def _demote(self, peer: Peer, dealings: Dealings, session: Session) -> None:
-        """Record that a new or previously admitted session is rejected."""
+        """Record that a peer daemon is rejected, and stop accepting its ring packets if it had been admitted."""
         if session is peer.full:
             self._environment.session_lost(session)
             peer.full = None
@@ -243,11 +253,12 @@ class Handshake:
             self._note_talking(session)
 
     def _rule(self, session: Session, nonce: bytes) -> None:
-        """Send a session the verdict on its response to `nonce`."""
+        """Tell a peer daemon whether it is admitted or rejected, in reply to its authentication with `nonce`."""
         self._environment.send_message(session.nodeid, Ruling(session.ident, nonce, session.verdict), session.key_ident)
 
     def _settle_duplicate(self, peer: Peer, now: float) -> None:
-        """Reject the waiting candidate as a duplicate node id, because the admitted session has proved to be alive."""
+        """Reject a second daemon that claims this peer's node id, because the daemon already admitted has proved to be
+        alive."""
         other, nonce = peer.candidate, peer.candidate_nonce
         if other is None:
             return
@@ -275,7 +286,11 @@ class Handshake:
     # Local changes
 
     def recheck(self, activated: Collection[NodeId]) -> None:
-        """Re-evaluate admitted sessions after a configuration change. The nodes in `activated` have made it too."""
+        """Check the credentials of all admitted peers against a changed configuration, and reject those no longer
+        acceptable.
+
+        The nodes in `activated` have made the same change, so they are treated as having this node's configuration.
+        """
         mine = self._credentials()
         self.start_afresh()
         for peer in self.peers:
@@ -296,7 +311,8 @@ class Handshake:
                 self._demote(peer, peer.dealings[False], session)
 
     def renew(self, session: bytes) -> None:
-        """Switch to a new local session, and require all peers to authenticate again."""
+        """Switch to a new session id (the random id of this daemon's run), and require all peers to authenticate
+        again."""
         self._session = session
         for peer in list(self.peers):
             self.forget(peer.nodeid)
@@ -307,7 +323,7 @@ class Handshake:
             peer.shunned_until_s = -inf
 
     def forget(self, nodeid: NodeId) -> None:
-        """Drop a node's sessions, so that it must authenticate again."""
+        """Discard a node's authentication state, so that it must repeat the handshake."""
         peer = self.peers.get(nodeid)
         if peer is not None:
             self._forget_candidate(peer)
@@ -324,7 +340,8 @@ class Handshake:
         return min(min(peer.candidate_until_s, peer.probe_at_s) for peer in self._waiting.values())
 
     def handle_timer(self, now: float) -> None:
-        """Repeat liveness challenges that are due, and replace sessions that did not answer in time."""
+        """Repeat the liveness checks of peers whose node id a second daemon claims. Admit that daemon if the first does
+        not answer in time."""
         for peer in list(self._waiting.values()):
             if peer.candidate is not None and now >= peer.candidate_until_s:
                 self._accept(peer, peer.candidate, peer.candidate_nonce, now)

@@ -26,8 +26,8 @@ SECRET_SIZE_MAX: Final = 4096
 SECRET_SIZE: Final = 32
 """Size in bytes of a newly generated key."""
 DEFLATED_SIZE_MIN: Final = 20
-"""Minimum compressed size of a secret, plus an allowance for its length. 32 random digits, the weakest valid secret,
-compress to 25 bytes."""
+"""Size in bytes below which a compressed secret counts as too repetitive to be random; an allowance for the secret's
+length is added. 32 random digits, the weakest valid secret, compress to 25 bytes."""
 IDENT_SIZE: Final = 4
 KEYS_MAX: Final = 8
 """Maximum keys in a key ring: the sending key, the next one, and the last few retired ones."""
@@ -113,7 +113,8 @@ class KeyRing:
         return _bounded(self.sending, (key, *self.accepted), _without(self.retired, key))
 
     def sending_with(self, key: Key) -> "KeyRing":
-        """Return a key ring that sends with `key` and still accepts the previous key. This is the second step."""
+        """Return a key ring that sends with `key` and still accepts the previous key. This is the second step of a key
+        rotation."""
         if key.ident == self.sending.ident:
             return self
         accepted = (self.sending, *_without(self.accepted, key))

@@ -16,9 +16,10 @@ from totemd.seal.verdict import ADMITTED, REASON_OF_CODE, Verdict
 NONCE_SIZE: Final = 16
 NAME_SIZE_MAX: Final = 255
 TEXT_SIZE_MAX: Final = 400
-"""Maximum size in bytes of a ruling's text, and of its remedy."""
+"""Maximum size in bytes of each of the two texts in a rejection message: the problem and its remedy."""
 CONTROL_SIZE_MAX: Final = 1200
-"""Maximum size of a Body in bytes. With all headers, it fits into one datagram on any network."""
+"""Maximum payload of a control message (`Body`) in bytes. With all headers, it fits into one datagram on any
+network."""
 
 _CREDENTIALS: Final = Struct("<16s16sIQ16sIB")
 _RULING: Final = Struct("<16s16sBH")
@@ -53,7 +54,7 @@ class Credentials:
 
 @record
 class Hello:
-    """The announcement that the sender has just started and should be challenged."""
+    """The announcement that the sender has just started, which prompts other nodes to authenticate it."""
 
 
 @record
@@ -65,7 +66,10 @@ class Challenge:
 
 @record
 class Response:
-    """The reply to the challenge with `nonce`. The session's replay window starts at this datagram's counter."""
+    """The reply to an authentication request, with the echoed `nonce` and the sender's credentials.
+
+    The receiver's replay window for the sender starts at this datagram's counter.
+    """
 
     nonce: bytes
     credentials: Credentials
@@ -73,7 +77,10 @@ class Response:
 
 @record
 class Ruling:
-    """The verdict on the response that `session` gave to the challenge with `nonce`."""
+    """The message that tells a daemon whether it was admitted or rejected.
+
+    `session` identifies that daemon's run, and `nonce` the authentication request that it answered.
+    """
 
     session: bytes
     nonce: bytes

@@ -1,4 +1,4 @@
-"""The sessions and handshake state of other nodes. Memory use is bounded, whatever is received."""
+"""The authentication and handshake state of other nodes. Memory use is bounded, whatever is received."""
 
 from collections.abc import Iterator
 from math import inf
@@ -16,7 +16,7 @@ PEERS_MAX: Final = 512
 
 
 class Session:
-    """One incarnation of a node that has answered a challenge."""
+    """One run of a peer's daemon that has authenticated, with its credentials, verdict and replay window."""
 
     __slots__ = ("credentials", "ident", "key_ident", "nodeid", "openers", "verdict", "window")
 
@@ -28,7 +28,7 @@ class Session:
         self.credentials = credentials
         self.verdict = verdict
         self.key_ident = key_ident
-        """The key under which the session last responded. Replies to it use the same key."""
+        """The id of the key that the peer daemon last used to respond. Replies to it use the same key."""
         self.window = Window(counter)
         self.openers: dict[tuple[bytes, bool], Aead] = {}
         """Decryption contexts, by key id and by whether the datagram is addressed to this node alone."""
@@ -46,24 +46,27 @@ class Dealings:
 
     def __init__(self) -> None:
         self.nonce: bytes | None = None
-        """The nonce of our outstanding challenge."""
+        """The nonce in our unanswered authentication request to the node, or None."""
         self.made_s = -inf
         self.asked_s = -inf
         self.asks = Limiter(10, 4)
-        """Rate limit on challenges to the node's unknown sessions. It allows a burst, because the first challenge may
-        be lost or triggered by a replay."""
+        """Rate limit on authentication requests to the node. It allows a burst, because the first request may be lost
+        or triggered by a replay."""
         self.refused = b""
-        """The most recently rejected session, which is challenged again only rarely."""
+        """The session id of the node's most recently rejected daemon, which is only rarely asked to authenticate
+        again."""
         self.limited: Session | None = None
-        """A rejected session that may catch up. Only its control messages are accepted."""
+        """A peer daemon that was rejected because its configuration is older or newer than ours. Only its control
+        messages are accepted, so that the side that is behind can update."""
         self.answered: list[bytes] = []
-        """The nonces of the last challenges that we answered. A ruling must refer to one of them."""
+        """The nonces of the node's last authentication requests that we answered. Its reply that admits or rejects us
+        must quote one of them."""
         self.answers_to_known = Limiter(50, 20)
         self.answers_to_unknown = Limiter(20, 8)
 
 
 class Peer:
-    """The sessions and handshake state of one node id."""
+    """The authenticated daemons (sessions) and the handshake state of one node id."""
 
     __slots__ = ("candidate", "candidate_nonce", "candidate_until_s", "dealings", "full", "nodeid", "probe_at_s",
                  "shunned_until_s", "talking", "told")  # fmt: skip
@@ -71,9 +74,10 @@ class Peer:
     def __init__(self, nodeid: NodeId) -> None:
         self.nodeid = nodeid
         self.full: Session | None = None
-        """The admitted session, whose ring packets are accepted."""
+        """The daemon run (session) that is admitted under this node id, and whose ring packets are accepted."""
         self.candidate: Session | None = None
-        """The session that replaces `full`, unless `full` proves by `candidate_until_s` that it is alive."""
+        """A second daemon that claims this node id. It replaces the admitted one (`full`), unless that one proves by
+        `candidate_until_s` that it is alive."""
         self.candidate_nonce = b""
         self.candidate_until_s = inf
         self.probe_at_s = inf
@@ -82,12 +86,16 @@ class Peer:
         self.shunned_until_s = -inf
         """The time until which the peer's packets are ignored, because it has rejected this node."""
         self.talking: Session | None = None
-        """The session that was heard last, to which Body messages are sent."""
+        """The node's daemon run (session) that was heard last, to which control payloads (`Body`) are sent."""
         self.told: dict[tuple[Reason, bool], float] = {}
         """When each rejection was last logged, by reason and direction (True if this node rejected the peer)."""
 
     def session(self, ident: bytes, retired: bool) -> Session | None:
-        """Return the session with this id, if it is valid for this class of key. A candidate does not count yet."""
+        """Return the peer's authenticated daemon run (session) with id `ident`, or None.
+
+        `retired` selects the sessions under retired keys instead of active ones. A session that is still waiting to
+        take over the node id is not returned.
+        """
         full = self.full
         if full is not None and not retired and full.ident == ident:
             return full
@@ -95,7 +103,8 @@ class Peer:
         return limited if limited is not None and limited.ident == ident else None
 
     def sessions(self) -> list[Session]:
-        """Return all sessions from which control messages are accepted."""
+        """Return the peer's daemon runs (sessions) whose control messages are accepted: the admitted one, and rejected
+        ones that may still exchange configuration updates."""
         found = (self.full, self.dealings[False].limited, self.dealings[True].limited)
         return [session for session in found if session is not None]
 

@@ -37,14 +37,14 @@ OWN_MAX: Final = 1024
 """Maximum cached encryption contexts, so that a sender that invents node ids cannot exhaust the memory."""
 
 WILL_COUNTER: Final = 1 << 62
-"""Last wills use counters above this value, which no session's ordinary datagrams ever reach."""
+"""Base of the packet counters for last wills (leaves sent after a crash). Ordinary datagrams never reach this value."""
 
 Encrypt = Callable[[bytes, bytes, bytes], bytes]
 _counter_of: Final = Struct("<Q").unpack_from
 
 
 class Opener:
-    """The decryption context and replay window for one session's ring packets under one key."""
+    """The decryption context and replay window for the ring packets of one peer daemon under one key."""
 
     __slots__ = ("decrypt", "nodeid", "take")
 
@@ -89,8 +89,8 @@ class Seal:
         self.on_control: Callable[[NodeId, bytes, Credentials], None] = _ignore_body
         """Callback for the bodies that other nodes send with `send_control`."""
         self.renewal: Callable[[], bytes | None] | None = None
-        """Callback polled before each encryption or decryption. It returns a new session id if this process's memory
-        may have been cloned."""
+        """Callback that detects cloning of this process, such as a restored VM snapshot. It is polled before each
+        encryption or decryption, and returns a new session id if the memory may have been cloned."""
         self.on_resealed: Callable[[], None] = _ignore_change
         """Callback for when previously encrypted datagrams have become invalid, or soon will."""
         self._log = log
@@ -126,10 +126,10 @@ class Seal:
         return header + encrypt(header[NONCE_AT:], data, header)
 
     def seal_will(self, data: bytes) -> bytes:
-        """Encrypt a last will for all nodes, to be sent after this session has ended.
+        """Encrypt a last will (the leave sent to all nodes if this daemon crashes).
 
-        Its counter is above those of all ordinary datagrams, so receivers accept nothing more from the session after
-        it.
+        Its counter is above those of all ordinary datagrams, so receivers accept nothing more from this run of the
+        daemon after it.
         """
         if self.renewal is not None:
             self._look()
@@ -214,7 +214,7 @@ class Seal:
             self.on_control(header.sender, *said)
 
     def start(self, now: float) -> None:
-        """Announce that this node has started or changed its configuration, so that all nodes challenge it."""
+        """Announce that this node has started or changed its configuration, so that all nodes authenticate it."""
         self.send_message(None, Hello(), self._keys.sending.ident)
 
     def send_control(self, nodeid: NodeId, body: bytes) -> bool:
@@ -258,11 +258,11 @@ class Seal:
     # Changes
 
     def set_keys(self, keys: KeyRing) -> None:
-        """Replace the key ring. Sessions and counters are kept."""
+        """Replace the encryption keys. Peers stay authenticated, and packet counters continue."""
         self._take_keys(keys)
 
     def accept_key(self, key: Key) -> None:
-        """Also accept datagrams that are encrypted under `key`."""
+        """Add `key` to the keys under which incoming datagrams are accepted. The sending key does not change."""
         self._take_keys(self._keys.accepting(key))
 
     @property
@@ -271,7 +271,8 @@ class Seal:
         return self._keys
 
     def renew(self, session: bytes) -> None:
-        """Start a new session, as after a restart, and never use the old one again.
+        """Switch to a new session id (the random id of this daemon's run), as after a restart, and never use the old
+        one again.
 
         All peers must authenticate again, because our record of their counters may be out of date.
         """
@@ -290,7 +291,8 @@ class Seal:
             self.renew(session)
 
     def recheck(self, activated: Collection[NodeId] = ()) -> None:
-        """Re-evaluate the admitted sessions after a configuration change.
+        """Check the credentials of all admitted peers against a changed configuration, and reject those no longer
+        acceptable.
 
         The nodes in `activated` made the same change at the same position in the total order, so they are treated as
         having this node's configuration.
@@ -298,11 +300,11 @@ class Seal:
         self._handshake.recheck(activated)
 
     def forget(self, nodeid: NodeId) -> None:
-        """Drop a node's sessions, so that it must authenticate again."""
+        """Discard a node's authentication state, so that it must repeat the handshake."""
         self._handshake.forget(nodeid)
 
     def admitted(self, nodeid: NodeId) -> bool:
-        """Return whether the node has an admitted session."""
+        """Return whether the node has authenticated and been admitted, so that its ring packets are accepted."""
         peer = self._handshake.peers.get(nodeid)
         return peer is not None and peer.full is not None
 
@@ -322,7 +324,8 @@ class Seal:
 
     @property
     def on_judged(self) -> Callable[[NodeId, Credentials, Verdict], None]:
-        """Callback for each verdict of this node on another, called before the verdict takes effect."""
+        """Callback for each decision of this node to admit or reject another node, called before the decision takes
+        effect."""
         return self._handshake.on_judged
 
     @on_judged.setter
@@ -334,7 +337,7 @@ class Seal:
         return self._keys.sending.ident
 
     def session_lost(self, session: Session) -> None:
-        """Stop accepting a session's packets. Called by the handshake."""
+        """Stop accepting packets from `session`, one authenticated run of a peer's daemon. Called by the handshake."""
         for key_ident, to_one in session.openers:
             kind = Kind.RING_TO_ONE if to_one else Kind.RING
             self._openers.pop(encode_prefix(kind, key_ident, session.nodeid, session.ident), None)
@@ -366,7 +369,7 @@ class Seal:
 
 
 def _listener(peer: Peer) -> Session | None:
-    """Return the peer's session that should receive a Body: the one heard last."""
+    """Return the peer's daemon run (session) to which control payloads are sent, preferring the one heard last."""
     sessions = peer.sessions()
     if peer.talking in sessions:
         return peer.talking

@@ -40,7 +40,10 @@ class Suite:
         self._extracted: dict[bytes, bytes] = {}
 
     def session(self, key: Key, nodeid: NodeId, session: bytes, receiver: NodeId = TO_ALL) -> Aead:
-        """Derive from `key` the cipher for datagrams from a node's session to `receiver`."""
+        """Derive from cluster key `key` the cipher for datagrams that node `nodeid` sends to `receiver`.
+
+        `session` is the random id of the sending daemon's run.
+        """
         extracted = self._extracted.get(key.secret)
         if extracted is None:
             extracted = self._extracted[key.secret] = hkdf_extract(self._cluster_id, key.secret)

@@ -21,7 +21,7 @@ class Telling:
         self._lines = Limiter(1, 100)
 
     def admitted(self, session: Session, now: float) -> None:
-        """Log that this node has admitted a session."""
+        """Log that this node has authenticated and admitted a peer daemon."""
         if self._lines.allow(now):
             self._log("info", f"{who(session)} is admitted")
 
@@ -35,6 +35,6 @@ class Telling:
 
 
 def who(session: Session) -> str:
-    """Format a session's node id and name for the log."""
+    """Format a peer daemon's node id and name for the log."""
     name = printable(session.credentials.name)
     return f"node {session.nodeid} ({name})" if name else f"node {session.nodeid}"

@@ -4,13 +4,15 @@ from array import array
 from typing import Final
 
 WINDOW_SIZE: Final = 4096
-"""The number of datagrams by which one may be overtaken. A socket can buffer a few thousand, while a token from the
-same sender overtakes them on another socket."""
+"""Size of the replay window: a datagram is still accepted if fewer than this many later ones arrived before it.
+
+A socket can buffer a few thousand datagrams, while a token from the same sender overtakes them on another socket.
+"""
 _MASK: Final = WINDOW_SIZE - 1
 
 
 class Window:
-    """The counters seen in one session.
+    """A sliding window of the packet counters received from one sender, for detecting replays and duplicates.
 
     Each slot holds the last counter that maps to it, so a check takes constant time regardless of loss or reordering.
     """

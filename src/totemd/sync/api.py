@@ -16,13 +16,19 @@ class Synchronizable(Protocol):
     def name(self) -> str: ...
 
     def sync_init(self, transitional: tuple[NodeId, ...], members: tuple[NodeId, ...], ring: RingId) -> None:
-        """Start a round, discarding anything left by an aborted one. `transitional` is a subset of `members`."""
+        """Begin synchronizing this service for a new ring, discarding anything left by an aborted synchronization.
+
+        `transitional` is the subset of `members` that comes from this node's previous ring.
+        """
 
     def sync_process(self) -> bool:
-        """Multicast this node's state. Return False (queue full, or waiting) to be called after the next token."""
+        """Multicast this service's state to the ring, and return True when done.
+
+        Return False (queue full, or waiting) to be called again after the next token.
+        """
 
     def sync_activate(self) -> None:
         """Apply the states of all members, which have now been delivered, and notify clients."""
 
     def sync_abort(self) -> None:
-        """Abort the round, because the membership changed again before it ended."""
+        """Abort this service's synchronization, because the membership changed again before it ended."""

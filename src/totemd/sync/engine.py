@@ -33,7 +33,7 @@ from totemd.totem.api import MembershipKind, RingMembership
 from totemd.wire.sync import Barrier, ServiceBuild, decode_sync, encode_barrier, encode_service_build
 
 _NAMES_OF_OTHERS: Final = {4: "pload"}
-"""Services that only corosync has."""
+"""Display names, by service id, of the services that only corosync has."""
 
 FIRST_SERVICE: Final = 32
 """The id of the replicated configuration service, which corosync lacks. It goes first because votes depend on it."""
@@ -65,7 +65,7 @@ class SyncStats:
     started: int = 0
     completed: int = 0
     aborted: int = 0
-    """Rounds ended by another membership change."""
+    """Synchronizations that were cut short by another membership change."""
     strays: int = 0
     """Messages from other rings, from non-members, or in the wrong phase."""
     malformed: int = 0
@@ -96,7 +96,8 @@ class SyncEngine:
     ) -> None:
         self.stats = SyncStats()
         self.collecting = False
-        """True while a service is being asked for its state, so that its multicasts belong to the round."""
+        """True while a service is being asked for its state, so that its multicasts count as synchronization
+        messages."""
         self._services = {service.service_id: service for service in services}
         self._nodeid = nodeid
         self._send = send
@@ -111,16 +112,19 @@ class SyncEngine:
         self._received: set[NodeId] = set()
         self._union: set[int] = set()
         self.at_once = False
-        """Whether all members heard from so far in this round synchronize services at once."""
+        """Whether all members heard from so far support synchronizing all services together, instead of one after
+        another."""
         self._early: set[NodeId] = set()
-        """Members whose barrier arrived before the last SERVICE_BUILD. These count only if all synchronize at once."""
+        """Members whose barrier arrived before the last SERVICE_BUILD. These barriers count only if all members support
+        synchronizing all services together."""
         self._turns: tuple[tuple[int, ...], ...] = ()
-        """The service ids of each turn, in order. Until all SERVICE_BUILDs arrive, only this node's services."""
+        """The groups of service ids that are synchronized one after another, each ending with a barrier. Until all
+        SERVICE_BUILDs arrive, they hold only this node's services."""
         self._turn = 0
         self._said: set[int] = set()
-        """The services that have multicast their state in this round."""
+        """The ids of the services that have multicast their state in the current synchronization."""
         self._barrier_sent = False
-        """Whether this node has sent its barrier for the current turn."""
+        """Whether this node has sent its barrier for the services that are currently being synchronized."""
         self._unsent: bytes | None = None
 
     @property
@@ -138,7 +142,7 @@ class SyncEngine:
 
     @property
     def in_progress(self) -> bool:
-        """True from a membership change until the round that follows it is complete."""
+        """True from a membership change until the services have been synchronized for the new ring."""
         return self._phase is not _IDLE
 
     @property
@@ -149,7 +153,7 @@ class SyncEngine:
     # Inputs
 
     def membership_changed(self, change: RingMembership) -> None:
-        """End the current round; a regular membership begins the next."""
+        """Abort any running service synchronization. If `change` is a regular membership, start a new one."""
         self._abort()
         if change.kind is MembershipKind.TRANSITIONAL:
             self._transitional = change.members
@@ -267,7 +271,7 @@ class SyncEngine:
         self._next_turn()
 
     def _whose_turn(self) -> list[Synchronizable]:
-        """Return this node's services in the current turn, in ascending order."""
+        """Return this node's services that are currently being synchronized, in ascending order of id."""
         turn = self._turns[self._turn] if self._turn < len(self._turns) else ()
         return [self._services[ident] for ident in turn if ident in self._services]
 

@@ -14,8 +14,8 @@ from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 
 _SERVICE: Final = 1 << 16
 TOLD_SERVICE: Final = 33
-"""A separate service id for reload results: corosync logs unknown functions of its own services, but silently ignores
-unknown services."""
+"""The service id of messages that report the result of a reload. They do not use cfg's id, because corosync logs
+unknown functions of its own services, but silently ignores unknown services."""
 TOLD_RELOAD: Final = 1
 RELOAD_ERROR_MAX: Final = 1000
 """Maximum length in bytes of the reason why a reload was rejected."""

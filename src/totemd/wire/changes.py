@@ -25,13 +25,15 @@ DATA_MAX: Final = MESSAGE_SIZE_MAX - 1024
 """Maximum size in bytes of a change or a configuration text in a message."""
 
 VERSION_LIMIT: Final = 1 << 62
-"""The upper limit of versions. No legitimate version comes close, and accepting one would leave none for the next."""
+"""The upper limit of configuration versions. No legitimate version comes close, and accepting such a number would leave
+no room for later versions."""
 
 FLAG_CONFIRMED: Final = 1
 FLAG_REVERTED: Final = 2
 FLAG_FIRM: Final = 4
 FLAG_SPARES: Final = 8
-"""The sender understands UNABLE, which is sent only if all members do."""
+"""State flag: the sender understands the UNABLE message ("cannot store this change"), which is sent only if all members
+do."""
 
 
 class ChangesFunction(IntEnum):
@@ -76,7 +78,7 @@ class State:
 
 @record
 class Record:
-    """A committed change, sent during synchronization to members that lack it."""
+    """A committed configuration change, sent during synchronization to members that lack it."""
 
     ring: RingId
     data: bytes
@@ -84,7 +86,7 @@ class Record:
 
 @record
 class Propose:
-    """An encoded change that is proposed as the next version."""
+    """The proposal of an encoded configuration change as the next configuration version."""
 
     ring: RingId
     data: bytes
@@ -92,7 +94,8 @@ class Propose:
 
 @record
 class Prepared:
-    """The acknowledgement that the sender has stored attempt `number` on disk."""
+    """The acknowledgement that the sender has stored a proposed configuration change on disk. `number` identifies the
+    proposal within the ring."""
 
     ring: RingId
     number: int
@@ -100,7 +103,7 @@ class Prepared:
 
 @record
 class Rejected:
-    """The sender's rejection of attempt `number`."""
+    """The sender's rejection of a proposed configuration change. `number` identifies the proposal within the ring."""
 
     ring: RingId
     number: int
@@ -109,7 +112,7 @@ class Rejected:
 
 @record
 class Unable:
-    """The notice that the sender would accept attempt `number` but cannot store it.
+    """The notice that the sender would accept the proposed configuration change `number`, but cannot store it on disk.
 
     `remembers` means that its disk may still hold a previously accepted change.
     """
@@ -122,7 +125,7 @@ class Unable:
 
 @record
 class Commit:
-    """The decision to commit attempt `number`, which all members have prepared."""
+    """The decision to commit the proposed configuration change `number`, which all members have prepared."""
 
     ring: RingId
     number: int
@@ -130,7 +133,7 @@ class Commit:
 
 @record
 class Withdraw:
-    """The notice that attempt `number` has failed. The next attempt carries no change."""
+    """The notice that the proposed configuration change `number` has failed. It is followed by an empty proposal."""
 
     ring: RingId
     number: int
@@ -139,7 +142,7 @@ class Withdraw:
 
 @record
 class Confirm:
-    """The confirmation that a quorate ring works with this version."""
+    """The confirmation that a quorate ring works with configuration version `version`."""
 
     ring: RingId
     version: int
@@ -148,7 +151,8 @@ class Confirm:
 
 @record
 class Revert:
-    """The notice that quorum was not regained with this version. The previous one is active until quorum returns."""
+    """The notice that quorum was not regained with configuration version `version`. The previous version is active
+    until quorum returns."""
 
     ring: RingId
     version: int
@@ -166,7 +170,8 @@ class Check:
 
 @record
 class Checked:
-    """The reply to a Check. An empty reason means that the text is acceptable."""
+    """The reply to a request to validate a configuration text (`Check`). An empty reason means that the text is
+    acceptable."""
 
     ring: RingId
     ident: bytes

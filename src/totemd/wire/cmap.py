@@ -14,7 +14,7 @@ from totemd.record import record
 
 _SERVICE: Final = 0
 CMAP_MCAST: Final = 0
-"""cmap's only function."""
+"""The function code of the cmap service's only message, which multicasts key values."""
 
 CONFIG_VERSION_KEY: Final = "totem.config_version"
 _VERSION_KEY: Final = CONFIG_VERSION_KEY.encode("ascii")
@@ -23,7 +23,7 @@ _TYPE_U64: Final = 8
 
 
 class CmapReason(IntEnum):
-    """The reason for sending the values."""
+    """The reason why a node multicasts its cmap values: synchronization, or a new configuration version."""
 
     SYNC = 0
     NEW_CONFIG_VERSION = 1

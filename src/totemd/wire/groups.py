@@ -25,9 +25,9 @@ GROUP_NAMES_MAX: Final = 16
 
 GROUP_PACKET_HEADER_SIZE: Final = 8
 PIECE_OVERHEAD: Final = 2
-"""Bytes per piece in the table of lengths."""
+"""Bytes that each message or fragment in a packet adds to the packet's table of lengths."""
 PART_OVERHEAD: Final = GROUP_PACKET_HEADER_SIZE + PIECE_OVERHEAD
-"""Bytes before the piece in a packet with a single piece."""
+"""Bytes of header before the data, in a packet that holds a single message or fragment."""
 
 Buffer: TypeAlias = bytes | memoryview
 
@@ -42,7 +42,11 @@ _U16: Final = Struct("<H")
 
 @record
 class GroupPacket:
-    """The pieces of one packet, at least one. `fragmented` and `continuation` say which pieces are fragments."""
+    """A decoded packet: one or more pieces, each a whole message or a fragment.
+
+    If `continuation` is nonzero, the first piece continues the sender's previous packet. If `fragmented` is nonzero,
+    the last piece continues in its next packet.
+    """
 
     fragmented: int
     continuation: int
@@ -95,9 +99,11 @@ def whole_bodies(payload: bytes, header: bytes) -> list[bytes] | None:
 
 
 def continued_as(payload: bytes, continuation: int) -> int:
-    """Return the `fragmented` field of a packet that holds only a middle fragment with the given `continuation`.
+    """Return the fragment number that the next packet must continue, if `payload` holds only a middle fragment of a
+    message.
 
-    Return 0 for any other packet, valid or not. The fragment begins at offset PART_OVERHEAD.
+    The packet's continuation number must equal `continuation`. Return 0 for any other packet, valid or not. The
+    fragment begins at offset PART_OVERHEAD.
     """
     size = len(payload) - PART_OVERHEAD
     # Compiled code reads single bytes without allocating an object.
@@ -113,12 +119,12 @@ def continued_as(payload: bytes, continuation: int) -> int:
 
 
 def encode_part(fragmented: int, continuation: int, piece: Buffer) -> bytes:
-    """Encode a payload with a single piece."""
+    """Encode a packet payload that holds a single message or fragment."""
     return b"".join((_ONE.pack(0, 0, fragmented, continuation, 1, len(piece)), piece))
 
 
 def encode_group_packet(fragmented: int, continuation: int, pieces: Sequence[Buffer]) -> bytes:
-    """Encode a payload with these pieces, each at most 65535 bytes long."""
+    """Encode a packet payload from `pieces`: whole messages or fragments, each at most 65535 bytes long."""
     count = len(pieces)
     header = _PACKET[count] if count < len(_PACKET) else Struct(f"<hhBBH{count}H")
     return b"".join((header.pack(0, 0, fragmented, continuation, count, *map(len, pieces)), *pieces))

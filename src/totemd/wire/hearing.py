@@ -12,7 +12,8 @@ from totemd.errors import BadPacket
 from totemd.ids import NodeId
 
 ROLL: Final = 2
-"""The nodes are the members that the sender hears. Older versions send other lists without this flag."""
+"""Flag of a node list appended to a merge detect: it lists the members whose packets the sender receives. Older
+versions send other lists without this flag."""
 
 COUNT_MAX: Final = 255
 
@@ -34,7 +35,8 @@ def encode_heard(flags: int, nodes: Collection[NodeId]) -> bytes:
 
 
 def decode_heard(data: bytes) -> tuple[int, tuple[NodeId, ...]]:
-    """Return the flags and the nodes. Raise BadPacket if the list is incomplete."""
+    """Decode a node list appended to a merge detect into its flags and node ids. Raise BadPacket if it is
+    incomplete."""
     if len(data) < 2 or len(data) != heard_size(data):
         raise BadPacket("heard nodes truncated", f"{len(data)} bytes")
     flags, _, *nodes = Struct(f"<BB{data[1]}I").unpack(data)

@@ -15,15 +15,17 @@ from totemd.record import record
 ASKS: Final = 1
 """The sender asks receivers to send heartbeats too."""
 URGENT: Final = 2
-"""The sender's lease is about to expire, so receivers should reply immediately."""
+"""Heartbeat flag: the sender's quorum lease is about to expire, so receivers should reply immediately."""
 OPERATIONAL: Final = 4
-"""The sender is not forming a ring."""
+"""Heartbeat flag: the sender is in an installed ring, and is not forming a new one."""
 STALLED: Final = 8
 """The sender's ring makes no progress."""
 SHORTENS: Final = 16
-"""The sender counts earlier grants for at most one more lease, because an announced pause ended early."""
+"""Heartbeat flag: an announced pause ended early, so the sender relies on the extended quorum leases that it received
+for at most one more normal lease duration."""
 RENOUNCES: Final = 32
-"""The sender no longer counts any grant of this ring, because it was removed from the nodelist."""
+"""Heartbeat flag: the sender no longer relies on any quorum lease from this ring, because it was removed from the
+nodelist."""
 
 # Flags of a report about a peer
 PROBING: Final = 1
@@ -31,15 +33,17 @@ PROBING: Final = 1
 PROBED: Final = 2
 """Small and full-size probes from the peer arrive."""
 OBJECTS: Final = 4
-"""The sender itself refuses a ring with the peer for now. The other members of the sender's ring read this flag."""
+"""Flag in a report on a peer: the sender itself wants that peer to stay out of the ring for now. The other members of
+the sender's ring read this flag."""
 WAITING: Final = 8
-"""The peer's quarantine wait is not over."""
+"""Flag in a report on a peer: that peer is quarantined, and must still wait before it may try to rejoin."""
 GONE: Final = 16
-"""The peer's leave or last will has arrived."""
+"""Flag in a report on a peer: the sender has received that peer's leave, or the last will sent after its crash."""
 HOST_ANSWERS: Final = 32
 """The peer's daemon is silent while its host answers."""
 REFUSES: Final = 64
-"""The sender or another member of its ring refuses a ring with the peer. The peer reads this flag."""
+"""Flag in a report on a peer: the sender or another member of its ring wants that peer to stay out. The peer reads this
+flag."""
 
 
 class Condition(IntEnum):
@@ -49,7 +53,7 @@ class Condition(IntEnum):
     """The path is not being measured."""
     GOOD = 1
     SILENT = 2
-    """Nothing arrives."""
+    """No packets from the peer arrive at the reporting node."""
     DEAF = 3
     """Packets arrive, but the peer does not answer: the fault is in the other direction."""
     NO_UNICAST = 4
@@ -59,15 +63,19 @@ class Condition(IntEnum):
 
 
 class PeerReport(NamedTuple):
-    """A heartbeat's report on one peer. It is a tuple for speed: 32 nodes decode 30 000 of them per round."""
+    """A heartbeat's report on the sender's link from one peer.
+
+    It is a tuple for speed: 32 nodes decode 30 000 reports per round of heartbeats.
+    """
 
     nodeid: NodeId
     echo: int
     """The number of the newest heartbeat received from the peer, or 0."""
     held_ms: int
-    """How long ago that heartbeat arrived."""
+    """Milliseconds since the sender received the peer's newest heartbeat, whose number is in `echo`."""
     grant_ms: int
-    """The duration of the grant to the peer, counted from when it sent that heartbeat, or 0 for no grant."""
+    """The duration of the quorum lease granted to the peer, or 0 for none. It counts from when the peer sent the
+    heartbeat whose number is in `echo`."""
     probes: int
     """The number of the last probe that was sent to the peer."""
     round_trip_ms: int

@@ -64,9 +64,10 @@ class Nodelist:
     quorate: bool = False
     """Whether this is the list of a quorate ring to which the sender belongs."""
     ring: int = 0
-    """If this is a ring's list, the low bits (`RING_MASK`) of that ring's number."""
+    """The low bits (`RING_MASK`) of the ring's sequence number, if this is the nodelist that a ring uses."""
     unconfirmed: bool = False
-    """Whether some node in the sender's file has not advertised the same digest since the digest changed."""
+    """Whether some node in the sender's configuration file has yet to confirm the file's current nodelist and quorum
+    options, by advertising the same digest."""
 
     def stated(self, *, unconfirmed: bool) -> "Nodelist":
         """Return a copy with `unconfirmed` set as given."""

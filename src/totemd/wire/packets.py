@@ -80,7 +80,8 @@ FEATURE_DIRECT_TOKEN: Final = 1
 FEATURE_NODELIST: Final = 2
 """A nodelist (`wire.nodelists`) follows the announcement. Decoding removes this bit from the packet's features."""
 FEATURE_HEARING: Final = 4
-"""Reachability data (`wire.hearing`) follows, before the nodelist. Decoding removes this bit too."""
+"""Feature bit: reachability data (`wire.hearing`) follows the feature announcement, before the nodelist. Decoding
+removes this bit from the packet's features."""
 FEATURE_LAST_WILL: Final = 8
 """In a leave: this is a last will, sent because the daemon exited without leaving."""
 FEATURE_HISTORY: Final = 16
@@ -88,7 +89,8 @@ FEATURE_HISTORY: Final = 16
 FEATURE_BEATS: Final = 32
 """The sender understands beats (link statistics) and whispers (unordered unicasts)."""
 FEATURE_AT_ONCE: Final = 64
-"""The sender can synchronize all services at once."""
+"""Feature bit: after a membership change, the sender can synchronize all services together instead of one after
+another."""
 FEATURE_GAPS: Final = 128
 """The sender serves direct retransmit requests (`Gap`)."""
 
@@ -96,9 +98,10 @@ FEATURE_GAPS: Final = 128
 JOIN_LEASE: Final = 1
 """The sender takes part in failure detection and the quorum lease."""
 JOIN_WAITS: Final = 2
-"""The sender does not agree yet: an excluded node still holds its grant."""
+"""Join flag: the sender does not agree to the new ring yet, because a quorum lease that it granted to a node outside
+that ring has not expired."""
 JOIN_UNILATERAL: Final = 4
-"""No majority backs the sender's failed list."""
+"""Join flag: the sender declared the nodes in its failed list failed on its own, without the backing of a majority."""
 JOIN_QUORATE: Final = 8
 JOIN_FRESH: Final = 16
 """The sender has not been in a ring with others since it started."""
@@ -107,7 +110,8 @@ JOIN_FLAGS: Final = 31
 LEASES_MAGIC: Final = b"tot;"
 """The magic number of the list of failure timeouts after a commit token."""
 LEASE_WITHHELD: Final = 1 << 31
-"""The member owes a grant to a node outside the ring, and withholds its vote."""
+"""Bit in a member's lease entry in the commit token: its vote does not count yet, because it is still promised to a
+node outside the new ring."""
 
 DIRECT_LAP: Final = 0x0D12EC70
 """The target_nodeid value of a token that the representative will park at the end of this rotation."""
@@ -228,7 +232,7 @@ class CommitToken:
 
 @record
 class TokenAsk:
-    """A request by `asker` for the resting token.
+    """A request by node `asker` to borrow the idle token, so that it can send without waiting for a rotation.
 
     `token_seq` is that of the last token that `asker` saw. `hops` counts how often nodes without the token have
     forwarded the request.
@@ -242,18 +246,19 @@ class TokenAsk:
 
 
 class Lap(IntEnum):
-    """The rotation that a returned token requests from the representative."""
+    """Whether, and for how long, the representative should let the token rotate when a member returns it after
+    borrowing it."""
 
     NONE = 0
     ONE = 1
-    """Rotate once."""
+    """Send the token around the ring once."""
     BUSY = 2
     """Keep rotating, because several nodes want to send."""
 
 
 @record
 class TokenLoan:
-    """The resting token, as it is lent, handed over or returned to a member.
+    """The packet that passes the idle token directly to a member that wants to send, or back to the representative.
 
     A rotation has confirmed that all members have the messages up to `base`. `age_us` is the time since the token last
     rotated.
@@ -270,7 +275,8 @@ class TokenLoan:
 
 @record
 class TokenTaken:
-    """The acknowledgement of a token loan, sent in reply to a duplicate."""
+    """The acknowledgement that a directly passed token (`TokenLoan`) has arrived, sent in reply to a duplicate of
+    it."""
 
     sender: NodeId
     ring: RingId
@@ -316,8 +322,11 @@ class Beat:
     asked_again: int
     """The number of packets whose retransmission the sender has requested since it started."""
     heard: tuple[tuple[int, int, int], ...]
-    """For each member in ascending order: the number of its last received beat, the age of that beat in µs, and the
-    loss rate of its beats in 200ths (or NOT_KNOWN). Empty if the list does not fit."""
+    """The sender's statistics on the periodic `Beat` packets of each member, in ascending order of node id.
+
+    Each entry holds the number of the last packet received, its age in µs, and the loss rate in 200ths (or NOT_KNOWN).
+    Empty if the list does not fit.
+    """
 
 
 NOT_KNOWN: Final = 0xFF
@@ -590,7 +599,7 @@ def _decode_ask(data: bytes) -> TokenAsk:
 
 
 def encode_token_ask(ask: TokenAsk) -> bytes:
-    """Encode a loan request."""
+    """Encode a request to borrow the idle token."""
     ring = ask.ring
     return _ASK.pack(
         MAGIC, VERSION, PacketType.TOKEN_ASK, 0, ask.sender, 0, ring.rep, ring.seq, ask.asker, ask.token_seq, ask.hops
@@ -607,7 +616,7 @@ def _decode_loan(data: bytes) -> TokenLoan:
 
 
 def encode_token_loan(loan: TokenLoan) -> bytes:
-    """Encode a token loan."""
+    """Encode the packet that passes the idle token directly to another member."""
     ring = loan.ring
     return _LOAN.pack(
         MAGIC, VERSION, PacketType.TOKEN_LOAN, 0, loan.sender, 0, ring.rep, ring.seq, loan.token_seq, loan.seq,
@@ -623,7 +632,7 @@ def _decode_taken(data: bytes) -> TokenTaken:
 
 
 def encode_token_taken(taken: TokenTaken) -> bytes:
-    """Encode the acknowledgement of a token loan."""
+    """Encode the acknowledgement that a directly passed token has arrived."""
     ring = taken.ring
     return _TAKEN.pack(MAGIC, VERSION, PacketType.TOKEN_TAKEN, 0, taken.sender, 0, ring.rep, ring.seq, taken.token_seq)
 
@@ -672,7 +681,7 @@ def _decode_beat(data: bytes) -> Beat:
 
 
 def encode_beat(beat: Beat) -> bytes:
-    """Encode a beat."""
+    """Encode a `Beat`, the periodic packet with a node's link statistics."""
     ring = beat.ring
     head = _BEAT.pack(
         MAGIC, VERSION, PacketType.BEAT, 0, beat.sender, 0, ring.rep, ring.seq,
@@ -717,7 +726,7 @@ def _decode_probe(data: bytes) -> Probe:
 
 
 def encode_probe(probe: Probe) -> bytes:
-    """Encode a probe."""
+    """Encode a probe, the unicast packet with which the failure detector tests a path."""
     return _HEADER.pack(MAGIC, VERSION, PacketType.PROBE, 0, probe.sender, 0) + pack_probe(probe)
 
 

@@ -33,7 +33,8 @@ class ServiceBuild:
     ring: RingId
     services: tuple[int, ...]
     at_once: bool = False
-    """Whether the sender synchronizes services at once, so that its states and a barrier follow immediately."""
+    """Whether the sender synchronizes all services together instead of one after another, so that its service states
+    and a barrier follow immediately."""
 
 
 @record
