@@ -22,7 +22,8 @@ _TIMER: Final = "catching up"
 
 
 class CatchingUp:
-    """The environment of `CatchUp`. Requires a node with both `sealing` and `changes`."""
+    """Gives the `CatchUp` state machine, which fetches a newer configuration from a member, access to this node. The
+    node must be encrypted (`sealing`) and managed (`changes`)."""
 
     def __init__(self, node: "Node", identity: Identity | None, random_bytes: Callable[[int], bytes]) -> None:
         sealing, changes = node.sealing, node.changes

@@ -58,7 +58,8 @@ class ConfigureLogs:
 
 @record
 class CheckConfiguration:
-    """Parse `text` as this node's configuration file and pass the result to `Node.configuration_checked`."""
+    """Parse `text` as this node's configuration file and pass the result to `Node.configuration_checked`, together with
+    `ident`, the id of this request."""
 
     ident: bytes
     text: str

@@ -43,7 +43,8 @@ _MESSAGES_AT: Final = _LENGTHS_AT + PIECE_OVERHEAD
 
 
 class Known:
-    """A template: a single-message datagram and the result of decoding it."""
+    """A cached single-message datagram and its decoded header. Later datagrams are compared with this template instead
+    of being parsed."""
 
     __slots__ = (
         "before",
@@ -73,7 +74,8 @@ class Known:
         self.size = len(datagram)
         self.before = datagram[:MCAST_NUMBERS_BEGIN]
         self.between = datagram[MCAST_NUMBERS_END:data_at]
-        """The bytes before the two varying numbers, and the bytes between those and the client's payload."""
+        """The constant parts of the cached datagram: `before` precedes the two header numbers that vary per datagram,
+        and `between` lies between those numbers and the client's payload."""
         self.data_at = data_at
         self.body_at = data_at - MCAST_OVERHEAD
         self.source = source
@@ -81,10 +83,11 @@ class Known:
         self.ring = ring
         self.head = head
         self.node_of = node_of
-        """The lookup function that mapped `source` to `sender`."""
+        """The function that mapped the datagram's source to a node id. The cache entry is valid only while the node
+        still uses this function."""
 
     def is_like(self, datagram: bytes) -> bool:
-        """Return whether the datagram's first message matches this template."""
+        """Return whether the first message in `datagram` has the same headers and size as the cached message."""
         count = int.from_bytes(datagram[_COUNT_AT:_LENGTHS_AT], "little")
         return (
             datagram[:MCAST_NUMBERS_BEGIN] == self.before
@@ -94,30 +97,32 @@ class Known:
         )
 
     def messages_in(self, datagram: bytes) -> int:
-        """Return the number of messages in a datagram that contains only matching messages."""
+        """Return the number of messages in a datagram. All of them must have the cached message's headers and size."""
         return 1 + (len(datagram) - self.size) // (self.size - _LENGTHS_AT)
 
     def data_of(self, datagram: bytes) -> list[bytes]:
-        """Return the payload of each message in a datagram that contains only matching messages."""
+        """Return the client payload of each message in a datagram. All of them must have the cached message's headers
+        and size."""
         each, size = self.size - _MESSAGES_AT, self.head.size
         begin = _LENGTHS_AT + PIECE_OVERHEAD * self.messages_in(datagram)
         return [datagram[end - size : end] for end in range(begin + each, len(datagram) + 1, each)]
 
 
 class Alike:
-    """One node's fast-path templates."""
+    """The receive fast path: caches a datagram per sender, and delivers later ones with the same headers without
+    parsing them."""
 
     def __init__(self, node: "Node") -> None:
         self._node = node
         self._known: dict[Sender, Known] = {}
-        """Templates by datagram source."""
+        """The cached datagram (template) for each datagram source."""
         self._last_length = b""
         self._last: Known | None = None
-        """The template that the last datagram matched, if any."""
+        """The cached datagram that the last received datagram matched, if any."""
 
     def take(self, datagram: bytes, source: Sender, now: float) -> bool:
-        """Deliver a single datagram if it matches its source's template and is next in sequence. Otherwise return False
-        and change nothing."""
+        """Deliver a datagram without parsing it, if it matches the one cached for its source and is next in sequence.
+        Otherwise return False and change nothing."""
         known = self._known.get(source)
         if (
             known is None
@@ -141,10 +146,11 @@ class Alike:
         return True
 
     def next_known(self) -> Known | None:
-        """Return the template for the next datagram, or None if there is none or the fast path does not apply.
+        """Return the cached datagram that the next one is expected to match; None if there is none or the fast path
+        does not apply.
 
-        For a matching datagram the caller only has to pass the payload to the group's receivers, and call `were_taken`
-        before giving the node any other input.
+        The caller may deliver a matching datagram itself: it passes the payload to the group's receivers, and calls
+        `were_taken` before giving the node any other input.
         """
         known, node = self._last, self._node
         if (
@@ -158,14 +164,16 @@ class Alike:
         return known
 
     def _holds(self, known: Known) -> bool:
-        """Return whether the template belongs to the current ring and its source mapping is still valid."""
+        """Return whether a cached datagram is still usable: it is from the current ring, and the mapping from sources
+        to node ids has not changed."""
         node = self._node
         return node.gate.node_of is known.node_of and node.ring.core.membership.ring is known.ring
 
     def were_taken(self, known: Known, datagrams: list[bytes], now: float) -> None:
-        """Account for datagrams that the caller has delivered since `next_known`.
+        """Update the ring state and the counters for datagrams that the caller delivered itself on the fast path.
 
-        They must be next in sequence, contain only messages that match `known`, and number at most `room_in_a_row`.
+        They must be next in sequence, contain only messages that match `known` (from `next_known`), and number at most
+        `room_in_a_row`.
         """
         core = self._node.ring.core
         for datagram in datagrams:
@@ -181,12 +189,14 @@ class Alike:
         node.traffic.received(_CPG, _MCAST, messages)
 
     def is_expected(self, datagram: bytes, source: Sender) -> bool:
-        """Return whether a datagram that took the normal path matches the template of `next_known`."""
+        """Return whether a datagram that was parsed normally has the source and headers that the fast path expects
+        next."""
         known = self._last
         return known is not None and known.source == source and known.is_like(datagram)
 
     def learn(self, datagram: bytes, source: Sender) -> None:
-        """Cache a plain message's datagram as a template, unless its size has occurred only once."""
+        """Cache the datagram of a plain process group message, so that similar ones can take the fast path. A new one
+        is cached only when the same message size occurs twice in a row."""
         known = self._known.get(source)
         if known is not None and known.is_like(datagram) and self._holds(known):
             self._last = known

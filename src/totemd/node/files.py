@@ -20,7 +20,8 @@ class Files:
         self._awaited: dict[str, list[tuple[int, Stored]]] = {}
 
     def persist(self, name: str, data: bytes, stored: Stored | None) -> None:
-        """See `services.base.Host.persist`."""
+        """Request an atomic write of the state file `name`. `stored` is called with None once this content or a later
+        one is durable, or else with the error."""
         if len(data) > STATE_FILE_BYTES_MAX:
             # A larger file could not be read back.
             if stored is not None:
@@ -32,7 +33,8 @@ class Files:
         self._emit(PersistFile(name, data, self._last_ticket))
 
     def stored(self, name: str, ticket: int, error: str | None) -> None:
-        """Report the result of the write with this ticket to its callback and to those of the writes it superseded."""
+        """Report the result of a state file write to its callback and to those of the earlier writes that it
+        superseded. `ticket` is the write's sequence number."""
         awaited = self._awaited.pop(name, [])
         later = [entry for entry in awaited if entry[0] > ticket]
         if later:

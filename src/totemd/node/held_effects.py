@@ -12,7 +12,8 @@ from totemd.node.effects import NodeEffect, SendNow
 from totemd.totem.effects import Broadcast, LastWill, PersistRingSeq, Unicast
 
 HELD_EFFECTS_MAX: Final = 100_000
-"""Far more effects than a ring produces before it drops a node whose disk hangs."""
+"""Maximum number of effects queued while the ring number is being written. It is far more than a ring produces before
+it drops a node whose disk hangs."""
 
 
 class HeldEffects:
@@ -24,9 +25,10 @@ class HeldEffects:
 
     def __init__(self, perform: Callable[[NodeEffect], None], write: Callable[[int], None], stored: int) -> None:
         self.holding = False
-        """Whether effects must wait. While true, pass them to `add` instead of performing them."""
+        """Whether effects must wait until the ring number is on disk. While true, pass them to `add` instead of
+        performing them."""
         self.writing = False
-        """Whether a write is in progress, even if no effect waits for it."""
+        """Whether the ring number is being written to disk, even if no effect waits for that write."""
         self._perform = perform
         self._write = write
         self._stored = stored
@@ -37,7 +39,8 @@ class HeldEffects:
         return len(self._held)
 
     def persist(self, effect: PersistRingSeq) -> None:
-        """Request that a number be written. Writes run one at a time, and the latest number is written last."""
+        """Request that a ring number be written to disk. Writes run one at a time, and the latest number is written
+        last."""
         self._wanted = effect.seq
         if not self.writing and self._wanted != self._stored:
             self.writing = True
@@ -45,7 +48,8 @@ class HeldEffects:
         self.holding = self.writing and not effect.ahead
 
     def add(self, effect: NodeEffect) -> bool:
-        """Queue an effect, or perform it now if it is a SendNow. Return False if the queue is full."""
+        """Queue an effect until the ring number is on disk; a SendNow is performed immediately. Return False if the
+        queue is full."""
         if isinstance(effect, SendNow):
             self._perform(effect)
             return True
@@ -55,7 +59,8 @@ class HeldEffects:
         return True
 
     def refuse(self) -> None:
-        """Handle a failed write: drop the effects that use the number and keep the rest, such as Exit."""
+        """Handle a failed write of the ring number: drop the queued effects that use that number and keep the rest,
+        such as Exit."""
         self._wanted = self._stored
         if self.holding:
             claims = (Unicast, Broadcast, PersistRingSeq, LastWill)
@@ -66,7 +71,8 @@ class HeldEffects:
         self._stored = seq
 
     def resume(self) -> bool:
-        """Perform held effects after a write, up to the next number that must be waited for.
+        """Perform the queued effects after a ring number write has finished, stopping at the next ring number that must
+        be written first.
 
         Return True if nothing is left; the caller must then call `Node.effects_performed`.
         """

@@ -1,4 +1,4 @@
-"""The node's implementation of `services.base.Host`."""
+"""The adapter through which services use their node's ring, timers, log and state files (`services.base.Host`)."""
 
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING

@@ -30,13 +30,13 @@ class Traffic:
         self._sent = dict.fromkeys(self._names, 0)
 
     def received(self, service: int, function: int, count: int = 1) -> None:
-        """Count delivered messages."""
+        """Add `count` to the number of delivered messages of this service and message type (`function`)."""
         kind = service << 16 | function
         if kind in self._received:  # ignore unknown kinds, whose number is unbounded
             self._received[kind] += count
 
     def sent(self, message: bytes, count: int = 1) -> None:
-        """Count `count` queued messages of the same kind as `message`."""
+        """Add `count` to the number of sent messages of the service and message type in the header of `message`."""
         kind = int.from_bytes(message[:4], "little")
         if kind in self._sent:
             self._sent[kind] += count
@@ -62,7 +62,8 @@ def publish_knet_defaults(cmap: Cmap, token_ms: int) -> None:
 
 
 def publish_services(cmap: Cmap, services: Iterable[Service], traffic: Traffic) -> None:
-    """Publish the list of services and register their counters as live keys."""
+    """Publish the list of services in the cmap, and register their message counters as keys that are computed when
+    read."""
     for service in services:
         ident, name = int(service.service_id), service.name
         cmap.publish(f"internal_configuration.service.{ident}.name", _text(f"corosync_{name}"))

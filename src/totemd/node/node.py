@@ -161,7 +161,8 @@ class Node:
         self._ending = Ending(self)
         self._asked_for = inf
         self.stale_joins = False
-        """Whether joins from before a stall may still be queued. They are ignored."""
+        """Whether the socket may still hold join messages that arrived while this process was stalled. While true,
+        joins are ignored."""
         self.alike = Alike(self)
         self._sync_watchdog = SyncWatchdog(self)
         self._reloads = Reloads(self)
@@ -203,7 +204,8 @@ class Node:
         self._reloads.publish(configuration)
         self._publish_runtime_keys()
         self.machine_statistics: Callable[[], Mapping[str, object]] = dict
-        """Callback that returns the shell's own counters, for `stats`."""
+        """Callback that returns the counters of the daemon's IO layer (socket errors, event loop stalls), for
+        `stats`."""
         self.clock_ahead_s: Callable[[], float] = float
         """Callback that returns wall-clock time minus `now`, if known. For display only: the wall clock may be set at
         any time."""
@@ -213,14 +215,14 @@ class Node:
         """Create the envelope, the layer between the sockets and the ring."""
         self.envelope: Envelope = Plain()
         self.sealing: Sealing | None = None
-        """The envelope, if the ring is encrypted."""
+        """The encryption layer between the sockets and the ring; None unless the ring uses totemd's own encryption."""
         if seal is not None:
             # Imported lazily, because an unencrypted ring does not need it.
             from totemd.node.links import encryption as sealing
 
             self.envelope = self.sealing = sealing.Sealing(self, seal)
         self.knet: KnetLinks | None = None
-        """The envelope, if the transport is knet."""
+        """The knet layer between the sockets and the ring; None on other transports."""
         self.network: Network = OneLink(self)
         if knet is not None:
             from totemd.node.links import knet_links, knet_network
@@ -323,7 +325,8 @@ class Node:
             self.knet.begin_when_heard(self.ring.start)
 
     def receive_datagrams(self, datagrams: list[Datagram], now: float, *, exhausted: bool = True) -> None:
-        """Handle a batch of unwrapped datagrams. `exhausted` means that no more are waiting."""
+        """Handle a batch of received datagrams, already decrypted. `exhausted` means that no more are waiting in the
+        sockets."""
         if now - self._asked_for > self.configuration.totem.token_timeout_s / 2 and not self.stale_joins:
             self.stale_joins = True
             late = now - self._asked_for
@@ -375,10 +378,10 @@ class Node:
             self.stale_joins = False
 
     def pass_plain_token(self, data: bytes, sender: Sender, now: float) -> bool:
-        """Fast path: forward a datagram if it is a token that needs no other processing.
+        """Forward a received token on the fast path, if it needs no other processing, and return True.
 
-        Nothing else happens in that case, and no deadline moves closer unless the ring's core sets `wanted`. For any
-        other datagram, return False and change nothing.
+        Forwarding is then the only effect, and no timer becomes due earlier unless the ring has asked for `use_token`.
+        For any other datagram, return False and change nothing.
         """
         node = self.gate.node_of(sender)
         if node is None or not self.ring.receive_plain_token(data, node, now):
@@ -422,7 +425,8 @@ class Node:
         self.envelope.handle_timer(now)
 
     def set_time(self, now: float) -> None:
-        """Advance the clock before input that bypasses the node: libqb clients call their sessions directly."""
+        """Advance the node's clock and check the quorum lease. Call this before input that bypasses the node, such as
+        requests from libqb clients."""
         self.now = now
         self.ring.check_lease(now)
 
@@ -468,24 +472,27 @@ class Node:
         self._reloads.request(done)
 
     def configuration_checked(self, ident: bytes, configuration: Configuration | str | None, now: float) -> None:
-        """Handle the result of a CheckConfiguration: the configuration, an error, or None if this node is unlisted."""
+        """Pass the result of parsing a proposed configuration (CheckConfiguration) to the "changes" service. `ident` is
+        the request's id. The result is the configuration, an error text, or None if it does not list this node."""
         self.now = now
         if self.changes is not None:
             self.changes.configuration_checked(ident, configuration)
 
     def change_stored(self, ident: bytes, error: str | None, now: float) -> None:
-        """Handle the completion of a StoreChange. `error` is None if the data is durable."""
+        """Tell the "changes" service that its state file write with the id `ident` has finished. `error` is None if the
+        data is durable."""
         self.now = now
         if self.changes is not None:
             self.changes.change_stored(ident, error)
 
     def file_stored(self, name: str, ticket: int, error: str | None, now: float) -> None:
-        """Handle the completion of a PersistFile. `error` is None if the data is durable."""
+        """Handle the completion of a state file write (PersistFile) with the sequence number `ticket`. `error` is None
+        if the data is durable."""
         self.now = now
         self.files.stored(name, ticket, error)
 
     def put_in_force(self, configuration: Configuration) -> str | None:
-        """Activate `configuration`. Return None, or the reason why nothing changed."""
+        """Make `configuration` the running configuration. Return None on success, or the reason why it was rejected."""
         return self._reloads.apply(configuration)
 
     def machine_answered(self, nodeid: NodeId, now: float, *, has_daemon: bool) -> None:
@@ -514,7 +521,8 @@ class Node:
         self.kept_out.interface_carries(name, mtu_bytes)
 
     def stood_still(self, seconds: float, what: str, pressure: Mapping[str, float], now: float) -> None:
-        """Record that the node's driver was stalled; see `Reporter.stalled`."""
+        """Record in the cluster history that the daemon was stalled for `seconds`. `what` describes the stall, and
+        `pressure` gives the percentage of that time for which the host was short of each resource."""
         self.now = now
         if self.reporter is not None:
             self.reporter.stalled(seconds, what, pressure)
@@ -553,7 +561,7 @@ class Node:
 
     @property
     def links(self) -> "KnetLinks | Networks | None":
-        """The link monitor, if the transport supports several links."""
+        """The object that monitors this node's links (knet, or redundant networks); None on a single-link transport."""
         if self.sealing is not None and self.sealing.networks.several:
             return self.sealing.networks
         return self.knet
@@ -572,7 +580,8 @@ class Node:
     def use_nodelist(self, configuration: Configuration, before: Configuration, *, at_once: bool) -> None:
         """Form rings only with the nodes of `configuration`, and ignore all others.
 
-        Members that it no longer lists are still heard until the current ring ends, unless `at_once` is set.
+        Packets from members that it no longer lists are still accepted until the current ring ends, unless `at_once` is
+        set.
         """
         listed = {node.nodeid for node in configuration.nodes}
         gone = {node.nodeid for node in before.nodes} - listed
@@ -635,7 +644,7 @@ class Node:
 
     @property
     def queue_ready(self) -> bool:
-        """False while clients' multicasts are refused."""
+        """Whether clients may multicast now: the ring is not synchronizing, and the send queue is not nearly full."""
         return not self.synchronizing and self.groups.queue_level is not QueueLevel.CRITICAL
 
     def status(self) -> dict[str, object]:
@@ -674,7 +683,7 @@ class Node:
 
     @property
     def client_count(self) -> int:
-        """The number of open sessions."""
+        """The number of clients connected to the native socket."""
         return len(self.sessions)
 
     def shut_down(self, reason: str, *, status: int = 0, at_once: bool = False) -> None:

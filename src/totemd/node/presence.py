@@ -15,23 +15,29 @@ if TYPE_CHECKING:
     from totemd.node.node import Node
 
 TICKS: Final = 4
-"""A store's timeout is counted in this many timers. A stall of the daemon itself then uses up only one of them."""
+"""Number of consecutive timers into which the liveness timeout of totemd-files is split. A stall of the daemon itself
+then uses up only one of them, not the whole timeout."""
 
 
 class Presence:
-    """Implements `PresencePort`. A *term* is a period in which a store has been present without a break."""
+    """Confirms to the local file store (totemd-files) that the cluster still counts it as present, so that it can
+    extend its clients' locks. Implements `PresencePort`.
+
+    A *term* is a numbered period in which a store has been present without a break.
+    """
 
     def __init__(self, node: "Node") -> None:
         self._node = node
         self._granted: tuple[NodeId, ...] = ()
-        """The nodes whose grants this node holds; empty unless they are a majority of all votes."""
+        """The nodes that currently grant this node a quorum lease; empty unless they hold a majority of all votes."""
         self._last_term = 0
         self._terms: dict[int, int] = {}
-        """The current term of each watched store, by process id."""
+        """The current term (number of the period of unbroken presence) of each watched file store, by process id."""
         self._evict: dict[int, Callable[[], None]] = {}
 
     def grants_changed(self, granted: Collection[NodeId] | None) -> None:
-        """Note whose votes count now; None: those of all members. Without a majority of grants every term ends."""
+        """Record which nodes grant this node a quorum lease; None means all members. If they lack a majority of the
+        votes, every local file store's period of unbroken presence (its term) ends."""
         node = self._node
         leased = node.ring.core.detector.lease.members
         nodes = tuple(nodeid for nodeid in leased if granted is None or nodeid in granted)
@@ -47,8 +53,8 @@ class Presence:
         return self._last_term
 
     def watch(self, pid: int, timeout_s: float, evict: Callable[[], None]) -> bool:
-        """Call `evict` when the store with this process id does not call `confirm` in time. Return False if that
-        process is watched already."""
+        """Start monitoring the file store with this process id: call `evict` if it does not call `confirm` within
+        `timeout_s`. Return False if that process is already monitored."""
         if pid in self._terms:
             return False
         self._terms[pid], self._evict[pid] = self._new_term(), evict
@@ -73,8 +79,11 @@ class Presence:
         evict()
 
     def confirm(self, pid: int, timeout_s: float) -> tuple[int, tuple[NodeId, ...]]:
-        """Restart a store's timeout. Return its term and the nodes that grant to this one, or 0 and none if its
-        presence cannot be confirmed now."""
+        """Confirm that the cluster still counts a file store as present, and restart the store's liveness timeout.
+
+        Return its term (the number of its period of unbroken presence) and the nodes that grant this node a quorum
+        lease. Return 0 and no nodes if its presence cannot be confirmed now.
+        """
         if pid not in self._terms:
             return 0, ()
         self._tick(pid, timeout_s, TICKS)
@@ -83,13 +92,15 @@ class Presence:
         return self._terms[pid], self._granted
 
     def _all_stores_defer(self, pid: int) -> bool:
-        """Whether every store, this one included, leaves the locks of a present store alone. Older versions do not."""
+        """Return whether all file stores in the cluster, including the one with `pid`, respect the locks of a store
+        that is confirmed as present. Older versions do not."""
         cpg = self._node.cpg
         stores = set(cpg.members(FILES))
         return CpgMember(self._node.nodeid, pid) in stores and stores.issubset(cpg.members(LOCKS))
 
     def _lacks_messages(self) -> bool:
-        """Whether the token has shown messages that have not arrived. One could be the join of an older store."""
+        """Return whether messages that the token has announced are still missing here. A missing one could be the group
+        join of an older file store that does not respect extended locks."""
         core = self._node.ring.core
         recovering = core.membership.state is State.RECOVERY
         return (core.ordering.old_aru if recovering else core.ordering.aru) < core.detector.token_seq

@@ -21,7 +21,8 @@ class Reloads:
         self._node = node
         self._waiting: list[ReloadDone] = []
         self._reading: list[ReloadDone] | None = None
-        """Callbacks for the read in progress. Later requests need a new read, as the file may have changed."""
+        """The callbacks that wait for the current read of the configuration file; None if no read is running. Later
+        requests need a new read, as the file may have changed."""
 
     def request(self, done: ReloadDone) -> None:
         """Reload the configuration file, then call `done` with None or the error."""
@@ -34,7 +35,8 @@ class Reloads:
             self._node.emit(ReadConfiguration())
 
     def read(self, configuration: Configuration | str) -> None:
-        """Apply the result of a read: the configuration, or an error text, which changes nothing."""
+        """Apply a reread configuration file and report the result to the waiting callbacks. If reading failed,
+        `configuration` is the error text and nothing changes."""
         done, self._reading = self._reading or [], None
         error = self._refused(configuration) if isinstance(configuration, str) else self.apply(configuration)
         for callback in done:
@@ -56,7 +58,7 @@ class Reloads:
         return entry is not None and entry.type is CmapType.U8 and entry.value == 1
 
     def apply(self, configuration: Configuration) -> str | None:
-        """Activate `configuration`. Return None, or the reason why nothing changed."""
+        """Make `configuration` the running configuration. Return None on success, or the reason why it was rejected."""
         node = self._node
         members = () if node.membership is None else node.membership.members
         plan = compare(node.configuration, configuration, members)

@@ -31,7 +31,8 @@ _OVERLAP: Final = "changes overlap"
 
 
 class Replication:
-    """Creates the "changes" service and implements its environment."""
+    """Creates the replicated configuration ("changes") service and gives it access to the node's disk, keys and
+    ring."""
 
     def __init__(self, node: "Node", stored: Mapping[str, bytes], open_box: OpenBox | None) -> None:
         """Create the service. Raise BadPacket if the stored state is corrupt."""

@@ -31,7 +31,7 @@ FORCE_GATHER: Final = "runtime.force_gather"
 
 
 class LiveSettings:
-    """Tracks the local cmap and applies changes right after the input that made them."""
+    """Watches the local cmap for changed settings, and applies them right after the request that changed them."""
 
     def __init__(self, node: "Node") -> None:
         self._node = node
@@ -42,13 +42,14 @@ class LiveSettings:
         node.cmap.track(self, FORCE_GATHER)
 
     def push(self, event: object) -> None:
-        """Note a change; services must not be called from here."""
+        """Receive a cmap change event and schedule the changed setting to be applied. This is deferred because a
+        listener must not call services."""
         if isinstance(event, CmapChanged):
             self._changed.add(event.key)
             self._node.timers.set("settings", self._node.now, self._act)
 
     def forget(self) -> None:
-        """Discard the pending changes: they came from a reload, which applies them itself."""
+        """Discard the cmap changes that wait to be applied. Called on a reload, which applies its changes itself."""
         self._changed.clear()
 
     def _act(self) -> None:
@@ -152,7 +153,8 @@ class LiveSettings:
             node.log("notice", "CONFIG", "applied the new logging settings from the cmap")
 
     def _log_state(self) -> None:
-        """Log status, statistics and token visits. The rest of corosync's flight recorder data is already logged."""
+        """Write the node's status, statistics and recent token visits to the log, as totemd's equivalent of a corosync
+        blackbox dump. The rest of corosync's flight recorder data is already in the log."""
         for section, values in (("status", self._node.status()), ("statistics", self._node.stats())):
             for name, value in values.items():
                 self._node.log("notice", "MAIN", f"{section}: {name}: {value}")

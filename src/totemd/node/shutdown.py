@@ -23,11 +23,12 @@ class Ending:
     def __init__(self, node: "Node") -> None:
         self._node = node
         self.begun = False
-        """Whether clients have been notified."""
+        """Whether shutdown has begun and clients have been told that the daemon is stopping."""
         self.ended = False
         self._forming_until = 0.0
         self._go: Callable[[], None] | None = None
-        """Callback that leaves immediately; set while only process group leaves are awaited."""
+        """Callback that leaves the ring immediately. It is not None only while shutdown is waiting for local processes
+        to leave their groups."""
 
     def shut_down(self, reason: str, *, status: int = 0, at_once: bool = False) -> None:
         """Shut down cleanly with a leave, or `at_once` without notifying the ring."""
@@ -50,7 +51,8 @@ class Ending:
         return node.now < self._forming_until
 
     def _say_more(self, reason: str, status: int) -> bool:
-        """Send the messages that must precede the leave, and schedule the leave. Return False if there are none."""
+        """Notify clients, multicast the votequorum and process group leave messages, and schedule leaving the ring
+        after them. Return False if there are no such messages to wait for."""
         node = self._node
 
         def go() -> None:
@@ -77,8 +79,9 @@ class Ending:
         return votes or processes
 
     def look(self) -> None:
-        """Leave now if the ring is no longer operational, so that nodes stopped together leave together. Waiting to
-        announce process leaves in the next ring would cost the others another membership change."""
+        """Stop waiting for process group leaves and leave the ring now, if it is no longer operational. Nodes that are
+        stopped together then leave together; waiting for the next ring would cost the others another membership change.
+        """
         if self._go is not None and self._node.ring.state is not State.OPERATIONAL:
             self._go()
 
@@ -89,7 +92,8 @@ class Ending:
             session.close(f"the daemon is stopping: {reason}")
 
     def end(self, reason: str, status: int, *, leave: bool) -> None:
-        """Disconnect clients and emit Exit; with `leave`, only after the others have received the leave."""
+        """Disconnect clients and tell the daemon to exit. With `leave`, first announce the leave to the ring and wait
+        until the other nodes have received it."""
         node = self._node
         if self.ended:
             return

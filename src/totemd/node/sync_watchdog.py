@@ -10,9 +10,12 @@ if TYPE_CHECKING:
 SYNC_STALL_S: Final = 60.0
 SYNC_STALL_TOKEN_TIMEOUTS: Final = 10
 SYNC_STALL_DEVICE_TIMEOUTS: Final = 2
-"""Stall limits, of which the largest applies. A synchronization that makes no progress for that long while the token
-circulates never will: a message was corrupted, or a member does not answer. (A node with a quorum device may
-legitimately take up to device.sync_timeout, 30 s by default.)"""
+"""The limits for a stalled synchronization: in seconds, in token timeouts and in quorum device timeouts. A new ring is
+formed when the longest of the three has passed without progress.
+
+Such a synchronization would never complete although the token circulates: a message was corrupted, or a member does not
+answer. (A node with a quorum device may legitimately take up to device.sync_timeout, 30 s by default.)
+"""
 
 _TIMER: Final = "synchronization"
 

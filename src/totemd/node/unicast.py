@@ -24,7 +24,8 @@ class Whispers:
         node.gate.on_whisper = self.heard
 
     def say(self, nodeid: NodeId, group: bytes, pid: int, data: bytes) -> bool:
-        """Send a unicast now. Return False if the node is not a member or lacks support, or the data is too long."""
+        """Send a client's message as an unordered unicast to one member. Return False, without sending, if the node is
+        not a member or lacks support, or the data is too long."""
         node, core = self._node, self._node.ring.core
         if (
             core.membership.state is not State.OPERATIONAL

@@ -14,15 +14,21 @@ if TYPE_CHECKING:
     from totemd.node.node import Node
 
 BOUND_FILE: Final = "lease_bound"
-"""The state file with the longest failure timeout and pause for which this node may have made grants, in ms."""
+"""The name of the state file that tells a restarted node how long its earlier quorum lease grants may still be valid.
+It holds the longest failure timeout, including any announced pause, in ms."""
 _BOUND: Final = Struct("<I")
 _TIMER: Final = "lease bound"
 LOWER_AFTER_S: Final = 10.0
-"""Interval between checks of whether a bound above the configured failure timeout is still needed."""
+"""Interval between checks of whether the stored maximum duration of lease grants can be lowered to the configured
+failure timeout again."""
 
 
 class NodeVoting:
-    """Implements `totem.detector.state.Voting`. Without a quorum provider a majority of the listed votes decides."""
+    """Tells the ring's quorum lease which sets of members have quorum, and stores on disk how long lease grants may
+    last.
+
+    Implements `totem.detector.state.Voting`. Without a quorum provider, a majority of the listed votes decides.
+    """
 
     def __init__(self, node: "Node", *, restarted: bool) -> None:
         self._node = node
@@ -33,11 +39,13 @@ class NodeVoting:
         data = node.files.load(BOUND_FILE)
         stored_ms = _BOUND.unpack(data)[0] if data is not None and len(data) == _BOUND.size else 0
         self._asked_s: float = min(stored_ms / 1000, FAILURE_TIMEOUT_MAX_S + PAUSE_MAX_S)
-        """The bound that is on disk, or will be when the pending write completes."""
+        """The maximum duration of this node's lease grants, in seconds, as it is on disk or will be when the pending
+        write completes."""
         self._stored_s = self._asked_s
 
     def start(self) -> None:
-        """Honour the grants of the previous incarnation, and store the configured failure timeout for the next."""
+        """Tell the ring at startup that lease grants from before the restart may still be valid, and store their
+        maximum duration for the next restart."""
         node = self._node
         bound_s = max(self._stored_s, node.configuration.totem.silence_s)
         if self._restarted and bound_s:
@@ -103,7 +111,8 @@ class NodeVoting:
             node.timers.set(_TIMER, node.now + LOWER_AFTER_S, self._lower)
 
     def _lower(self) -> None:
-        """Shorten the wait after a restart once the long grants have expired."""
+        """Lower the stored maximum duration of lease grants once the longer grants have expired. This shortens the time
+        for which the node withholds its vote after a restart."""
         needed_s = self._node.ring.needed_bound_s(self._node.now)
         if needed_s < self._asked_s - 0.001:
             self._write(needed_s)

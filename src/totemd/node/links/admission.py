@@ -18,13 +18,15 @@ FEATURES: Final = 0
 """Feature bits that every member must support."""
 
 PROVES_ANSWERS: Final = 1
-"""Feature bit: the node adds a proof to its replies to a joining node's probes (protocol/, chapter "Joining")."""
+"""Feature bit: when a joining node probes this node, the reply includes a proof of authenticity (protocol/, chapter
+"Joining")."""
 
 KNOWS_LINKS: Final = 2
 """Feature bit: the node supports rings with several networks (protocol/, chapter "Joining")."""
 
 ANNOUNCED: Final = FEATURES | PROVES_ANSWERS | KNOWS_LINKS
-"""All features that this node supports. Only those in `FEATURES` are required of other nodes."""
+"""The feature bits that this node announces in its credentials. Only those in `FEATURES` are required of other
+nodes."""
 
 
 class Admission:

@@ -32,7 +32,8 @@ _RANKS: dict[int, int] = {
 
 
 def arrange(datagrams: list[Datagram]) -> list[Datagram]:
-    """Sort a batch, stably: messages, ordering tokens, token requests, joins, commit tokens."""
+    """Sort received datagrams into processing order: messages, ordering tokens, token requests, joins, commit tokens.
+    The sort is stable."""
     for datagram in datagrams:
         data = datagram[0]
         if len(data) > _TYPE_OFFSET and data[_TYPE_OFFSET] != _MCAST:
@@ -48,7 +49,8 @@ def _rank(datagram: Datagram) -> int:
 
 
 class Reading:
-    """Decides whether to read waiting messages along with a token. One instance per socket pair."""
+    """Decides whether the message socket must be read before a received token is handled. One instance per pair of
+    token and message sockets."""
 
     def __init__(self) -> None:
         self._drained = True
@@ -56,9 +58,10 @@ class Reading:
     def is_token_enough(
         self, token: Datagram | None, has_all_up_to: Callable[[int], bool], *, messages_wait: bool = True
     ) -> bool:
-        """Return True to handle `token` alone and leave waiting messages for the next turn, False to read them now.
+        """Return whether `token` can be handled at once, without first reading the message socket.
 
-        `token` is None if none was read. `has_all_up_to` is `Node.has_all_up_to`.
+        If True, waiting messages are left for the next loop iteration; if False, read them now. `token` is None if none
+        was read. `has_all_up_to` tells whether all messages up to a sequence number have arrived.
         """
         # Never skip waiting messages twice in a row, or foreign tokens could starve them.
         if token is not None and (self._drained or not messages_wait) and has_all_up_to(_last_message(token[0])):

@@ -31,7 +31,7 @@ FIRST_LOOK_S: Final = 5.0
 LOOK_S: Final = 60.0
 """Delay before the first report of dropped datagrams, and minimum interval between later reports."""
 AGAIN_S: Final = 3600.0
-"""Interval between reports while no new kind of drop occurs."""
+"""Interval between log summaries of dropped datagrams, as long as no new drop reason occurs."""
 
 REFUSALS_MAX: Final = 64
 STRANGERS_MAX: Final = 64
@@ -42,16 +42,19 @@ UNLISTED: Final = "sealed by a node that is not in the nodelist"
 UNKNOWN_KEY: Final = "unknown key"
 NOT_SEALED: Final = "not sealed"
 NOT_DROPPED: Final = frozenset(("own packet", "unknown session"))
-"""Counters that also grow in a healthy ring. Rejections are logged separately."""
+"""The encryption counters that are left out of the warning about dropped datagrams, because they also grow in a healthy
+ring. Rejected nodes are logged separately."""
 
 COPIED: Final = ("replayed", "answer to no challenge", "ruling on something else")
-"""Counters that duplicates from redundant networks increase."""
+"""The drop reasons that duplicate datagrams from redundant networks cause. They are not logged on a ring with several
+networks."""
 
 _TIMER: Final = "seal"
 
 
 class SealMaker(Protocol):
-    """Factory for a node's `Seal`, with the keys, cipher suite and session chosen by the shell."""
+    """Factory for a node's encryption layer (`Seal`). The daemon's IO layer chooses the keys, cipher suite and session
+    id."""
 
     def __call__(
         self,
@@ -97,14 +100,16 @@ class Sealing:
         self.on_stranger: Callable[[bytes, str], object] = _ignore
         """Callback for unencrypted data and its source. If it returns true, the data is not counted as dropped."""
         self.refusals: dict[NodeId, Verdict] = {}
-        """The latest verdict from each node that rejects this one; at most REFUSALS_MAX entries."""
+        """The latest rejection (reason and remedy) received from each node that does not admit this node; at most
+        REFUSALS_MAX entries."""
         self.seal.on_refused = self._was_refused
         self._strangers: dict[NodeId, str] = {}
         self._told: Counter[str] = Counter()
         self._told_at: dict[str, float] = {}
         self._unknown_keys = 0
         self._neighbours = 0
-        """Number of datagrams with other rings' keys, which are reported elsewhere."""
+        """Number of datagrams from unlisted addresses with an unknown key. They come from other rings, and
+        `UnlistedPeers` reports them."""
         self._watching = False
         self._configure(configuration)
 
@@ -114,7 +119,7 @@ class Sealing:
         self._send(None)
 
     def renew(self, session: bytes) -> None:
-        """Switch to a new session, identified by these 16 random bytes."""
+        """Start a new encryption session with the other nodes. `session` is its id, 16 random bytes."""
         self.seal.renew(session)
         self._send(None)
 
@@ -173,7 +178,8 @@ class Sealing:
         self.seal.forget(nodeid)
 
     def send_control(self, nodeid: NodeId, body: bytes) -> bool:
-        """Send a control message outside the ring. Return False unless the node is admitted or may catch up."""
+        """Send an encrypted control message directly to a node, bypassing the ring. Return False, without sending,
+        unless that node is admitted or is allowed to fetch a newer configuration."""
         said = self.seal.send_control(nodeid, body)
         self._send(None)
         return said

@@ -12,21 +12,22 @@ from totemd.config.model import Configuration
 from totemd.ids import NodeId
 
 Sender: TypeAlias = NodeId | str
-"""The node id if the envelope authenticates it; otherwise the datagram's numeric source address."""
+"""The sender of a datagram: its node id if the transport authenticates senders, otherwise the numeric source
+address."""
 
 Datagram: TypeAlias = tuple[bytes, Sender]
-"""An unwrapped packet and its sender."""
+"""A received ring packet, with any encryption or knet framing removed, and its sender."""
 
 
 class Envelope(Protocol):
-    """The envelope interface that the node calls."""
+    """The interface of the layer between the sockets and the ring, which adds encryption, knet framing or nothing."""
 
     @property
     def overhead_bytes(self) -> int:
         """The number of bytes that wrapping adds to a packet."""
 
     def start(self, now: float) -> None:
-        """Start, or restart discovery of other nodes."""
+        """Start the transport layer's discovery of other nodes, or restart it."""
 
     def next_deadline(self) -> float:
         """Return when `handle_timer` is next due; inf for never."""
@@ -45,7 +46,8 @@ class Envelope(Protocol):
 
 
 class OneLink(Envelope, Protocol):
-    """An envelope for single-link transports, with one datagram per packet. The owner of the sockets calls it."""
+    """The packet wrapping (such as encryption) of single-link transports, with one datagram per packet. The code that
+    owns the sockets calls it."""
 
     def open(self, data: bytes, source: str, now: float, /) -> Datagram | None:
         """Unwrap a datagram. Return None if it contains nothing for the ring."""
@@ -54,7 +56,8 @@ class OneLink(Envelope, Protocol):
         """Wrap a packet for one node, or for all if `nodeid` is None."""
 
     def wrap_will(self, data: bytes, /) -> bytes:
-        """Wrap a last will: a datagram for all nodes, to be sent after this node's last packet."""
+        """Wrap a last will for the wire. This is the crash notice for all nodes, which is sent after this node's last
+        packet."""
 
 
 class Plain:

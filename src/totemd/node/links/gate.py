@@ -20,7 +20,8 @@ from totemd.wire.packets import Beat, CommitToken, Join, Mcast, MergeDetect, Pac
 UNLISTED_SOURCE = "source address is not in the nodelist"
 
 _ORIGINATED = (Mcast, MergeDetect, Join)
-"""Packet types that name their originator; the others name the sender of the last hop."""
+"""Packet types whose node id is checked in the originator field (`system_from`). Other packet types name only the node
+that forwarded them last."""
 
 _STATING = (Join, MergeDetect)
 """Packet types that may carry a nodelist."""
@@ -29,7 +30,8 @@ SEALED = b"tSD\x01"
 """Magic prefix of encrypted datagrams, repeated here because an unencrypted ring does not import that code."""
 
 KEPT_OUT = "node is kept out while the nodelists differ"
-"""Drop reason for a node that is in some nodelist but excluded. Such drops are logged separately."""
+"""Drop reason for packets from a node that some known nodelist contains, but that is excluded from the ring while the
+nodelists differ. Such drops are logged separately."""
 
 
 def _no_node(sender: Sender) -> NodeId | None:
@@ -46,11 +48,12 @@ class Gate:
         self.on_nodelist: Callable[[NodeId, bytes], None] = _nobody
         """Callback for a nodelist announced by a known node. It may change which nodes are admitted."""
         self.on_kept_out: Callable[[NodeId], None] = _nobody
-        """Callback for a packet from a known but excluded node."""
+        """Callback for a packet from a node that some known nodelist contains, but that is excluded from the ring."""
         self.on_unlisted_join: Callable[[Join], None] = _nobody
-        """Callback for a removed node's joins and leaves, before they are dropped: they may release lease grants."""
+        """Callback for joins and leaves from a node that was removed from the nodelist. It runs before they are
+        dropped, because they may release quorum lease grants."""
         self.on_beat: Callable[[Beat], None] = _nobody
-        """Callback for beats, which bypass the ring."""
+        """Callback for received beats (periodic packets that measure loss and latency), which bypass the ring."""
         self.on_whisper: Callable[[Whisper], None] = _nobody
         """Callback for unordered unicasts, which bypass the ring."""
         self._shut = False
@@ -58,7 +61,8 @@ class Gate:
         self._senders: dict[Sender, NodeId] = {}
         """The listed nodes, keyed both by address and by id."""
         self._heard: dict[Sender, NodeId] = {}
-        """The listed nodes plus current members that were removed from the nodelist."""
+        """The nodes whose packets are accepted, by address and by id: the listed nodes, plus current members that were
+        removed from the nodelist."""
         self.configure(configuration)
 
     def configure(self, configuration: Configuration, members: Collection[NodeId] = ()) -> None:
@@ -146,7 +150,8 @@ class Gate:
         return sender if sender in self.known.values() else None
 
     def _without_unlisted(self, join: Join) -> Join:
-        """Return the join without the nodes that may not be in this ring. Its sender learns this from our joins."""
+        """Return a copy of a join message without the nodes that this node does not allow in its ring. The sender
+        learns of their exclusion from this node's own joins."""
         if self._may_join.issuperset(join.proc_list) and self._may_join.issuperset(join.failed_list):
             return join
         proc = tuple(nodeid for nodeid in join.proc_list if nodeid in self._may_join)

@@ -40,16 +40,18 @@ LOOK_FOR_KEY_MAX_S: Final = 60.0
 
 
 class KnetMaker(Protocol):
-    """Factory for a node's `Knet`, with the key and random source chosen by the shell."""
+    """Factory for a node's knet protocol instance (`Knet`). The daemon's IO layer chooses the key and the random
+    source."""
 
     def __call__(self, nodeid: NodeId, changed: Callable[[Link], None]) -> Knet: ...
 
 
 class KnetLinks:
-    """One node's envelope on the knet transport."""
+    """Connects a node to the knet transport: wraps and unwraps its packets, and manages link state and key changes."""
 
     overhead_bytes = 0
-    """Zero, because knet fragments large packets itself."""
+    """The number of bytes to reserve in each ring packet for knet: zero, because knet fragments large packets
+    itself."""
 
     def __init__(self, node: "Node", make: KnetMaker) -> None:
         self._node = node
@@ -66,7 +68,8 @@ class KnetLinks:
         self._suspects: set[str] = set()
         """Addresses whose datagrams could not be decrypted even after rereading the key."""
         self._other_protection: set[str] = set()
-        """Suspects that persisted through a second reread. Packets in flight during a key change are gone by then."""
+        """Addresses whose datagrams still could not be decrypted after the key file was reread twice. Packets in flight
+        during a key change are gone by then, so these nodes use a different key or algorithm."""
         self._look_for_key_at = -inf
         self._look_again_s = LOOK_FOR_KEY_S
 
@@ -102,7 +105,7 @@ class KnetLinks:
             self._send()
 
     def left(self, nodeid: NodeId) -> None:
-        """Do nothing: the links detect by themselves that the node is gone."""
+        """Ignore a node's clean leave: knet's link monitoring detects by itself that the node is gone."""
 
     def statistics(self) -> dict[str, int]:
         return dict(self.knet.dropped)
@@ -149,7 +152,7 @@ class KnetLinks:
         self._node.unlisted_peers.dropped(source, reason)
 
     def _look_for_key(self) -> None:
-        """Request a reread of the key, with exponential backoff."""
+        """Request that the key be reread from disk, with exponential backoff between requests."""
         now = self._node.now
         if now >= self._look_for_key_at:
             self._look_for_key_at = now + self._look_again_s

@@ -63,7 +63,8 @@ class KnetSource:
         return self._entry(kind, read(self._knet, link))
 
     def _entry(self, kind: CmapType, value: int) -> CmapEntry:
-        """Build an entry. As in corosync, a minimum without samples is the type's maximum, or 0 after a clear."""
+        """Build the cmap entry for a statistics value. As in corosync, a minimum without samples reads as the type's
+        maximum, or as 0 once the statistics have been cleared."""
         return CmapEntry(kind, 0 if self._cleared and value in (_U32_MAX, _U64_MAX) else value)
 
     def clear(self) -> None:
@@ -132,7 +133,8 @@ def _received(link: Link) -> dict[str, int]:
 
 
 def _protected(knet: Knet, counts: Callable[[Link], dict[str, int]]) -> int:
-    """Count the datagrams that carry at least an HMAC: either all of them or none."""
+    """Return the number of sent or received datagrams (as selected by `counts`) that carried an HMAC or were encrypted.
+    This is all datagrams if knet uses a key, and 0 otherwise."""
     if not knet.is_protected:
         return 0
     return sum(sum(counts(link).values()) for peer in knet.others() for link in peer.links.values())

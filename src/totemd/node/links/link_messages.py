@@ -12,7 +12,8 @@ if TYPE_CHECKING:
     from totemd.node.node import Node
 
 LINK_DOWN: Final = "link down"
-"""Warning kind: the first node is this one, and the others are at the link's far end."""
+"""The kind of the status warning about a link that is down. Its first node is this node, and the others are at the
+link's far end."""
 
 
 def tell_change(node: "Node", subsystem: str, link: "Link", links: "Collection[Link]") -> None:

@@ -16,15 +16,17 @@ if TYPE_CHECKING:
     from totemd.node.node import Node
 
 ROTATIONS: Final = 25
-"""Replaces `fail_recv_const`: a lost message is resent within 10 rotations, and an idle token is held after 30."""
+"""The upper limit for `fail_recv_const`, in token rotations, while the interface MTU is too small. A lost message is
+resent within 10 rotations, and an idle token is held after 30."""
 
 AGAIN_S: Final = 60.0
 AGAIN_MAX_S: Final = 3600.0
-"""Initial and maximum retry delay. The delay doubles each time, because retries disturb the other nodes."""
+"""Initial and maximum delay before a node that excluded itself for its small MTU tries to rejoin. The delay doubles
+each time, because retries disturb the other nodes."""
 
 
 class KeptOut:
-    """Tracks whether this node has excluded itself, and why."""
+    """Keeps this node out of the ring while its interface MTU is too small to receive the other nodes' packets."""
 
     def __init__(self, node: "Node") -> None:
         self._node = node

@@ -30,7 +30,8 @@ PONG: Final = 0x51
 _BODY: Final = Struct("<BBd")
 
 COPIES_MAX: Final = 4096
-"""Headers per generation of the duplicate filter. When one is full, the previous generation is dropped."""
+"""Maximum number of datagram headers in the current set of the duplicate filter. When that set is full it replaces the
+previous set, and a new one is started."""
 
 
 class ToAll:
@@ -43,7 +44,7 @@ class ToAll:
 
 
 class Networks:
-    """Monitors and selects one node's networks. Does nothing if there is only one."""
+    """Monitors a node's redundant networks and selects those to send on. Does nothing if there is only one network."""
 
     def __init__(self, node: "Node", seal: Seal) -> None:
         self._node = node
@@ -105,7 +106,7 @@ class Networks:
         self._opened.add(data[:HEADER_SIZE])
 
     def sends(self, packet: bytes, nodeid: NodeId | None, now: float) -> None:
-        """Note an outgoing packet. Must be called before each packet is sent."""
+        """Tell the link monitor about an outgoing packet. Must be called before each packet is sent."""
         self._watch.sends(packet, nodeid, now)
 
     def ways(self, nodeid: NodeId) -> list[Link]:
@@ -173,7 +174,8 @@ class Networks:
         return True
 
     def ping(self, link: Link, now: float) -> None:
-        """Ping one node or, on a multicast network, all nodes, because multicast must work as well."""
+        """Send a ping to test a link. On a multicast network the ping goes to all nodes, so that multicast is tested as
+        well."""
         number, question = link.number, _BODY.pack(PING, link.number, now)
         if number not in self._to_all:
             self._say(link, question)
@@ -186,7 +188,7 @@ class Networks:
         self._node.emit(SendNow(None, datagram, number))
 
     def probe(self, link: Link, size: int) -> None:
-        """Do nothing: datagrams above a network's MTU are fragmented."""
+        """Skip path MTU probing: on these networks, datagrams above the MTU are fragmented."""
 
     def changed(self, link: Link) -> None:
         self._choose()

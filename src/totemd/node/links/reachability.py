@@ -21,30 +21,35 @@ if TYPE_CHECKING:
     from totemd.node.node import Node
 
 BEAT_S: Final = 2.0
-"""Minimum interval between a member's beats."""
+"""Minimum interval between a member's beats, the periodic packets that measure loss and latency."""
 HEARD_S: Final = 1.0
-"""Minimum interval between beats received from all members together: each one may wake an idle process."""
+"""Minimum interval between the beats (link quality probes) that a node receives from all members together. Each one may
+wake an idle process."""
 
 KNOWN_AFTER: Final = 10
-"""Number of beats needed for a loss estimate."""
+"""Number of beats (link quality probes) needed before packet loss is estimated."""
 WINDOW: Final = 30
-"""Approximate number of beats over which loss and latency are averaged: a minute, or more in large rings."""
+"""Approximate number of beats (link quality probes) over which loss and latency are averaged: a minute, or more in
+large rings."""
 SENT_MAX: Final = 8
-"""Number of own beats whose send time is kept. A reply always refers to a recent one."""
+"""Number of this node's recent beats (link quality probes) whose send time is kept to measure latency. A reply always
+refers to a recent one."""
 OVERTAKEN: Final = 5
-"""A beat up to this far behind the latest is late or duplicated; an older one is from a new incarnation."""
+"""How far the number of a beat (link quality probe) may be below the latest one and still count as late or duplicated.
+A lower number means that the sender has restarted."""
 
 U32_MAX: Final = 0xFFFFFFFF
 
 MISSED_MAX: Final = 10
-"""A longer gap is not counted as loss: the link was down, or the sender was in another ring."""
+"""The longest run of missing beats (link quality probes) that counts as packet loss. A longer gap means that the link
+was down, or the sender was in another ring."""
 
 SHARES: Final = 200
 """Denominator of the loss fraction on the wire."""
 
 
 class _Peer:
-    """Measurements for one other member."""
+    """The packet loss and latency measured for one other member."""
 
     def __init__(self) -> None:
         self.number = 0
@@ -52,12 +57,13 @@ class _Peer:
         self.asked_again = 0
         self.latencies = Latencies()
         self.losses = Losses(WINDOW)
-        """Loss of this peer's beats."""
+        """The recent loss of the beats (link quality probes) that this peer sends to this node."""
         self.told: dict[NodeId, float] = {}
-        """The fraction of each member's beats that this peer reports as lost."""
+        """The packet loss that this peer reports, as a fraction for each sending member."""
 
     def heard(self, number: int, now: float) -> bool:
-        """Record a received beat. Return False if it is late or a duplicate."""
+        """Update the loss estimate with the number of a received beat (link quality probe). Return False if the beat is
+        late or a duplicate."""
         missed = number - self.number - 1
         if self.number and -OVERTAKEN <= missed < 0:
             return False
@@ -70,26 +76,29 @@ class _Peer:
 
     @property
     def loss(self) -> float | None:
-        """The fraction of this peer's beats that are lost; None if there are too few samples."""
+        """The fraction of packets lost from this peer to this node; None if there are too few samples."""
         return self.losses.share if self.losses.count >= KNOWN_AFTER else None
 
 
 class Beats:
-    """Sends this node's beats and evaluates those of other members."""
+    """Measures packet loss and latency between members by sending and receiving beats, small periodic numbered
+    packets."""
 
     def __init__(self, node: "Node") -> None:
         self._node = node
         self._members: tuple[NodeId, ...] = ()
-        """The ring's members; empty unless all of them support beats."""
+        """The members to exchange beats (link quality probes) with: the whole ring, or none unless all members support
+        beats."""
         self._peers: dict[NodeId, _Peer] = {}
-        """Includes absent nodes: a node that returns still has the same cabling."""
+        """The loss and latency measurements per node. Those of absent nodes are kept, because a node that returns still
+        has the same cabling."""
         self._number = 0
         self._sent: dict[int, float] = {}
         node.ring.core.membership.announce(FEATURE_BEATS)
         node.gate.on_beat = self.heard
 
     def ring_formed(self, change: RingMembership) -> None:
-        """Start sending beats if all members support them; otherwise stop."""
+        """Start sending beats (link quality probes) in a new ring if all members support them; otherwise stop."""
         node, members = self._node, change.members
         if len(members) < 2 or not node.ring.core.membership.all_announced(FEATURE_BEATS, members):
             self._members = ()
@@ -143,7 +152,7 @@ class Beats:
         return peer.number, held_us, lost
 
     def heard(self, beat: Beat) -> None:
-        """Handle a beat from a member."""
+        """Update the loss and latency measurements from a member's beat (link quality probe)."""
         peer, now = self._peers.get(beat.sender), self._node.now
         if peer is None or beat.sender not in self._members or not peer.heard(beat.number, now):
             return
@@ -173,8 +182,8 @@ class Beats:
         }
 
     def losses(self) -> dict[Way, float]:
-        """Return the known loss fraction for each (sender, receiver) pair. If not all members send beats, use the pings
-        on this node's links."""
+        """Return the known packet loss fraction for each (sender, receiver) pair. If some members send no beats (link
+        quality probes), use the pings on this node's links instead."""
         if not self._members:
             return self._losses_of_links()
         me, found = self._node.nodeid, {}

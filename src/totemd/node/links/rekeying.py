@@ -33,7 +33,8 @@ class Rekeying:
     """Switches from one `Protection` (cipher, hash and key) to the next, one change at a time."""
 
     def __init__(self, node: "Node", knet: Knet, ask: Callable[[], None]) -> None:
-        """Set up the state. The callback `ask` requests a reread of the key files, whose result goes to `want`."""
+        """Set up key changes for a knet node. The callback `ask` requests that the key files be reread; the result is
+        passed to `want`."""
         self._node = node
         self._knet = knet
         self._ask = ask
@@ -46,7 +47,8 @@ class Rekeying:
         """Whether this node has announced in this ring that it already uses the new key."""
 
     def want(self, protection: Protection) -> None:
-        """Change to the protection in the files, which were reloaded or which another node already uses."""
+        """Start switching to the cipher, hash and key in `protection`. They were read from disk, after a reload or
+        because another node already uses them."""
         self._wanted = protection
         if not self._changing:
             self._begin()
@@ -65,7 +67,8 @@ class Rekeying:
         self._say(ACTIVATE)
 
     def _has_gone_over(self, nodeid: NodeId) -> None:
-        """Follow a corosync member that sends with the new key: it waits for nobody and soon drops the old key."""
+        """Switch to the new key at once if the node that started using it is a corosync member. corosync waits for
+        nobody and soon drops the old key."""
         is_real = not self._node.ring.core.membership.features.get(nodeid)
         if is_real and self._node.in_ring(nodeid):
             self._use_next()
@@ -87,7 +90,8 @@ class Rekeying:
             node.timers.set(_TIMER, node.now + AGAIN_S, lambda: self._say(phase))
 
     def ring_begins(self) -> None:
-        """Announce a pending change again after synchronization, because new members may not know of it."""
+        """Announce a pending key change again after a new ring has synchronized, because new members may not know of
+        it."""
         self._ready.clear()
         self._answered = False
         if self._changing:
@@ -127,6 +131,6 @@ class Rekeying:
 
 
 def _mark(protection: Protection) -> int:
-    """Return a fingerprint that identifies a protection without revealing the key."""
+    """Return a 32-bit fingerprint that identifies a cipher, hash and key without revealing the key."""
     about = f"totemd knet {protection.cipher} {protection.hash} ".encode() + protection.key
     return int.from_bytes(sha256(about).digest()[:4], "little") | 1

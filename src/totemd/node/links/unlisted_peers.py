@@ -13,11 +13,13 @@ PERIOD_S: Final = 3600.0
 HEARD_S: Final = 60.0
 """A sender is no longer shown in `status` after this long without a packet."""
 KNOWN_MAX: Final = 256
-"""Maximum number of (source, reason) pairs per period. Further drops are only counted."""
+"""Maximum number of (source address, drop reason) pairs tracked per hour. Drops for further pairs are counted, but not
+logged by source."""
 
 OTHER_KEY: Final = "sealed with a key that this node does not have"
 OTHER_PROTECTION: Final = "not protected as this node's packets are"
-"""Drop reason for a listed node, which usually has a different key."""
+"""Drop reason for datagrams from a listed node that cannot be decrypted or authenticated, usually because its key
+differs."""
 
 
 _SHOWN: Final = {
@@ -29,7 +31,7 @@ _SHOWN: Final = {
 
 
 class _Heard:
-    """The drops for one address and reason."""
+    """The number and latest time of dropped datagrams for one source address and drop reason."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -76,7 +78,8 @@ class UnlistedPeers:
         return found
 
     def _is_explained(self, source: str) -> bool:
-        """Return whether the source is a member or has rejected this node, which explains the key mismatch."""
+        """Return whether undecryptable packets from this address need no warning, because they come from a ring member
+        or from a node that has rejected this node."""
         sealing = self._node.sealing
         refusing = {} if sealing is None else sealing.refusals
         return any(self._node.in_ring(nodeid) or nodeid in refusing for nodeid in self._listed([source]))
@@ -101,7 +104,7 @@ class UnlistedPeers:
         self._node.log("warning", "TOTEM", text)
 
     def _cause(self, reason: str) -> str:
-        """Return the probable cause and remedy, as a suffix for the message."""
+        """Return the probable cause and remedy for a drop reason, as text to append to the log message or warning."""
         if reason == OTHER_PROTECTION:
             return "; give all nodes the same key file, crypto_cipher, crypto_hash and transport"
         if reason not in (UNLISTED_SOURCE, OTHER_KEY):

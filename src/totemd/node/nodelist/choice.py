@@ -10,10 +10,11 @@ from totemd.wire.nodelists import Nodelist, StatedNode
 
 
 def nodes_to_follow(me: NodeId, stated: Mapping[NodeId, Nodelist]) -> tuple[StatedNode, ...]:
-    """Return the nodes that `me` may form a ring with, ascending and including `me`, whose own list must contain it.
+    """Return the nodes that node `me` may form a ring with, given the nodelist that each node has announced.
 
-    The best list applies to the nodes that it lists. Nodes in none of the better lists choose among the remaining ones,
-    so a list that omits healthy nodes cannot stop them from forming their own ring.
+    The result is ascending and includes `me`, whose own list must contain it. The highest-ranked list applies to all
+    nodes in it. The remaining nodes choose in the same way among their own lists, so a list that omits healthy nodes
+    cannot stop them from forming their own ring.
     """
     taken: set[NodeId] = set()
     left = dict(stated)
@@ -29,7 +30,8 @@ def nodes_to_follow(me: NodeId, stated: Mapping[NodeId, Nodelist]) -> tuple[Stat
 
 
 def _best(stated: Mapping[NodeId, Nodelist]) -> Nodelist:
-    """Return the best list: prefer a quorate ring's, then the newest, the one with most votes, and the longest."""
+    """Return the highest-ranked of the announced nodelists: prefer that of a quorate ring, then the newest version,
+    then the one whose announcers have the most votes, then the longest."""
     support: dict[tuple[NodeId, ...], int] = {}
     for nodeid, nodelist in stated.items():
         votes = next((node.votes for node in nodelist.nodes if node.nodeid == nodeid), 0)
@@ -43,7 +45,8 @@ def _best(stated: Mapping[NodeId, Nodelist]) -> Nodelist:
 
 
 def _deaf(group: set[NodeId], best: Nodelist, stated: Mapping[NodeId, Nodelist]) -> set[NodeId]:
-    """Return the group's nodes that list none of its other announcing nodes, and so would drop their packets."""
+    """Return the nodes of `group` that would drop the packets of the rest, because their own nodelist contains none of
+    the group's other nodes that have announced a list."""
     speakers = {nodeid for nodeid in group if nodeid in stated}
     return {
         nodeid

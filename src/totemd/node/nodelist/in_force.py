@@ -50,7 +50,7 @@ KEPT_CONSENSUS_TIMEOUTS: Final = 3
 """Lifetime of a nodelist announced by a node outside this ring, in consensus timeouts."""
 
 SHOW_AGAIN_S: Final = 1.0
-"""Minimum interval between announcements of the ring to an excluded node."""
+"""Minimum interval between packets that send this ring's nodelist to an excluded node."""
 
 JOIN_ROOM: Final = 160
 """Size of a join in bytes, including the UDP and IP headers but excluding its lists and its nodelist."""
@@ -59,8 +59,8 @@ REPORT_AFTER_S: Final = 1.0
 """Time allowed for the members of a new ring to announce their files' nodelists."""
 
 TAKEN_OUT_S: Final = 0.1
-"""Time for all members to learn of a node's removal and for that node to return its lease grants, so that the others
-agree immediately on a ring without it."""
+"""Delay between removing a member from the nodelist and forming a ring without it. It gives all members time to learn
+of the removal, and the removed node time to return its quorum lease grants, so that the others agree immediately."""
 
 _REPORT: Final = "nodelists report"
 _EXPIRY: Final = "nodelists stated"
@@ -103,7 +103,8 @@ class Nodelists:
     """Compares announced nodelists, chooses the active one, and applies it to the node."""
 
     def __init__(self, node: "Node", agree: Callable[[bool], None]) -> None:
-        """Set up the state. `agree` is called with whether all listed nodes share nodelist and quorum options."""
+        """Start with the nodelist in this node's file. The callback `agree` is told whether all listed nodes have the
+        same nodelist and quorum options."""
         self._node = node
         self._agree = agree
         self._configuration = node.configuration
@@ -114,23 +115,26 @@ class Nodelists:
         self._stated: dict[NodeId, tuple[Nodelist, float]] = {}
         """The latest nodelist that each node appended to a packet, and when it arrived."""
         self._raw: dict[NodeId, bytes] = {}
-        """The entries of `_stated` in their wire encoding."""
+        """The latest nodelist that each node appended to a packet, still encoded, to detect an unchanged list
+        quickly."""
         self._others: set[NodeId] = set()
         """Nodes that announced a different nodelist or transport."""
         self._told: dict[NodeId, Nodelist] = {}
         """The nodelists that members have multicast from their files in this ring."""
         self._files: dict[NodeId, Nodelist] = {}
-        """The nodelist in each node's file, if known. Joins from a quorate ring carry the ring's list instead."""
+        """The nodelist in each node's configuration file, if known. It cannot be learned from the joins of a quorate
+        ring, which carry the ring's list instead."""
         self._unable: set[NodeId] = set()
         """Nodes that send joins without a nodelist."""
         self._ring_nodes: tuple[StatedNode, ...] = ()
         """The nodelist with which the current ring was formed, including non-members."""
         self._members: tuple[NodeId, ...] = ()
         self._kept_out_by: tuple[NodeId, ...] = ()
-        """The nodelist of a quorate ring that excludes this node; cleared on sharing a ring with one of its nodes."""
+        """The nodes listed by a quorate ring that excludes this node. Cleared when this node is in a ring with one of
+        them."""
         self._must_confirm = False
         self._confirmed: dict[NodeId, bytes] = {}
-        """The latest digest that each node has announced."""
+        """The latest digest of nodelist and quorum options that each node has announced."""
         self._has_spoken = False
         """Whether this node's nodelist has been multicast in this ring, or is waiting for queue space."""
         self._unsent = False
@@ -228,17 +232,18 @@ class Nodelists:
         # Otherwise, options that relaxed quorum must end when the new options apply, and no earlier.
 
     def ring_begins(self, members: tuple[NodeId, ...]) -> None:
-        """Reset the per-ring state.
+        """Reset the record of which nodelists were exchanged in the ring, after a membership change.
 
-        Departed members' announcements now expire like those of any non-member, even if no synchronization completes
-        for a while.
+        The nodelists of members that have left now expire like those of any non-member, even if no synchronization
+        completes for a while.
         """
         self._members = tuple(member for member in self._members if member in members)
         self._told = {}
         self._ring_list_told = self._unsent_ring_list = self._has_spoken = False
 
     def synchronized(self, members: tuple[NodeId, ...]) -> None:
-        """Handle a completed synchronization. The ring's quorum state is now known."""
+        """Compare the members' nodelists after a new ring has synchronized and its quorum state is known. If they
+        differ, multicast this node's list and choose the active one again."""
         self._members = members
         if not set(members).isdisjoint(self._kept_out_by):
             self._kept_out_by = ()
@@ -262,8 +267,8 @@ class Nodelists:
         self._look_whether_agreed()
 
     def unlisted_votes(self, members: tuple[NodeId, ...]) -> int:
-        """Return the votes of nodes that this node's file lacks but that could form a majority elsewhere: unlisted
-        `members`, and nodes in a member's file."""
+        """Return the total votes of nodes that are missing from this node's file but could help form a majority
+        elsewhere. These are the unlisted ring `members`, and the nodes that only another member's file lists."""
         own = {node.nodeid for node in self._configuration.nodes}
         if self._managed or not own:
             return 0
@@ -275,7 +280,7 @@ class Nodelists:
         return sum(unlisted.values())
 
     def quorum_changed(self) -> None:
-        """Handle a gain or loss of quorum."""
+        """Update the nodelist that this node appends to its joins, after a gain or loss of quorum."""
         self._refresh_statement()
 
     def retry_pending(self) -> bool:
@@ -288,7 +293,8 @@ class Nodelists:
         return not (self._unsent or self._unsent_ring_list)
 
     def refused(self, nodeid: NodeId) -> None:
-        """Send the ring's nodelist to a known node that the gate has excluded, so that it stops trying to join."""
+        """Send the ring's nodelist to a known node whose packets are dropped because it is excluded, so that it stops
+        trying to join."""
         now = self._node.now
         stated = self._stated.get(nodeid)
         if stated is not None and stated[0].transport != self._own.transport:
@@ -359,7 +365,8 @@ class Nodelists:
         return self.in_force is not self._configuration or bool(self._others)
 
     def _is_other(self, nodelist: Nodelist) -> bool:
-        """Return whether an announcement differs from ours. Slow in large clusters: call it once per announcement."""
+        """Return whether an announced nodelist has other nodes or another transport than this node's file. This is slow
+        in large clusters, so call it once per announcement."""
         return nodelist.transport != self._own.transport or nodelist.nodes != self._own.nodes
 
     def _tell(self) -> None:
@@ -371,7 +378,7 @@ class Nodelists:
             self._note_told(self._node.nodeid, self._own)
 
     def _forget(self, nodes: Iterable[NodeId]) -> None:
-        """Discard these nodes' announcements."""
+        """Discard the nodelists that these nodes have announced."""
         for nodeid in nodes:
             del self._stated[nodeid], self._raw[nodeid]
             self._others.discard(nodeid)
@@ -381,7 +388,8 @@ class Nodelists:
             self._files[nodeid] = nodelist
 
     def _answer(self) -> None:
-        """Announce this node's nodelist once a member has seen a difference: admission depends on all files."""
+        """Multicast this node's nodelist in reply to another member's, unless it was already sent in this ring. Which
+        nodes are admitted depends on all members' files."""
         if not self._has_spoken:
             self._tell()
 
@@ -404,7 +412,8 @@ class Nodelists:
             self._answer()
 
     def _adopt_ring_list(self, nodelist: Nodelist) -> None:
-        """Adopt one member's version of the ring's nodelist, at the same point in the total order on all members."""
+        """Adopt the first active nodelist that a member multicasts in this ring. All members do so at the same point in
+        the total order, so they end up with the same list."""
         if not self._ring_list_told:
             self._ring_list_told = True
             self._ring_nodes = nodelist.nodes

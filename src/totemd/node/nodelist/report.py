@@ -21,7 +21,7 @@ class RingWarning:
 
 @record
 class Difference:
-    """A node that not all members list. `without` are the members whose files lack it."""
+    """A node that is missing from some members' nodelists. `without` are the members whose files lack it."""
 
     nodeid: NodeId
     without: tuple[NodeId, ...]
@@ -42,7 +42,8 @@ def differences(
     ring: Collection[NodeId],
     in_force: Collection[NodeId],
 ) -> Iterator[Difference]:
-    """Yield the nodes on which the members' files differ. Members missing from `told` are assumed to list `ring`."""
+    """Yield a `Difference` for each node that some members' files do not list. `told` has the nodelists that members
+    have announced; the other members are assumed to list the nodes in `ring`."""
     lists = {
         member: {node.nodeid for node in told[member].nodes} if member in told else set(ring) for member in members
     }
@@ -68,18 +69,21 @@ def transport_warning(nodeid: NodeId, theirs: str, own: str) -> RingWarning:
 
 
 def options_warning(option: str, waits_for: tuple[NodeId, ...]) -> RingWarning:
-    """Return the warning that an option is disabled until these nodes have the same nodelist and options."""
+    """Return the warning that a quorum option is disabled until the nodes in `waits_for` have the same nodelist and
+    options as this node."""
     return _waiting(f"{option} is off until", waits_for, _SHOWN)
 
 
 def device_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
-    """Return the warning that these nodes may have quorum through device votes that were removed here."""
+    """Return the warning that the quorum device's former votes are still expected. The nodes in `waits_for` may still
+    have quorum through them, although this node's file has removed them."""
     begin = "the former votes of the quorum device are expected until the file of"
     return _waiting(begin, waits_for, "has changed as well")
 
 
 def ties_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
-    """Return the warning that these nodes may have won a tie under the previous nodelist."""
+    """Return the warning that quorum needs one more vote, because the nodes in `waits_for` may have quorum through
+    auto_tie_breaker under the previous nodelist."""
     why = "with auto_tie_breaker half of the former votes may have quorum elsewhere"
     return _waiting("quorum needs one more vote until", waits_for, f"{_SHOWN}: {why}")
 

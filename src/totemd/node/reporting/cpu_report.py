@@ -15,10 +15,11 @@ ENOUGH_S: Final = 0.001
 """Scheduling delay below which a starved host counts as recovered."""
 
 LOOKS: Final = 5
-"""Approximate number of samples in the moving average."""
+"""Approximate number of samples in the moving average of the scheduling delay."""
 
 LASTS_LOOKS: Final = 60
-"""Consecutive starved samples (two minutes) before a warning, so that brief episodes are not reported."""
+"""Number of consecutive samples with high scheduling delay (two minutes) before a warning, so that brief episodes are
+not reported."""
 
 
 class Processor:
@@ -27,7 +28,7 @@ class Processor:
     def __init__(self) -> None:
         self._wait_s = 0.0
         self._looks = 0
-        """Number of consecutive starved samples."""
+        """Number of consecutive samples in which the average scheduling delay was too high."""
 
     def looked_at(self, wait_s: float) -> None:
         """Record the average scheduling delay per wake-up since the previous sample."""
@@ -35,7 +36,8 @@ class Processor:
         self._looks = self._looks + 1 if self._wait_s >= (ENOUGH_S if self._looks else SHORT_S) else 0
 
     def warnings(self, me: NodeId) -> Iterator[RingWarning]:
-        """Yield at most one warning, whose text never varies."""
+        """Yield a warning if the host has been short of CPU time for a sustained period. Its text is always the
+        same."""
         if self._looks >= LASTS_LOOKS:
             text = f"the host of node {me} is short of CPU time, which delays messages"
             yield RingWarning(PROCESSOR, (me,), f"{text}: reduce other load, or give the host more CPUs")

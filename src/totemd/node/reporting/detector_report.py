@@ -21,7 +21,8 @@ _WHY_WITHHELD: Final = "after a restart or a change of rings, until earlier leas
 
 
 def failure_timeout(core: Core) -> dict[str, object]:
-    """Return this node's failure timeout, its source, and what is in force in the ring."""
+    """Return the status fields for the failure timeout: this node's value, the setting it comes from, and the value
+    that the ring uses."""
     parameters, detector, members = core.parameters, core.detector, core.membership.memb
     without_lease = [
         nodeid
@@ -41,7 +42,8 @@ def failure_timeout(core: Core) -> dict[str, object]:
 
 
 def lease(core: Core, now: float, blocks_quorum: str | None) -> dict[str, object] | None:
-    """Return whose votes count for this node; None in a ring without a lease."""
+    """Return the status fields of the quorum lease: which members grant or withhold their votes for this node. Return
+    None if the ring has no lease."""
     detector = core.detector
     members = detector.lease.members
     if not members:
@@ -55,7 +57,8 @@ def lease(core: Core, now: float, blocks_quorum: str | None) -> dict[str, object
 
 
 def missing_grants(core: Core, now: float) -> str | None:
-    """Say which members' votes do not count, and why; None if all count."""
+    """Return a text that explains which members' votes do not count under the quorum lease, and why; None if all
+    count."""
     held, counted = core.detector.lease, core.detector.counted
     if counted is None or not held.members:
         return None
@@ -74,7 +77,8 @@ def missing_grants(core: Core, now: float) -> str | None:
 
 
 def quarantined(core: Core, now: float) -> list[dict[str, object]]:
-    """Return the nodes that this ring has quarantined, with the evidence and the next attempt."""
+    """Return a status entry for each node that this ring has quarantined, with the evidence and the time until it may
+    try to rejoin."""
     found: list[dict[str, object]] = []
     for nodeid, case in _kept_out(core, now):
         wait_s = max(0.0, case.not_before - now)
@@ -102,7 +106,8 @@ def excluded_by(core: Core, now: float) -> list[NodeId]:
 
 
 def _kept_out(core: Core, now: float) -> list[tuple[NodeId, Case]]:
-    """Return the quarantine cases, omitting nodes that are simply down: those are admitted as soon as they start."""
+    """Return the quarantined nodes to report, each with its quarantine record. Nodes that are simply down are omitted,
+    because they are admitted as soon as they start."""
     if not admission.is_strict(core):
         return []
     return [

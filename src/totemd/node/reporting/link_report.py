@@ -7,11 +7,12 @@ from totemd.node.nodelist.report import RingWarning
 from totemd.totem.detector.blame import Cut
 
 DEAF = "deaf"
-"""Warning kind: the first node cannot receive from the others."""
+"""The kind of the warning that an excluded node (named first) cannot receive packets from the other nodes named."""
 UNHEARD = "unheard"
-"""Warning kind: the others cannot receive from the first node."""
+"""The kind of the warning that packets from an excluded node (named first) do not reach the other nodes named."""
 LATENT = "link"
-"""Warning kind: the first node cannot receive from the others, but all are still members."""
+"""The kind of the warning that a member (named first) cannot receive packets from the other nodes named, although all
+of them are still in the ring."""
 
 LOOK_AT = "check the cables, switches and firewalls between them"
 
@@ -19,8 +20,8 @@ LOOK_AT = "check the cables, switches and firewalls between them"
 def link_warnings(
     me: NodeId, members: Collection[NodeId], cuts: Collection[Cut], *, here: bool
 ) -> Iterator[RingWarning]:
-    """For each node excluded by broken links, warn whom it cannot receive from and who cannot receive from it. `here`
-    is true if this node's ring is the main one."""
+    """Yield warnings for each node that broken links exclude from the ring, naming the nodes that it cannot receive
+    from or send to. `here` is true if this node's ring is the main one, not the excluded side."""
     apart = [cut for cut in cuts if (cut[0] in members) != (cut[1] in members)]
     outside = {nodeid for cut in apart for nodeid in cut if (nodeid in members) != here}
     for nodeid in sorted(outside):

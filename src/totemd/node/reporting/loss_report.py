@@ -10,12 +10,15 @@ Way: TypeAlias = tuple[NodeId, NodeId]
 """A (sender, receiver) pair."""
 
 LOSS: Final = "loss"
-"""Warning kind: the first node loses packets or, if there are only two, the path between them does."""
+"""The kind of the warning about high packet loss. It blames the first node named or, if only two are named, the path
+between them."""
 
 MUCH: Final = 0.1
-"""Loss fraction that triggers a warning. A ring tolerates a tenth of this without noticeable effect."""
+"""The fraction of lost packets that triggers a warning. A ring tolerates a tenth of this loss without noticeable
+effect."""
 SOME: Final = 0.05
-"""Loss fraction from which a path is used to locate the faulty node."""
+"""The smallest fraction of lost packets at which a path between two nodes counts as evidence when locating the faulty
+node."""
 
 LOOK_AT: Final = "check the cable, switch port and interface there (ip -s link)"
 

@@ -42,9 +42,11 @@ class Metric:
     unit: str = ""
     """The unit of measurement; empty for plain counts."""
     by: str = ""
-    """The label name if the metric has several values, which are then a mapping."""
+    """The label name (such as "reason") of a metric with one value per label; empty for a single value. `read` then
+    returns a mapping."""
     key: str = ""
-    """The key in the statistics map. Labelled values are summed there."""
+    """The metric's key in the cmap statistics map; empty if it has none. A metric with several labelled values appears
+    there as their sum."""
     key_type: CmapType = CmapType.U64
 
 

@@ -32,7 +32,8 @@ LINKS_S: Final = 1.0
 LOOK_S: Final = 5.0
 """Interval between checks for warnings."""
 TURN_S: Final = 0.25
-"""Offset between members' checks, so that each has already received the previous member's events."""
+"""Time by which the members stagger their periodic warning checks, so that each has already received the previous
+member's history events and does not repeat them."""
 
 WARNINGS_MAX: Final = 1000
 """Maximum number of other nodes' warnings to remember."""
@@ -59,9 +60,9 @@ class Reporter:
         self._joined: set[NodeId] = set()
         self._cuts: list[tuple[NodeId, NodeId]] = []
         self._quorate = False
-        """The last quorum state that was recorded or did not need recording."""
+        """The quorum state as last known to the history, for detecting a gain or loss of quorum."""
         self._links: dict[tuple[NodeId, int], tuple[Link, bool]] = {}
-        """Links that have changed state, each with whether another link to the same node is up."""
+        """Links whose state change is not in the history yet, each with whether another link to the same node is up."""
         self._down: set[tuple[NodeId, int]] = set()
         """Links recorded as down."""
         self._file_is_refused = False
@@ -80,7 +81,8 @@ class Reporter:
     def _note(
         self, what: str, kind: EventKind, text: str, nodes: Collection[NodeId], details: Mapping[str, object]
     ) -> None:
-        """Record an event about the subject `what`. If the subject flaps, record only its latest state."""
+        """Record a history event, rate-limited per subject (`what` and `nodes`). If the subject changes too often, only
+        its latest state is recorded."""
         at = self.history.unix_time()
 
         def note(times: int) -> None:
@@ -92,7 +94,8 @@ class Reporter:
     # Startup and shutdown
 
     def started(self) -> None:
-        """Record the start, preceded by a crash event if the previous incarnation recorded no stop."""
+        """Record the daemon's start in the history, preceded by a crash event if the previous incarnation recorded no
+        stop."""
         me, last = self._node.nodeid, self.history.last_own()
         before = self.history.last_own(EventKind.STARTED)
         machine = "unknown"
@@ -154,7 +157,8 @@ class Reporter:
         self.history.synchronized()
 
     def _speaks(self) -> bool:
-        """Return whether this member records the events that all members observe."""
+        """Return whether this node is the one member chosen to record ring-wide events, such as membership changes, in
+        the history."""
         membership = self._node.membership
         if membership is None:
             return False
@@ -183,7 +187,7 @@ class Reporter:
         self._note("quorum", EventKind.QUORUM_GAINED if self._quorate else EventKind.QUORUM_LOST, text, (), details)
 
     def pauses(self, nodeid: NodeId, seconds: int) -> None:
-        """Record an announced pause if it is this node's."""
+        """Record in the history that this node has announced a pause. Other nodes record their own pauses."""
         if nodeid == self._node.nodeid:
             text = f"node {nodeid} announced a pause of up to {seconds} s"
             self._note("pause", EventKind.PAUSE, text, (nodeid,), {"seconds": seconds})
@@ -245,8 +249,8 @@ class Reporter:
     # The host
 
     def stalled(self, seconds: float, what: str, pressure: Mapping[str, float]) -> None:
-        """Record a stall. `what` completes the sentence "the daemon ...", and `pressure` gives the percentage of that
-        time for which the host was short of each resource."""
+        """Record in the history that the daemon was stalled. `what` completes the sentence "the daemon ...", and
+        `pressure` gives the percentage of that time for which the host was short of each resource."""
         me = self._node.nodeid
         text = f"the daemon of node {me} {what} for {seconds:.1f} s"
         details = {"seconds": round(seconds, 3), "what": what, "pressure": pressure}
@@ -272,7 +276,8 @@ class Reporter:
     # Warnings
 
     def push(self, event: object) -> None:
-        """Track which node has recorded which warning."""
+        """Receive a history event, and remember which node has recorded which warning so that this node does not record
+        it a second time."""
         if isinstance(event, HistoryEvent) and event.kind in (EventKind.WARNING, EventKind.WARNING_OVER):
             key = _key(str(event.details.get("warning")), event.nodes, str(event.details.get("text")))
             if event.kind == EventKind.WARNING and len(self._known_warnings) < WARNINGS_MAX:
@@ -307,7 +312,8 @@ class Reporter:
 
 
 def _all_warnings(node: "Node") -> Iterator[RingWarning]:
-    """Yield the `status` warnings (except for links, which have their own events) and this node's exclusions."""
+    """Yield the warnings to record in the history: those of `status`, and the reasons why this node is rejected or
+    excluded. Links that are down are omitted, because they have their own events."""
     yield from (warning for warning in status.warnings(node) if warning.kind != LINK_DOWN)
     members = () if node.membership is None else node.membership.members
     for refusal in status.refusals(node, members):
@@ -320,5 +326,6 @@ def _all_warnings(node: "Node") -> Iterator[RingWarning]:
 
 
 def _key(kind: str, nodes: tuple[NodeId, ...], text: str) -> object:
-    """Return a warning's identity across nodes. The text may depend on the node that reports it."""
+    """Return a key that identifies the same warning on all nodes. It uses the text only if the warning names no nodes,
+    because the text may depend on the reporting node."""
     return (kind, tuple(sorted(nodes))) if nodes else (kind, text)

@@ -28,14 +28,15 @@ _UNMEASURED: Final = (
 
 
 class MetricsSource:
-    """Source of the metrics whose keys have a given prefix."""
+    """Provides the node's metrics under one key prefix to the cmap statistics map."""
 
     def __init__(self, node: "Node", prefix: str) -> None:
         self._node = node
         self._metrics = {metric.key: metric for metric in METRICS if metric.key.startswith(prefix)}
         self._names = sorted([*self._metrics, *(key for key in _UNMEASURED if key.startswith(prefix))])
         self._before: dict[str, int] = {}
-        """The counter values at the last clear, which does not affect `totemctl stats`."""
+        """The counter values when the statistics map was last cleared, which are subtracted on each read. Clearing thus
+        does not affect `totemctl stats`."""
 
     def names(self) -> Iterable[str]:
         return self._names

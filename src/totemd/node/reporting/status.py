@@ -67,7 +67,7 @@ def status(node: "Node") -> dict[str, object]:
 
 
 def _lease_blocks_quorum(node: "Node") -> str | None:
-    """Say why there is no quorum if the members' votes would suffice without the lease."""
+    """Return an explanation if only missing quorum lease grants keep this node from having quorum; otherwise None."""
     if node.votequorum is None or node.quorum.get_quorate() or not node.votequorum.electorate.quorate:
         return None
     return detector_report.missing_grants(node.ring.core, node.now)
@@ -114,7 +114,8 @@ def refusals(node: "Node", members: tuple[int, ...]) -> list[dict[str, object]]:
 
 
 def _configuration(configuration: Configuration) -> dict[str, object]:
-    """Describe the active configuration. `cluster_id` is None unless managed; `sealed` is None unless protected."""
+    """Return the status fields that describe the active configuration. `cluster_id` is None in an unmanaged cluster,
+    and `sealed` is None if packets are neither encrypted nor authenticated."""
     transport = configuration.transport
     return {
         "file": configuration.file,
@@ -135,7 +136,8 @@ def _configuration(configuration: Configuration) -> dict[str, object]:
 
 
 def _protection(configuration: Configuration) -> str | None:
-    """Return the algorithms that authenticate packets and, unless there is only a hash, encrypt them."""
+    """Return the names of the algorithms that authenticate and encrypt packets, for `status`; None if packets are
+    unprotected."""
     if configuration.seal is not None:
         return configuration.seal.suite
     knet = configuration.transport.knet

@@ -6,7 +6,8 @@ from totemd.ids import NodeId
 from totemd.node.nodelist.report import RingWarning
 
 SILENCE = "silence"
-"""The kind of the warning. Its nodes are those with the longest timeout."""
+"""The kind of the warning about members with different failure timeouts. The warning names the nodes with the longest
+timeout."""
 
 
 def silence_warnings(silences: Mapping[NodeId, float]) -> Iterator[RingWarning]:
