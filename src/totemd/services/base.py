@@ -57,7 +57,8 @@ class Host(Protocol):
 
     @property
     def between_rings(self) -> bool:
-        """Whether a message multicast now may be delivered in a different membership from the last one."""
+        """Whether the ring is re-forming or synchronizing, so that a message multicast now may be delivered in a
+        different membership from the last one."""
 
     def multicast(self, message: bytes, *, safe: bool = False) -> bool:
         """Queue a service message, including its 16-byte header, for ordering. Return False if the queue is full."""
@@ -140,7 +141,7 @@ class Service(Protocol):
 
 
 class ServiceMaker(Protocol):
-    """The class of a service whose constructor takes only its host."""
+    """A service class that the node can instantiate by passing only a `Host`."""
 
     @property
     def name(self) -> str: ...

@@ -38,11 +38,12 @@ ReloadDone: TypeAlias = Callable[[str | None], None]
 """Called with None when the new configuration is in effect on this node, else with the error's text."""
 
 ShutdownDone: TypeAlias = Callable[[Code], None]
-"""Called with OK if the node is shutting down, or with BUSY if a voter objects."""
+"""Callback for the result of a shutdown request: OK if the node is shutting down, or BUSY if a client objects."""
 
 
 class ShutdownKind(IntEnum):
-    """How far trackers can veto a shutdown; numbered as in corosync_cfg_try_shutdown(3)."""
+    """The kind of a shutdown request, which determines whether clients can veto it; numbered as in
+    corosync_cfg_try_shutdown(3)."""
 
     REQUEST = 0
     REGARDLESS = 1
@@ -67,7 +68,8 @@ class _Vote:
         self.caller = caller
         self.done = done
         self.answers: dict[int, bool | None] = {}
-        """Replies by the voter's identity; None until it replies. Disconnected voters keep their entry."""
+        """Whether each asked client agrees to the shutdown, by the `id` of its listener; None until it replies.
+        Disconnected clients keep their entry."""
 
     def ask(self, voter: Listener) -> None:
         self.answers[id(voter)] = None
@@ -81,7 +83,8 @@ class _Vote:
 
 
 class Cfg:
-    """Service 1.
+    """The cfg service (id 1): reports link status, kills nodes, shuts down with the clients' consent, and reloads the
+    configuration.
 
     The node calls `retry_pending` whenever the send queue has room again and when synchronization has completed.
     """
@@ -112,7 +115,7 @@ class Cfg:
         self.on_crypto_reconfig: Callable[[NodeId, wire.CryptoReconfig], None] = _nobody
         """Callback for the members' rekeying messages, in total order."""
         self._reload_callers: dict[int, ReloadDone] = {}
-        """Callbacks for this node's undelivered reload requests, by cookie."""
+        """Callbacks for this node's reload requests that the ring has not delivered yet, by request id (cookie)."""
         self._reloading: list[ReloadDone] | None = None
         """Callbacks for the running reload; None if none is running."""
         self._reload_again: list[ReloadDone] | None = None
@@ -218,7 +221,7 @@ class Cfg:
         self._reload_callers[self._ask_for_reload()] = done
 
     def reload_everywhere(self, done: OutcomeDone) -> None:
-        """Like `reload`, but `done` gets the results of all members."""
+        """Reload the configuration file on every node, and call `done` with the results of all members."""
         cookie = self._ask_for_reload()
         self.rounds.begin(cookie, done)
         self._reload_callers[cookie] = lambda error: self.rounds.ended_here(cookie, error)
@@ -359,7 +362,8 @@ class Cfg:
             self._cmap.publish(key, CmapEntry(CmapType.U8, flag))
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Pass the new membership to the reload rounds."""
+        """Pass the new membership on, so that cluster-wide reloads stop waiting for results from nodes that have
+        left."""
         self.rounds.members_changed(change.members)
 
 

@@ -35,7 +35,8 @@ class Function(IntEnum):
 
 
 class LinkTrials:
-    """Service 34. `trial` is the running trial, and `heard` holds the members' results."""
+    """The "trials" service (id 34), which tests a new network between all members before it is configured. `trial` is
+    the running test, and `heard` holds the members' results."""
 
     service_id: ClassVar[int] = ServiceId.TRIALS
     name: ClassVar[str] = "trials"
@@ -47,20 +48,20 @@ class LinkTrials:
         self.trial: Trial | None = None
         self.heard: dict[NodeId, Heard] = {}
         self.on_change: Callable[[Trial | None], None] = _ignore
-        """Called when a trial begins, and with None when it ends."""
+        """Callback that gets the network test when one begins, and None when it ends."""
 
     def begin(self, trial: Trial) -> None:
-        """Start a trial on all members, unless another one is running."""
+        """Start a test of a new network on all members, unless another test is running."""
         self._send(Function.BEGIN, [trial.ident, trial.number, dict(trial.addresses)])
 
     def tell(self, trial: Trial, heard: Heard) -> None:
-        """Multicast which nodes this member has received from."""
+        """Multicast this member's result of the network test: the nodes from which it has received packets."""
         self._send(
             Function.HEARD, [trial.ident, sorted(heard.alone), sorted(heard.to_all), heard.problem[:PROBLEM_MAX]]
         )
 
     def end(self, trial: Trial) -> None:
-        """End the trial on all members."""
+        """End the network test on all members."""
         self._send(Function.END, [trial.ident])
 
     def membership_changed(self, change: RingMembership) -> None:

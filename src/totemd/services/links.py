@@ -45,7 +45,7 @@ class LinkStatus:
 
 
 class Network(Protocol):
-    """The transport as clients see it."""
+    """The interface through which the cfg service reads node addresses and link status from the transport."""
 
     def addresses(self, nodeid: NodeId) -> tuple[str, ...]:
         """Return a node's numeric addresses, one per link; empty if it is not listed."""
@@ -89,7 +89,8 @@ class Ring(Protocol):
 
 
 class OneLink:
-    """The network of udp and udpu, in which exactly the ring's members count as reachable."""
+    """Link status for the single-link transports udp and udpu, where a node counts as reachable exactly if it is a ring
+    member."""
 
     def __init__(self, ring: Ring) -> None:
         self._ring = ring

@@ -15,7 +15,8 @@ PAUSE_MAX_S: Final = 60
 
 LOOK_S: Final = 0.02
 LOOKS: Final = 150
-"""How many times the announcing node checks whether the leases cover its pause, before it replies anyway."""
+"""How many times a node that announces a pause checks whether its quorum lease has been extended to cover the pause,
+before it replies to the client anyway."""
 
 PAUSE_FUNCTION: Final = 2
 _SECONDS: Final = Struct("<H")
@@ -32,7 +33,7 @@ class SilentRing(Protocol):
         """Extend the failure timeout for a node that has announced a pause of `seconds`."""
 
     def pause_is_granted(self) -> bool:
-        """Return whether the leases cover the pause that this node has announced."""
+        """Return whether the quorum leases have been extended to cover the pause that this node has announced."""
 
 
 class Pauses:
@@ -41,7 +42,8 @@ class Pauses:
     def __init__(
         self, host: Host, ring: SilentRing, announced: Callable[[NodeId, int], None] = lambda nodeid, seconds: None
     ) -> None:
-        """Set up the state. `announced` is called with each pausing node and the pause's length."""
+        """Set up pause handling. The callback `announced` gets the id of each node that announces a pause, and the
+        pause's length in seconds."""
         self._announced = announced
         self._host = host
         self._ring = ring
@@ -49,9 +51,11 @@ class Pauses:
         self._granting: list[Callable[[], None]] = []
 
     def announce(self, seconds: int, done: Callable[[], None]) -> None:
-        """Make the others wait for this node for `seconds`, counted from the call of `done`, when all members know.
+        """Announce that this node will stall for up to `seconds`, so that the other members wait instead of declaring
+        it failed.
 
-        ServiceError: NOT_SUPPORTED (not all members support pauses), TRY_AGAIN.
+        `done` is called when all members know, and the time counts from then. ServiceError: NOT_SUPPORTED (not all
+        members support pauses), TRY_AGAIN.
         """
         if not self._ring.notices_silence:
             text = (

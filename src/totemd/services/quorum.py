@@ -14,14 +14,14 @@ from totemd.services.base import Host, Listener, ServiceId
 from totemd.totem.api import RingMembership
 
 TYPE_FREE: Final = 0
-"""No provider: always quorate."""
+"""The quorum type of a cluster without a quorum provider, which is always quorate."""
 TYPE_SET: Final = 1
-"""A provider decides."""
+"""The quorum type of a cluster in which a quorum provider (votequorum) decides on quorum."""
 
 MODEL_NOTIFICATION: Final = 0
-"""A listener of this model gets `QuorumNotification` only."""
+"""The tracking model in which a listener gets only quorum events (`QuorumNotification`)."""
 MODEL_MEMBERSHIP: Final = 1
-"""A listener of this model gets `MembershipChanged` too."""
+"""The tracking model in which a listener gets membership events (`MembershipChanged`) as well as quorum events."""
 
 
 @record
@@ -56,7 +56,8 @@ class QuorumNotification:
 
 
 class Quorum:
-    """Service 3. Pass `provider_changed` to the provider as its callback."""
+    """The quorum service (id 3), which reports membership and quorum state to clients. The quorum provider must call
+    `provider_changed` with its results."""
 
     service_id: ClassVar[int] = ServiceId.QUORUM
     name: ClassVar[str] = "quorum"
@@ -73,7 +74,8 @@ class Quorum:
 
     @property
     def membership(self) -> MembershipChanged:
-        """The configuration activated last, with nobody joined or left; NO_RING before the first."""
+        """The last synchronized ring and its members, with empty `joined` and `left`. The ring is NO_RING before the
+        first synchronization."""
         return MembershipChanged(self._membership.ring, self._membership.members, (), ())
 
     @property
@@ -90,7 +92,8 @@ class Quorum:
         return TYPE_SET if self._has_provider else TYPE_FREE
 
     def track_start(self, listener: Listener, model: int, *, current: bool, changes: bool) -> None:
-        """Push the current state (`current`) and register for changes (`changes`).
+        """Subscribe a listener to quorum events: send it the current state if `current` is set, and later changes if
+        `changes` is set.
 
         ServiceError: EXIST if the listener is already registered, whatever the flags (the current state is still
         pushed); INVALID_PARAM for an unknown model.
@@ -150,7 +153,8 @@ class Quorum:
                 listener.push(self._next)
 
     def sync_abort(self) -> None:
-        """Do nothing: the next round compares with the last activated membership."""
+        """Do nothing when synchronization is aborted: the next one compares with the last membership that was fully
+        synchronized."""
 
     def _notification(self) -> QuorumNotification:
         return QuorumNotification(self._quorate, self._view.ring, self._view.members)

@@ -19,7 +19,7 @@ class QuarantiningRing(Protocol):
         """Return whether the ring has quarantined the node."""
 
     def readmit(self, nodeid: NodeId, now: float) -> None:
-        """End the node's quarantine wait."""
+        """End the waiting time of a quarantined node, so that it may try to rejoin now."""
 
 
 class Readmissions:
@@ -38,7 +38,7 @@ class Readmissions:
             raise ServiceError(Code.TRY_AGAIN, "the ring is synchronizing, or the send queue is full")
 
     def receive(self, sender: NodeId, message: bytes) -> None:
-        """Handle a member's request."""
+        """Handle a member's readmission message by ending the waiting time of the quarantined node that it names."""
         if len(message) < SERVICE_HEADER_SIZE + _NODEID.size:
             raise BadPacket("readmission truncated", f"{len(message)} bytes")
         (nodeid,) = _NODEID.unpack_from(message, SERVICE_HEADER_SIZE)

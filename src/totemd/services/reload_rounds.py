@@ -24,7 +24,7 @@ class ReloadOutcome:
     refused: tuple[tuple[NodeId, str], ...]
     """The other nodes that rejected their files, with the reasons."""
     silent: tuple[NodeId, ...]
-    """The nodes with an unknown result: they timed out, left, or do not support reporting it."""
+    """The members whose reload result is unknown: they timed out, left, or do not support reporting it."""
 
 
 OutcomeDone: TypeAlias = Callable[[ReloadOutcome], None]
@@ -46,7 +46,8 @@ class ReloadRounds:
     """Collects the results of this node's reload requests, and reports its results for other nodes' requests."""
 
     def __init__(self, host: Host, tells: Callable[[NodeId], bool]) -> None:
-        """Set up the state. `tells` returns whether a member supports the result message."""
+        """Set up the collection of reload results. `tells` returns whether a member supports the message that reports
+        them."""
         self._host = host
         self._tells = tells
         self._members: tuple[NodeId, ...] = ()
@@ -58,7 +59,8 @@ class ReloadRounds:
         self._rounds[cookie] = _Round(done)
 
     def ordered(self, cookie: int) -> None:
-        """Start waiting for the current members' results, now that the request has been delivered."""
+        """Start waiting for the members' results of the reload request with the id `cookie`, now that the ring has
+        delivered it."""
         wanted = self._rounds.get(cookie)
         if wanted is None:
             return
@@ -68,7 +70,7 @@ class ReloadRounds:
         self._host.set_timer(f"{_TIMER}{cookie}", PATIENCE_S, lambda: self._give_up(cookie))
 
     def ended_here(self, cookie: int, error: str | None) -> None:
-        """Record this node's own result."""
+        """Record this node's own result for the reload request with the id `cookie`. `error` is None on success."""
         wanted = self._rounds.get(cookie)
         if wanted is not None:
             wanted.ended_here, wanted.error = True, error
@@ -97,7 +99,7 @@ class ReloadRounds:
             self._look(result.cookie, wanted)
 
     def members_changed(self, members: tuple[NodeId, ...]) -> None:
-        """Stop waiting for nodes that have left."""
+        """Stop waiting for reload results from nodes that have left the ring."""
         self._members = members
         for cookie, wanted in list(self._rounds.items()):
             gone = wanted.waits_for.difference(members)

@@ -27,7 +27,7 @@ class Transfer:
     """
 
     def __init__(self, host: Host, service_id: int, function: int, received: Callable[[bytes], None]) -> None:
-        """Set up the state. `received` is called with the expected data when it is complete."""
+        """Set up state transfer for a service. `received` is called with the data once all its chunks have arrived."""
         self._host = host
         self._service_id = service_id
         self._function = function
@@ -42,7 +42,7 @@ class Transfer:
 
     @staticmethod
     def digest(contents: bytes) -> bytes:
-        """Return the digest that identifies `contents` to `expect`."""
+        """Return the SHA-256 digest of `contents`, by which receivers identify the data that they wait for."""
         return sha256(contents).digest()
 
     @property

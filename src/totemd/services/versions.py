@@ -28,7 +28,8 @@ class Versions:
         return self._own if nodeid == self._host.nodeid else self._known.get(nodeid)
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Forget nodes that left. A restarted node is never in the transitional membership, however fast it was."""
+        """Forget the versions of nodes that left, and schedule this node's announcement for the new ring. A restarted
+        node is always forgotten, because it is never in the transitional membership."""
         self._known = {nodeid: version for nodeid, version in self._known.items() if nodeid in change.members}
         self._unsent = change.kind is MembershipKind.REGULAR and len(change.members) > 1
 

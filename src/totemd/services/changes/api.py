@@ -12,7 +12,7 @@ from totemd.totem.causes import Cause
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """The result of a request.
+    """The result of a request to change or check the replicated configuration.
 
     `reasons` has each rejecting node's reason or, for an accepted change, why a node has not stored it yet. `why` is a
     human-readable reason that is not specific to one node.
@@ -24,7 +24,8 @@ class Outcome:
     reasons: Mapping[NodeId, str] = field(default_factory=dict)
     why: str = ""
     undecided: bool = False
-    """Whether the change may still be committed. The history will show the result."""
+    """Whether the outcome is unknown: the change was not reported as accepted, but may still be committed. The
+    configuration history will show the result."""
     quorate: bool = True
     """False if the request was rejected for lack of quorum."""
     again: bool = False
@@ -35,13 +36,16 @@ OutcomeDone: TypeAlias = Callable[[Outcome], None]
 
 
 class Environment(Protocol):
-    """The node's interface for the service. No method calls back into the service before it returns."""
+    """The operations that the replicated configuration service needs from its node. No method calls back into the
+    service before it returns."""
 
     def check(self, ident: bytes, text: str) -> None:
-        """Parse the text as this node's configuration; the result goes to `configuration_checked` of the service."""
+        """Parse `text` as this node's configuration. The result is passed later to the service's
+        `configuration_checked`, with the request id `ident`."""
 
     def store(self, name: str, data: bytes, ident: bytes) -> None:
-        """Write a state file, in order; `ReplicatedConfiguration.change_stored` is called when it is durable."""
+        """Write a state file, after all earlier writes. `ReplicatedConfiguration.change_stored` is called with the
+        write's id, `ident`, when the data is durable."""
 
     def write(self, text: str, key_ring: bytes | None) -> None:
         """Write the configuration file, and the key file if `key_ring` is given."""
@@ -59,13 +63,13 @@ class Environment(Protocol):
         """Force a new ring to form."""
 
     def taken_out(self) -> None:
-        """Give up quorum at once: this node is no longer in the cluster."""
+        """Give up quorum at once, because this node has been removed from the cluster."""
 
     def quorate(self) -> bool:
         """Return whether this node's partition has quorum."""
 
     def obstacle(self) -> str:
-        """Return why this partition must not decide on changes now, or "" if it may.
+        """Return why this partition must not commit configuration changes now, or "" if it may.
 
         It must not if it has no quorum, or has quorum only through a quorum device.
         """
@@ -80,7 +84,8 @@ class Environment(Protocol):
         """Return whether this node already encrypts with the key ring's sending key, or does not encrypt at all."""
 
     def accept_keys(self, key_ring: bytes) -> None:
-        """Also accept packets encrypted with this key ring."""
+        """Accept packets encrypted with the new key in `key_ring`, in addition to those encrypted with the current
+        keys."""
 
     def switch_keys(self, key_ring: bytes) -> None:
         """Encrypt with this key ring from now on. The old keys are accepted for a while longer."""

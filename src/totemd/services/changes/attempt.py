@@ -9,7 +9,8 @@ from totemd.ids import NodeId
 from totemd.managed.change import Change
 
 PATIENCE_S: Final = 10.0
-"""Timeout for the members' replies, after which a change is rejected unless it is firm."""
+"""Timeout for the members' replies to a proposed configuration change. The change is then rejected, unless an earlier
+ring may already have committed it."""
 
 SLOW_S: Final = 5.0
 """A member whose disk has not completed the write within this time reports that it cannot store the change."""
@@ -17,11 +18,11 @@ SLOW_S: Final = 5.0
 
 @dataclass(slots=True, eq=False)
 class Attempt:
-    """One attempt to decide on a change.
+    """One round of voting on a proposed configuration change.
 
-    If `change` is None, the attempt decides that no change follows, after the attempt for `refused` failed. `firm`
-    means that the change may already have been decided. `voters` are the nodes that must make it durable: the ring's
-    members, except those `unable` to store it.
+    If `change` is None, the members are agreeing to keep the current version, after the vote on the change `refused`
+    failed. `firm` means that an earlier ring may already have committed the change. `voters` are the nodes that must
+    store it on disk: the ring's members, except those `unable` to.
     """
 
     number: int
@@ -32,20 +33,22 @@ class Attempt:
     refused: Change | None = None
     why: str = ""
     reasons: dict[NodeId, str] = field(default_factory=dict)
-    """The rejecting nodes' reasons: for `change`, or from the failed attempt before this one."""
+    """Each rejecting node's reason for rejecting the change. When the members agree to keep the current version, these
+    come from the failed vote before."""
     unable: dict[NodeId, str] = field(default_factory=dict)
     forgettable: bool = False
-    """For a no-change attempt: too few nodes store the rejection, so the change could return in another ring if a node
-    outside this ring, or a member's disk, still has it."""
+    """Whether too few nodes can store the rejection of a change for it to be final. The change could then come back in
+    another ring, if a node outside this ring, or a member's disk, still has it."""
     remembered: bool = False
-    """Whether a member's disk may hold the change."""
+    """Whether a member that reported a failed or slow write may nevertheless have the proposed change on its disk."""
     storing_since: float = inf
     """When this node started writing the attempt to disk; inf if no write is pending."""
     prepared: set[NodeId] = field(default_factory=set)
     answered: bool = False
-    """Whether this node has replied, or is about to."""
+    """Whether this node has sent its vote on the change, or is about to."""
     configuration: Configuration | None = None
-    """The change's configuration as parsed on this node; also None if this node is no longer listed."""
+    """The proposed configuration as parsed on this node; None before it is parsed, or if it no longer lists this
+    node."""
     key_ring: bytes | None = None
     decision_sent: bool = False
 

@@ -24,7 +24,8 @@ NOT_STORED: Final = "it cannot be stored"
 
 
 class Attempts:
-    """This node's role in the current attempt: as a voter and, if it has the lowest id, as the coordinator."""
+    """Takes part in the vote on a configuration change: as a voter and, on the member with the lowest id, as the
+    coordinator."""
 
     def __init__(
         self, host: Host, environment: Environment, store: ChangeStore, send: Callable[[ChangesMessage], None]
@@ -40,18 +41,24 @@ class Attempts:
         self._spares = False
 
     def enter(self, ring: RingId, members: tuple[NodeId, ...]) -> None:
-        """Reset for a new ring. Synchronization recovers any attempt that the previous ring left open."""
+        """Discard the current vote on a change when a new ring forms. Synchronization recovers any change that the
+        previous ring left undecided."""
         self._ring, self._members = ring, members
         self._number = 0
         self._spares = False
         self.current = None
 
     def synchronized(self, *, spares: bool) -> None:
-        """Record whether all members support deciding without a member that cannot store changes (`spares`)."""
+        """Record, after synchronization, whether all members support committing a change without a member that cannot
+        store it (`spares`)."""
         self._spares = spares
 
     def open(self, change: Change, *, firm: bool, objection: str) -> None:
-        """Start an attempt for a proposal. A non-empty `objection` rejects it without a check, unless it is firm."""
+        """Start the vote on a proposed configuration change.
+
+        With a non-empty `objection`, this node rejects the change without checking it, unless an earlier ring may
+        already have committed it (`firm`).
+        """
         self._number += 1
         self.current = Attempt(self._number, change, firm, self._host.now + PATIENCE_S, self._members)
         if objection and not firm:
@@ -60,7 +67,8 @@ class Attempts:
             self._prepare(self.current, change)
 
     def pending(self) -> dict[str, object] | None:
-        """Return the progress of the current attempt; None if there is none."""
+        """Return the change being voted on and each member's progress, for status output; None if no vote is
+        running."""
         attempt = self.current
         if attempt is None:
             return None
@@ -80,7 +88,7 @@ class Attempts:
     # messages in the total order
 
     def prepared(self, sender: NodeId, message: Prepared) -> None:
-        """Record that a member has made the attempt durable."""
+        """Record a member's PREPARED message: it agrees to the current proposal and has stored that on disk."""
         if self.current is not None and self.current.number == message.number:
             self.current.prepared.add(sender)
 
@@ -90,7 +98,8 @@ class Attempts:
             self.current.reasons[sender] = clipped(message.reason) or "no reason given"
 
     def withdrawn(self, sender: NodeId, message: Withdraw) -> None:
-        """Handle the coordinator's withdrawal of the change by starting a no-change attempt."""
+        """Handle the coordinator's withdrawal of a proposed change: start a new vote, in which the members agree to
+        keep the current version."""
         attempt = self.current
         if attempt is None or attempt.number != message.number or sender != self._members[0]:
             return
@@ -105,10 +114,10 @@ class Attempts:
         self._accept(self.current)
 
     def unable(self, sender: NodeId, message: Unable) -> None:
-        """Handle a member that cannot store the attempt.
+        """Handle a member's report that it cannot write the current proposal to disk.
 
-        The others continue without it if they are enough to remember the decision. They restart the attempt, so that
-        the record each of them stores has the correct voters.
+        The other members continue without it if they are enough to remember the decision. They restart the vote, so
+        that the record each of them stores has the correct voters.
         """
         attempt = self.current
         if attempt is None or attempt.number != message.number or sender not in attempt.voters:
@@ -162,7 +171,8 @@ class Attempts:
             self._prepare(self.current, self.current.change)
 
     def committed(self, sender: NodeId, message: Commit) -> Attempt | None:
-        """Handle the coordinator's COMMIT and return the finished attempt. Raise BadPacket if not all have prepared."""
+        """Handle the coordinator's COMMIT and return the finished vote; None if the message does not apply to the
+        current one. Raise BadPacket if not all voters have sent PREPARED."""
         attempt = self.current
         if attempt is None or attempt.number != message.number or sender != self._members[0]:
             return None
@@ -249,13 +259,15 @@ class Attempts:
             self._accept(attempt)
 
     def objection(self, meaning: Configuration, members: tuple[NodeId, ...]) -> str:
-        """Return why `meaning` cannot be activated here; "" if it can. Empty `members` skips the vote check."""
+        """Return why this node cannot activate the parsed configuration `meaning`; "" if it can. If `members` is empty,
+        changes to the quorum votes are not checked."""
         objections = [*self._environment.objections(meaning)]
         votes = problem(self._environment.configuration(), meaning, members) if members else None
         return clipped("; ".join([*objections, votes] if votes else objections))
 
     def decide(self) -> None:
-        """Report a slow local disk and, on the coordinator, commit or withdraw the attempt when that is due."""
+        """Advance the vote on a change. On the coordinator, send COMMIT once all voters have prepared, or WITHDRAW
+        after a rejection or timeout. On any member, report a local disk write that takes too long."""
         attempt = self.current
         if attempt is not None and self._spares and self._host.now >= attempt.storing_since + SLOW_S:
             attempt.storing_since = inf

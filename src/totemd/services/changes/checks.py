@@ -43,7 +43,8 @@ class Checks:
         return bool(self._asked)
 
     def ask(self, text: str, done: OutcomeDone) -> None:
-        """Ask all members to check `text`."""
+        """Start a dry run: ask all members whether they would accept the configuration `text`, and pass the result to
+        `done`."""
         if len(text.encode()) > TEXT_MAX_BYTES:
             done(Outcome(False, why=f"the text has more than {TEXT_MAX_BYTES} bytes"))
         elif self._ring is None or self._host.sync_in_progress:
@@ -64,7 +65,7 @@ class Checks:
             done(Outcome(False, why="the membership changed meanwhile; try again", again=True))
 
     def asked(self, message: Check) -> None:
-        """Check a member's text and multicast the result."""
+        """Check the configuration text of a member's dry run, and multicast whether this node would accept it."""
         try:
             if len(message.data) > TEXT_MAX_BYTES:
                 raise BadPacket("changes text too long", f"{len(message.data)} bytes")

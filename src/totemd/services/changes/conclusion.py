@@ -10,7 +10,8 @@ from totemd.wire.changes import FLAG_CONFIRMED, FLAG_FIRM, FLAG_REVERTED, FLAG_S
 
 @record
 class Conclusion:
-    """The version that all members have after the round, and the change that remains to be decided."""
+    """The result of comparing the members' states during synchronization: the configuration version that all will use,
+    and any change that remains undecided."""
 
     version: int
     ident: bytes
@@ -18,24 +19,27 @@ class Conclusion:
     reverted: bool
     highest: int
     holder: NodeId
-    """The lowest member that has the complete state. It sends that to the members in `lacking`."""
+    """The member with the lowest id among those that have the winning configuration version. It sends that version to
+    the members in `lacking`."""
     lacking: frozenset[NodeId]
     doubtful: bytes | None
-    """The id of the in-doubt change, if any: it may have been decided, and must be decided again."""
+    """The id of a change that an earlier ring left undecided and that must be voted on again; None if there is none."""
     doubtful_holders: tuple[NodeId, ...]
     firm: bool
-    """Whether the in-doubt change really may have been decided. If not, it can still be rejected."""
+    """Whether an earlier ring may already have committed the undecided change. If not, the change can still be
+    rejected."""
     conflict: bool
     """Whether members have different contents for one version, because an option or operator allowed split brain."""
     spares: bool
-    """Whether all members support deciding without a member that cannot store a change."""
+    """Whether all members support committing a change without a member that cannot write it to disk."""
 
 
 def conclude(states: dict[NodeId, State]) -> Conclusion:
-    """Derive the conclusion from all members' states.
+    """Determine from all members' states which configuration version the ring uses, and which change is still
+    undecided.
 
     The latest committed version wins, and a confirmed one beats a reverted one. The change that was last accepted as
-    its successor is in doubt.
+    its successor is undecided (in doubt).
     """
     latest = max(state.version for state in states.values())
     of_latest = {nodeid: state for nodeid, state in states.items() if state.version == latest}
@@ -68,9 +72,11 @@ def _votes(states: dict[NodeId, State], ident: bytes) -> int:
 
 
 def _in_doubt(states: dict[NodeId, State]) -> tuple[bytes | None, tuple[NodeId, ...], bool]:
-    """Return the last accepted change, the nodes that have it, and whether it may have been decided.
+    """Return the id of the last accepted but uncommitted change, the nodes that have it, and whether it may have been
+    committed elsewhere.
 
-    It may have been if every present voter of that attempt accepted it, or if it was already firm then.
+    It may have been if all present nodes that voted on it accepted it, or if it was already marked as possibly
+    committed (firm) in that vote.
     """
     accepted = {nodeid: state for nodeid, state in states.items() if state.accepted_seq}
     if not accepted:

@@ -25,14 +25,15 @@ ROLLBACK_AGAIN_S: Final = 10.0
 
 
 class Confirmation:
-    """Monitors a version that is not confirmed yet."""
+    """Confirms a newly committed configuration version once a quorate ring works with it, or reverts it if quorum stays
+    lost."""
 
     def __init__(self, host: Host, environment: Environment, store: ChangeStore) -> None:
         self._host = host
         self._environment = environment
         self._store = store
         self._since = inf
-        """The time since which this ring has run with this version."""
+        """The time since which the current ring has run with the current configuration version."""
         self._alone_since: float | None = None
         self._told = False
         self._must = False
@@ -49,7 +50,9 @@ class Confirmation:
         self._alone_since = None
 
     def look(self, ring: RingId | None, members: tuple[NodeId, ...], *, idle: bool) -> list[ChangesMessage]:
-        """Return the CONFIRM or REVERT message that is due, if this node is the lowest member."""
+        """Return the messages to multicast now for an unconfirmed configuration version: CONFIRM if the ring has had
+        quorum long enough, or REVERT if it has lacked quorum too long. Only the member with the lowest id sends them.
+        """
         store, now = self._store, self._host.now
         ledger = store.ledger
         if ledger.confirmed or ledger.reverted:
@@ -79,13 +82,14 @@ class Confirmation:
         )
 
     def ring_begins(self) -> None:
-        """Revert now if that is due and was not possible in a ring. Called before the members exchange states."""
+        """Revert to the previous configuration version at the start of synchronization, if a revert is due and could
+        not be done within the previous ring. Called before the members exchange their states."""
         if self._is_due or self._must:
             self._must = False
             self._revert()
 
     def decided(self, message: Confirm | Revert) -> None:
-        """Handle a CONFIRM or REVERT, in total order."""
+        """Confirm or revert the current configuration version when the ring delivers a CONFIRM or REVERT message."""
         ledger = self._store.ledger
         self._told = False
         if ledger.confirmed or ledger.reverted or message.ident != ledger.current.ident:
@@ -101,7 +105,8 @@ class Confirmation:
             self._environment.form_ring(Cause(CauseKind.VERSION_REVERTED, (), (message.version,)))
 
     def rollback(self, members: tuple[NodeId, ...], version: int) -> Change | None:
-        """Return the change that commits a revert as a new version, if this node should propose it now."""
+        """Return a change that makes a revert permanent by committing the previous text as a new version; None if this
+        node should not propose it now."""
         ledger, now = self._store.ledger, self._host.now
         if not self._leads(members) or self._environment.obstacle() or now < self._rolled_back_at + ROLLBACK_AGAIN_S:
             return None

@@ -35,10 +35,12 @@ _U64_MAX: Final = 2**64 - 1
 
 @record
 class Accepted:
-    """The successor of the committed version that this node has durably accepted: a change, or None for no change.
+    """This node's stored vote on what follows the committed configuration version: a change, or None to keep that
+    version.
 
-    `seq` (the ring) and `number` (the attempt in that ring) order acceptances. `members` are the attempt's voters.
-    `firm` means that an earlier ring may already have decided the change, so it can no longer be rejected.
+    `seq` (the ring number) and `number` (the vote within that ring) order these records. `members` are the nodes that
+    took part in the vote. `firm` means that an earlier ring may already have committed the change, so it can no longer
+    be rejected.
     """
 
     seq: int
@@ -50,7 +52,8 @@ class Accepted:
 
 @record
 class Ledger:
-    """The durable state.
+    """A node's on-disk record of the current and previous configuration versions, and of any change accepted as the
+    next.
 
     `previous` was active before `current` (None if unknown). `confirmed` means that a quorate ring has worked with
     `current`. `reverted` means that this node has gone back to `previous` until there is quorum.
@@ -74,7 +77,7 @@ class Ledger:
         return Ledger(change, previous, confirmed=False, highest=max(self.highest, change.version))
 
     def handed_over(self) -> "Ledger":
-        """Return the part of the ledger that another node needs."""
+        """Return a copy of the ledger to send to another node, without this node's own vote on the next change."""
         return replace(self, accepted=None)
 
     def encode(self) -> bytes:
@@ -153,9 +156,10 @@ def load(stored: Mapping[str, bytes]) -> Ledger | None:
 
 
 class WriteOrder:
-    """Blocks writes of "state" while the write of "committed" is failing.
+    """Blocks writes of the file "state" while the write of the file "committed" (the active configuration) is failing.
 
-    Otherwise a node that restarts from these files would appear to have reverted, and make the others revert too.
+    Otherwise a node that restarts from these files would appear to have reverted to the previous version, and make the
+    others revert too.
     """
 
     def __init__(self) -> None:
@@ -192,7 +196,7 @@ class History:
                 self.entries[index] = replace(known, text=None)
 
     def outcome(self, ident: bytes) -> HistoryEntry | None:
-        """Return the entry for a change, if there is one."""
+        """Return the history entry for the change with the id `ident`; None if there is none."""
         return next((entry for entry in reversed(self.entries) if entry.ident == ident), None)
 
     def learn(self, entries: list[HistoryEntry]) -> None:
@@ -232,7 +236,8 @@ def encode_record(ledger: Ledger, history: History) -> bytes:
 
 
 def decode_record(data: bytes) -> tuple[Ledger, list[HistoryEntry]]:
-    """Decode the result of `encode_record`. Raise BadPacket if `data` is invalid."""
+    """Decode the ledger and history entries that another node sent for catching up. Raise BadPacket if `data` is
+    invalid."""
     match _unpacked(data):
         case [bytes(ledger), bytes(entries)]:
             return replace(Ledger.decode(ledger), accepted=None), decode_entries(entries)

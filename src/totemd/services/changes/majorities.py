@@ -19,7 +19,8 @@ from totemd.record import record
 from totemd.wire.votequorum import DEVICE_NODEID
 
 EXACT_VOTES_MAX: Final = 10_000
-"""Above this many votes, a simpler and more conservative rule replaces the exact check."""
+"""The largest total of votes for which the overlap of old and new majorities is checked exactly. Above it, a simpler
+and more conservative rule applies."""
 
 
 @record
@@ -60,7 +61,8 @@ def overlap(old: VotingRights, new: VotingRights) -> bool:
 
 
 def _most(old: Mapping[NodeId, int], new: Mapping[NodeId, int], left: int) -> int:
-    """Return the most new votes that a set of nodes with at most `left` old votes can have (a knapsack problem)."""
+    """Return the most votes under the `new` configuration that a set of nodes can have, if it has at most `left` votes
+    under the `old` one (a knapsack problem)."""
     free = 0
     best = [0] * (left + 1)
     for nodeid, votes in new.items():
@@ -110,14 +112,16 @@ def _to_come(configuration: Configuration, node: NodeEntry) -> int:
 
 
 def _other_tie_breaker(old: QuorumSettings, new: QuorumSettings) -> bool:
-    """Return whether nodes running with `old` and nodes starting with `new` would let different halves win."""
+    """Return whether the `old` and `new` auto_tie_breaker settings differ, so that nodes using each could let different
+    halves win a tie."""
     if TieBreaker.NONE in (old.tie_breaker, new.tie_breaker):
         return False
     return (old.tie_breaker, old.tie_breaker_nodes) != (new.tie_breaker, new.tie_breaker_nodes)
 
 
 def lacks_own_majority(configuration: Configuration, members: Collection[NodeId]) -> str:
-    """Return why the quorate `members` must not decide on changes; "" if they may.
+    """Check that `members` hold a majority without the quorum device, as configuration changes require. Return the
+    error text if not, otherwise "".
 
     A quorum device votes for one partition at a time but stores nothing, so two successive partitions might not know of
     each other's changes.
@@ -134,14 +138,16 @@ def lacks_own_majority(configuration: Configuration, members: Collection[NodeId]
 
 
 def can_decide_without_others(configuration: Configuration, nodes: Collection[NodeId]) -> bool:
-    """Return whether `nodes` suffice to remember a decision: every later ring that can decide includes one of them."""
+    """Return whether it is enough for only `nodes` to store a configuration decision. It is if every later ring that
+    can commit changes must include one of them."""
     votes = configuration.votes
     present = sum(votes.get(nodeid, 0) for nodeid in nodes)
     return present > 0 if configuration.quorum.two_node else 2 * present > sum(votes.values())
 
 
 def can_go_back(old: Configuration, new: Configuration) -> bool:
-    """Return whether a node that reverts from `new` to `old` on its own still counts the same majorities."""
+    """Return whether a node can safely revert from `new` to `old` on its own, because both configurations define the
+    same majorities."""
     before, after = voting_rights(old), voting_rights(new)
     if before.quorum != after.quorum or _counting(old.quorum) != _counting(new.quorum):
         return False

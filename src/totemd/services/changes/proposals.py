@@ -19,7 +19,7 @@ NOBODY_WAITS: Final = "the requesting client has disconnected"
 
 @dataclass(slots=True, eq=False)
 class Proposal:
-    """A queued change.
+    """A configuration change that a local client has requested and that is not decided yet.
 
     `on_its_way`: sent but not yet delivered. `uncertain`: some node may have it, so it can no longer be modified.
     `elsewhere`: a node outside this ring may have it.
@@ -32,7 +32,8 @@ class Proposal:
     uncertain: bool = False
     elsewhere: bool = False
     abandoned: bool = False
-    """Whether the client is gone. The change is then not proposed again, and is rejected here when delivered."""
+    """Whether the requesting client has disconnected. The change is then not proposed again, and this node rejects it
+    if the ring delivers it."""
 
 
 class Proposals:
@@ -59,7 +60,8 @@ class Proposals:
             self._queue.append(Proposal(change, done, now + WAIT_S))
 
     def drop(self, ident: bytes) -> None:
-        """Abandon a proposal whose client is gone. It ends now, or as soon as possible."""
+        """Abandon the proposal with the change id `ident`, because its client has disconnected. It is removed now if it
+        was never sent, and otherwise as soon as possible."""
         for proposal in list(self._queue):
             if proposal.change.ident == ident:
                 proposal.abandoned = True
@@ -67,7 +69,8 @@ class Proposals:
                     self.finish(proposal, Outcome(False, why=NOBODY_WAITS))
 
     def ring_changed(self) -> None:
-        """Mark sent proposals as uncertain: they are lost with the ring unless some node has accepted them."""
+        """Mark the proposals already sent as uncertain after a membership change. They are lost with the old ring,
+        unless some node has accepted them."""
         for proposal in self._queue:
             proposal.uncertain |= proposal.on_its_way
             proposal.on_its_way = False
@@ -79,10 +82,10 @@ class Proposals:
         proposal.done(outcome)
 
     def settle(self, change: Change, outcome: Outcome, *, forgettable: bool = False, remembered: bool = False) -> None:
-        """Report the outcome of a decided change to its proposer.
+        """Report the outcome of a decided change to the local client that proposed it.
 
-        `forgettable` means that few nodes stored the rejection. The change may then return if some node still has it,
-        for example on a disk that has `remembered` it.
+        `forgettable` means that too few nodes stored a rejection for it to be final. The outcome is then reported as
+        unknown if a member's disk (`remembered`) or a node outside this ring may still have the change.
         """
         for proposal in list(self._queue):
             if proposal.change.ident == change.ident:

@@ -51,7 +51,8 @@ from totemd.wire.changes import (
 
 TICK_S: Final = 0.5
 TELL_AFTER_S: Final = 3.0
-"""How long a client waits for a rejection to be committed once its reasons are known."""
+"""How long to wait for all members to store the rejection of a change, before the client is given the reasons
+anyway."""
 
 GONE: Final = "this node is no longer in the nodelist"
 _TICK: Final = "tick"
@@ -59,10 +60,11 @@ _SAFE: Final = (Propose, Commit, Withdraw, Confirm, Revert)
 
 
 class ReplicatedConfiguration:
-    """Service 32. The node calls `retry_pending` when the send queue has room again and after synchronization.
+    """The "changes" service (id 32), through which all nodes agree on each new version of the cluster configuration.
 
-    `stored` holds the previous incarnation's files, at least "committed"; BadPacket is raised if they are corrupt.
-    `configuration` is the text of "committed" as parsed on this node.
+    `stored` holds the previous incarnation's state files, at least "committed"; BadPacket is raised if they are
+    corrupt. `configuration` is the text of "committed" as parsed on this node. The node calls `retry_pending` when the
+    send queue has room again and after synchronization.
     """
 
     service_id: ClassVar[int] = ServiceId.CHANGES
@@ -103,7 +105,8 @@ class ReplicatedConfiguration:
         self._proceed()
 
     def drop(self, ident: bytes) -> None:
-        """Abandon a change whose client is gone. It is rejected unless this node has already sent PREPARED."""
+        """Abandon the proposed change with the id `ident`, because its client has disconnected. The change is rejected
+        unless this node has already voted for it (PREPARED)."""
         self._proposals.drop(ident)
 
     def dry_run(self, text: str, done: OutcomeDone) -> None:
@@ -142,19 +145,20 @@ class ReplicatedConfiguration:
         return self._attempts.pending()
 
     def record_for(self, nodeid: NodeId) -> bytes:
-        """Return the record that node `nodeid` passes to `catch_up` to reach the committed version.
+        """Return the committed configuration and its recent history, encoded for the outdated node `nodeid` to pass to
+        `catch_up`.
 
-        It contains only the committed change's encrypted keys. A node that missed an earlier key change needs those
-        keys separately.
+        The only keys included are the encrypted ones of the committed change. A node that missed an earlier key change
+        needs those keys separately.
         """
         return encode_record(self._store.ledger, self._store.history)
 
     def catch_up(self, data: bytes, key_ring: bytes | None, done: OutcomeDone) -> int:
-        """Adopt a record from a member's `record_for`, with its keys if they are new. Return the version to be
-        activated.
+        """Adopt a newer configuration received from a member, and return the version that will be activated.
 
-        The version becomes active in the next ring, which starts forming immediately. If it does not list this node,
-        the daemon stops. Raise BadPacket if the record is invalid.
+        `data` comes from that member's `record_for`, and `key_ring` has its keys if they are new. The version becomes
+        active in the next ring, which starts forming immediately. If it does not list this node, the daemon stops.
+        Raise BadPacket if `data` is invalid.
         """
         record, entries = decode_record(data)
         own = self._store.ledger
@@ -169,7 +173,9 @@ class ReplicatedConfiguration:
         return record.active.version
 
     def _brings_news(self, record: Ledger, key_ring: bytes | None) -> bool:
-        """Return whether a record of this node's own version has news that justifies a new ring."""
+        """Return whether a member's record of the version that this node already has is still worth adopting, which
+        requires a new ring. It is if it brings new keys, a confirmation or the end of a revert, or if the version is
+        not applied here yet."""
         own = self._store.ledger
         if own.active.ident != self._store.in_force or (
             key_ring is not None and not self._environment.has_keys(key_ring)
@@ -204,7 +210,8 @@ class ReplicatedConfiguration:
             self._store.end(record.active)
 
     def accept_keys(self) -> None:
-        """Accept the keys of the change that this node has accepted, if any: others may already encrypt with them.
+        """Accept packets encrypted with the new keys of a pending change that this node has voted for, because other
+        nodes may already use them.
 
         The node calls this after startup and whenever it drops keys.
         """
@@ -222,7 +229,8 @@ class ReplicatedConfiguration:
     # --- callbacks from the node
 
     def configuration_checked(self, ident: bytes, configuration: Meaning) -> None:
-        """Handle a parse result: the configuration, an error text, or None if this node is not listed."""
+        """Handle the result of parsing a configuration text for the request with the id `ident`: the configuration, an
+        error text, or None if this node is not listed."""
         self._store.configuration_checked(ident, configuration)
         self._proceed()
 
@@ -266,7 +274,7 @@ class ReplicatedConfiguration:
         self._settle()
 
     def sync_abort(self) -> None:
-        """Do nothing: the next round starts from scratch."""
+        """Do nothing when synchronization is aborted, because the next one starts from scratch."""
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
         """Handle a message. Raise BadPacket if it is invalid."""
@@ -326,7 +334,8 @@ class ReplicatedConfiguration:
         )
 
     def _may_follow(self, change: Change) -> bool:
-        """Return whether a proposal starts an attempt. Only agreed state is used, so all members answer alike."""
+        """Return whether a delivered proposal can be voted on as the next version now. Only replicated state is used,
+        so all members reach the same answer."""
         ledger, in_doubt = self._store.ledger, self._synchronization.in_doubt
         if self._attempts.current is not None or change.base_version != ledger.current.version:
             return False
@@ -358,7 +367,8 @@ class ReplicatedConfiguration:
     # --- making progress
 
     def _proceed(self) -> None:
-        """Do all work that is possible now. Reentrant calls from callers' callbacks are ignored."""
+        """Advance all pending work: unsent messages, dry runs, the current vote, proposals and confirmation. Reentrant
+        calls from callbacks are ignored."""
         if self._proceeding or self._store.gone:
             return
         self._proceeding = True
@@ -383,7 +393,8 @@ class ReplicatedConfiguration:
         return not settled or bool(self._proposals) or self._checks.waiting or bool(self._outbox)
 
     def _next_proposal(self) -> None:
-        """Propose the next change: an in-doubt one first, then a rollback, then this node's own proposals."""
+        """Propose the next change: first one that an earlier ring left undecided, then a rollback, then this node's own
+        proposals."""
         if self._attempts.current is not None:
             self._give_up_waiting(self._attempts.current)
             return
@@ -400,7 +411,7 @@ class ReplicatedConfiguration:
             first = self._proposals.first
 
     def _give_up_waiting(self, attempt: Attempt) -> None:
-        """Time out the proposals that are waiting for, or queued behind, an undecided attempt."""
+        """Fail the local proposals whose deadline has passed while the vote `attempt` is still undecided."""
         missing = sorted(set(attempt.voters) - attempt.prepared)
         waits = f"version {attempt.subject.version} is waiting for node {', '.join(map(str, missing))}"
         # By then the reasons for the rejection are known, although not all members have stored it.

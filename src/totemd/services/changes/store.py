@@ -39,7 +39,8 @@ Meaning: TypeAlias = Configuration | str | None
 
 
 class ChangeStore:
-    """The ledger, the history and the active version. `configuration` is the active change's parsed text."""
+    """Stores, parses and activates one node's configuration versions, and keeps their history. `configuration` is the
+    parsed text of the active version."""
 
     def __init__(
         self, host: Host, environment: Environment, stored: Mapping[str, bytes], configuration: Configuration
@@ -54,7 +55,7 @@ class ChangeStore:
             self.history.add(entry_of(ledger.current, "committed"))
         self.in_force = ledger.active.ident
         self._on_disk = [ledger]
-        """The ledger that is on disk, followed by those still being written."""
+        """The version record (ledger) that is known to be on disk, followed by the newer ones still being written."""
         self.gone = False
         """Whether this node has been removed from the cluster."""
         self._host = host
@@ -62,7 +63,7 @@ class ChangeStore:
         self._tickets = count(1)
         self._storing: dict[bytes, Callable[[str | None], None]] = {}
         self._unstored = ""
-        """The last write error, while required state is not on disk."""
+        """The last error from writing the configuration state, while that write is being retried; otherwise ""."""
         self._meanings: dict[bytes, Configuration] = {ledger.active.ident: configuration}
         self._asked: dict[bytes, list[Callable[[Meaning], None]]] = {}
 
@@ -89,7 +90,8 @@ class ChangeStore:
         self.examine(change.ident, change.text, learnt)
 
     def examine(self, ident: bytes, text: str, then: Callable[[Meaning], None]) -> None:
-        """Parse a text and call `then` with the result. `ident` identifies the request."""
+        """Parse a configuration text and call `then` with the result. Concurrent requests with the same id (`ident`)
+        share one parse."""
         waiting = self._asked.get(ident, [])
         if (not waiting and len(self._asked) >= UNDER_WAY_MAX) or len(waiting) >= UNDER_WAY_MAX:
             then("too many texts are being checked here; try again")
@@ -117,13 +119,14 @@ class ChangeStore:
         self._environment.store(name, data, ticket)
 
     def change_stored(self, ticket: bytes, error: str | None) -> None:
-        """Handle the completion of a write."""
+        """Pass the result of a state file write to its callback. `ticket` is the write's id, and `error` is None on
+        success."""
         done = self._storing.pop(ticket, None)
         if done is not None:
             done(error)
 
     def store_all(self) -> None:
-        """Write all three state files."""
+        """Write all three state files: the active configuration, the version record (ledger) and the history."""
         self.store(COMMITTED_FILE, self.ledger.active.encode())
         self._store_ledger(self._store_again)
         self.store_history()
@@ -143,7 +146,7 @@ class ChangeStore:
             self._unstored = ""
 
     def accept(self, accepted: Accepted, done: Callable[[str | None], None]) -> None:
-        """Durably record the accepted successor of the committed version, then call `done` with None or the error."""
+        """Store on disk this node's vote on the next configuration version, then call `done` with None or the error."""
         version = 0 if accepted.change is None else accepted.change.version
         before, highest = self.ledger.accepted, max(self.ledger.highest, version)
         self.ledger = replace(self.ledger, accepted=accepted, highest=highest)
@@ -176,7 +179,8 @@ class ChangeStore:
 
     @property
     def accepted(self) -> Accepted | None:
-        """The last acceptance known to be on disk. Pending writes may still fail, and have not been announced."""
+        """This node's latest vote on the next configuration version that is known to be on disk. Votes still being
+        written are ignored: their write may fail, and they have not been announced."""
         known = self._on_disk[0]
         return known.accepted if known.current.ident == self.ledger.current.ident else None
 
@@ -208,7 +212,8 @@ class ChangeStore:
         return entry
 
     def adopt(self, ledger: Ledger, entries: list[HistoryEntry]) -> None:
-        """Adopt another node's newer ledger and history. Call `enforce` to activate it."""
+        """Adopt and store another node's newer configuration versions (`ledger`) and history. Call `enforce` afterwards
+        to activate the configuration."""
         accepted = self.ledger.accepted if ledger.current.ident == self.ledger.current.ident else None
         highest = max(self.ledger.highest, ledger.highest)
         if ledger.current.ident == self.ledger.current.ident and self.ledger.confirmed:
@@ -227,7 +232,8 @@ class ChangeStore:
 
     @property
     def can_revert(self) -> bool:
-        """Whether this node may revert on its own, which requires unchanged vote counting and unchanged keys."""
+        """Whether this node may go back to the previous configuration version on its own. This requires that the
+        unconfirmed version changed neither the vote counting nor the keys."""
         ledger = self.ledger
         if ledger.confirmed or ledger.reverted or ledger.current.boxes:
             return False
@@ -242,7 +248,8 @@ class ChangeStore:
         self.enforce(None)
 
     def enforce(self, key_ring: bytes | None) -> None:
-        """Apply the ledger's active change if it is not applied yet. Its text must already be parsed."""
+        """Apply the active configuration version, and any new keys, to the running node and its files, unless that is
+        already done. The version's text must already be parsed."""
         active = self.ledger.active
         if active.ident == self.in_force and key_ring is None:
             return

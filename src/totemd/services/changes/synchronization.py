@@ -33,7 +33,8 @@ from totemd.wire.changes import (
 
 @dataclass(slots=True, eq=False)
 class InDoubt:
-    """A change that may have been decided. The lowest node that has it proposes it again."""
+    """A configuration change that an earlier ring left undecided and may have committed. Of the members that have it,
+    the one with the lowest id proposes it again."""
 
     ident: bytes
     firm: bool
@@ -49,7 +50,7 @@ class _Round:
     states: dict[NodeId, State] = field(default_factory=dict)
     state_sent: bool = False
     accepted: Accepted | None = None
-    """The acceptance that this node reported in its STATE."""
+    """This node's stored vote on the next configuration version, as reported in its STATE message."""
     record_sent: bool = False
     conclusion: Conclusion | None = None
     target: Ledger | None = None
@@ -59,7 +60,8 @@ class _Round:
 
 
 class Synchronization:
-    """The current round, and the in-doubt change that the last round left."""
+    """Brings all members of a new ring to the same configuration version, and finds any change that an earlier ring
+    left undecided."""
 
     def __init__(
         self,
@@ -72,7 +74,8 @@ class Synchronization:
         """The highest version that this ring has seen."""
         self.in_doubt: InDoubt | None = None
         self.spares = False
-        """Whether all members of this ring support deciding without a member that cannot store a change."""
+        """Whether all members of this ring support committing a change without a member that cannot write it to
+        disk."""
         self._host = host
         self._environment = environment
         self._store = store
@@ -82,11 +85,13 @@ class Synchronization:
         self._key_ring: bytes | None = None
 
     def hand(self, ledger: Ledger, entries: list[HistoryEntry], key_ring: bytes | None) -> None:
-        """Queue a record for adoption when the next ring forms, so that all members adopt it at the same point."""
+        """Queue a newer configuration, fetched from another node, for adoption when the next ring forms. All members
+        then adopt it at the same point."""
         self._handed = (ledger, entries, key_ring)
 
     def begin(self, ring: RingId, members: tuple[NodeId, ...]) -> None:
-        """Start a round."""
+        """Start synchronizing the configuration in a new ring, first adopting any newer version that was fetched from
+        another node."""
         self._round = _Round(ring, members)
         self.in_doubt = None
         self.spares = False
@@ -121,7 +126,8 @@ class Synchronization:
             self._round.states[sender] = message
 
     def record_received(self, sender: NodeId, message: Record) -> None:
-        """Keep the holder's record if this node lacks its version."""
+        """Handle a RECORD message, which carries the latest configuration version: keep it for adoption if this node
+        lacks that version."""
         now = self._round
         if now is None or len(now.states) < len(now.members):
             return

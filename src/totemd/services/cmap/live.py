@@ -6,11 +6,12 @@ from typing import Final
 from totemd.config.model import CmapEntry
 
 POLL_S: Final = 1.5
-"""Polling interval for live keys that have trackers."""
+"""Polling interval for tracked cmap keys whose values are otherwise computed only when read."""
 
 
 class LiveKeys:
-    """The live keys under one prefix. `read` returns those whose value may have changed."""
+    """A set of cmap keys under one prefix whose values are computed when read. `read` returns those whose value may
+    have changed."""
 
     def __init__(self, prefix: str, read: Callable[[], Mapping[str, CmapEntry]]) -> None:
         self.prefix = prefix

@@ -43,7 +43,8 @@ _READ_ONLY_KEYS: Final = frozenset(
 )
 
 _ADMINISTRATIVE_PREFIXES: Final = ("uidgid.", "quorum.device.")
-"""Keys that grant access, or tell corosync-qdevice (run as root) what to connect to and run (heuristics.exec_NAME)."""
+"""Prefixes of the keys that confer privileges: they grant access, or tell corosync-qdevice (run as root) what to
+connect to and run (heuristics.exec_NAME)."""
 
 _VOTING_KEYS: Final = frozenset(("quorum.expected_votes", "quorum.two_node", "quorum.cancel_wait_for_all"))
 

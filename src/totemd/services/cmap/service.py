@@ -36,9 +36,10 @@ _LIVE_TIMER: Final = "live keys"
 
 
 class Cmap:
-    """Service 0. `addresses_of` returns a node's known numeric addresses, one per link.
+    """The cmap service (id 0): the typed key/value map that a node's daemon and clients share.
 
-    The node calls `retry_pending` whenever the send queue has room again and when synchronization has completed.
+    `addresses_of` returns a node's known numeric addresses, one per link. The node calls `retry_pending` whenever the
+    send queue has room again and when synchronization has completed.
     """
 
     service_id: ClassVar[int] = ServiceId.CMAP
@@ -56,12 +57,13 @@ class Cmap:
         self._file_keys: frozenset[str] = frozenset()
         self._members: tuple[NodeId, ...] = ()
         self._versions: dict[NodeId, int] = {}
-        """The config_version that each other member has announced in this round."""
+        """The config_version that each other member has announced during the current synchronization."""
         self._version_sent = False
         self._version_unsent = False
         """Whether a new config_version still has to be multicast."""
         self._checked = False
-        """Whether the first round with other nodes is over."""
+        """Whether this node has already compared its config_version with other nodes', which it does only in its first
+        synchronization with them."""
 
     # requests of clients
 
@@ -86,7 +88,8 @@ class Cmap:
         self._put(key, entry)
 
     def set_value(self, key: str, value: CmapValue) -> None:
-        """Like `set`, but keep the key's type, or infer one from the value if the key is new."""
+        """Set a key to `value`, keeping the key's type. For a new key, infer the type from the value. Errors are as for
+        `set`."""
         rules.check_key(key)
         old = self._store.find(key)
         self.set(key, rules.entry_of(value) if old is None else CmapEntry(old.type, value))
@@ -98,7 +101,7 @@ class Cmap:
         self.withdraw(key)
 
     def adjust(self, key: str, step: int) -> None:
-        """Add the signed 32-bit `step` to an integer, modulo its width.
+        """Add the signed 32-bit `step` to the integer value of `key`, wrapping around at the limits of its type.
 
         ServiceError: ACCESS (read-only), NOT_EXIST, INVALID_PARAM (not an integer).
         """
@@ -291,13 +294,13 @@ class Cmap:
         self.publish(f"{prefix}.status", CmapEntry(CmapType.STRING, "joined"))
 
     def sync_init(self, transitional: tuple[NodeId, ...], members: tuple[NodeId, ...], ring: RingId) -> None:
-        """Start a round, discarding the versions announced in the previous one."""
+        """Start synchronizing a new ring, discarding the config_version values announced earlier."""
         self._members = members
         self._versions = {}
         self._version_sent = False
 
     def sync_process(self) -> bool:
-        """Multicast this node's config_version, once per round."""
+        """Multicast this node's config_version, once per synchronization. Return False if the send queue is full."""
         if not self._version_sent:
             if not self._host.multicast(wire.encode_config_version(CmapReason.SYNC, self._own_version())):
                 return False
@@ -306,7 +309,8 @@ class Cmap:
         return True
 
     def sync_activate(self) -> None:
-        """In the first round with other nodes, leave if one of them has a newer configuration."""
+        """Shut down if another member has a newer config_version. This is checked only in this node's first
+        synchronization with other nodes."""
         if self._checked or len(self._members) < 2:
             return
         self._checked = True
@@ -329,5 +333,5 @@ class Cmap:
             )
 
     def sync_abort(self) -> None:
-        """Abort the round after another membership change. The next round starts from scratch."""
+        """Abort synchronization after another membership change. The next synchronization starts from scratch."""
         self._version_sent = False

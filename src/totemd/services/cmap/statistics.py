@@ -16,7 +16,7 @@ from totemd.services.cmap import rules
 from totemd.services.cmap.tracking import ALL_KINDS, CmapChanged, Trackers, TrackKind
 
 POLL_S: Final = 1.5
-"""Polling interval for keys that have their own trackers."""
+"""Polling interval for statistics keys that a client tracks individually rather than by prefix."""
 
 CLEAR_PREFIX: Final = "stats.clear."
 _TIMER: Final = "statistics"
@@ -36,7 +36,8 @@ class Source(Protocol):
 
 
 class Statistics:
-    """Map 1 of the cmap service: it has the same requests as the configuration map, with different rules."""
+    """The cmap service's statistics map (map 1). It accepts the same requests as the configuration map, but its keys
+    are read-only and computed on demand."""
 
     def __init__(self, host: Host) -> None:
         self._host = host

@@ -56,7 +56,8 @@ class Store:
         return found
 
     def walk(self, prefix: str) -> Iterator[tuple[str, CmapEntry]]:
-        """Like `with_prefix`, but lazy: each step resumes after the previous key, even if the map has changed."""
+        """Iterate lazily over the entries whose keys start with `prefix`, in ASCII order. Each step resumes after the
+        previous key, even if the map has changed."""
         index = bisect_left(self._keys, prefix)
         while index < len(self._keys) and self._keys[index].startswith(prefix):
             key = self._keys[index]

@@ -64,7 +64,8 @@ class CpgPartialDelivered:
 
 @record
 class CpgMembershipChanged:
-    """A group's new members, ascending. A process that left is only in `left`, even if it is the listener itself."""
+    """Event: a process group's membership has changed. `members` is ascending. A process that left appears only in
+    `left`, even in the event sent to that process itself."""
 
     group: bytes
     members: tuple[CpgMember, ...]

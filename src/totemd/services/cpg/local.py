@@ -48,10 +48,11 @@ class LocalProcess:
         self.pid = pid
         self.state = EndpointState.JOIN_STARTED
         self.joined = False
-        """Whether the own join has been delivered."""
+        """Whether the ring has delivered this process's join message."""
         self.initial_configuration = initial_configuration
         self.interrupted = False
-        """Whether the group's membership has changed since the first fragment of a partial message."""
+        """Whether the group's membership has changed since this process sent the first fragment of a fragmented
+        message. It must then start that message again."""
         self.unsent_leave: CpgReason | None = None
         """The reason code of a leave that could not be queued yet."""
         self.head = b""
@@ -68,7 +69,8 @@ class LocalProcesses:
 
     def __init__(self) -> None:
         self.by_endpoint: dict[int, LocalProcess] = {}
-        """Processes by listener identity. Like `hearing`, it is public for the fast path and read-only."""
+        """The local processes, by the `id` of their listener. This and `hearing` are public so that the fast path can
+        read them; do not modify them."""
         self._by_key: dict[tuple[bytes, int], LocalProcess] = {}
         self.hearing: dict[bytes, tuple[LocalProcess, ...]] = {}
 

@@ -52,7 +52,7 @@ class ProcessTable:
         return group is not None and nodeid in group.counts
 
     def count_of(self, nodeid: NodeId) -> int:
-        """Return the node's number of entries."""
+        """Return the number of group memberships that the node's processes have in total."""
         return self._per_node.get(nodeid, 0)
 
     def groups(self) -> list[bytes]:

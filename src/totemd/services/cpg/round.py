@@ -8,7 +8,8 @@ from totemd.wire.cpg import JoinList, JoinListEntry
 
 
 class Round:
-    """Created by sync_init and discarded by sync_activate or sync_abort, so nothing leaks into the next round."""
+    """The process lists that members exchange during one cpg synchronization. It is created by sync_init and discarded
+    by sync_activate or sync_abort, so nothing leaks into the next synchronization."""
 
     def __init__(self, members: tuple[NodeId, ...]) -> None:
         self._members = members
@@ -17,7 +18,8 @@ class Round:
         self._announced: dict[NodeId, set[tuple[bytes, int]]] = {}
 
     def next_join_list(self, local: LocalProcesses) -> JoinList | None:
-        """Return the next join list to send, or None when done. The list repeats until `sent` is called."""
+        """Return the next batch of local processes to announce during synchronization; None when all are sent. The same
+        batch is returned until `sent` is called."""
         # Skip disconnected clients; check before every message, since a client may die between two. Still announce
         # processes that are merely leaving: their earlier messages are still queued, and all nodes would drop them.
         unsent = local.joined() if self._unsent is None else self._unsent

@@ -77,16 +77,17 @@ class CpgRun:
     __slots__ = ("_data", "bodies", "encoded", "heads", "nodeid")
 
     def __init__(self, nodeid: NodeId, heads: list[McastHead], bodies: list[bytes]) -> None:
-        """Create a run of at least one message. `bodies` are whole cpg messages."""
+        """Create a batch of at least one message from node `nodeid`. `bodies` are whole cpg messages, and `heads` their
+        decoded headers."""
         self.nodeid = nodeid
         self.heads = heads
         self.bodies = bodies
         self.encoded: list[bytes] = []
-        """Cache for the libcpg front end's encoding of the run, shared by all its clients."""
+        """The batch of messages as encoded for libcpg clients, cached so that all of them share it."""
         self._data: list[bytes] = []
 
     def data(self) -> list[bytes]:
-        """Return the payloads. All callers get the same objects."""
+        """Return the payload of each message in the batch. The list is cached, so all callers get the same objects."""
         if not self._data:
             self._data = [body[MCAST_OVERHEAD:] for body in self.bodies]
         return self._data
@@ -100,5 +101,5 @@ class CpgRun:
 
 
 TakeRun: TypeAlias = Callable[[CpgRun], None]
-"""The optional `push_run` method of a listener. Listeners without it get a run's events one at a time. It must not call
-back into the service."""
+"""The type of a listener's optional `push_run` method, which receives a batch of messages in one call. Listeners
+without it get the messages one at a time. It must not call back into the service."""

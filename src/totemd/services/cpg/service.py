@@ -51,9 +51,10 @@ _SPEAKING: Final = (EndpointState.JOIN_STARTED, EndpointState.JOIN_COMPLETED)
 
 
 class Cpg:
-    """Service 2. A listener represents one process in one group, so a client has one listener per group.
+    """The cpg service (id 2): closed process groups, with totally ordered multicast and membership events.
 
-    The node calls `retry_pending` whenever the send queue has room again and when synchronization has completed.
+    A listener represents one process in one group, so a client has one listener per group. The node calls
+    `retry_pending` whenever the send queue has room again and when synchronization has completed.
     """
 
     service_id: ClassVar[int] = ServiceId.CPG
@@ -76,9 +77,9 @@ class Cpg:
             CpgFunction.PARTIAL_MCAST: self._receive_partial_mcast,
         }
         self._activated: frozenset[NodeId] = frozenset()
-        """Members of the ring of the last completed round."""
+        """The ring members at the last completed synchronization."""
         self._survivors: frozenset[NodeId] = frozenset()
-        """The nodes of `_activated` that have been in every configuration since."""
+        """The nodes that have been members without interruption since the last completed synchronization."""
         self._ring = NO_RING
         self._members: tuple[NodeId, ...] = ()
         self._round: Round | None = None
@@ -94,7 +95,8 @@ class Cpg:
     # requests
 
     def connect(self, endpoint: Listener) -> None:
-        """Push `TotemMembershipChanged` to the listener until `disconnect`, even while it is unjoined."""
+        """Subscribe a listener to ring membership events (`TotemMembershipChanged`) until `disconnect`, even while it
+        is in no group."""
         self._connected[id(endpoint)] = endpoint
 
     def join(self, endpoint: Listener, group: bytes, pid: int, *, initial_configuration: bool = False) -> None:
@@ -226,7 +228,8 @@ class Cpg:
         return tuple(CpgGroup(name, self._table.members(name)) for name in names)
 
     def retry_pending(self) -> bool:
-        """Send the leaves that could not be queued. Return True if none is left."""
+        """Send the group leave messages that did not fit in the send queue earlier. Return True if none remains
+        unsent."""
         for key, process in list(self._unsent_leaves.items()):
             if not self._send_leave(process):
                 return False
@@ -299,7 +302,8 @@ class Cpg:
         self._deliver_run(sender, head.group, [head], [message])
 
     def who_hears(self, sender: NodeId, group: bytes) -> list[Listener] | None:
-        """Return the local listeners for that node's messages to the group; None if the messages are to be dropped."""
+        """Return the local listeners that receive messages from node `sender` to `group`. Return None if the messages
+        must be dropped because that node has no process in the group."""
         hearers = self._local.hearers(group)
         if hearers and not self._table.node_in_group(group, sender):
             return None
@@ -345,7 +349,8 @@ class Cpg:
             process.endpoint.push(TotemMembershipChanged(self._ring, self._members))
 
     def _refuse_own_join(self, process: LocalProcess) -> None:
-        """Tell the client that it has left again: the process table filled up while its join was in progress."""
+        """Undo a local client's join, because the process table filled up while the join was in progress. The client
+        gets an event saying that it has left the group."""
         if process.endpoint is not None:
             left = (CpgChange(self._host.nodeid, process.pid, CpgReason.PROC_DOWN),)
             process.endpoint.push(CpgMembershipChanged(process.group, self._table.members(process.group), (), left))
@@ -445,14 +450,15 @@ class Cpg:
         """Do nothing: group memberships change when synchronization completes."""
 
     def sync_init(self, transitional: tuple[NodeId, ...], members: tuple[NodeId, ...], ring: RingId) -> None:
-        """Start a round, discarding the state of an aborted one."""
+        """Start synchronizing the process groups in a new ring, discarding the state of any aborted synchronization."""
         self._survivors &= frozenset(transitional)
         self._members = members
         self._ring = ring
         self._round = Round(members)
 
     def sync_process(self) -> bool:
-        """Multicast the rest of the down list and the join lists. Return True when all are queued."""
+        """Multicast the nodes that were lost (down list) and this node's group processes (join lists), continuing where
+        the last call stopped. Return True when all are queued."""
         if self._round is None:
             return True
         if not self._round.down_list_sent and not self._host.sync_at_once:
@@ -467,7 +473,8 @@ class Cpg:
         return True
 
     def sync_activate(self) -> None:
-        """Update the table to the members' announcements, and notify all clients of the changes."""
+        """Update the group memberships to match the processes that members announced during synchronization, and notify
+        all clients of the changes."""
         if self._round is None:
             return
         self._remove_lost_nodes(self._activated - self._survivors)
@@ -481,7 +488,7 @@ class Cpg:
             endpoint.push(event)
 
     def sync_abort(self) -> None:
-        """Discard this round's announcements after another membership change."""
+        """Discard the processes announced in this synchronization, which another membership change has aborted."""
         self._round = None
 
     def _remove_lost_nodes(self, lost: frozenset[NodeId]) -> None:

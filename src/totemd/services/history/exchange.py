@@ -25,7 +25,8 @@ PIECE_BYTES: Final = 8 * 1024
 """Maximum total size of the events in one message, unless it has only one."""
 
 PATIENCE_S: Final = 5.0
-"""How long to wait for the members' STATE messages."""
+"""How long to wait for all members to announce which history events they have (STATE), before sending missing events
+anyway."""
 
 _PATIENCE: Final = "patience"
 
@@ -39,26 +40,27 @@ class Function(IntEnum):
 
 
 class Store(Protocol):
-    """The exchange's interface to the history."""
+    """The operations on the local history that replication between members needs."""
 
     def lasts(self) -> Lasts:
-        """Return the number of the latest local event from each node."""
+        """Return, for each originating node, the number of its latest event that this node has."""
 
     def after(self, node: NodeId, number: int) -> Iterable[Entry]:
         """Return a node's events after `number`; for this node, also those that are on disk but not yet sent."""
 
     def take(self, node: NodeId, entries: Iterable[Entry]) -> None:
-        """Append events that follow the local ones."""
+        """Append received events that originated on `node`. They must follow the last one stored locally."""
 
     def settle(self) -> None:
         """Mark this node's stored events as shared, because there is no member to send them to."""
 
 
 class Exchange:
-    """One member's side of the exchange."""
+    """Replicates history events between this node and the other members."""
 
     def __init__(self, host: Host, store: Store, takes_part: Callable[[NodeId], bool]) -> None:
-        """Set up the state. `takes_part` returns whether a node has announced support for the history."""
+        """Set up replication of the history in `store`. `takes_part` returns whether a node has announced support for
+        the history."""
         self._host = host
         self._store = store
         self._takes_part = takes_part
@@ -67,17 +69,20 @@ class Exchange:
         self._together: tuple[NodeId, ...] = ()
         """The members that come from the same ring as this node."""
         self._positions: dict[NodeId, Lasts] = {}
-        """Each member's position, as known to all. Equal positions share one object."""
+        """Each member's position in the history: the number of the latest event that it has from each node. Members
+        with equal positions share one object."""
         self._speaks_for: tuple[NodeId, ...] = ()
-        """The members whose position this node still has to announce."""
+        """The members on whose behalf this node must still announce which history events they have."""
         self._common: Lasts = {}
-        """The common position of the members in `_speaks_for`, if there are several."""
+        """The latest event number per originating node that all members in `_speaks_for` have. Used only if there are
+        several such members."""
         self._sending = False
         """Whether an EVENTS message from this node is waiting for delivery."""
         self._patient = False
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Determine which positions this node must announce in the new ring."""
+        """Reset history replication for a new ring, and determine for which members this node must announce the events
+        that they have."""
         if change.kind is MembershipKind.TRANSITIONAL:
             self._together = change.members
             return
@@ -95,7 +100,7 @@ class Exchange:
             self._common = known[me]
 
     def synchronized(self) -> None:
-        """Start the exchange after synchronization."""
+        """Start exchanging missing history events with the members, now that the ring has synchronized."""
         self._patient = True
         self._host.set_timer(_PATIENCE, PATIENCE_S, self._lose_patience)
         self.go_on()
@@ -179,7 +184,8 @@ class Exchange:
         return list({id(lasts): lasts for lasts in self._positions.values()}.values())
 
     def _unite(self) -> None:
-        """Make equal positions share one object, because comparing them is slow with many nodes."""
+        """Make members that have the same events share one record of event numbers, because comparing the records is
+        slow with many nodes."""
         distinct: list[Lasts] = []
         for member, lasts in self._positions.items():
             same = next((other for other in distinct if other is lasts or other == lasts), None)
@@ -191,7 +197,8 @@ class Exchange:
     # Choosing what to send
 
     def _next(self) -> tuple[NodeId, int, list[Entry]] | None:
-        """Return the next chunk that this member must send: its originating node, the preceding number, the events."""
+        """Return the next chunk of history events that this member must send, as (originating node, number of the event
+        before the chunk, events); None if there is nothing to send."""
         me, positions = self._host.nodeid, self._positions
         if me not in positions or (self._patient and not all(map(self._has_spoken, self._members))):
             return None
@@ -212,7 +219,8 @@ class Exchange:
         return member in self._positions or not self._takes_part(member)
 
     def _sender_of(self, node: NodeId, last: int) -> NodeId:
-        """Return the member that sends a node's events: that node itself, if it has all of them."""
+        """Return the member that must send the events of `node` up to number `last`: that node itself if it has them,
+        otherwise the member with the lowest id that does."""
         having = [member for member, lasts in self._positions.items() if lasts.get(node, 0) == last]
         return node if node in having else min(having)
 

@@ -32,7 +32,8 @@ class Entry:
 
 
 class NodeLog:
-    """The events of `node`. The oldest are evicted first, so that equal logs stay equal."""
+    """The size-limited log of the history events that one node has recorded. The oldest are evicted first, so that
+    replicas of the log stay equal."""
 
     def __init__(self, node: NodeId) -> None:
         self.node = node
@@ -63,7 +64,8 @@ class NodeLog:
         return pack(self._entries)
 
     def read(self, data: object) -> None:
-        """Load the result of `pack`. Raise BadPacket if it is corrupt, keeping the entries read so far."""
+        """Load serialized events from a state file into this log. Raise BadPacket if the data is corrupt, keeping the
+        entries read so far."""
         fields: Any = unpacked(data)
         if type(fields) is not list:
             raise BadPacket("bad history", "no events")

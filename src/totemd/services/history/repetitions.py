@@ -9,10 +9,11 @@ from typing import Final, TypeAlias
 from totemd.services.base import Host
 
 FIRST: Final = 20
-"""Number of occurrences that are recorded immediately."""
+"""Number of occurrences of a repeating event that are recorded immediately, before rate limiting starts."""
 
 AGAIN_S: Final = 300.0
-"""Interval between later records. The count resets after a quiet period of the same length."""
+"""Interval at which a rate-limited event is recorded in the history. Rate limiting ends after a quiet period of the
+same length."""
 
 KNOWN_MAX: Final = 256
 
@@ -40,7 +41,8 @@ class Repetitions:
         self._known: dict[object, _Repeated] = {}
 
     def happens(self, what: object, note: Note) -> None:
-        """Call `note` now or, if `what` has occurred often recently, call only its latest `note` later."""
+        """Record an occurrence of the event `what` by calling `note`. If the event has occurred often recently, the
+        call is deferred, and only the latest `note` is called."""
         now = self._host.now
         repeated = self._known.get(what)
         if repeated is None or (repeated.latest is None and now - repeated.noted_at > AGAIN_S):

@@ -50,12 +50,14 @@ class History:
         self.unix_time = unix_time
         self.logs: dict[NodeId, NodeLog] = {}
         self._unshared: list[Entry] = []
-        """This node's events that are not yet replicated, in order. Their numbers may still increase."""
+        """This node's events that are not yet replicated, in order. They may still be renumbered, if other nodes turn
+        out to have later events of this node."""
         self._noted = 0
         """Number of events recorded in this incarnation. `_stored` counts those whose write has completed or failed."""
         self._stored = 0
         self._settled = 0
-        """Number of this incarnation's events that have been removed from `_unshared`."""
+        """Number of events recorded since startup that no longer wait for replication, because they were replicated or
+        discarded."""
         self._others_wait = False
         """Whether some events from other nodes are not on this disk yet."""
         self._listeners: list[Listener] = []
@@ -142,7 +144,7 @@ class History:
         self.exchange.membership_changed(change)
 
     def synchronized(self) -> None:
-        """Start the exchange after synchronization."""
+        """Start exchanging missing history events with the members, now that the ring has synchronized."""
         self.exchange.synchronized()
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:

@@ -95,12 +95,14 @@ def calculate_quorum(electorate: Electorate, *, allow_decrease: bool, max_expect
 
 
 def _without_vote(electorate: Electorate) -> int:
-    """Count the members without a vote. Nodes that join a managed cluster become members before they get one."""
+    """Return the number of members that have no vote. Nodes that join a managed cluster become members before they get
+    one."""
     return sum(voter.votes == 0 for voter in electorate.present())
 
 
 def recalculate(electorate: Electorate, *, allow_decrease: bool = False, by_current_nodes: bool = False) -> Electorate:
-    """Recompute expected votes, quorum and quorate state. `by_current_nodes`: expect only the nodes present."""
+    """Recompute the expected votes, the quorum and whether this node is quorate. With `by_current_nodes`, the expected
+    votes become the number of voting nodes present."""
     present = electorate.present()
     votes = electorate.voters.votes + electorate.device_votes
     if votes > electorate.own.expected_votes:
@@ -176,7 +178,8 @@ def _wins_tie(electorate: Electorate, count: Tally) -> bool:
 
 
 def _has_won_tie(electorate: Electorate, count: Tally) -> bool:
-    """Return whether this half was quorate before a nodelist or option changed. It then keeps its quorum."""
+    """Return whether this partition keeps the quorum that it had before a nodelist or quorum option changed. It does if
+    it has at least half of the expected votes and has lost no member."""
     if not (electorate.quorate and electorate.unsure_of_ties) or 2 * count.votes < electorate.own.expected_votes:
         return False
     return {voter.nodeid for voter in electorate.present()}.issuperset(electorate.last_quorate)
@@ -188,7 +191,8 @@ def _absent(electorate: Electorate) -> set[NodeId]:
 
 
 def has_tie_breaker(electorate: Electorate) -> bool:
-    """Return whether the tie-breaking node is present; in a list, that is the first one present before the split."""
+    """Return whether the node that breaks ties (auto_tie_breaker) is in this partition. If a list of nodes is
+    configured, the first of them that was a member before the split breaks ties."""
     match electorate.tie_breaker:
         case TieBreaker.NONE:
             return False
@@ -232,7 +236,8 @@ def may_expect(electorate: Electorate, expected_votes: int) -> bool:
 
 
 def may_give_device(electorate: Electorate, votes: int) -> bool:
-    """Return whether the quorum device may get these votes: not if a quorate cluster would lose quorum."""
+    """Return whether the operator may set the quorum device's votes to `votes`. This is refused if a quorate cluster
+    would lose quorum."""
     then = recalculate(electorate.with_device_votes(votes), allow_decrease=True)
     return then.own.expected_votes <= U32_MAX and (then.quorate or not electorate.quorate)
 

@@ -33,16 +33,17 @@ Answer = Callable[[ServiceError | None], None]
 
 
 class Owner(Protocol):
-    """The device's interface to the votequorum service."""
+    """The operations that the quorum device code needs from the votequorum service."""
 
     @property
     def electorate(self) -> Electorate: ...
 
     def change_own_flags(self, *, set_: int = 0, clear: int = 0) -> bool:
-        """Change this node's flags. Return True if they changed."""
+        """Set and clear bits in this node's votequorum flags. Return True if the flags changed."""
 
     def announce(self, *, device: bool = False) -> None:
-        """Multicast this node's NODEINFO, after the device's if `device` is set. Retry until it is queued."""
+        """Multicast this node's votes and flags (NODEINFO). With `device`, first multicast the quorum device's votes.
+        Retry until the messages are queued."""
 
 
 class QuorumDevice:
@@ -146,7 +147,7 @@ class QuorumDevice:
         self._owner.announce()
 
     def registration_delivered(self, sender: NodeId, request: QdeviceReg) -> None:
-        """Handle QDEVICE_REG, in total order."""
+        """Handle a delivered message that registers or unregisters a node's quorum device (QDEVICE_REG)."""
         if request.operation == QDEVICE_UNREGISTER:
             if not any(voter.flags & NODE_QDEVICE_REGISTERED for voter in self._owner.electorate.present()):
                 self.name = b""
@@ -158,7 +159,7 @@ class QuorumDevice:
             self._own_registration_delivered(request.name)
 
     def renamed(self, change: QdeviceReconfigure) -> None:
-        """Handle QDEVICE_RECONFIGURE, in total order."""
+        """Rename the quorum device when the ring delivers a QDEVICE_RECONFIGURE message."""
         if self.name and self.name == change.old_name:
             self.name = change.new_name
 

@@ -32,11 +32,13 @@ class Voter:
     expected_votes: int
     flags: int
     device_votes: int = 0
-    """The votes that this node gives the quorum device. They decrease only after all listed nodes have confirmed."""
+    """The number of votes that this voter's configuration gives the quorum device. A reduction takes effect only after
+    all listed nodes have confirmed the new configuration."""
 
 
 class Voters(tuple[Voter, ...]):
-    """Voters, ascending by id. Aggregates are cached, because with 32 nodes they are most of the per-message work."""
+    """The known nodes and their votes, ascending by id. Totals are cached, because with 32 nodes computing them is most
+    of the per-message work."""
 
     @cached_property
     def by_id(self) -> dict[NodeId, Voter]:
@@ -73,37 +75,40 @@ class Electorate:
     voters: Voters
     """Every node ever seen (at most PROCESSOR_COUNT_MAX), ascending by id; this node is always among them."""
     members: tuple[NodeId, ...]
-    """The configuration that is active or being synchronized."""
+    """The members of the current ring, which may still be synchronizing."""
     activated: tuple[NodeId, ...]
-    """The last synchronized configuration."""
+    """The members of the last ring that completed synchronization."""
     previous: tuple[NodeId, ...]
-    """The configuration that was active before `members`."""
+    """The members of the last synchronized ring before the current one."""
     synchronizing: bool = False
     """Whether some members' NODEINFO for this configuration may still be missing."""
     quorum: int = 0
     """The votes needed for quorum. Not truncated to 8 bits as in corosync 3.1.7, where 256 becomes 0."""
     quorate: bool = False
     waiting_for_all: bool = False
-    """Whether wait_for_all is set and not all nodes have been present at once since startup or loss of quorum."""
+    """Whether wait_for_all is blocking quorum, because not all nodes have been present at once since startup or since
+    quorum was lost."""
     expected_barrier: int = 0
     """The lower bound for allow_downscale: expected_votes as configured, or as later set by the operator."""
     tracked_expected: int = 0
     """expected_votes_tracking: the highest expected_votes ever seen, kept on disk; 0 without tracking."""
     passing: int = 0
-    """A temporary expected votes value (forced, or due to differing nodelists), which tracking must not store."""
+    """The expected votes if they are only temporary (forced, or raised because nodelists differ); otherwise 0.
+    expected_votes_tracking must not store this value."""
     last_quorate: tuple[NodeId, ...] = ()
     """The members when this node was last quorate, which the tie breaker must remember."""
     lowest: NodeId = 0
     highest: NodeId = 0
-    """Lowest and highest member when this node last saw a majority; 0: never."""
+    """The lowest and highest member ids when this node last saw a majority, for auto_tie_breaker; 0 if it never has."""
     last_man_standing: bool = False
     """Whether last_man_standing is in effect. It is disabled once a node with more than one vote is seen."""
     device_vote: int = 0
     """The votes that the quorum device casts for this node: from this node's file, or as set at run time."""
     agreed: bool = True
-    """Whether all listed nodes have this nodelist and these options. Options that relax quorum are off otherwise."""
+    """Whether all listed nodes have the same nodelist and quorum options as this node. Otherwise the options that relax
+    quorum are disabled."""
     broke_ties: bool = False
-    """Whether auto_tie_breaker was set when the nodes last agreed."""
+    """Whether auto_tie_breaker was enabled the last time that all nodes had the same nodelist and quorum options."""
 
     @property
     def two_node(self) -> bool:
@@ -117,19 +122,22 @@ class Electorate:
 
     @property
     def unsure_of_ties(self) -> bool:
-        """Whether listed nodes may break ties with different votes or options from this node's."""
+        """Whether other listed nodes may be applying auto_tie_breaker with different votes or options, because the
+        nodes' configurations differ."""
         return not self.agreed and (self.settings.breaks_ties or self.broke_ties)
 
     @property
     def half_may_win_elsewhere(self) -> bool:
-        """Whether absent nodes may have quorum as half of the previous nodelist."""
+        """Whether the absent nodes may have quorum elsewhere, by winning a tie (auto_tie_breaker) under the previous
+        nodelist."""
         if self.settings.wait_for_all or not self.unsure_of_ties:
             return False
         return not any(voter.flags & NODE_QUORATE for voter in self.present())
 
     @property
     def ends_waiting(self) -> bool:
-        """Whether this node is quorate while a member, whose file may list other nodes, still waits for all."""
+        """Whether this node must announce its quorum to end another member's wait_for_all. That is the case if this
+        node is quorate while a member, whose file may list other nodes, is still waiting."""
         return self.quorate and any(voter.flags & NODE_WAITING_FOR_ALL for voter in self.present())
 
     @property
@@ -143,7 +151,8 @@ class Electorate:
 
     @property
     def device_votes(self) -> int:
-        """The device's expected votes: the most that any member gives it, since it may vote for that member alone."""
+        """The votes to expect for the quorum device: the most that any member gives it, since the device may vote for
+        that member alone."""
         return max(self.own.device_votes, self.voters.device_votes)
 
     def with_device_votes(self, votes: int) -> "Electorate":
@@ -156,7 +165,8 @@ class Electorate:
         return self.voters.present
 
     def with_voter(self, changed: Voter) -> "Electorate":
-        """Return a copy with `changed` added or replaced. A full table evicts its first dead node, or is unchanged."""
+        """Return a copy with the voter `changed` added or replaced. If the voter table is full, the first dead node is
+        evicted; if none is dead, nothing changes."""
         others = [voter for voter in self.voters if voter.nodeid != changed.nodeid]
         if len(others) >= PROCESSOR_COUNT_MAX:
             dead = next((voter for voter in others if voter.state is VoterState.DEAD), None)

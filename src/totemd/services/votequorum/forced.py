@@ -20,18 +20,22 @@ from totemd.wire.votequorum import (
 )
 
 FORCED_S_MAX: Final = 86_400
-"""One day. A longer override belongs in the configuration."""
+"""The longest time for which an operator may force the expected votes: one day. A longer override belongs in the
+configuration."""
 
 TIMER: Final = "votequorum.forced"
 _AGAIN_S: Final = 2.0
-"""Interval at which the end is announced again, in case the message is lost in a membership change."""
+"""Interval at which the message that restores the configured expected votes is repeated, in case it is lost in a
+membership change."""
 _TURN_S: Final = 0.2
-"""Offset between the members' announcements of the end, so that usually only the first is sent."""
+"""Time by which the members stagger their messages that restore the configured expected votes, so that usually only the
+first is sent."""
 
 
 @record
 class Forced:
-    """An override as status shows it: the forced and the configured expected votes, and the remaining time."""
+    """An operator's override of the expected votes, as status shows it: the forced value, the configured value and the
+    remaining time."""
 
     votes: int
     configured: int
@@ -41,7 +45,7 @@ class Forced:
 
 
 class Owner(Protocol):
-    """This module's interface to the votequorum service."""
+    """The operations that forcing the expected votes needs from the votequorum service."""
 
     @property
     def electorate(self) -> Electorate: ...
@@ -50,14 +54,16 @@ class Owner(Protocol):
         """Return the message that resets all members to the configured expected votes."""
 
     def expects_as_configured(self) -> None:
-        """Note that the override has ended without a message, so that quorum may decrease again."""
+        """Note that the expected votes are no longer forced, although no message reset them, so that the quorum may
+        decrease again."""
 
     def send(self, kind: str, build: Callable[[], bytes]) -> None:
         """Multicast the result of `build` when the queue has room, replacing any unsent message of this kind."""
 
 
 class ForcedExpectation:
-    """Tracks whether expected votes are forced, in which membership that began, and until when."""
+    """Tracks an operator's temporary override of the expected votes: when it ends, and which members were present when
+    it began."""
 
     def __init__(self, host: Host, owner: Owner) -> None:
         self._host = host
@@ -67,13 +73,15 @@ class ForcedExpectation:
         self._companions: frozenset[NodeId] = frozenset()
         """The members when the votes were forced. Any other member is a node that has returned."""
         self._echoes: dict[NodeId, int] = {}
-        """The votes that each node has forced and will repeat in a plain RECONFIGURE for corosync members."""
+        """The expected votes that each node has just forced. That node repeats the value in an ordinary RECONFIGURE for
+        corosync members, which totemd must ignore."""
         self._heard_s: int | None = None
-        """The shortest remaining time that members have announced during this synchronization."""
+        """The shortest remaining time of forced expected votes that any member has announced during this
+        synchronization, in seconds."""
 
     @property
     def now(self) -> Forced | None:
-        """The current timed override; None if there is none."""
+        """The current time-limited override of the expected votes; None if there is none."""
         if self._until is None:
             return None
         electorate = self._owner.electorate
@@ -82,7 +90,8 @@ class ForcedExpectation:
 
     @property
     def reported(self) -> Forced | None:
-        """The override that status shows: `now`, or expected votes that an operator lowered without a time limit."""
+        """The override of the expected votes to show in status: a time-limited one, or a value that an operator lowered
+        without a time limit. None if there is neither."""
         if self._until is not None:
             return self.now
         electorate = self._owner.electorate
@@ -99,7 +108,8 @@ class ForcedExpectation:
         )
 
     def repeats(self, sender: NodeId, votes: int) -> bool:
-        """Return whether this RECONFIGURE only repeats its sender's override for corosync members."""
+        """Return whether a RECONFIGURE with these expected votes is only the copy, meant for corosync members, of a
+        value that `sender` has just forced."""
         return self._echoes.pop(sender, None) == votes
 
     def expected_votes_set(self, votes: int) -> None:
@@ -110,9 +120,10 @@ class ForcedExpectation:
             self._host.log("warning", f"{text}; nodes outside this partition may also have quorum")
 
     def forced(self, sender: NodeId, votes: int, seconds: int) -> None:
-        """Handle a forced RECONFIGURE after its votes were applied.
+        """Start or end the time limit for forced expected votes, after a member's message that forces them has been
+        applied.
 
-        If `votes` is 0, the sender only announces the remaining time of its override.
+        If `votes` is 0, the sender only announces the remaining time of an existing override.
         """
         seconds = min(seconds, FORCED_S_MAX)
         electorate = self._owner.electorate
@@ -126,7 +137,8 @@ class ForcedExpectation:
             self._begin(seconds, electorate)
 
     def announcement(self) -> bytes | None:
-        """Return the message that announces the override to a new configuration; None if there is no override."""
+        """Return the message that tells a new ring how much longer the expected votes are forced; None if they are not
+        forced."""
         self._heard_s = None
         if self._until is None:
             return None
@@ -134,7 +146,8 @@ class ForcedExpectation:
         return encode_reconfigure(Reconfigure(0, left_s, RECONFIGURE_FORCED))
 
     def activated(self) -> None:
-        """End or adopt an override after synchronization."""
+        """Update the forced expected votes after synchronization: end the override if returning nodes make it
+        unnecessary, or adopt one that other members announced."""
         electorate, heard_s, self._heard_s = self._owner.electorate, self._heard_s, None
         if self._until is not None and self._lowered and set(electorate.members) - self._companions:
             self._somebody_came(electorate)
@@ -144,13 +157,14 @@ class ForcedExpectation:
             self._begin(heard_s, electorate)
 
     def check(self) -> None:
-        """End the override if it has become redundant. Call this when expected or configured votes may have changed."""
+        """End the override of the expected votes if the configured value makes it redundant. Call this when the
+        expected or configured votes may have changed."""
         if self._until is not None and _agrees(self._owner.electorate, lowered=self._lowered):
             self._end("no fewer votes are expected than configured")
             self._owner.expects_as_configured()
 
     def outlives(self, configured: int) -> bool:
-        """Return whether the override would still apply with `configured` expected votes."""
+        """Return whether the expected votes would remain forced if the configured value changed to `configured`."""
         if self._until is None:
             return False
         expected = self._owner.electorate.own.expected_votes

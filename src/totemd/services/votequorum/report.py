@@ -22,7 +22,8 @@ _DEVICE_FLAGS = (
 
 
 def node_info(electorate: Electorate, nodeid: NodeId, device_name: bytes, *, quorate: bool) -> NodeInfoReply:
-    """Return the reply for `nodeid` (0: this node). ServiceError: NOT_EXIST (never seen)."""
+    """Return the votequorum GETINFO reply: votes, quorum and the state of `nodeid` (0: this node). ServiceError:
+    NOT_EXIST (never seen)."""
     voter = electorate.voter(nodeid or electorate.own_nodeid)
     if voter is None:
         raise ServiceError(Code.NOT_EXIST, f"node {nodeid} was never seen")

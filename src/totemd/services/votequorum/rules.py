@@ -58,10 +58,10 @@ def enter_configuration(
 
 
 def activate_configuration(electorate: Electorate) -> Electorate:
-    """Complete a configuration after every member's NODEINFO has been applied.
+    """Return the quorum state at the end of synchronization, after every member's NODEINFO has been applied.
 
     Only now may quorate members end this node's wait_for_all: their earlier messages may be left over from an aborted
-    round, when they were still in a larger partition.
+    synchronization, when they were still in a larger partition.
     """
     electorate = replace(electorate, activated=electorate.members, synchronizing=False)
     others = (voter for voter in electorate.present() if voter.nodeid != electorate.own_nodeid)
@@ -90,7 +90,7 @@ def window_expired(electorate: Electorate) -> Electorate:
 
 
 def apply_nodeinfo(electorate: Electorate, sender: NodeId, info: NodeInfo) -> Electorate:
-    """Apply a NODEINFO, in total order."""
+    """Return the quorum state after applying a member's announcement of its votes and flags (NODEINFO)."""
     if info.nodeid == DEVICE_NODEID:
         return _apply_device_info(electorate, sender, info)
     before = electorate.voter(info.nodeid)
@@ -149,7 +149,8 @@ def _apply_device_info(electorate: Electorate, sender: NodeId, info: NodeInfo) -
 
 
 def apply_reconfigure(electorate: Electorate, change: Reconfigure) -> Electorate:
-    """Apply a RECONFIGURE, in total order. Unknown nodes and parameters are ignored."""
+    """Return the quorum state after applying a RECONFIGURE message, which changes votes or expected votes, or cancels
+    wait_for_all. Unknown nodes and parameters are ignored."""
     match change.param:
         case p if p == RECONFIGURE_EXPECTED_VOTES:
             return _expect(electorate, change.value, passing=change.nodeid == BY_FILES)
@@ -176,7 +177,8 @@ def _expect(electorate: Electorate, votes: int, *, passing: bool = False) -> Ele
 
 
 def tracks_more(electorate: Electorate, votes: int) -> bool:
-    """Return whether this node's expected votes still exceed both the requested `votes` and the votes present."""
+    """Return whether expected_votes_tracking has kept this node's expected votes above both the requested `votes` and
+    the votes present."""
     present = sum(voter.votes for voter in electorate.present()) + electorate.device_votes
     return electorate.own.expected_votes > max(votes, present)
 
@@ -207,10 +209,11 @@ def apply_listed(
 
 
 def apply_settings(electorate: Electorate, settings: QuorumSettings) -> Electorate:
-    """Apply a reload. It may change two_node, wait_for_all (which two_node may imply), the device, and whether ties are
-    broken, which depends on the nodelist's votes.
+    """Return the quorum state with the options of a reloaded configuration.
 
-    Votes and expected votes change through RECONFIGURE instead, at one point in the total order.
+    A reload may change two_node, wait_for_all (which two_node may imply), the quorum device, and whether ties are
+    broken, which depends on the nodelist's votes. Votes and expected votes change through RECONFIGURE instead, at one
+    point in the total order.
     """
     old = electorate.settings
     merged = replace(

@@ -98,9 +98,10 @@ def _cannot_expect(votes: int, present: int) -> ServiceError:
 
 
 class VoteQuorum:
-    """Service 5. Call `start` once the ring accepts messages. `quorum_changed` is the quorum service's callback.
+    """The votequorum service (id 5), which counts the members' votes and decides whether this node has quorum.
 
-    The node may call `retry_pending` when the send queue has room again, so that nothing waits for the timer.
+    Call `start` once the ring accepts messages. `quorum_changed` is the quorum service's callback. The node may call
+    `retry_pending` when the send queue has room again, so that nothing waits for the retry timer.
     """
 
     service_id: ClassVar[int] = ServiceId.VOTEQUORUM
@@ -129,7 +130,8 @@ class VoteQuorum:
         self._listed = listed
         self._unlisted_votes = unlisted_votes
         self._unlisted = 0
-        """The votes expected in addition to those in the settings."""
+        """The votes of nodes that other members know but this node's file does not list. They are added to the
+        configured expected votes."""
         self._stated_expected: tuple[NodeId, int] | None = None
         """This node's id and the configured expected votes that it has multicast, until that message is delivered."""
         self._quorum_changed = quorum_changed
@@ -137,7 +139,7 @@ class VoteQuorum:
         tracked_expected = None if stored is None else decode_ev_tracking(stored)
         self._electorate = recalculate(first_electorate(settings, host.nodeid, tracked_expected or 0))
         self._most_device_votes = self._electorate.device_votes
-        """The most device votes seen since the configuration was last read."""
+        """The highest number of quorum device votes seen since the configuration was last read."""
         self._listeners: list[Listener] = []
         self._ring = NO_RING
         self._to_synchronize: list[bytes] = []
@@ -150,16 +152,19 @@ class VoteQuorum:
         """The highest expected votes that any member has announced in this ring."""
         self._window_is_over = False
         self._doubtful = False
-        """Whether the votes with valid lease grants are too few for quorum."""
+        """Whether this node lacks quorum under the quorum lease, because the members that grant it a lease have too few
+        votes."""
         self._granted: Collection[NodeId] | None = None
         self._withheld: Collection[NodeId] = ()
-        """See `count_only`."""
+        """The members that withhold their votes, because they have still granted them to a node outside the ring under
+        the quorum lease."""
         self._formed: tuple[RingId, tuple[NodeId, ...]] = NO_RING, ()
         """The latest ring and its members. It may still be synchronizing."""
         self._verdict = QuorumView(False, *self._formed)
         """The last published quorum state."""
         self._unsent: dict[str, Callable[[], bytes]] = {}
-        """Builders of the unsent messages, the latest per kind. Each is called when the queue has room."""
+        """The messages that did not fit in the send queue, the latest of each kind. Each is a function that builds the
+        message when the queue has room."""
         self.device = QuorumDevice(host, self)
         self.forced = ForcedExpectation(host, self)
         if settings.expected_votes_tracking and self._electorate.tracked_expected != tracked_expected:
@@ -184,8 +189,8 @@ class VoteQuorum:
         return alone.quorate and tally(alone).votes - electorate.own.votes >= alone.quorum
 
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
-        """Count only the votes of the members whose grants this node holds; None: of all. The `withheld` members still
-        owe their votes to a node outside the ring."""
+        """Count only the votes of the members in `granted`, which grant this node a quorum lease; None means all
+        members. The members in `withheld` have still granted their votes to a node outside the ring."""
         self._granted, self._withheld = granted, tuple(withheld)
         if self._weigh_lease():
             if not self._host.sync_in_progress:
@@ -194,7 +199,8 @@ class VoteQuorum:
                 self._retract()
 
     def _weigh_lease(self) -> bool:
-        """Recompute whether the lease has too few votes for quorum. Return whether that has changed."""
+        """Recompute whether the members that grant this node a quorum lease have too few votes for quorum. Return
+        whether the answer has changed."""
         granted, doubtful = self._granted, False
         if granted is not None and (self._electorate.quorate or self._host.sync_in_progress):
             if 2 * self._electorate.quorum <= self._expected:
@@ -303,7 +309,8 @@ class VoteQuorum:
         self._request(Reconfigure(self._host.nodeid, 0, RECONFIGURE_CANCEL_WAIT_FOR_ALL))
 
     def track_start(self, listener: Listener, *, current: bool, changes: bool) -> None:
-        """Push the current state (`current`) and register for changes (`changes`).
+        """Subscribe a listener to votequorum events: send it the current state if `current` is set, and later changes
+        if `changes` is set.
 
         ServiceError: EXIST if the listener is already registered, whatever the flags (the current state is still
         pushed).
@@ -368,7 +375,8 @@ class VoteQuorum:
 
     @property
     def keeps_device_votes(self) -> bool:
-        """Whether the quorum device keeps more votes than this node's file gives it, as others may rely on them."""
+        """Whether the quorum device still counts with more votes than this node's reloaded file gives it, because other
+        nodes may rely on the old votes."""
         return self._electorate.own.device_votes > configured_device_votes(self._electorate.settings)
 
     def _expects(self, electorate: Electorate) -> int:
@@ -377,7 +385,8 @@ class VoteQuorum:
         return settings.expected_votes + self._unlisted + max(0, electorate.device_votes - counted)
 
     def _expect_as_configured(self) -> None:
-        """Multicast the configured expected votes. During an override, that happens when it expires instead."""
+        """Multicast a message that resets all members to the configured expected votes. While an operator forces the
+        expected votes, this is left until the override expires."""
         if self.forced.now is None:
             self.send(_EXPECTED, self.state_expected)
 
@@ -392,7 +401,8 @@ class VoteQuorum:
             self._expect_as_configured()
 
     def _expect_unlisted(self) -> None:
-        """Raise the expected votes for unlisted nodes, so that two halves cannot both find a majority."""
+        """Raise the expected votes to include nodes that other members know but this node's file does not list, so that
+        two halves cannot both find a majority."""
         if self._electorate.own.expected_votes < self._expected:
             raised = replace(self._electorate, passing=self._expected).with_own(expected_votes=self._expected)
             self._adopt(recalculate(raised))
@@ -529,7 +539,8 @@ class VoteQuorum:
             self.announce()
 
     def _counts_too_much(self) -> bool:
-        """Return whether members were given too many expected votes in this ring, from an override that has ended."""
+        """Return whether the members expect too many votes after synchronization, because of a temporary value that no
+        longer applies. The configured value must then be restored."""
         electorate = self._electorate
         if electorate.settings.expected_votes_tracking and electorate.own.expected_votes < self._told_expected:
             return True
@@ -539,9 +550,10 @@ class VoteQuorum:
         return apply_reconfigure(electorate, stated).quorum < electorate.quorum
 
     def _counts_otherwise(self) -> bool:
-        """Return whether an operator set the expected votes in an inquorate partition that new members have now joined.
+        """Return whether members may disagree on the expected votes, because an operator set them in this node's
+        inquorate partition and other nodes have now joined.
 
-        Without a quorate member, no node adopts another's value.
+        Without a quorate member, no node adopts another's value, so the configured one must be restored.
         """
         electorate = self._electorate
         if self._told_quorate or self.forced.now is not None or electorate.passing:
@@ -550,9 +562,10 @@ class VoteQuorum:
         return its_own and not set(electorate.members) <= set(electorate.previous)
 
     def _stood_last_in_vain(self) -> bool:
-        """Return whether last_man_standing has lowered this node's quorum below another member's.
+        """Return whether last_man_standing has left this node with a lower quorum than another member of the new ring.
 
-        If no member arrived with quorum, no node adopts another's value.
+        If no member arrived with quorum, no node adopts another's expected votes, so the configured value must be
+        restored.
         """
         electorate = self._electorate
         if not electorate.last_man_standing or self._told_quorate or self.forced.now is not None:
@@ -568,7 +581,7 @@ class VoteQuorum:
     # --- interface for the quorum device and forced votes
 
     def change_own_flags(self, *, set_: int = 0, clear: int = 0) -> bool:
-        """Change this node's flags. Return True if they changed."""
+        """Set and clear bits in this node's votequorum flags. Return True if the flags changed."""
         before = self._electorate.own.flags
         self._electorate = self._electorate.with_own_flags(set_=set_, clear=clear)
         if self._electorate.own.flags == before:
@@ -579,20 +592,23 @@ class VoteQuorum:
         return True
 
     def _lost_device_vote(self) -> None:
-        """Drop the device's vote without waiting for delivery, because it may now vote for another partition."""
+        """Recompute quorum as soon as the quorum device stops voting for this node. This cannot wait for the ring to
+        deliver the news, because the device may now vote for another partition."""
         if not self._host.sync_in_progress:
             self._adopt(recalculate(self._electorate))
         elif not recalculate(self._electorate).quorate or (self._weigh_lease() and self._doubtful):
             self._retract()
 
     def announce(self, *, device: bool = False) -> None:
-        """Multicast this node's NODEINFO, after the device's if `device` is set. Retry later if the queue is full."""
+        """Multicast this node's votes and flags (NODEINFO). With `device`, first multicast the quorum device's votes.
+        Retry later if the queue is full."""
         if device:
             self.send("device nodeinfo", self._device_nodeinfo)
         self.send("nodeinfo", lambda: self._own_nodeinfo(self._ring))
 
     def expects_as_configured(self) -> None:
-        """Restore the configured barrier after an override has ended here."""
+        """Reset the lower bound of the expected votes (ev_barrier) to the configured value and recompute quorum, after
+        an operator's override has ended on this node."""
         barrier = self._electorate.settings.expected_votes
         self._adopt(recalculate(replace(self._electorate, expected_barrier=barrier), allow_decrease=True))
 
@@ -691,7 +707,8 @@ class VoteQuorum:
             self._end_window()
 
     def _end_window(self) -> None:
-        """End the last_man_standing window and tell the others: members that saw nobody leave have no timer."""
+        """Lower the expected votes when last_man_standing_window expires, and tell the other members. Those that saw no
+        node leave have no timer of their own."""
         expected = self._electorate.own.expected_votes
         self._adopt(window_expired(self._electorate))
         if self._electorate.own.expected_votes < expected and len(self._electorate.members) > 1:
