@@ -309,8 +309,8 @@ class Cmap:
         return True
 
     def sync_activate(self) -> None:
-        """Shut down if another member has a newer config_version. This is checked only in this node's first
-        synchronization with other nodes."""
+        """Shut down if this node has a config_version and another member's is newer. This is checked only in this
+        node's first synchronization with other nodes."""
         if self._checked or len(self._members) < 2:
             return
         self._checked = True
