@@ -13,19 +13,22 @@ BATCH_S: Final = 0.05
 
 LOOK_S: Final = 0.01
 SHORT_SHARE: Final = 0.25
-"""The CPU counts as contended if the daemon waited for it during this fraction of LOOK_S."""
+"""The threshold for CPU contention: the fraction of time that the daemon spends waiting for a CPU, measured over at
+least LOOK_S."""
 
 LASTS_S: Final = 2.0
-"""How long batching stays on. It removes the CPU wait, so the need for it can be measured only while it is off."""
+"""How long messages are read in batches after CPU contention was detected. Batching removes the contention, so the need
+for it can be measured only while it is off."""
 
 
 class Batching:
-    """The batching state of one driver."""
+    """The policy that decides when the event loop reads ring messages in batches instead of waking up for each one."""
 
     def __init__(self, waited_s: Callable[[], float], wake_for_messages: Callable[[bool], bool]) -> None:
-        """`waited_s` returns this process's total CPU wait time.
+        """Start with batching turned off.
 
-        `wake_for_messages` turns wake-ups for messages on or off, and returns whether the transport supports that.
+        `waited_s` returns the total time that this process has waited for a CPU. `wake_for_messages` turns wake-ups for
+        incoming messages on or off, and returns whether the transport supports that.
         """
         self._waited_s = waited_s
         self._wake_for_messages = wake_for_messages
@@ -33,7 +36,7 @@ class Batching:
         self._waited_before_s = 0.0
         self._short_until = -inf
         self.read_at = inf
-        """The time at which messages must next be read; inf while they wake the daemon."""
+        """The time at which the next batch of messages must be read from the socket; inf while batching is off."""
 
     def look(self, now: float, *, busy: bool) -> None:
         """Turn batching on or off. `busy` is true while the token rotates because several members send."""
@@ -51,6 +54,6 @@ class Batching:
             self.read_at = inf
 
     def all_read(self, now: float) -> None:
-        """Record that the socket has been drained."""
+        """Schedule the next batch of messages BATCH_S from now, because the socket has just been drained."""
         if self.read_at != inf:
             self.read_at = now + BATCH_S

@@ -19,13 +19,16 @@ from errno import EADDRINUSE
 from marshal import loads
 
 MESSAGE_MAX = 1 << 18
-"""Maximum size of a will in bytes: a datagram plus the addresses of all nodes."""
+"""Maximum size in bytes of the last will that the daemon passes to the notifier: a datagram plus the addresses of all
+nodes."""
 
 REPEATED_S = (0.0, 0.01, 0.05)
-"""The times at which the will is sent, in seconds after the daemon's exit."""
+"""The times at which the last will (the crash notice to the other nodes) is sent, in seconds after the daemon's
+exit."""
 
 PORT_S = 0.1
-"""How long to wait for the ring's port. If it stays busy, a new daemon has it and no notice is needed."""
+"""How long to wait for the ring's UDP port to become free after the daemon's exit. If the port stays in use, a new
+daemon has started and no crash notice is needed."""
 
 
 def wait(channel: socket) -> bytes:
@@ -37,7 +40,10 @@ def wait(channel: socket) -> bytes:
 
 
 def say(will: bytes) -> bool:
-    """Send the will from the daemon's addresses. Return False if nothing was sent or a new daemon has the port."""
+    """Send the last will (the crash notice) to the other nodes, from the dead daemon's addresses.
+
+    Returns False if nothing was sent, for example because a new daemon is already using the ring's port.
+    """
     words, repeat = loads(will)
     begun = time.monotonic()
     said = []

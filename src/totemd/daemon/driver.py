@@ -30,17 +30,21 @@ CLIENTS_TURN_S: Final = 0.0003
 
 
 TOGETHER_S: Final = 0.0002
-"""If a datagram follows the previous one within this time, drain the socket, because more usually follow.
+"""The gap between two datagrams below which the loop reads the socket until it is empty, because more usually follow.
 
 After an isolated datagram an extra read does not pay; the next iteration picks up anything new.
 """
 
 ROW_MIN: Final = 2
-"""After this many consecutive fast-path messages, more of them are expected."""
+"""The number of consecutive fast-path messages from one sender after which the loop waits in the C fast path, expecting
+more."""
 
 
 class Driver:
-    """The driver of one node. Other code that gives the node an input must call `pump` afterwards."""
+    """The inner event loop of one node, which feeds it packets, timers and client requests.
+
+    Any other code that gives the node an input must call `pump` afterwards.
+    """
 
     def __init__(
         self,
@@ -55,10 +59,11 @@ class Driver:
         busy_poll_s: float,
         waited_s: Callable[[], float],
     ) -> None:
-        """`epoll` holds the descriptors of the transport and the clients. `clock` timestamps the node's inputs.
+        """Create the inner loop for `node`.
 
-        `busy_poll_s` is how long to keep polling after an event instead of sleeping. `waited_s` returns this process's
-        total CPU wait time.
+        `epoll` holds the descriptors of the transport and the clients. `clock` returns the current time for the node.
+        `busy_poll_s` is how long to keep polling after an event instead of sleeping. `waited_s` returns the total time
+        that this process has waited for a CPU.
         """
         self._node = node
         self._transport = transport
@@ -72,7 +77,8 @@ class Driver:
         self._busy_poll_s = busy_poll_s
         self._spin_until = 0.0
         self.deadline_stale = True
-        """Set by any code that may have changed the node's next deadline."""
+        """Whether the node's next timer deadline must be recomputed. Any code that may have changed the deadline sets
+        this."""
         self._deadline = 0.0
         """The node's next deadline, cached. Tokens only postpone it, so it is recomputed when it expires."""
         self._served_last = -1
@@ -82,7 +88,7 @@ class Driver:
         self._row = 0
         """The number of consecutive fast-path messages from the same node on the data socket."""
         self._speaker: Sender = ""
-        """The sender of those messages."""
+        """The sender of the most recent fast-path messages, which `_row` counts."""
         take = library()
         self._short_way: ShortWay | None = None
         if take is not None and isinstance(transport, Transport) and not busy_poll_s:
@@ -90,7 +96,7 @@ class Driver:
         self._batching = Batching(waited_s, transport.wake_for_messages) if isinstance(transport, Transport) else None
         self._left_at = inf
         self.trio_wanted = False
-        """Set when a task becomes runnable."""
+        """Whether a trio task has become runnable, so that `serve` must return control to trio."""
         self.trio_descriptor = -1
         """The descriptor of trio's epoll if it is registered in `epoll`, else -1."""
 
@@ -158,7 +164,10 @@ class Driver:
                 return
 
     def pump(self) -> None:
-        """Flush output to clients and the network, and mark the deadline as stale. Call this after each input."""
+        """Flush pending output to clients and the network, and mark the cached timer deadline for recomputation.
+
+        Call this after each input to the node.
+        """
         node = self._node
         if node.ring.core.lending.wanted:
             node.use_token(self._clock())
@@ -232,7 +241,8 @@ class Driver:
         return trio_ready
 
     def _receive_messages(self, now: float) -> None:
-        """Receive messages when nothing else is ready or due."""
+        """Read ring messages and pass them to the node, in the common case that no token, client or timer needs
+        attention."""
         node, qb = self._node, self._qb
         alone = now - self._read_at > TOGETHER_S and not node.stale_joins
         self._read_at = now
@@ -254,7 +264,8 @@ class Driver:
             self._row = 0
 
     def _follow(self, source: Sender) -> None:
-        """Count another fast-path message from `source`, and expect the next one from there too."""
+        """Count a fast-path message from `source`. The count of consecutive messages restarts when the sender
+        changes."""
         self._row = self._row + 1 if source == self._speaker else 1
         self._speaker = source
 

@@ -1,4 +1,5 @@
-"""Immediate execution of a node's effects, so that the token and messages are sent without queueing."""
+"""Immediate execution of the actions that a node requests (its effects), so that the token and messages are sent
+without queueing."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING
@@ -14,7 +15,8 @@ if TYPE_CHECKING:
 
 
 class Emitter:
-    """The provider of a node's `emit` callback."""
+    """The object that carries out each action (effect) that a node requests through its `emit` callback, such as
+    sending a packet."""
 
     def __init__(
         self,
@@ -23,16 +25,22 @@ class Emitter:
         perform: Callable[[NodeEffect], None],
         give_up: Callable[[str], None],
     ) -> None:
-        """`perform` handles all effects other than packets. `give_up` is called with the reason for a fatal error."""
+        """Create an emitter that sends packets through `transport`, and queues effects in `held` during a disk write.
+
+        `perform` handles all effects other than packets. `give_up` is called with the reason for a fatal error.
+        """
         self._transport = transport
         self._held = held
         self._perform = perform
         self._give_up = give_up
         self.node: Node | None = None
-        """Must be set before the node starts."""
+        """The node whose effects are carried out. It must be assigned before the node starts."""
 
     def emit(self, effect: NodeEffect) -> bool:
-        """Perform an effect now, or queue it after those that wait for the disk. Return whether a write is pending."""
+        """Carry out an action (effect) of the node now, or queue it if earlier ones are waiting for a disk write.
+
+        Returns whether a disk write is pending.
+        """
         held, transport = self._held, self._transport
         if held.holding:
             if not held.add(effect):

@@ -30,10 +30,11 @@ from totemd.totem.ordering.plain_messages import room_in_a_row
 from totemd.wire.packets import MCAST_NUMBERS_BEGIN
 
 TAKEN_MAX: Final = 40
-"""Maximum datagrams handled before the node is told. The next event may have to wait for that update, and a small batch
-takes nearly as long as a large one."""
+"""Maximum datagrams that the C code handles before it returns to update the node's state. The next event may have to
+wait for that update, and a small batch takes nearly as long as a large one."""
 SPREAD: Final = 16
-"""Each node lowers TAKEN_MAX by up to this much, so that members do not all update after the same message."""
+"""The range by which nodes lower TAKEN_MAX, depending on their node id, so that they do not all pause to update their
+state after the same message."""
 CLIENTS_MAX: Final = 16
 """Maximum number of local clients that the C code writes to."""
 
@@ -55,7 +56,7 @@ _Take: TypeAlias = Callable[
 
 
 def library() -> _Take | None:
-    """Return the C function, which is built with the compiled modules, or None in a pure Python installation."""
+    """Return the C fast path's `take` function, or None in a pure Python installation, where it is not built."""
     try:
         take: _Take = import_module("totemd.daemon.lone").take
     except ImportError:
@@ -64,7 +65,10 @@ def library() -> _Take | None:
 
 
 def _by_clock(monotonic_s: float, clock: Callable[[], float]) -> float:
-    """Convert a CLOCK_MONOTONIC time to `clock`. Leases count from it, so retry if a stall separates the readings."""
+    """Convert a CLOCK_MONOTONIC time to the time scale of `clock`.
+
+    Both clocks are read again if a stall separates the two readings, because quorum leases count from the result.
+    """
     for _ in range(READINGS_MAX):
         before, system = clock(), time.monotonic()
         if clock() - before < READING_S:
@@ -73,10 +77,13 @@ def _by_clock(monotonic_s: float, clock: Callable[[], float]) -> float:
 
 
 class ShortWay:
-    """The C fast path of one driver."""
+    """The Python side of the C fast path: it prepares each call to the C code and applies the results to the node."""
 
     def __init__(self, take: _Take, node: Node, transport: Transport, epoll: select.epoll, together_s: float) -> None:
-        """`epoll` is the driver's. If a datagram follows another within `together_s`, the socket is drained."""
+        """Prepare to call the C function `take`, which waits on the event loop's `epoll`.
+
+        If a datagram follows another within `together_s` seconds, the socket is read until it is empty.
+        """
         self._take = take
         self._node = node
         self._transport = transport
@@ -151,7 +158,11 @@ class ShortWay:
         return ready
 
     def _token(self) -> _Token | None:
-        """Return the next token's template, source and target, or None if it needs more than passing on."""
+        """Return the data that the C code needs to recognize and forward the next token: sockets, expected bytes and
+        addresses.
+
+        Returns None if the next token needs more processing than forwarding.
+        """
         token = next_token(self._node.ring.core)
         way = None if token is None else self._transport.way_of_token(token.sender, token.target)
         if token is None or way is None or self._node.gate.node_of(way[2]) != token.sender:
@@ -160,7 +171,11 @@ class ShortWay:
         return receiver, sender, token.like, source, token.me, token.fcc_max, address, port
 
     def _hearers(self, known: Known, least: int) -> list[tuple[QbSession, MemoryChannel, Place]] | None:
-        """Return the recipients, each with room for `least` bytes, or None if any of them needs the normal path."""
+        """Return the local clients that receive messages like `known`, each with a buffer position that has `least`
+        free bytes.
+
+        Returns None if the C code cannot write to all of them, so that the normal path must be used.
+        """
         listeners = self._node.cpg.who_hears(known.sender, known.head.group)
         if listeners is None or len(listeners) > CLIENTS_MAX:
             return None

@@ -29,12 +29,14 @@ _COPIED: Final = {
     ),
 }
 _COPIED_LAST: Final = ((socket.SOL_SOCKET, socket.SO_BROADCAST), (socket.SOL_SOCKET, socket.SO_PRIORITY))
-"""Socket options to copy to the notifier's sockets. These come last, because setting the TOS changes the priority."""
+"""Socket options that are copied to the crash notifier's sockets after all others, because setting the TOS changes the
+priority."""
 
 
 @record
 class Words:
-    """Datagrams for a list of targets, to be sent with the address and options of `sender`."""
+    """One part of a last will: datagrams that the crash notifier sends to `targets`, using the address and socket
+    options of `sender`."""
 
     sender: socket.socket
     targets: Sequence[tuple[str, int]]
@@ -42,7 +44,8 @@ class Words:
 
 
 class Keeper:
-    """The crash notifier process. It knows nothing that the daemon loads after spawning it, such as keys."""
+    """The daemon's handle on the crash notifier process. That process has no access to anything the daemon loads after
+    spawning it, such as keys."""
 
     def __init__(self) -> None:
         """Start the notifier.
@@ -76,7 +79,8 @@ class Keeper:
                 )
 
     def begin_anew(self) -> None:
-        """Replace a notifier that has exited (`channel` is readable). The new one has no will yet."""
+        """Start a new crash notifier after the old one has exited, which makes `channel` readable. Call `hand_over`
+        afterwards to give it the last will."""
         self.channel.close()
         if self._pid:
             os.waitpid(self._pid, 0)
@@ -84,8 +88,10 @@ class Keeper:
         self._begin()
 
     def hand_over(self, words: Sequence[Words], *, repeat: bool) -> None:
-        """Replace the notifier's will with `words`, to be sent when this process dies. An empty list cancels the
-        will."""
+        """Give the crash notifier the datagrams to send when this process dies, replacing any earlier ones.
+
+        If `words` is empty, the notifier sends nothing.
+        """
         # On failure the notifier keeps its previous will, which may be stale but is better than none.
         with suppress(OSError):
             self.channel.send(dumps(([_packed(each) for each in words], repeat)))

@@ -65,7 +65,7 @@ if TYPE_CHECKING:
 
 SOCKET_NAME = "totemd.sock"
 STOP_MAX_S = 5.0
-"""How long a requested stop may wait for the disk."""
+"""How long a shutdown requested by a signal may wait for the disk before the daemon gives up and exits."""
 
 PORT_S = 0.3
 """How long to wait at startup for the ring's port. The previous daemon's crash notifier holds it for a few hundredths
@@ -75,7 +75,8 @@ KEEPER_AGAIN_S = 10.0
 """Delay before a crash notifier that has exited is restarted."""
 
 LOOK_AGAIN_S = 60.0
-"""Interval for checking the interfaces without a kernel notification, because a busy port may have become free."""
+"""Interval for rechecking the network interfaces even if the kernel reports no change, because a UDP port that was in
+use may have become free."""
 
 TELL_AGAIN_S = 600.0
 """Interval for repeating the log line about a persistent problem, such as an unreachable address."""
@@ -84,11 +85,15 @@ LOOK_AT_DISK_S = 30.0
 """Interval for checking free disk space. A full disk would otherwise go unnoticed until the next write."""
 
 FILES_MAX_S = 1.0
-"""How long shutdown waits for pending writes of small files, which nothing else waits for."""
+"""How long shutdown waits for pending writes of small state files. In normal operation nothing waits for these
+writes."""
 
 
 class Daemon:
-    """One running node. `read_configuration` rereads the file and returns the result, or raises TotemdError."""
+    """The daemon for one node, with its sockets, state directory and tasks.
+
+    The `read_configuration` callback rereads corosync.conf and returns the result, or raises TotemdError.
+    """
 
     def __init__(
         self,
@@ -101,7 +106,8 @@ class Daemon:
         managed: "Managed | None" = None,
         keeper: Keeper | None = None,
     ) -> None:
-        """Open every resource that can fail. Raises MachineError or OperatorError.
+        """Open the ring's sockets, the client socket, the state directory and the keys. Raises MachineError or
+        OperatorError.
 
         `managed` is given in a managed cluster. Without a `keeper` (the crash notifier), no last will is sent.
         """
@@ -122,7 +128,7 @@ class Daemon:
         self._will: LastWill | None = None
         self._stored_changes: Mapping[str, bytes] = {}
         self._told: set[str] = set()
-        """Log lines that are suppressed until `_told_until`."""
+        """Recently logged lines about recurring failures, which are not logged again until `_told_until`."""
         self._told_until = 0.0
         with ExitStack() as opened:
             # Take the socket directory and the ring's port first, so that a second daemon never touches the state.
@@ -141,7 +147,8 @@ class Daemon:
         self._held = HeldEffects(self._perform, self._write_ring_seq, stored_at_start(self._stored_ring_seq))
         self._emitter = Emitter(self._transport, self._held, self._perform, self._give_up)
         self._first_up = self._address_up = True
-        """Whether the host has this node's address on the first link, and on any link."""
+        """Whether the host has this node's address on the first link (`_first_up`), and on at least one link
+        (`_address_up`)."""
         self._stalls = Stalls(lambda text: logger.log("warning", "MAIN", text))
         self._pressure = Pressure()
         self._opened.callback(self._pressure.close)
@@ -236,7 +243,8 @@ class Daemon:
         return seal_maker(settings, keys)
 
     def _renew_session(self) -> None:
-        """Start a new encryption session, after an administrator's hook has reported a snapshot restore or a clone."""
+        """Switch to a new encryption session id, so that packet counters are not reused after a VM snapshot restore or
+        a clone. An administrator's hook requests this."""
         from totemd.daemon.net.encryption import new_session
 
         assert self._node.sealing is not None
@@ -246,7 +254,8 @@ class Daemon:
         self._node.sealing.renew(new_session())
 
     def _make_node(self) -> None:
-        """Create the node and the objects around it. Its services may emit effects during construction."""
+        """Create the node, its client servers and its event loop. The node's services may already emit effects
+        (requests for IO) during construction."""
         self._node = Node(
             self._configuration,
             stored_ring_seq=self._stored_ring_seq,
@@ -304,11 +313,11 @@ class Daemon:
             self._logger.log("info", "MAIN", hindrance)
 
     def _pump(self) -> None:
-        """Perform the consequences of an input. Call this after each input."""
+        """Flush pending output to clients and the network. Call this after each input to the node."""
         self._driver.pump()
 
     def _statistics(self) -> dict[str, object]:
-        """Return the shell's additions to `stats`."""
+        """Return the socket error counts and event loop stall figures that the daemon adds to the `stats` reply."""
         return {**self._transport.statistics(), "stalls": self._stalls.statistics()}
 
     def _stood_still(self, length_s: float, what: str) -> None:
@@ -463,7 +472,8 @@ class Daemon:
                 self._pump()
 
     def _take_configuration(self) -> None:
-        """Apply the node's active configuration, which may have changed."""
+        """Apply the node's active configuration to the daemon's logging and stall threshold, after a possible
+        change."""
         self._configuration = self._node.configuration
         self._set_stall_bound()
         self._configure_logs(self._configuration.logging)
@@ -551,5 +561,5 @@ class Daemon:
         self._pump()
 
     def _is_up(self, address: str) -> bool:
-        """Return whether the host has this address of the node."""
+        """Return whether `address`, one of this node's link addresses, is up on this host."""
         return address_is_up(replace(self._configuration.transport, local_address=address))

@@ -18,9 +18,11 @@ class Stalls:
     def __init__(self, log: Callable[[str], None]) -> None:
         self._log = log
         self.on_stall: Callable[[float, str], None] = _ignore
-        """Callback for each logged stall, with its length and its description (see `add`)."""
+        """A callback for each logged stall. It receives the length in seconds and a description such as "was not
+        scheduled"."""
         self.on_look: Callable[[], None] = _rest
-        """Callback that runs every `LOOK_S`, at the next loop iteration. The loop never wakes up just for it."""
+        """A callback that samples how long the daemon has waited for host resources. It runs every `LOOK_S` at the next
+        loop iteration; the loop never wakes up just for it."""
         self.look_at = 0.0
         self.bound_s = 1.0
         self.count = 0
@@ -48,7 +50,7 @@ class Stalls:
         self.on_look()
 
     def statistics(self) -> dict[str, object]:
-        """Return the figures for `stats`."""
+        """Return the number of event loop stalls and the length of the longest, for the `stats` reply."""
         return {"count": self.count, "longest_ms": round(self.longest_s * 1000, 1)}
 
 

@@ -1,4 +1,5 @@
-"""The native socket's server: it accepts clients and moves bytes between their connections and the node's sessions."""
+"""The server for totemd's own client socket: it accepts clients and moves bytes between each socket and its session
+(the object that handles that client's requests)."""
 
 import resource
 import select
@@ -24,7 +25,7 @@ READ_SIZE: Final = 64 * 1024
 """Bytes read from one client before the ring gets its next turn."""
 
 FILES_READ_SIZE: Final = 128 * 1024
-"""The read size for the file store's connection: one part of a large file."""
+"""Bytes read at once from the connection of the file store process, enough for one part of a large file."""
 
 FAREWELL_S: Final = 2.0
 """How long a client that is being disconnected may take to read its remaining output."""
@@ -39,7 +40,7 @@ _UCRED = struct.Struct("3i")
 
 
 class Connection:
-    """One client's socket, session and unwritten output."""
+    """One client connection: its socket, its request handler (`session`) and the output not yet written to it."""
 
     def __init__(self, sock: socket.socket, session: Session) -> None:
         self.socket = sock
@@ -50,10 +51,11 @@ class Connection:
         self.watched = False
         """Whether the socket is registered in the epoll."""
         self.reading = trio.CancelScope()
-        """Cancelled to stop reading, because the client may never send anything again."""
+        """The cancel scope that ends reading from the client. Cancelling is needed because the client may never send
+        again."""
 
     def flush(self) -> None:
-        """Write as much of the session's output as the socket accepts without blocking."""
+        """Write as much of the client's pending output as its socket accepts without blocking."""
         more = self.session.take_output()
         if (more or self.unwritten) and not self.broken:
             self._send(more)
@@ -81,10 +83,15 @@ class Connection:
 
 
 class Clients:
-    """All native client connections. `pump` performs the node's effects and is called after every client input."""
+    """The server for all clients of totemd's own socket. It calls `pump` after every client input, to send the
+    resulting output."""
 
     def __init__(self, node: Node, listener: Listener, pump: Callable[[], None], epoll: select.epoll) -> None:
-        """`epoll` becomes readable when a client that has sent its hello has data. The caller then calls `ready`."""
+        """Create the server for the clients of `listener`.
+
+        Each client that has sent its hello request is registered in `epoll`. The caller must call `ready` when `epoll`
+        reports such a client as readable.
+        """
         self._node = node
         self._listener = listener.socket
         self._epoll = epoll
@@ -135,7 +142,7 @@ class Clients:
 
     @property
     def busy(self) -> bool:
-        """Whether `go_on` has something to do."""
+        """Whether any client has buffered requests that are still to be handled by `go_on`."""
         return bool(self._unfinished)
 
     def ready(self, descriptor: int, _events: int) -> None:
@@ -158,7 +165,7 @@ class Clients:
             connection.reading.cancel()
 
     def go_on(self) -> None:
-        """Handle more of one client's buffered requests, in round-robin order."""
+        """Handle a few buffered requests of the next client that has some, taking clients in round-robin order."""
         connection = next(iter(self._unfinished))
         del self._unfinished[connection]
         self._handle(connection, b"")
@@ -192,7 +199,7 @@ class Clients:
         self._watch(connection, on=False)
 
     async def drain(self) -> None:
-        """Give clients a moment to read their last events."""
+        """Wait up to FAREWELL_S at shutdown for clients to read their last events."""
         self._ending = True
         with trio.move_on_after(FAREWELL_S):
             while any(connection.unwritten and not connection.broken for connection in self._connections):
@@ -266,9 +273,10 @@ class Clients:
 
 
 def connections_max(wanted: int, *, each: int = 1, others: int = 0) -> int:
-    """Raise the file descriptor limit if needed (setrlimit(2)) and return how many connections fit, up to `wanted`.
+    """Return how many connections the file descriptor limit allows, up to `wanted`, raising the limit if needed.
 
-    Each connection needs `each` descriptors. `others` are reserved for other uses, but at most half of the limit.
+    Each connection needs `each` descriptors. Another `others` descriptors are reserved for other uses, but at most half
+    of the limit (setrlimit(2)).
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     asked = each * wanted + others + DESCRIPTORS_RESERVED

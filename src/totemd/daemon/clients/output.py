@@ -14,7 +14,7 @@ WRITE_SIZE: Final = 256 * 1024
 
 
 class Output:
-    """A queue of chunks, which is true while it is not empty."""
+    """A queue of byte strings waiting to be written to one client's socket. It is truthy while it is not empty."""
 
     __slots__ = ("_begun_bytes", "_chunks", "_full")
 
@@ -64,7 +64,8 @@ class Output:
         return written
 
     def _next(self) -> Buffer:
-        """Return the next data to write: the leading chunks joined, or only the first if the socket may be full."""
+        """Return the data for the next write: several queued chunks joined together, or only the rest of the first
+        chunk if the socket may be full."""
         if self._full or self._begun_bytes:
             return memoryview(self._chunks[0])[self._begun_bytes :]
         together, size = [], 0

@@ -35,7 +35,7 @@ from totemd.node import Node
 HANDSHAKE_S: Final = 10.0
 """Timeout for a client's handshake."""
 STRANGERS_MAX: Final = 200
-"""Maximum connections in their handshake. Further ones wait in the listen backlog."""
+"""Maximum number of connections that have not finished their handshake. Further clients wait in the listen backlog."""
 UNINVITED_MAX: Final = 50
 """Maximum handshakes by unauthorized users, so that they cannot lock others out by staying silent."""
 TURN_S: Final = 0.001
@@ -45,11 +45,13 @@ DESCRIPTORS_EACH: Final = 7
 DESCRIPTORS_OTHERS: Final = CLIENTS_MAX + STRANGERS_MAX + OPEN_MAX
 """File descriptors reserved for native clients, pending handshakes and zero-copy multicast buffers."""
 RETRY_S: Final = (0.002, 0.05)
-"""Minimum and maximum interval for polling a full ring buffer. There is no notification when a client reads."""
+"""Minimum and maximum interval for checking whether a client's full ring buffer has room again. Polling is needed
+because there is no notification when a client reads."""
 
 
 class QbClients:
-    """All libqb connections. `pump` performs the consequences of an input."""
+    """The server for all clients of corosync's libraries (libqb). It calls `pump` after each client input, to send the
+    resulting output."""
 
     def __init__(self, node: Node, sockets: QbSockets | None, pump: Callable[[], None], epoll: select.epoll) -> None:
         """Create the server. It is disabled if `sockets` is None.
@@ -71,7 +73,8 @@ class QbClients:
         self._strangers = 0
         self._uninvited = 0
         self._door = trio.Lock()
-        """Admits one client at a time and lets the ring run in between, because creating a client's files is slow."""
+        """A lock that admits one new client at a time, so that the ring can run between clients: creating a client's
+        shared-memory files is slow."""
         self._connections_max = connections_max(QB_CLIENTS_MAX, each=DESCRIPTORS_EACH, others=DESCRIPTORS_OTHERS)
 
     # Tasks
@@ -138,7 +141,7 @@ class QbClients:
                 stream.close()
 
     def _let_in(self, service: QbService, stream: socket.socket, message_max: int, credentials: Credentials) -> bool:
-        """Answer the handshake. Return False if the client was rejected."""
+        """Accept or reject a new client and send the handshake reply. Return False if the client was rejected."""
         refusal = self._node.qb.refusal(credentials)
         if not refusal and len(self._by_session) >= self._connections_max:
             refusal = errno.EMFILE
@@ -167,7 +170,8 @@ class QbClients:
     def _open(
         self, service: QbService, stream: socket.socket, message_max: int, credentials: Credentials
     ) -> tuple[QbConnection, bytes]:
-        """Return a new connection of the configured type, and the handshake reply with its paths."""
+        """Create a client's connection (shared memory or datagrams, as configured). Return it with the handshake reply,
+        which tells the client the paths to open."""
         number, sessions = stream.fileno(), self._node.qb
         name = process_name(credentials.pid)
         if self._kind is ConnectionType.SOCKET:
@@ -184,7 +188,7 @@ class QbClients:
         return connection, handshake.accept(self._kind, message_max, number, *paths)
 
     def _look_soon(self) -> None:
-        """Wake the retry task, because output is waiting for buffer space."""
+        """Wake the task that retries writing to clients, because some output is waiting for buffer space."""
         if not self._retrying:
             self._work.set()
 
@@ -254,7 +258,8 @@ class Turn:
         return trio.current_time() >= self._end
 
     async def end_in_time(self) -> None:
-        """Yield if the time slice is over. Call this after each client."""
+        """Yield to other tasks if this time slice is over, then start a new slice. Call this after serving each
+        client."""
         if self.over:
             await trio.lowlevel.checkpoint()
             self._end = trio.current_time() + TURN_S

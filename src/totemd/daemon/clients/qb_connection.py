@@ -1,4 +1,4 @@
-"""One libqb client connection: its stream socket, its message channel and its session."""
+"""One libqb client connection: its stream socket, the channel that carries its messages, and its request handler."""
 
 import select
 import socket
@@ -15,20 +15,25 @@ from totemd.ipc.libqb.ring import LARGE
 from totemd.ipc.libqb.session import QbSession
 
 NOTICES_PER_TURN: Final = 1024
-"""Bytes read from a stream at once."""
+"""Maximum wake-up bytes read from a client's stream socket at once. The client sends one such byte per request."""
 REQUESTS_PER_TURN: Final = 128
-"""Requests handled per client before other clients and the ring get a turn. Every LARGE_BYTES count as one more."""
+"""Maximum requests handled for one client before other clients and the ring get a turn. Every LARGE_BYTES of request
+data count as one extra request."""
 LARGE_BYTES: Final = 4096
 UNSERVED_MAX: Final = 1_000_000
-"""Maximum announced but unhandled requests. A ring buffer cannot really hold that many."""
+"""Maximum number of unhandled requests that a client may signal before it is disconnected. Its ring buffer cannot
+really hold that many."""
 NOTICES_MAX: Final = 4096
-"""Bytes written to a stream at once."""
+"""Maximum wake-up bytes written to a client's stream socket at once. The client gets one such byte per event."""
 
 HASTY_S: Final = 0.0005
 HASTY_REQUESTS: Final = 4
 HASTY_TIMES: Final = 4
-"""A client is hasty if, HASTY_TIMES times in a row, it sends at most HASTY_REQUESTS requests within HASTY_S of its
-previous ones while it has unread events. Such a client is not waiting for the results."""
+"""The threshold for detecting a "hasty" client, one that keeps sending without waiting for the results.
+
+A client is hasty if, this many times in a row, it sends at most HASTY_REQUESTS requests within HASTY_S of its previous
+ones while it has unread events.
+"""
 
 _NOTICE: Final = bytes(1)
 
@@ -41,22 +46,28 @@ semaphore address and stream descriptor."""
 UNDONE_NOTICE: Final = 1
 UNDONE_ANNOUNCEMENT: Final = 2
 UNDONE_MESSAGE: Final = 3
-"""The work that the C fast path left for its last events: the wake-up bytes, those and the semaphore, or everything."""
+"""Codes for the work that the C fast path left to Python for the last events it was delivering to a client.
+
+UNDONE_NOTICE: the wake-up bytes must still be sent. UNDONE_ANNOUNCEMENT: the semaphore must be posted as well.
+UNDONE_MESSAGE: the events were not written at all.
+"""
 
 Watch = Callable[[int, int], None]
 """A callback that changes the epoll(7) event mask of a descriptor."""
 
 
 class QbConnection(ABC):
-    """The open resources of one client."""
+    """The base class for a libqb client's connection, which owns the client's sockets and reads its requests."""
 
     def __init__(self, stream: socket.socket, session: QbSession) -> None:
         self.stream = stream
         self.session = session
         self.announced = 0
-        """The number of requests announced but not yet read. This is an upper bound on those really present."""
+        """The number of requests that the client has signalled but the daemon has not read yet. Fewer may really be in
+        the buffer."""
         self.is_hasty = False
-        """Whether the client sends again as soon as it is rescheduled, so that the daemon preempts it each time."""
+        """Whether the client sends requests in quick succession without waiting for the results. Waking up for each
+        request would make the daemon preempt the client every time."""
 
     @property
     def descriptors(self) -> tuple[int, ...]:
@@ -65,10 +76,11 @@ class QbConnection(ABC):
 
     @abstractmethod
     def handle(self, descriptor: int, events: int, now: float) -> None:
-        """Handle readiness on a descriptor. The requests themselves are handled by `serve`."""
+        """Handle an epoll event on one of the connection's descriptors: note new requests or a disconnect. The requests
+        themselves are handled later, by `serve`."""
 
     def listen(self, *, at_once: bool) -> None:
-        """Set whether a hasty client's requests wake the daemon."""
+        """Set whether the client's requests wake the daemon at once or are left to accumulate, and clear `is_hasty`."""
         self.is_hasty = False
 
     @abstractmethod
@@ -81,7 +93,8 @@ class QbConnection(ABC):
 
     @abstractmethod
     def give_back(self) -> None:
-        """Release the buffer space of the requests taken. Raises BadRing."""
+        """Free the buffer space of the requests that `take` has returned, so that the client can reuse it. Raises
+        BadRing."""
 
     @property
     def has_requests(self) -> bool:
@@ -89,7 +102,10 @@ class QbConnection(ABC):
         return self.announced > 0 and self.session.accepts
 
     def serve(self) -> None:
-        """Handle a few requests. Call `give_back` afterwards, once their effects have been sent."""
+        """Handle the client's pending requests, up to about REQUESTS_PER_TURN.
+
+        Once the resulting output has been sent, call `give_back` to free the requests' buffer space.
+        """
         session = self.session
         left = REQUESTS_PER_TURN
         if not session.accepts:
@@ -115,7 +131,7 @@ class QbConnection(ABC):
             session.cut(str(error))
 
     def close(self) -> None:
-        """Release all resources. The session has already been closed."""
+        """Release the connection's sockets and files. The caller must have closed the client's session first."""
         self.stream.close()
 
 
@@ -133,7 +149,11 @@ class MemoryChannel:
         watch: Watch,
         unannounced: dict["MemoryChannel", None],
     ) -> None:
-        """`unannounced` is the shared set to which a channel adds itself when it has events to announce."""
+        """Create the channel on a client's stream socket and shared memory.
+
+        `unannounced` is a set shared by all channels. A channel adds itself when it has written events that it has not
+        yet signalled to its client.
+        """
         self._stream = stream
         self._memory = memory
         self._message_max = message_max
@@ -143,7 +163,8 @@ class MemoryChannel:
         self._put_response = memory.responses.put
         self._write_event = memory.events.write
         self._owed = 0
-        """The number of wake-up bytes that did not fit into the stream yet."""
+        """The number of wake-up bytes (one per event) still to be sent to the client, because its stream socket was
+        full."""
         self._listens = True
         self.session: QbSession | None = None
 
@@ -203,9 +224,9 @@ class MemoryChannel:
         self._watch_stream()
 
     def place(self, least: int) -> Place | None:
-        """Return the position at which the C fast path may write and announce the next events. Raises BadRing.
+        """Return the position in the client's event ring buffer at which the C fast path may write the next events.
 
-        Returns None if fewer than `least` bytes are free or other work must be done first.
+        Returns None if fewer than `least` bytes are free or earlier events must be signalled first. Raises BadRing.
         """
         place = None if self._owed else self._events.place(least)
         if place is None:
@@ -214,7 +235,10 @@ class MemoryChannel:
         return memory.events_data.descriptor, *place, memory.events_semaphore.address, self._stream.fileno()
 
     def went_on(self, at: int, undone: int, behind: int) -> None:
-        """Record that the C fast path wrote up to offset `at`, and left `undone` work for the last `behind` events."""
+        """Record that the C fast path has written events to the client's ring buffer up to offset `at`.
+
+        `undone` is an UNDONE_* code that says which steps remain to be done for the last `behind` events.
+        """
         self._events.went_on(at, behind if undone == UNDONE_ANNOUNCEMENT else 0)
         if undone == UNDONE_ANNOUNCEMENT:
             self._unannounced[self] = None
@@ -223,7 +247,8 @@ class MemoryChannel:
             self._watch_stream()
 
     def pay(self) -> None:
-        """Write the pending wake-up bytes. Raise BadRing if the client is gone."""
+        """Send the wake-up bytes that did not fit into the client's stream socket earlier. Raise BadRing if the client
+        is gone."""
         if not self._owed:
             return
         try:

@@ -14,7 +14,7 @@ from totemd.ipc.libqb.session import QbSession
 from totemd.node import Node
 
 GATHERS_S: Final = 0.001
-"""How long a hasty client's requests are left to accumulate.
+"""How long requests are left to accumulate if a client sends them in quick succession without awaiting the results.
 
 The daemon has a higher priority than its clients. On a shared CPU it would otherwise wake for every request and send
 each in its own packet.
@@ -34,8 +34,9 @@ class QbDoor:
     ) -> None:
         """Create the dispatcher.
 
-        `clock` timestamps the node's inputs. `pump` performs the consequences of an input, and calls `flush`. `close`
-        closes a failed connection. `wake` schedules a retry for sessions that wait for buffer space.
+        `clock` returns the current time for the node. `pump` sends the output that results from a client's input, and
+        must call `flush`. `close` closes a failed connection. `wake` schedules a retry for clients whose output waits
+        for buffer space.
         """
         self._node = node
         self._clock = clock
@@ -45,30 +46,33 @@ class QbDoor:
         self._with_work = node.qb.with_work
         self.by_descriptor: dict[int, QbConnection] = {}
         self.unannounced: dict[MemoryChannel, None] = {}
-        """Channels with events that `flush` must announce."""
+        """The channels with events that are written but not yet signalled to the client. `flush` signals them."""
         self._waiting: dict[QbConnection, None] = {}
-        """Connections whose requests must wait until the session accepts requests again."""
+        """The connections with pending requests that cannot be handled until the client's session accepts requests
+        again."""
         self._unfinished: dict[QbConnection, None] = {}
         """Connections with requests that are ready to be handled."""
         self._served: QbConnection | None = None
         """The connection whose requests were handled since the last `flush`."""
         self._unheard: dict[QbConnection, None] = {}
-        """Hasty connections whose requests are being left to accumulate."""
+        """The connections that are not read for GATHERS_S, so that their rapidly sent requests accumulate."""
         self.listen_at = inf
-        """The time at which `listen` must be called."""
+        """The time at which `listen` must be called to resume reading from briefly paused clients; inf if there are
+        none."""
 
     @property
     def busy(self) -> bool:
-        """Whether `go_on` has something to do."""
+        """Whether any client has pending requests that `go_on` can handle now."""
         return len(self._unfinished) > 0
 
     @property
     def has_work(self) -> bool:
-        """Whether `flush` has work beyond announcing events, assuming that the ring's state has not changed."""
+        """Whether `flush` must do more than signal new events to clients: write queued output, resume waiting clients
+        or free request buffers. This assumes that the ring's state has not changed."""
         return len(self._with_work) > 0 or len(self._waiting) > 0 or self._served is not None
 
     def ready(self, descriptor: int, events: int) -> None:
-        """Handle a client's input now, up to the limit for one turn."""
+        """Handle an epoll event on a client's descriptor, and as many of that client's requests as one turn allows."""
         connection, now = self.by_descriptor[descriptor], self._clock()
         connection.handle(descriptor, events, now)
         if connection.is_hasty:
@@ -81,14 +85,14 @@ class QbDoor:
         self._pump()
 
     def listen(self) -> None:
-        """Resume listening to hasty clients."""
+        """Resume reading from the clients that were paused briefly to let their requests accumulate."""
         for connection in self._unheard:
             connection.listen(at_once=True)
         self._unheard.clear()
         self.listen_at = inf
 
     def go_on(self) -> None:
-        """Handle more of one client's pending requests, in round-robin order."""
+        """Handle a few pending requests of the next client that has some, taking clients in round-robin order."""
         connection = next(iter(self._unfinished))
         del self._unfinished[connection]
         self._serve(connection)
@@ -138,8 +142,8 @@ class QbDoor:
         self.unannounced.clear()
 
     def _give_back(self, connection: QbConnection) -> None:
-        """Release the buffer space of a client's requests. This is done last, because the client awaits their
-        effects."""
+        """Free the buffer space of a client's handled requests. This is done after their results have been sent,
+        because the client is waiting for those."""
         self._served = None
         session = connection.session
         if session.closing is None:

@@ -50,11 +50,13 @@ first word."""
 _WAKE_OP: Final = 5
 _ADD: Final = 1 << 28
 _LESS_THAN: Final = 2 << 24
-"""FUTEX_OP: add, and wake further waiters only if the word was negative before, which it never is."""
+"""The FUTEX_OP bits for "add to the word" and for the comparison "less than". Together they add to a semaphore and wake
+extra waiters only if its count was negative, which it never is."""
 _STEP_MAX: Final = 2047
 """The largest operand that fits into FUTEX_OP."""
 _STEP_KEPT: Final = 16
-"""Prepared calls for steps up to this size are cached. Building one costs as much as delivering several messages."""
+"""The largest semaphore increment or decrement for which the prepared futex call is cached. Building such a call costs
+as much as delivering several messages."""
 _READ_WRITE: Final = 3
 _SHARED: Final = 1
 
@@ -116,7 +118,8 @@ class SharedSemaphore:
         self._steps: dict[int, Callable[[], int]] = {}
 
     def _adding(self, step: int) -> Callable[[], int]:
-        """Return a prepared system call that adds `step` to the count and wakes a waiter."""
+        """Return a prepared futex call that adds `step` to the semaphore's count and, if `step` is positive, wakes a
+        waiter."""
         if self._page is None:
             return _no_semaphore
         address = ctypes.c_void_p(self.address)
@@ -244,7 +247,10 @@ class ClientDirectory:
         self._give_away(self.path, READ | WRITE | ENTER)
 
     def _give_away(self, what: Path | int, permissions: int) -> None:
-        """Chown to the client. Without the privilege for that, use an ACL instead, unless the client is root."""
+        """Give the client access to a file or directory by making it the owner.
+
+        Without the privilege for chown, grant `permissions` through an ACL instead, unless the client is root.
+        """
         owner = self._owner
         if (owner.uid, owner.gid) != (os.geteuid(), os.getegid()):
             try:
@@ -311,7 +317,7 @@ class SharedMemory:
         return SharedFile(header), SharedFile(data), semaphore
 
     def close(self) -> None:
-        """Unmap, close and remove everything."""
+        """Unmap and close the connection's shared-memory files, and remove them with their directory."""
         self._opened.close()
 
 
@@ -320,7 +326,7 @@ def _identity(status: os.stat_result) -> tuple[int, int]:
 
 
 def sweep(services: frozenset[str]) -> int:
-    """Remove the connection directories that dead daemons left for these services, and return their number.
+    """Remove the directories in /dev/shm that dead daemons left behind for clients of `services`. Return their number.
 
     Clients that still have the files open are notified.
     """
@@ -347,9 +353,9 @@ def sweep(services: frozenset[str]) -> int:
 
 
 def _abandon(path: str, owner: int) -> None:
-    """Mark a file as abandoned, so that a client that checks it before sending notices. Raises OSError.
+    """Mark a dead daemon's shared-memory file as abandoned, so that its client notices before the next send.
 
-    The file belongs to `owner`, who may have replaced it with anything.
+    The file belongs to the user `owner`, who may have replaced it with anything. Raises OSError.
     """
     name = os.path.basename(path)
     if name.startswith(f"{BASE_NAME}-request-") and name.endswith("-header"):

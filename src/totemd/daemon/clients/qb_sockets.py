@@ -36,7 +36,8 @@ class QbSockets:
     """The listening sockets, by service name."""
 
     def __init__(self, names: Iterable[str]) -> None:
-        """Open all sockets, or none and raise MachineError."""
+        """Listen on an abstract socket for each service in `names`. If any fails, close them all and raise
+        MachineError."""
         self.by_name: dict[str, socket.socket] = {}
         self.files: list[tuple[str, socket.socket]] = []
         """Additional listening sockets in the file system, each with its service name."""
@@ -46,7 +47,8 @@ class QbSockets:
             self._opened = opened.pop_all()
 
     def make_files(self, directories: Iterable[Path]) -> Iterator[str]:
-        """Also listen on socket files in `directories`. Yield an error message for each directory that fails."""
+        """Create a listening socket file for each service in each of `directories`, in addition to the abstract
+        sockets. Yield an error message for each directory that fails."""
         for directory in directories:
             try:
                 for name in self.by_name:

@@ -27,7 +27,7 @@ _NOT_A_FILE: Final = (errno.ELOOP, errno.ENXIO, errno.ENAMETOOLONG)
 
 
 class FileBuffers:
-    """All buffers of this daemon's clients. Implements `ipc.native.ports.SharedBuffers`."""
+    """The open zero-copy buffer files of all libcpg clients. Implements `ipc.native.ports.SharedBuffers`."""
 
     def __init__(self, directory: str = DIRECTORY) -> None:
         self._directory = directory
@@ -51,7 +51,7 @@ class FileBuffers:
             os.close(directory)
 
     def forget(self, buffer: "FileBuffer") -> None:
-        """Remove a closed buffer from the set."""
+        """Stop counting a closed buffer towards the limit on open buffers."""
         self._open.discard(buffer)
 
     def _name(self, path: bytes) -> bytes:
@@ -91,7 +91,7 @@ class FileBuffer:
         self._closed = False
 
     def read(self, offset: int, size_bytes: int) -> bytes:
-        """Read from the buffer. The result is short if the file is."""
+        """Read up to `size_bytes` at `offset`. Fewer bytes are returned if the buffer or its file ends before that."""
         count = min(size_bytes, self._size_bytes - offset)
         if count <= 0:
             return b""

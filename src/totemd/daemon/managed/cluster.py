@@ -54,7 +54,12 @@ NO_QUORUM: Final = Code.NO_RESOURCES
 
 
 class ClusterFront:
-    """Implements `ipc.native.cluster_requests.ClusterPort` for clients and `managed.joining.ClusterView` for joins."""
+    """The handler for cluster administration requests on a managed node: invite, remove, leave, and add or remove a
+    link.
+
+    Implements `ipc.native.cluster_requests.ClusterPort` for clients and `managed.joining.ClusterView` for joining
+    nodes.
+    """
 
     def __init__(
         self,
@@ -318,7 +323,10 @@ class ClusterFront:
         return self._may_change
 
     def record(self) -> bytes:
-        """Return the committed change for a joiner's state, without the key boxes, none of which is for the joiner."""
+        """Return the committed configuration change, encoded for a joining node to store.
+
+        The encrypted per-node copies of the cluster key are left out, because none of them is for the joining node.
+        """
         return replace(self._changes.current(), boxes={}).encode()
 
     def key_ring(self) -> bytes:
@@ -328,8 +336,11 @@ class ClusterFront:
         return self._node.sealing.seal.keys.for_newcomer().to_bytes()
 
     def probe_order(self, address: str) -> tuple[ProbeOrder, Proofs]:
-        """Return a new order for the joiner at `address` to probe the online members, and the proofs that it must bring
-        back from the first link."""
+        """Return instructions for the joining node at `address` to test its connectivity to the online members.
+
+        The second result lists the proofs that the joining node must collect from the members' replies on the first
+        link.
+        """
         further = tuple(self._order_for(link.number, link.port) for link in self.configuration.transport.links[1:])
         order = self._order_for(0, self.configuration.transport.port, further)
         return order, self.proofs(order, address)
@@ -357,9 +368,10 @@ class ClusterFront:
         )
 
     def proofs(self, order: ProbeOrder, address: str) -> Proofs:
-        """Return the proofs required from a joiner with `address` on the link of `order`.
+        """Return the values with which a joining node must prove that the members answered its connectivity probes.
 
-        Only members that include a proof in their replies are covered.
+        `order` describes the probes, and `address` is the joining node's address on the probed link. Only members that
+        include a proof in their replies are covered.
         """
         of_order = (
             secret for secret in self._secrets() if probe_key(secret, self._cluster_id, order.probe_id) == order.key
@@ -371,7 +383,8 @@ class ClusterFront:
         return tuple((*way, proof) for way, proof in zip(ways, wanted, strict=True))
 
     def _proves(self, nodeid: NodeId) -> bool:
-        """Return whether a member includes a proof in its probe replies: this node, and those that announce it."""
+        """Return whether a member includes a proof in its replies to a joining node's connectivity probes. This node
+        always does; other members announce it as a feature."""
         assert self._node.sealing is not None, "else nobody is probed"
         shown = self._node.sealing.seal.shown_by(nodeid)
         return nodeid == self._node.nodeid or (shown is not None and bool(shown.features & PROVES_ANSWERS))
@@ -382,7 +395,10 @@ class ClusterFront:
         )
 
     async def _carry(self, sponsor: Sponsor, kind: str) -> list[SponsorAction]:
-        """Propose the change that a sponsor requests."""
+        """Propose the configuration change that adds a joining node or aborts its join.
+
+        Pass the outcome to `sponsor`, the state machine for this side of the join, and return its next actions.
+        """
         who = f"ticket {sponsor.ticket} of node {self._node.nodeid}"
         change_kind: Kind = "join" if kind == "join" else "abort-join"
         try:
@@ -458,7 +474,8 @@ class ClusterFront:
         return [key.secret for key in (keys.sending, *keys.accepted)]
 
     def _stranger(self, data: bytes, source: str) -> bool:
-        """Answer a probe from a non-member if it is valid. Return whether the datagram was a probe."""
+        """Answer a datagram from a non-member if it is a valid connectivity probe. Return whether it was a probe, valid
+        or not."""
         if not data.startswith(MAGIC):
             return False
         answer = self._responder.answer(data, trio.current_time())
@@ -467,7 +484,8 @@ class ClusterFront:
         return True
 
     async def _check_quorum(self) -> None:
-        """Wait for a forming ring to finish, then raise ServiceError if there is no quorum."""
+        """Raise ServiceError if this node has no quorum, after waiting up to SYNC_PATIENCE_S for a new ring to finish
+        forming."""
         with trio.move_on_after(SYNC_PATIENCE_S):
             while self._node.sync_in_progress:
                 await trio.sleep(0.05)
@@ -483,7 +501,7 @@ class ClusterFront:
 
 
 def _shown(ticket: IssuedTicket, now: int) -> dict[str, object]:
-    """Return a ticket's description for clients, without anything that would allow a join."""
+    """Return a join ticket's description for clients, leaving out everything that could be used to join."""
     uses = [{"when": use.when, "who": use.who, "what": use.what, "nodeid": use.nodeid or None} for use in ticket.uses]
     return {
         "id": ticket.ident,

@@ -27,16 +27,20 @@ RETRY_MAX_S: Final = 30.0
 """Initial and maximum delay before a failed write is retried."""
 
 WAITING_MAX: Final = 1000
-"""Maximum number of effects queued for the disk."""
+"""Maximum number of configuration writes that may be queued for the disk, and of queued configuration checks."""
 
 ConfigurationEffect: TypeAlias = CheckConfiguration | StoreChange | WriteConfiguration
 
 ParseText: TypeAlias = Callable[[str], Configuration | None]
-"""Parses a text as this node's configuration; None if the node is not in its nodelist. Raises TotemdError, OSError."""
+"""A function that parses a text as this node's configuration. It returns None if the node is not in the text's
+nodelist, and raises TotemdError or OSError on failure."""
 
 
 class ConfigurationKeeper:
-    """The configuration's disk worker. `files` must be open; `changed` is called when the configuration may change."""
+    """The worker that writes the replicated configuration to disk, validates proposed texts and watches corosync.conf.
+
+    `files` must already be open. `changed` is called whenever the active configuration may have changed.
+    """
 
     def __init__(
         self,
@@ -60,13 +64,14 @@ class ConfigurationKeeper:
         self._ask, self._asked = trio.open_memory_channel[CheckConfiguration](WAITING_MAX)
         self._disk = trio.Lock()
         self._pending = 0
-        """The number of effects queued for the disk, including the one in progress."""
+        """The number of writes queued for the disk, including the one in progress."""
         self._late: WriteConfiguration | None = None
         """The write that has failed and must be retried, if any."""
         self._delay_s = RETRY_S
 
     def perform(self, effect: ConfigurationEffect) -> None:
-        """Queue an effect. Writes happen in order; configuration checks do not wait for them."""
+        """Queue a disk write or a configuration check that the node has requested. Writes happen in order; checks do
+        not wait for them."""
         if isinstance(effect, WriteConfiguration):
             self._changed()
         try:
@@ -87,7 +92,7 @@ class ConfigurationKeeper:
         return self._pending > 0 or self._late is not None
 
     async def run(self) -> None:
-        """Perform effects until cancelled."""
+        """Carry out the queued writes and configuration checks, and watch corosync.conf, until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch)
             nursery.start_soon(self._keep)
@@ -121,9 +126,10 @@ class ConfigurationKeeper:
             return str(error)
 
     async def _store(self, effect: StoreChange) -> None:
-        """Store a record, or fail at once while an earlier write of the files keeps failing.
+        """Write one record of the replicated configuration to the state directory, and report the result to the node.
 
-        A newer version would otherwise hide the fact that the current version's keys were never written.
+        This fails while an earlier write of corosync.conf or the key file keeps failing. A newer version would
+        otherwise hide the fact that the current version's keys were never written.
         """
         error = "" if self._late is None else await self._write(None)
         try:
@@ -139,7 +145,10 @@ class ConfigurationKeeper:
         self._pump()
 
     async def _write(self, effect: WriteConfiguration | None) -> str:
-        """Write the files, or with None retry the failed write. Return the error and schedule a retry, or return ""."""
+        """Write corosync.conf and the key file. If `effect` is None, retry the last failed write.
+
+        Returns an empty string on success. On failure, schedules a retry and returns the error message.
+        """
         late = self._late
         wanted = effect or late
         assert wanted is not None, "one of them"

@@ -46,13 +46,15 @@ from totemd.services.changes.ledger import (
 CHANGES_DIRECTORY: Final = "changes"
 
 COMMITTED: Final = COMMITTED_FILE
-"""The record of the committed version, an encoded `Change`."""
+"""The name of the file that holds the committed configuration version, as an encoded `Change`."""
 
 WRITTEN: Final = "configuration_written"
-"""The file with the SHA-256 of the last text written. A corosync.conf that differs was edited by hand."""
+"""The name of the file that holds the SHA-256 of the text last written to corosync.conf. If corosync.conf no longer
+matches it, the file was edited by hand."""
 
 RECORD_SIZE_MAX: Final = 16 * 1024 * 1024
-"""Maximum size of one record in bytes. The history, with its texts, is the largest."""
+"""Maximum size in bytes of one file in STATE_DIR/changes. The history, which includes configuration texts, is the
+largest."""
 
 FILE_SIZE_MAX: Final = 1024 * 1024
 """Maximum size of corosync.conf in bytes."""
@@ -76,9 +78,10 @@ class FileState:
 
 
 def committed_change(state_dir: Path) -> Change | None:
-    """Return the last version that this host knew to be committed, or None if it is not in a managed cluster.
+    """Return the last configuration change that this host knew to be committed, or None if it is not in a managed
+    cluster.
 
-    Raises MachineError, or OperatorError if the record is damaged.
+    Raises MachineError, or OperatorError if the stored change is damaged.
     """
     file = state_dir / CHANGES_DIRECTORY / COMMITTED
     data = read_file(file, RECORD_SIZE_MAX)
@@ -94,9 +97,9 @@ def committed_change(state_dir: Path) -> Change | None:
 
 
 def adopted(text: str, version: int, cluster_id: bytes) -> Change:
-    """Return the initial record for a file that has none. It is identical on all nodes with the same file.
+    """Return the change that makes an existing corosync.conf `text` the first version of the replicated configuration.
 
-    Raises OperatorError.
+    The result is identical on all nodes that have the same file. Raises OperatorError.
     """
     seed = b"totemd adopted" + cluster_id + version.to_bytes(8, "big") + digest(text)
     change = Change(sha256(seed).digest()[:16], "create", version, version, text, what=ADOPTED)
@@ -147,7 +150,7 @@ class ConfigurationFiles:
         return self._records()
 
     def store(self, name: str, data: bytes) -> None:
-        """Write a record durably, or delete it if `data` is empty. Raises MachineError."""
+        """Durably write the file `name` in STATE_DIR/changes, or delete it if `data` is empty. Raises MachineError."""
         if not _RECORD_NAME.fullmatch(name):
             raise MachineError(f"invalid record name {name!r}")
         objection = self._order.objection(name)
@@ -200,7 +203,7 @@ class ConfigurationFiles:
         self.keys.write(key_ring)
 
     def check_writable(self) -> None:
-        """Raise MachineError if a new version could not be written."""
+        """Raise MachineError if the directory of corosync.conf or of the key file is not writable."""
         for file in (self.file, self.keys.path):
             if file is not None and not os.access(file.parent, os.W_OK):
                 raise MachineError(f"cannot write {file}: {file.parent} is not writable for this daemon")
@@ -290,7 +293,8 @@ class ConfigurationFiles:
                 self._late = str(error)
 
     def _keys_of(self, change: Change, configuration: Configuration) -> bytes | None:
-        """Return the key ring that came with `change`, or None if there is none or it cannot be decrypted."""
+        """Return the cluster keys that `change` carries for this node, or None if it carries none or they cannot be
+        decrypted."""
         box = change.boxes.get(configuration.local.nodeid)
         data = read_file(self._state_dir / IDENTITY_FILE, FILE_SIZE_MAX)
         if box is None or data is None:

@@ -23,16 +23,18 @@ from totemd.services.changes.api import Outcome
 from totemd.services.changes.service import ReplicatedConfiguration
 
 NOBODY: Final[NodeId] = 0
-"""A node id that matches no node, so that all nodes get a new key."""
+"""A node id that matches no node. It is passed as the node to exclude from a key rotation when all nodes are to get the
+new key."""
 
 VERSIONS_OF: Final = ("committed", "superseded", "reverted", "rolled-back")
-"""The outcomes of changes that were active at some time."""
+"""The outcomes in the configuration history that mark a version as having been active at some time."""
 
 DRY_RUNS_MAX: Final = 20
 DRY_RUN_PAUSE_S: Final = 0.5
 
 READINGS_MAX: Final = 8
-"""Maximum number of client texts parsed at once. Name lookups may take minutes, and disk IO needs threads too."""
+"""Maximum number of configuration texts from clients that are parsed at once, each in a thread. Name lookups may take
+minutes, and disk IO needs threads too."""
 
 
 class _TooLate(OperatorError):
@@ -40,7 +42,8 @@ class _TooLate(OperatorError):
 
 
 def _made_from(base: int, text: str) -> Compose:
-    """Return a `Compose` that gives `text`, provided that the current version is still `base`."""
+    """Return a function that supplies `text` as the proposed configuration, or raises an error if the current version
+    is no longer `base`."""
 
     def compose(current: Change) -> str:
         if current.version != base:
@@ -73,7 +76,10 @@ def _check(current: str, text: str, remedy: str) -> None:
 
 
 class ConfigurationFront:
-    """The handler for one managed node. `file_state` returns the state of corosync.conf at its last check."""
+    """The handler for client requests that show, validate, change or roll back the replicated configuration.
+
+    `file_state` returns the state of corosync.conf at its last check.
+    """
 
     def __init__(
         self,
@@ -205,7 +211,7 @@ class ConfigurationFront:
         self._nursery.start_soon(answer, self._node, self._pump, work, done)
 
     async def _after_restart(self, text: str) -> list[str]:
-        """Return the keys that `text` changes and that a running daemon cannot apply."""
+        """Return the configuration keys that `text` changes and that take effect only after a restart of the daemon."""
         try:
             meaning = await trio.to_thread.run_sync(self._parse, text, abandon_on_cancel=True, limiter=self._readings)
         except (TotemdError, OSError):

@@ -22,14 +22,15 @@ from totemd.managed.tickets import ALL, TICKETS_FILE, IssuedTicket, Tickets, Too
 FILE_SIZE_MAX: Final = 256 * 1024
 BACKLOG: Final = 16
 LISTEN_AGAIN_S: Final = 5.0
-"""Retry delay after the address or port was unavailable."""
+"""Delay before trying again to listen for joining nodes, after the address or TCP port was unavailable."""
 
 LOOK_S: Final = 60
 """Interval for checking ticket expiry. Polling is needed because the wall clock may be stepped."""
 
 
 class Invitations:
-    """The tickets, on disk and in memory. `run` opens and closes the join port."""
+    """The join tickets that this node has issued, on disk and in memory. `run` keeps the TCP port for joining nodes
+    open while any ticket is valid."""
 
     def __init__(
         self,
@@ -41,10 +42,10 @@ class Invitations:
         log: Callable[[str, str], None],
         unix_now: Callable[[], int] = lambda: int(time.time()),
     ) -> None:
-        """Load the tickets. If they cannot be read, log that and treat them as void.
+        """Load the tickets from the state directory. If they cannot be read, log that and treat them all as invalid.
 
-        `where` returns the address and TCP port to listen on. `new_sponsor` is called with the tickets and the
-        certificate's fingerprint.
+        `where` returns the address and TCP port to listen on. `new_sponsor` creates the state machine that handles one
+        joining node, given the tickets and the TLS certificate's fingerprint.
         """
         self._state_dir = state_dir
         self._where = where
@@ -53,12 +54,12 @@ class Invitations:
         self._log = log
         self._unix_now = unix_now
         self._news = trio.Event()
-        """Set when tickets are issued or revoked."""
+        """An event that is set when tickets are issued or revoked."""
         self._open_at: tuple[str, int] | None = None
         """The address and port of the join listener while it is open."""
         self._storing = trio.Lock()
         self._opening = trio.Lock()
-        """Guards the certificate and the port, which `invite` tests and `run` keeps open."""
+        """A lock for loading the TLS certificate and opening the join port, which both `invite` and `run` do."""
         self._opened: tuple[ssl.SSLContext, bytes] | None = None
         self.tickets = self._load()
 
@@ -86,7 +87,11 @@ class Invitations:
         return ticket
 
     async def revoke(self, ident: str) -> list[IssuedTicket]:
-        """Revoke one or all of this node's tickets and return them. Raises OperatorError or MachineError."""
+        """Revoke the join ticket with the id `ident`, or all of this node's tickets if `ident` is ALL. Return the
+        revoked tickets.
+
+        Raises OperatorError or MachineError.
+        """
         revoked = self.tickets.revoke(ident, self._unix_now())
         if not revoked and ident != ALL:
             raise OperatorError(

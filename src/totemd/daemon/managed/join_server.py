@@ -32,11 +32,13 @@ GREETING_TIMEOUT_S: Final = 10.0
 """Timeout for the TLS handshake and the first message."""
 
 ANSWER_TIMEOUT_S: Final = 60.0
-"""Timeout for each later message. The joiner may be probing or writing to disk."""
+"""Timeout for each message of a join after the first. The joining node may be testing connectivity or writing to
+disk."""
 
 Log = Callable[[str, str], None]
 Carry = Callable[[Sponsor, str], Awaitable[list[SponsorAction]]]
-"""A callback that proposes a sponsor's change of the given kind and returns the sponsor's next actions."""
+"""A callback that proposes the configuration change for a join, or for aborting one. It takes the `Sponsor` (the state
+machine that handles the joining node) and the kind of change, and returns the sponsor's next actions."""
 
 
 class _Visitor:
@@ -133,7 +135,11 @@ class JoinServer:
     async def _perform(
         self, sponsor: Sponsor, stream: "trio.SSLStream[trio.SocketStream] | None", actions: list[SponsorAction]
     ) -> bool:
-        """Perform the sponsor's actions and return whether the exchange continues."""
+        """Carry out the actions of a join's state machine (`sponsor`): send a message, propose a change or close the
+        connection.
+
+        Returns whether the exchange with the joining node continues.
+        """
         while actions:
             action = actions.pop(0)
             if isinstance(action, Send):

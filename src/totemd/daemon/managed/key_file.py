@@ -34,11 +34,12 @@ class KeyFile:
         self._known: set[bytes] = set()
         """The SHA-256 digests of file contents known to belong to this cluster."""
         self._next = path
-        """The path named by the active configuration."""
+        """The key file path in the active configuration, which the daemon will use after its next start."""
         self._own_name = False
 
     def open(self, text: str) -> None:
-        """Initialize at startup with the configuration `text`. Raises MachineError."""
+        """Initialize at startup: load the digest of the keys last written, and note whether the daemon overrides the
+        key file named in the configuration `text`. Raises MachineError."""
         # A daemon started with its own key file ignores the path in the configuration.
         self._own_name = _named(text) != self.path
         noted = read_file(self._note, FILE_SIZE_MAX)
@@ -46,7 +47,10 @@ class KeyFile:
             self._known.add(noted)
 
     def finish(self, key_ring: bytes) -> None:
-        """Complete a write that a crash interrupted. Call this before the file is read. Raises MachineError."""
+        """Write the committed `key_ring` to the key file if a crash kept it from being written.
+
+        Call this before the key file is read. Raises MachineError.
+        """
         found = self._read(self.path)
         if self.path is None or (found is not None and _sending(found) == _sending(key_ring)):
             return
@@ -65,7 +69,8 @@ class KeyFile:
             self._known.add(sha256(found).digest())
 
     def write(self, key_ring: bytes) -> None:
-        """Write `key_ring` to the file. Raise MachineError on failure, or if the file holds anything foreign."""
+        """Write `key_ring` to the key file. Raise MachineError on failure, or if the existing file does not hold this
+        cluster's keys."""
         if self.path is None:
             return
         found = self._read(self.path)
@@ -138,7 +143,10 @@ class KeyFile:
 
 
 def _succeeded(found: bytes, key_ring: bytes) -> bytes:
-    """Return `found` with the sending key of `key_ring`. A node keeps only the former keys that it has used itself."""
+    """Return the key ring `found` on disk, updated to send with the sending key of `key_ring`.
+
+    The other keys of `key_ring` are not copied, because a node keeps only the former keys that it has used itself.
+    """
     with suppress(OperatorError):
         return KeyRing.parse(found).sending_with(KeyRing.parse(key_ring).sending).to_bytes()
     return key_ring

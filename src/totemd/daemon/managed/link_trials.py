@@ -28,7 +28,7 @@ from totemd.node import Node
 from totemd.services.link_trials import LinkTrials
 
 ANSWER_S: Final = PATIENCE_S + 3.0
-"""Timeout for all members to report which nodes they have heard."""
+"""How long a test of a new link waits for all members to report which nodes they can hear on that link."""
 
 BEGIN_S: Final = 5.0
 LOOK_S: Final = 0.02
@@ -54,7 +54,8 @@ class LinkTrier:
         self._sockets: RingSockets | None = None
 
     def serve(self, nursery: trio.Nursery) -> None:
-        """Take part in link trials from now on, in tasks of `nursery`."""
+        """From now on, take part in every test of a new link that includes this node. The tests run as tasks in
+        `nursery`."""
 
         def changed(trial: Trial | None) -> None:
             # Close at once, because the next configuration may need the same ports.
@@ -65,7 +66,8 @@ class LinkTrier:
         self._trials.on_change = changed
 
     async def problems(self, trial: Trial, names: Callable[[NodeId], str]) -> list[str]:
-        """Run a link trial on all members and return the problems. Raise OperatorError if it was interrupted."""
+        """Test a new link among all members and return the problems found. Raise OperatorError if the test was
+        interrupted."""
         self._say(lambda: self._trials.begin(trial))
         try:
             with trio.move_on_after(BEGIN_S):

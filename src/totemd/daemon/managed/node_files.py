@@ -12,7 +12,8 @@ PUBLIC: Final = 0o644
 SECRET: Final = 0o600
 
 JOINING_FILE: Final = "joining"
-"""A marker in the state directory during a join. While it exists, the files there may be overwritten."""
+"""The name of a marker file that exists in the state directory while this node is joining a cluster. As long as it
+exists, another join may overwrite the files there."""
 
 
 def write_file(file: Path, data: bytes, mode: int) -> None:

@@ -22,14 +22,16 @@ from totemd.services.changes.service import ReplicatedConfiguration
 
 ATTEMPTS_MAX: Final = 8
 PAUSE_S: Final = 0.25
-"""Retry policy for a proposal that loses to a concurrent change. The pause grows with each attempt."""
+"""The pause before retrying a proposal that lost to a concurrent change. It is multiplied by the number of attempts so
+far."""
 
 Compose = Callable[[Change], str]
-"""A function that derives the new text from the committed change, or raises OperatorError if it cannot."""
+"""A function that derives the proposed configuration text from the currently committed change, or raises OperatorError
+if it cannot."""
 
 
 class Proposer:
-    """The proposer of one managed node."""
+    """The component that proposes this node's configuration changes to the cluster and waits for the decision."""
 
     def __init__(
         self, node: Node, changes: ReplicatedConfiguration, pump: Callable[[], None], identity: Identity | None
@@ -49,10 +51,11 @@ class Proposer:
         new_key_without: NodeId | None = None,
         rollback_after_s: int = ROLLBACK_AFTER_DEFAULT_S,
     ) -> Outcome:
-        """Propose the text that `compose` returns, retrying if another change is committed first.
+        """Propose the configuration text that `compose` returns, retrying if another change is committed first.
 
-        `what` may be a function, which is called after the text is composed. With `new_key_without`, the change carries
-        a new key for every node except that one. An OperatorError from `compose` propagates.
+        `what` describes the change; if it is a function, it is called after the text is composed. If `new_key_without`
+        is a node id, the change carries a new cluster key for all other nodes. An OperatorError from `compose`
+        propagates.
         """
         for attempt in range(1, ATTEMPTS_MAX + 1):
             client = CLIENT.get()

@@ -45,10 +45,14 @@ class Managed:
         self._keeper: ConfigurationKeeper | None = None
         self._warnings: list[str] = []
         self._early: list[ConfigurationEffect] = []
-        """Effects emitted while the node is still being constructed."""
+        """Configuration writes and checks that the node requested during its construction. `attach` passes them to the
+        disk worker."""
 
     def open(self, configuration: Configuration) -> Mapping[str, bytes]:
-        """Complete any writes that a crash interrupted and return the records. Raises MachineError or OperatorError."""
+        """Open the replicated configuration's files, completing any writes that a crash interrupted.
+
+        Returns the contents of the files in STATE_DIR/changes by name. Raises MachineError or OperatorError.
+        """
         check_identity(configuration, self.identity)
         keyfile = None if configuration.seal is None else Path(configuration.seal.keyfile)
         self._files = ConfigurationFiles(
@@ -58,9 +62,10 @@ class Managed:
         return self._usable(self._files.open(configuration))
 
     def _usable(self, records: dict[str, bytes]) -> Mapping[str, bytes]:
-        """Return the records, setting aside a damaged history, which is only informational.
+        """Check the files read from STATE_DIR/changes and return the usable ones.
 
-        Raises OperatorError if a record that determines the configuration is damaged.
+        A damaged history is renamed and left out, because it is only informational. Raises OperatorError if a file that
+        determines the configuration is damaged.
         """
         directory = self._state_dir / CHANGES_DIRECTORY
         try:
@@ -134,7 +139,8 @@ class Managed:
             logger.log("warning", "CONFIG", f"nothing is logged to {settings.logfile}, {text}")
 
     def _end_joining(self, logger: Logger) -> None:
-        """Remove the join marker once the node has its votes, so that another join cannot overwrite its files."""
+        """Remove the "joining" marker file once this node's votes count, so that another join cannot overwrite the
+        node's files."""
         if joining_votes(self._configuration, self._configuration.local) is not None:
             return
         try:
@@ -143,7 +149,7 @@ class Managed:
             logger.log("warning", "JOIN", str(error))
 
     def perform(self, effect: ConfigurationEffect) -> None:
-        """Perform one of the node's configuration effects."""
+        """Queue a disk write or a check of the replicated configuration that the node has requested."""
         if self._keeper is None:
             self._early.append(effect)
         else:

@@ -54,8 +54,8 @@ def read_keys(path: Path) -> tuple[KeyRing, str | None]:
 def seal_maker(settings: SealSettings, keys: KeyRing) -> SealMaker:
     """Return a factory for the node's encryption layer.
 
-    It uses a new session, so that no counter is ever reused under one key. The session is renewed whenever the
-    hypervisor reports a snapshot restore or a clone.
+    The layer gets a new random session id, so that no packet counter is ever reused under one key. The id is replaced
+    whenever the hypervisor reports a snapshot restore or a clone.
     """
     session = new_session()
     generation = open_generation()
@@ -94,7 +94,8 @@ def seal_maker(settings: SealSettings, keys: KeyRing) -> SealMaker:
 
 
 def new_session() -> bytes:
-    """Return a unique session id."""
+    """Return a new random id for an encryption session, the period within which this node's packet counters are
+    unique."""
     # Mix in the time: a VM restored twice from one snapshot repeats its random numbers for a while, unless its kernel
     # is notified.
     return sha256(os.urandom(32) + time.time_ns().to_bytes(8, "little")).digest()[:SESSION_SIZE]

@@ -19,7 +19,8 @@ BATCH_MAX: Final = 600
 
 
 class FurtherLinks:
-    """One node's additional links. A link whose address the host lacks is opened when the address appears."""
+    """The sockets of all of this node's links except the first. If the host lacks a link's address, that link is opened
+    when the address appears."""
 
     def __init__(self, lost: Callable[[int, str, str, int], None], cannot_open: Callable[[int, str], None]) -> None:
         """Create the set, with two error callbacks.
@@ -31,7 +32,7 @@ class FurtherLinks:
         self._cannot_open = cannot_open
         self._ready = select.epoll()
         self.descriptor = self._ready.fileno()
-        """Readable when any of the links has a datagram."""
+        """A file descriptor that is readable when a datagram is waiting on any of the additional links."""
         self.outlets: dict[int, Outlet] = {}
         self._sockets: dict[int, RingSockets] = {}
         self._receivers: dict[int, socket.socket] = {}

@@ -21,7 +21,8 @@ from totemd.host.addresses import LOOPBACK_INDEX, interface_index, socket_addres
 from totemd.ids import NodeId
 
 NOBODYS_PORT: Final = 7
-"""The offset of the unused port from the ring's port. firewalld's "high-availability" service allows 5404 to 5412."""
+"""The offset from the ring's UDP port to an unused port, to which host probes are sent. firewalld's "high-availability"
+service allows 5404 to 5412."""
 
 IP_RECVERR: Final = 11
 IPV6_RECVERR: Final = 25
@@ -62,7 +63,8 @@ def _zoned(address: str, own_address: str) -> str:
 
 
 class Machines:
-    """The host prober, with its own UDP socket."""
+    """The host prober, which checks over its own UDP socket whether other nodes' hosts are up, even if their daemons
+    are not."""
 
     def __init__(self, settings: TransportSettings, answered: Callable[[NodeId, bool], None]) -> None:
         """Open the socket, or raise OSError.
@@ -115,7 +117,7 @@ class Machines:
             return
 
     async def watch(self) -> None:
-        """Pass replies to the callback as they arrive."""
+        """Read the ICMP replies to host probes until cancelled, and report each to the `answered` callback."""
         while True:
             await trio.lowlevel.wait_readable(self._socket)
             with suppress(BlockingIOError):

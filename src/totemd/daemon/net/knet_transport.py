@@ -30,7 +30,7 @@ _MTU_DISCOVER: Final = {
     socket.AF_INET6: (socket.IPPROTO_IPV6, 23),
 }
 _PMTUDISC_PROBE: Final = 3
-"""Never fragment, because knet discovers each link's MTU itself (ip(7))."""
+"""The IP_MTU_DISCOVER value that disables fragmentation (ip(7)). knet discovers each link's MTU itself."""
 
 
 class KnetTransport:
@@ -163,7 +163,7 @@ class KnetTransport:
         return self.receive_messages(BATCH_MAX)
 
     def receive_messages(self, limit: int) -> tuple[list[Datagram], bool]:
-        """Like `receive`, but stop reading a link after about `limit` datagrams."""
+        """Return the waiting datagrams, at most about `limit` per link, and whether the sockets were drained."""
         datagrams: list[Datagram] = []
         exhausted = True
         for descriptor, _ in self._ready.poll(0):
@@ -222,7 +222,8 @@ class KnetTransport:
         return self._links.wrap(data, nodeid, self._clock())[0]
 
     def last_words(self, data: bytes) -> list[Words]:
-        """Prepare `data` as the last will, to be sent to all other nodes over all links."""
+        """Return the datagrams, sockets and targets with which the crash notifier sends the last will `data` to all
+        other nodes over all links."""
         if not data:
             return []
         assert self._links is not None

@@ -19,10 +19,12 @@ UDP_GRO: Final = 104
 
 SEGMENTS_MAX: Final = 64
 SEGMENTS_BYTES_MAX: Final = 65000
-"""Limits per call: at most 65507 bytes fit (IPv4), and kernels before 6.9 accept at most 64 datagrams."""
+"""The limits on datagrams and bytes in one UDP_SEGMENT send. Kernels before 6.9 accept at most 64 datagrams, and at
+most 65507 bytes fit (IPv4)."""
 
 REFUSALS: Final = frozenset((errno.EIO, errno.EINVAL, errno.EMSGSIZE, errno.EOPNOTSUPP, errno.ENOPROTOOPT))
-"""Errors from a kernel or device that cannot segment at all, or not at this size."""
+"""The errno values with which a kernel or device rejects UDP segmentation offload, altogether or for one datagram
+size."""
 
 _SIZE: Final = Struct("=H")
 _RECEIVED_SIZE: Final = Struct("=i")
@@ -49,12 +51,18 @@ def coalesce(sock: socket.socket) -> None:
 
 
 def send_together(sock: socket.socket, run: list[bytes], target: tuple[str, int]) -> None:
-    """Send one run from `runs`. Raises OSError; after one of REFUSALS, nothing was sent, so send them one by one."""
+    """Send several datagrams in one system call. They must be of equal size, except that the last may be shorter.
+
+    Raises OSError. If its errno is in REFUSALS, nothing was sent and the caller should send the datagrams one by one.
+    """
     sock.sendmsg(run, [(SOL_UDP, UDP_SEGMENT, _SIZE.pack(len(run[0])))], 0, target)
 
 
 def runs(datagrams: Iterable[bytes]) -> Iterator[list[bytes]]:
-    """Split datagrams, in order, into runs for one call each: of equal size, except that the last may be shorter."""
+    """Split datagrams, in order, into groups that can each be sent in one system call.
+
+    The datagrams in a group are of equal size, except that the last may be shorter.
+    """
     run: list[bytes] = []
     size = left = 0
     for data in datagrams:

@@ -18,14 +18,16 @@ class Outlet:
     """The sending side of one socket."""
 
     def __init__(self, sender: socket.socket, lost: Callable[[Target, str, int], None]) -> None:
-        """`lost(target, reason, count)` is called for datagrams that the kernel refuses to send."""
+        """Wrap the socket `sender`. `lost(target, reason, count)` is called for datagrams that the kernel refuses to
+        send."""
         self.socket = sender
         self._lost = lost
         self._together = can_segment(sender)
         self.link_changed()
 
     def link_changed(self) -> None:
-        """Try segmentation offload again for sizes that the kernel has rejected."""
+        """Forget which datagram sizes the kernel rejected for segmentation offload, because the interface may have
+        changed."""
         self._refused_size = DATAGRAM_SIZE_MAX
 
     def send(self, data: bytes, target: Target) -> None:
@@ -48,7 +50,10 @@ class Outlet:
                     self.send(data, target)
 
     def _send_run(self, run: list[bytes], target: Target) -> bool:
-        """Send datagrams in one call. Return False if this size must be sent one by one from now on."""
+        """Send equal-sized datagrams in one system call, using segmentation offload.
+
+        Returns False if the kernel rejects offload for this size; such datagrams must then be sent one by one.
+        """
         try:
             send_together(self.socket, run, target)
         except OSError as error:
@@ -63,7 +68,8 @@ class Outlet:
 def send_over(
     ways: "Iterable[Link | ToAll]", datagrams: list[bytes], outlet_of: Callable[[int], Outlet | None]
 ) -> None:
-    """Send ring datagrams over each of `ways`. `outlet_of` returns a link's outlet, or None if it is not open."""
+    """Send ring datagrams over each link in `ways`. `outlet_of` returns the sending socket for a link number, or None
+    if that link is not open."""
     for way in ways:
         outlet = outlet_of(way.number)
         if outlet is not None:

@@ -40,7 +40,7 @@ class RingSockets:
         """
         self.settings = settings
         self.away = may_be_away and not may_bind(settings.local_address)
-        """Whether the host lacked the address when the sockets were opened."""
+        """Whether the host lacked this node's address when the sockets were opened."""
         self.multicast_receiver: socket.socket | None = None
         self._interface = _interface_at(settings.local_address)
         self._opened: list[socket.socket] = []
@@ -85,7 +85,11 @@ class RingSockets:
 
     @property
     def have_moved(self) -> bool:
-        """Whether the address has moved to another interface. Multicast and link-local sockets stay on the old one."""
+        """Whether the sockets must be reopened because this node's address has appeared or has moved to another
+        interface.
+
+        Multicast and link-local sockets stay tied to the interface on which they were opened.
+        """
         if self.away:
             return may_bind(self.settings.local_address)
         interface = _interface_at(self.settings.local_address)
@@ -186,7 +190,8 @@ def allow_away(sock: socket.socket) -> None:
 
 
 def enlarge(sock: socket.socket, option: int, force: int) -> None:
-    """Request a large buffer: above the system limit with CAP_NET_ADMIN, otherwise up to that limit."""
+    """Set a socket's send or receive buffer to BUFFER_SIZE. Without CAP_NET_ADMIN, the size is capped at the system
+    limit."""
     try:
         sock.setsockopt(socket.SOL_SOCKET, force, BUFFER_SIZE)
     except OSError:

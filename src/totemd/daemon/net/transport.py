@@ -31,7 +31,7 @@ BATCH_MAX: Final = 600
 
 
 TOKENS_MAX: Final = BATCH_MAX
-"""Maximum foreign datagrams skipped in search of a valid token before other work gets a turn."""
+"""Maximum invalid datagrams skipped on the token socket before other work gets a turn."""
 
 TokenWay: TypeAlias = tuple[int, int, str, str, int]
 """The token's route: receiving and sending socket descriptors, source address, target address and port."""
@@ -57,15 +57,17 @@ class Transport:
         self.unsent: list[bytes] = []
         """Buffered multicasts, which `flush` sends."""
         self.token_descriptor = self.data_descriptor = -1
-        """The receiving sockets' descriptors, which `reopen` changes. With udpu, everything arrives on the second."""
+        """The descriptors of the sockets that receive tokens and messages; `reopen` changes them. With udpu, everything
+        arrives on `data_descriptor` and `token_descriptor` is -1."""
         self._networks: Networks | None = None
         self._several: Networks | None = None
-        """The same as `_networks` while there are several links, else None."""
+        """The object that selects the links to send on, if the ring has several links; otherwise None."""
         self._further: FurtherLinks | None = None
         self.further_descriptor = -1
-        """Readable when a datagram has arrived on any link but the first."""
+        """A file descriptor that is readable when a datagram is waiting on any link but the first."""
         self.gone = b""
-        """A token that the C fast path has already sent. A unicast with the same bytes is skipped once."""
+        """The bytes of a token that the C fast path has already sent. `unicast` skips the next packet with the same
+        bytes, so that the token is not sent twice."""
         self._register()
         self.configure(configuration)
 
@@ -163,7 +165,11 @@ class Transport:
         return self._envelope is None and self._further is None
 
     def way_of_token(self, sender: NodeId, target: NodeId) -> TokenWay | None:
-        """Return the token's route from `sender` to `target`, or None if tokens have no socket of their own."""
+        """Return the sockets and addresses for receiving the token from node `sender` and forwarding it to node
+        `target`.
+
+        Returns None if tokens have no socket of their own or either node is unknown.
+        """
         source, to = self._targets.get(sender), self._targets.get(target)
         if self.token_descriptor < 0 or source is None or to is None:
             return None
@@ -202,9 +208,11 @@ class Transport:
         tokens: bool = True,
         data: bool = True,
     ) -> tuple[list[Datagram], bool]:
-        """Return the waiting datagrams, after a `token` that was already read, and whether the sockets were drained.
+        """Return the waiting datagrams, with the token first, and whether the sockets were drained.
 
-        `has_all_up_to` is the node's method. `tokens` and `data` are False if the caller knows that socket to be empty.
+        `token` is a token that the caller has already read. `has_all_up_to(seq)` tells whether the node has all
+        messages up to `seq`, which helps decide whether messages must be read along with the token. `tokens` or `data`
+        is False if the caller knows that the token socket or the message socket is empty.
         """
         if token is None and tokens:
             # A healthy ring has only one token. If more are waiting, the next iteration reads them at once.
@@ -282,7 +290,8 @@ class Transport:
             self._outlet.send(data, target)
 
     def _outlet_of(self, number: int) -> Outlet | None:
-        """Return a link's outlet, or None if the host currently lacks its address on that link."""
+        """Return the sending socket of link `number`, or None if the host currently lacks this node's address on that
+        link."""
         if not number:
             return None if self._sockets.away else self._outlet
         return None if self._further is None else self._further.outlets.get(number)
@@ -309,7 +318,8 @@ class Transport:
             outlet.send(data, target)
 
     def last_words(self, data: bytes) -> list[Words]:
-        """Prepare `data` as the last will, to be sent to all other nodes."""
+        """Return the datagrams, sockets and targets with which the crash notifier sends the last will `data` to all
+        other nodes."""
         if not data:
             return []
         if self._envelope is not None:
