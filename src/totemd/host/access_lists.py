@@ -21,7 +21,11 @@ _NOBODY: Final = 0xFFFFFFFF
 
 
 def let_in(what: Path | int, uid: int, permissions: int) -> None:
-    """Grant `permissions` to user `uid` and the owner only. Raise OSError if the file system has no ACLs."""
+    """Set the ACL of a file or directory so that only its owner and the user `uid` have access, both with
+    `permissions`.
+
+    Raises OSError if the file system has no ACLs.
+    """
     entries = [
         (_OWNER, permissions, _NOBODY),
         (_USER, permissions, uid),

@@ -11,19 +11,21 @@ from totemd.host.addresses import AddressMonitor, machine_addresses, may_bind
 from totemd.host.service_manager import notify_service_manager, one_line
 
 LOOK_S: Final = 1.0
-"""Polling interval when the kernel reports no change, because the configuration file may have been corrected."""
+"""Interval for looking up the node's address again while waiting for it. This happens even if the kernel reports no
+change, because the configuration file may have been corrected."""
 
 BOOT_S: Final = 15.0
-"""How long the service manager is kept waiting. The daemon then reports that it has started, so that the host finishes
-booting, and continues to wait for the address."""
+"""How long the daemon waits for its address before it reports readiness to systemd anyway, so that the host finishes
+booting. It then continues to wait for the address."""
 
 Found = TypeVar("Found")
 
 
 def once_at_home(find: Callable[[], tuple[str, Found]], tell: Callable[[str], None]) -> Found:
-    """Call `find` until this host has the numeric address that it returns, then return its second result.
+    """Wait until this host has the node's address, and return the result that `find` gave with that address.
 
-    There is no timeout. `tell` receives progress messages.
+    `find` is called repeatedly and returns a pair: the numeric address and a result. There is no timeout. `tell`
+    receives progress messages.
     """
     awaited = ""
     ready_at = time.monotonic() + BOOT_S

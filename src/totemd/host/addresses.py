@@ -101,7 +101,7 @@ def machine_addresses() -> list[str]:
 
 
 def machine_subnets() -> list[tuple[str, int]]:
-    """Like `machine_addresses`, but pair each address with its prefix length."""
+    """Return all numeric addresses of this host's interfaces, each with its prefix length. Raises MachineError."""
     try:
         return [
             (socket.inet_ntop(socket.AF_INET if len(packed) == 4 else socket.AF_INET6, packed), prefix)
@@ -112,7 +112,10 @@ def machine_subnets() -> list[tuple[str, int]]:
 
 
 def may_bind(address: str) -> bool:
-    """Return whether the numeric `address` is available for binding. Other errors are left for the real bind."""
+    """Return whether this host has the numeric `address`, by trying to bind to it.
+
+    Only EADDRNOTAVAIL gives False; other errors are left for the real bind to report.
+    """
     with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
             probe.bind(socket_address(address, 0))
@@ -138,7 +141,8 @@ def scope_of(address: str) -> int:
 
 
 def _zone_index(address: str) -> int:
-    """Return the index of the interface that the zone names or numbers; 0 if there is no such interface."""
+    """Return the index of the interface given by an IPv6 address's zone (the name or number after "%"), or 0 if there
+    is no such interface."""
     zone = address.partition("%")[2]
     interfaces = socket.if_nameindex() if zone else ()
     return next((index for index, name in interfaces if zone in (name, str(index))), 0)

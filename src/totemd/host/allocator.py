@@ -16,7 +16,7 @@ from totemd.limits import MESSAGE_SIZE_MAX
 LARGE_BYTES: Final = 2 * MESSAGE_SIZE_MAX
 """The mmap threshold: smaller buffers come from the heap, where they can reuse freed memory."""
 KEPT_BYTES: Final = 8 * MESSAGE_SIZE_MAX
-"""The maximum amount of free memory that is kept."""
+"""The maximum amount of freed memory that the C allocator keeps for reuse instead of returning it to the kernel."""
 
 _TRIM_THRESHOLD: Final = -1
 _TOP_PAD: Final = -2

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from cryptography.x509 import GeneralName
 
 CERTIFICATE_FILE: Final = "join_certificate.pem"
-"""The key and certificate, in the state directory with mode 0600."""
+"""The name of the file with the join server's TLS key and certificate. It is in the state directory, with mode 0600."""
 
 FILE_SIZE_MAX: Final = 65536
 

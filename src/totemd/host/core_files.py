@@ -21,10 +21,10 @@ def keep_memory_secret() -> None:
 
 
 def tell_where_it_ended() -> None:
-    """On a signal that would dump core, write the receiving thread's traceback, without any values, to stderr.
+    """Install a handler that writes a Python traceback to stderr when a fatal signal arrives, in place of a core dump.
 
-    That is usually the event loop's thread. Other threads are left out: they keep running, and reading their stacks
-    could cause a fault.
+    The traceback contains no values, and covers only the thread that received the signal, usually the event loop's.
+    Other threads keep running, and reading their stacks could cause a fault.
     """
     # stderr may be closed.
     with suppress(RuntimeError, ValueError, OSError):

@@ -24,7 +24,10 @@ _WORD: Final = 8
 
 
 class Generation:
-    """The VM's generation counter. If the hypervisor offers only the disruption marker, migrations count too."""
+    """The virtual machine's generation counter, which changes when the VM is cloned or restored from a snapshot.
+
+    If the hypervisor offers only vmclock's disruption marker, the value also changes on migration.
+    """
 
     def __init__(self, device: Path) -> None:
         """Map the vmclock page. Raise OSError or ValueError if it is not available."""
@@ -42,7 +45,7 @@ class Generation:
         self._seen = self._words[self._at]
 
     def has_changed(self) -> bool:
-        """Return whether the generation has changed since the last call."""
+        """Return whether the VM may have been cloned or restored from a snapshot since the last call."""
         now = self._words[self._at]
         if now == self._seen:
             return False

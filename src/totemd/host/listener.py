@@ -1,4 +1,5 @@
-"""The native socket's path, which one daemon owns at a time. A socket left by a dead daemon is replaced."""
+"""The listening Unix socket for clients, whose path one daemon owns at a time. A socket left by a dead daemon is
+replaced."""
 
 import errno
 import fcntl
@@ -19,7 +20,8 @@ LOCK_SUFFIX: Final = ".lock"
 """The suffix appended to the socket's path to name its lock file."""
 
 STARTING_S: Final = 1.0
-"""How long another daemon may take from locking the directory to listening."""
+"""How long to wait for a process that has locked the socket's directory to start listening. If it does not, it is
+assumed not to be a daemon."""
 
 
 class Listener:
@@ -30,7 +32,7 @@ class Listener:
     """
 
     def __init__(self, path: Path, mode: int = 0o666) -> None:
-        """Lock and bind, or raise MachineError.
+        """Take the lock file and listen on the Unix socket `path`, or raise MachineError.
 
         The default `mode` lets everyone connect; authorization uses the peer credentials that the kernel reports.
         """

@@ -27,7 +27,8 @@ LEVELS: Final = {
 LINES_QUEUED_MAX: Final = 10_000
 REPEATS_PER_PERIOD: Final = 10
 DIFFERENT_PER_PERIOD: Final = 2000
-"""Maximum distinct lines per period. Non-members, whose addresses are logged, could otherwise fill the disk."""
+"""Maximum number of distinct log lines per PERIOD_S; further ones are dropped. Non-members, whose addresses are logged,
+could otherwise fill the disk."""
 
 PERIOD_S: Final = 10.0
 
@@ -167,7 +168,8 @@ class Logger:
 
 
 def _priorities(level: str, logfile_level: str) -> tuple[int, int]:
-    """Return the priority thresholds for syslog and stderr, and for the log file."""
+    """Convert two log level names to syslog priorities: the threshold for syslog and stderr, and the one for the log
+    file."""
     return LEVELS[level], LEVELS[logfile_level]
 
 

@@ -16,14 +16,16 @@ import trio
 from totemd.host.portability import Wakeup
 
 BLIND_S: Final = 0.005
-"""Maximum delay for trio if its epoll descriptor cannot be found."""
+"""The longest that the daemon sleeps in its own epoll if trio's epoll descriptor cannot be found. It cannot see trio's
+IO events in that case, so it must return to trio regularly."""
 
 
 class Sleeper(Protocol):
-    """The object that sleeps in trio's place: the daemon's `Driver`, or its equivalent in another process."""
+    """The interface of the object that waits for and handles IO events while trio is idle: the daemon's `Driver`, or
+    its equivalent in another process."""
 
     trio_wanted: bool
-    """Set when a task becomes runnable."""
+    """Whether a trio task has become runnable, so that `serve` must return control to trio."""
     trio_descriptor: int
     """The descriptor of trio's epoll, if it is registered in the sleeper's epoll."""
 
@@ -35,11 +37,12 @@ class Loop(trio.abc.Instrument):
     """The instrument that serves the ring and its clients while `run` runs. Use at most one per trio run."""
 
     def __init__(self, driver: Sleeper, epoll: select.epoll) -> None:
-        """`epoll` is the driver's epoll."""
+        """Create an instrument that lets `driver` wait for events while trio is idle. `epoll` is the epoll that it
+        waits on."""
         self._driver = driver
         self._epoll = epoll
         self._wakeup: Wakeup
-        """Open while `run` runs."""
+        """The descriptor used to wake trio, or to keep it from sleeping. It exists only while `run` is running."""
         self._failure: BaseException | None = None
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -78,7 +81,8 @@ class Loop(trio.abc.Instrument):
         self._driver.trio_wanted = True
 
     def before_io_wait(self, timeout: float) -> None:
-        """Sleep for `timeout` seconds in trio's place."""
+        """Let the driver wait for and handle events for up to `timeout` seconds, the time for which trio was about to
+        sleep."""
         if self._failure is not None:
             return
         try:

@@ -97,7 +97,8 @@ class Wakeup:
             return
 
     def clear(self) -> None:
-        """Undo all calls of `set`. Raises BlockingIOError if there was none."""
+        """Make the descriptor unreadable again. Raises BlockingIOError if `set` has not been called since the last
+        `clear`."""
         os.read(self.descriptor, 8 if self.is_eventfd else 1 << 20)
 
     def close(self) -> None:

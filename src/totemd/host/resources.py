@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final
 
 ROOM_BYTES: Final = 256 * 1024
-"""The minimum free disk space for the daemon's files."""
+"""The free disk space below which the daemon reports that its state directory's disk is full."""
 
 LINES_SIZE: Final = 512
 """Read size for the kernel's statistics files."""
@@ -27,7 +27,8 @@ def boot_word() -> str:
 
 
 class Pressure:
-    """Time spent waiting for the CPU (by this process) and for memory or disk (by its cgroup, or else the host).
+    """A meter for the time spent waiting for resources: for the CPU by this process, and for memory or disk by its
+    cgroup (or else by the whole host).
 
     Figures that the kernel does not provide are omitted.
     """
@@ -47,10 +48,11 @@ class Pressure:
                 os.close(descriptor)
 
     def look(self) -> float:
-        """Start a new measurement interval, and return the mean CPU wait per scheduling in the previous one, in
-        seconds.
+        """Return the mean time in seconds that the daemon waited for a CPU each time it was scheduled since the last
+        call.
 
-        Call this regularly: `during` is accurate only for a period that began soon after a call.
+        This also starts a new measurement interval. Call it regularly: `during` is accurate only for a period that
+        began soon after a call.
         """
         waits = self._processor_waits()
         self._before = self._waited_s(waits)
@@ -64,13 +66,15 @@ class Pressure:
         return 0.0 if waits is None else waits[0] / 1e9
 
     def during(self, length_s: float) -> dict[str, float]:
-        """Return the wait time for each resource as a percentage of the last `length_s` seconds."""
+        """Return the time spent waiting for the CPU, memory and disk, each as a percentage of the last `length_s`
+        seconds."""
         before, self._before = self._before, self._waited_s(self._processor_waits())
         waited = {name: waited_s - before.get(name, waited_s) for name, waited_s in self._before.items()}
         return {name: round(min(100.0, 100 * waited_s / length_s), 1) for name, waited_s in waited.items()}
 
     def _waited_s(self, waits: tuple[int, int] | None) -> dict[str, float]:
-        """Return the cumulative wait time for each resource. `waits` is the result of `_processor_waits`."""
+        """Return the total seconds spent waiting for the CPU, memory and disk so far. `waits` holds the CPU figures
+        from `_processor_waits`."""
         found = {}
         if waits is not None:
             # A stopped or frozen process accumulates no wait time, however busy the host is.
@@ -90,7 +94,8 @@ class Pressure:
 
 
 def _opened(*files: Path) -> int | None:
-    """Open the first readable file. It stays open because it is read every few seconds."""
+    """Open the first readable one of `files` and return its descriptor, or None. The caller keeps it open, because it
+    is read every few seconds."""
     for file in files:
         with suppress(OSError):
             descriptor = os.open(file, os.O_RDONLY | os.O_CLOEXEC)
@@ -108,7 +113,8 @@ def _read(descriptor: int | None) -> bytes:
 
 
 def _own_group() -> Path:
-    """Return the path of this service's cgroup. The service cannot see /proc/pressure."""
+    """Return the path of this process's cgroup. Its pressure files are needed because the service cannot see
+    /proc/pressure."""
     with suppress(OSError):
         return _GROUPS / _GROUP.read_text().partition("0::/")[2].strip()
     return _GROUPS

@@ -24,7 +24,8 @@ NOTIFY_TIMEOUT_S: Final = 0.5
 """How long startup and shutdown may block on a service manager that does not read."""
 
 FIRST_RING_S: Final = 10.0
-"""Maximum wait for the first ring before READY=1 is sent, because the host must boot even without a ring."""
+"""How long to wait for the first ring to form before sending READY=1 to systemd anyway, because the host must boot even
+without a ring."""
 
 LOOK_S: Final = 0.01
 
@@ -32,7 +33,7 @@ STATUS_PERIOD_S: Final = 2.0
 """Update interval of the status line."""
 
 WATCHDOG_SHARE: Final = 3
-"""Watchdog notifications per watchdog period, so that two may be late."""
+"""The number of keep-alive notifications sent to systemd per watchdog period, chosen so that two may be late."""
 
 STATUS_SIZE_MAX: Final = 1000
 """Maximum length of the status line in characters."""
@@ -52,7 +53,10 @@ def notify_service_manager(*assignments: str, wait_s: float = NOTIFY_TIMEOUT_S) 
 
 
 async def tell_ready(served: Callable[[], bool], ended: Callable[[], bool]) -> None:
-    """Send READY=1 once clients are `served`, because corosync clients that start next do not retry."""
+    """Wait until the daemon serves clients, has ended, or FIRST_RING_S has passed, then send READY=1 to systemd.
+
+    The wait is needed because corosync clients that systemd starts next do not retry their connection.
+    """
     if not os.environ.get("NOTIFY_SOCKET"):
         return
     with trio.move_on_after(FIRST_RING_S):

@@ -33,9 +33,9 @@ class StateDirectory:
             raise MachineError(f"cannot create the state directory {path}: {error.strerror}") from error
 
     def load_ring_seq(self) -> int:
-        """Return the ring sequence number stored by the previous incarnation, or 0 if there was none.
+        """Return the ring sequence number that the daemon stored in its previous run, or 0 if there is none.
 
-        The value for this incarnation (`stored_at_start`) is written immediately, so an unwritable disk is detected at
+        The number for this run (`stored_at_start`) is written immediately, so an unwritable disk is detected at
         startup.
         """
         data = read_file(self._ring_file, STATE_FILE_BYTES_MAX)
@@ -54,7 +54,7 @@ class StateDirectory:
         return int(seq)
 
     def store_ring_seq(self, seq: int) -> None:
-        """Write `seq` durably. Blocks on disk IO."""
+        """Write the ring sequence number `seq` durably to the ringid file. Blocks on disk IO."""
         data = _RING_SEQ.pack(seq)
         try:
             replace_file(self._ring_file, data)
@@ -66,9 +66,11 @@ class StateDirectory:
             ) from error
 
     def _overwrite_ring_seq(self, data: bytes) -> bool:
-        """Overwrite the file in place, for a disk that is too full for a temporary file. Return whether that worked.
+        """Write the ring sequence number into the existing ringid file, for a disk that is too full for a temporary
+        file.
 
-        This is safe because the 8 bytes lie in one sector, which a disk writes atomically.
+        Returns whether that worked. Overwriting in place is safe because the 8 bytes lie in one sector, which a disk
+        writes atomically.
         """
         try:
             descriptor = os.open(self._ring_file, os.O_WRONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
@@ -83,11 +85,11 @@ class StateDirectory:
             return False
 
     def load(self, name: str) -> bytes | None:
-        """Return the content of another state file, or None if it does not exist."""
+        """Return the content of the file `name` in the state directory, or None if it does not exist."""
         return read_file(self.path / name, STATE_FILE_BYTES_MAX)
 
     def store(self, name: str, data: bytes) -> None:
-        """Write another state file. Blocks on disk IO."""
+        """Replace the file `name` in the state directory atomically and durably. Blocks on disk IO."""
         replace_file(self.path / name, data)
 
 

@@ -1,5 +1,5 @@
 """The libqb front end, which serves corosync's own client libraries.
 
-It encodes the same services as the native socket (`totemd.ipc`). Files, sockets, memory maps and semaphores are left to
-the shell (protocol/, chapter "libqb sockets").
+It offers the same services as totemd's own socket (`totemd.ipc.native`). Files, sockets, memory maps and semaphores are
+left to `totemd.daemon.clients` (protocol/, chapter "libqb sockets").
 """

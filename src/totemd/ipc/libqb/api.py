@@ -14,7 +14,8 @@ from totemd.record import record
 
 
 class Port(Protocol):
-    """A connection, as its front end sees it."""
+    """The interface through which a service's request handler (`Front`) sends responses and events to one libqb
+    client."""
 
     @property
     def credentials(self) -> Credentials:
@@ -25,17 +26,21 @@ class Port(Protocol):
         """Whether the client has read-only access."""
 
     def respond(self, message: bytes) -> None:
-        """Send a response that `handle` deferred. Do nothing if the client has disconnected."""
+        """Send the response to a request for which `Front.handle` returned None. Do nothing if the client has
+        disconnected."""
 
     def send_event(self, message: bytes) -> None:
-        """Queue an event, in order. A client that leaves too much unread is disconnected."""
+        """Send an event to the client, after all earlier ones. A client that leaves too much unread is disconnected."""
 
     def send_events(self, messages: Sequence[bytes]) -> None:
-        """Queue several events, as `send_event` does."""
+        """Send several events to the client, in order. A client that leaves too much unread is disconnected."""
 
 
 class Front(Protocol):
-    """A service's front end for one connection. If the service has events, it is also a `services.base.Listener`."""
+    """The interface of the object that handles one libqb connection's requests to a service, such as cpg or cmap.
+
+    If the service has events, the object is also a `services.base.Listener`.
+    """
 
     def handle(self, function: int, message: bytes) -> bytes | None:
         """Serve a request and return the response; None if there is none, or it is deferred to `Port.respond`.
@@ -49,9 +54,12 @@ class Front(Protocol):
 
 
 HandleBatch: TypeAlias = Callable[[Sequence[bytes], int], int]
-"""The optional `handle_batch` method of a front end. It serves complete but unvalidated requests from the given index
-on, and returns how many. It stops at the first request that is invalid or cannot be batched, which then takes the
-normal path. Batched requests have no response, and none is served while flow control rejects them."""
+"""The type of a front end's optional `handle_batch` method, which serves several consecutive requests in one call.
+
+It takes a list of complete but unvalidated requests and the index to start at, and returns how many it served. It stops
+at the first request that is invalid or cannot be batched, which then takes the normal path. Batched requests have no
+response, and none is served while flow control rejects them.
+"""
 
 
 @record

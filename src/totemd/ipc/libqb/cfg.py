@@ -82,7 +82,7 @@ _TESTSHUTDOWN: Final = Struct("=I4x")
 
 
 class CfgFront:
-    """The cfg front end for one connection."""
+    """The handler for one libcfg client's requests and events."""
 
     def __init__(self, services: Services, port: Port) -> None:
         self._cfg = services.cfg
@@ -103,17 +103,20 @@ class CfgFront:
         }
 
     def handle(self, function: int, message: bytes) -> bytes | None:
-        """Serve a request (see `totemd.ipc.libqb.api.Front`)."""
+        """Serve the libcfg request with the id `function`. Return the response, or None if it will be sent later."""
         return self._handlers[function](message)
 
     def close(self) -> None:
-        """Cancel a shutdown that the client requested, and count the client as agreeing to any other."""
+        """Clean up after the client has disconnected: cancel a shutdown that it requested, and count it as agreeing to
+        a shutdown that another client requested."""
         self._cfg.disconnect(self)
 
     def push(self, event: object) -> None:
-        """Queue a shutdown vote request, or its timeout.
+        """Send the client an event that asks whether it agrees to a shutdown, or reports that this question has timed
+        out.
 
-        libcfg presents both as a request, so a vote that is cancelled because its caller disconnected is not sent.
+        libcfg presents both as a shutdown request, so nothing is sent if the shutdown was cancelled because its
+        requester disconnected.
         """
         if isinstance(event, ShutdownTested) and not event.caller_gone:
             code = Code.TIMEOUT if event.cancelled else Code.OK
@@ -130,7 +133,8 @@ class CfgFront:
         return response(Reply.RINGSTATUSGET, body=body)
 
     def _link_state(self, link: LinkStatus) -> str:
-        """Return one character per listed node: "n" for this node, "3" if connected, "1" if not."""
+        """Return a link's status string, with one character per node in the nodelist: "n" for this node, "3" if
+        connected, "1" if not. A link that is not monitored has the status "OK"."""
         if link.connected is None:
             return LINK_OK
         own = self._cfg.local_nodeid

@@ -60,7 +60,7 @@ class Map(Protocol):
 
 
 class _Tracker:
-    """A client's tracker. Each notification carries the handle that the client chose."""
+    """A client's subscription to changes of cmap keys. Each notification carries the handle that the client chose."""
 
     def __init__(self, port: Port, client_handle: int) -> None:
         self._port = port
@@ -88,7 +88,7 @@ def encode_notification(client_handle: int, change: CmapChanged) -> bytes:
 
 
 class CmapFront:
-    """The cmap front end for one connection."""
+    """The handler for one libcmap client's requests, which owns that client's iterators and key trackers."""
 
     def __init__(self, services: Services, port: Port) -> None:
         self._port = port
@@ -98,7 +98,8 @@ class CmapFront:
         self._handles = 0
         self._iterators: dict[int, Iterator[tuple[str, CmapEntry]]] = {}
         self._trackers: dict[int, tuple[int, _Tracker]] = {}
-        """The map's handle and the tracker, keyed by the handle given to the client."""
+        """The client's key trackers, by the handle given to the client. Each value is the tracker's handle in the cmap
+        service, and the tracker itself."""
 
     def handle(self, function: int, message: bytes) -> bytes | None:
         """Serve a request. Each has exactly one response, which has its full size even on error."""
@@ -132,7 +133,8 @@ class CmapFront:
         return b""
 
     def _permitted(self, message: bytes) -> str:
-        """Return the request's key. ServiceError: ACCESS (the client may not change it)."""
+        """Return the cmap key that a request wants to change. Raise ServiceError (ACCESS) if the client may not change
+        it."""
         key = decode_name(message, _NAME_AT)
         self._access.check_library_key(self._port.credentials, key)
         return key

@@ -30,7 +30,8 @@ _TYPES: Final = {kind.value: kind for kind in CmapType}
 
 
 def encode_value(entry: CmapEntry) -> bytes:
-    """Encode a value. The entry must come from a map, so that it fits its type."""
+    """Encode a cmap value in libcmap's format. The entry must have been read from a map, which guarantees that the
+    value fits its type."""
     value = entry.value
     if isinstance(value, str):
         return value.encode() + b"\0"

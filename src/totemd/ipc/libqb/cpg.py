@@ -26,7 +26,8 @@ from totemd.wire.groups import Buffer
 _Entries = Iterator[tuple[bytes, NodeId, int]]
 
 _ENCODER: Final = EventEncoder()
-"""Shared by all connections. It caches by event identity, so several nodes in one process can share it too."""
+"""The cpg event encoder shared by all connections. It caches by event identity, so several nodes in one process can
+share it too."""
 _MULTICAST: Final = int(CpgRequest.MULTICAST)
 _MULTICAST_SIZE: Final = messages.MULTICAST.size
 _WHOLE_MULTICAST: Final = messages.WHOLE_MULTICAST
@@ -36,7 +37,7 @@ _FRAGMENTS: Final = {int(kind): kind for kind in CpgFragment}
 
 
 class CpgFront:
-    """The cpg front end for one connection."""
+    """The handler for one libcpg client's requests and events."""
 
     def __init__(self, services: Services, port: Port) -> None:
         self._cpg = services.cpg
@@ -70,7 +71,10 @@ class CpgFront:
             return response(request.answer, error.code)
 
     def handle_batch(self, messages: Sequence[bytes], first: int) -> int:
-        """Queue the leading run of valid multicasts that are not "safe", and return how many were queued."""
+        """Queue consecutive multicast requests for sending, starting at index `first`, and return how many were queued.
+
+        Stops at the first request that is not a valid multicast or that asks for "safe" delivery.
+        """
         found: list[Buffer] = []
         unpack = _WHOLE_MULTICAST.unpack_from
         for index in range(first, len(messages)):
@@ -101,7 +105,7 @@ class CpgFront:
             self._send(message)
 
     def push_run(self, run: CpgRun) -> None:
-        """Queue the events for a batch of messages."""
+        """Send the client one delivery event for each message in a batch."""
         self._send_all(delivered_run(run))
 
     # membership
@@ -144,7 +148,8 @@ class CpgFront:
         self._cpg.multicast(self, data, safe=guarantee == _SAFE)
 
     def _report(self, error: ServiceError) -> None:
-        """Log a dropped multicast, as it has no response. The text is constant, so the log's rate limit applies."""
+        """Log that a client's multicast was dropped, because no response tells the client. The text omits varying
+        details, so that the log's limit on repeated lines applies."""
         if error.code is not Code.TRY_AGAIN:
             text = f"dropped a multicast of process {self._credentials.pid}: {error.code.name}"
             self._node.log("warning", "CPG", text)

@@ -64,10 +64,11 @@ class IterationType(IntEnum):
 FLAG_INITIAL_CONFIGURATION: Final = 1
 """Join flag: send the ring's membership after the join."""
 GUARANTEE_SAFE: Final = 3
-"""The safe guarantee of a multicast. 0 (none), 1 (fifo) and 2 (agreed) are all served in agreed order."""
+"""The value of a multicast's guarantee field that asks for safe delivery. 0 (none), 1 (fifo) and 2 (agreed) all get
+agreed order."""
 
 SMALL: Final = 2048
-"""Up to this size, copying data is cheaper than creating a memoryview."""
+"""The payload size in bytes up to which copying the data is cheaper than creating a memoryview."""
 
 LIST_MAX: Final = 128
 """Maximum length of any list sent to a client: libcpg copies lists into arrays of this size without checking."""
@@ -154,7 +155,8 @@ def delivered(event: CpgDelivered) -> bytes:
 
 
 def delivered_run(run: CpgRun) -> list[bytes]:
-    """Encode one delivery event per message of a run. The result is cached for all clients."""
+    """Encode a libcpg delivery event for each message in a batch. The result is cached in `run`, for use by all
+    clients."""
     if not run.encoded:
         last, start = None, b""
         bodies = run.bodies
@@ -168,7 +170,10 @@ def delivered_run(run: CpgRun) -> list[bytes]:
 
 
 def _delivered_head(head: McastHead, nodeid: NodeId) -> bytes:
-    """Encode and cache the bytes before an event's payload. A `head` always belongs to one sending node."""
+    """Encode the part of a delivery event that precedes the payload, and cache it in `head`.
+
+    Caching is safe although the result includes `nodeid`, because a `head` always belongs to one sending node.
+    """
     group, size = head.group, head.size
     head.encoded = _DELIVERED.pack(
         _DELIVERED_ID, _DELIVERED.size + size, _OK, len(group), group, size, nodeid, head.pid

@@ -36,13 +36,18 @@ class Later:
         self._answer: bytes | None = None
 
     def give(self, message: bytes) -> None:
-        """Supply the response. Call this once."""
+        """Supply the response: send it now if the request's handler has already returned, else keep it for
+        `leave_open`. Call this once."""
         if self._open:
             self._port.respond(message)
         else:
             self._answer = message
 
     def leave_open(self) -> bytes | None:
-        """Return the value for `Front.handle`: the response if it is ready, otherwise None."""
+        """Return the response if it is already available. Otherwise return None, and let `give` send it to the client
+        later.
+
+        A request handler calls this last and returns the result.
+        """
         self._open = True
         return self._answer

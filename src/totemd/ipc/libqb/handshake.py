@@ -26,7 +26,11 @@ class ConnectionType(IntEnum):
 
 
 def decode_request(data: bytes) -> int:
-    """Return the client's requested maximum message size, clamped. Raise BadRing if it is not a libqb client."""
+    """Decode a client's connection request and return the maximum message size that it asks for, limited to the allowed
+    range.
+
+    Raises BadRing if the data is not a libqb connection request.
+    """
     ident, size, wanted = _REQUEST.unpack(data)
     if ident != AUTHENTICATE or size != REQUEST_SIZE:
         raise BadRing(f"the connection begins with message {ident} of {size} bytes")

@@ -31,14 +31,14 @@ EVENT_QUORUM: Final = 6
 EVENT_NODELIST: Final = 7
 
 _VALUE: Final = Struct("=16xI4x")
-"""A request with one field."""
+"""The layout of a libquorum request with a single 32-bit argument, skipping the header."""
 _U32: Final = Struct("=I4x")
 _I32: Final = Struct("=i4x")
 _U64: Final = Struct("=Q")
 
 
 class QuorumFront:
-    """The quorum front end for one connection."""
+    """The handler for one libquorum client's requests and events."""
 
     def __init__(self, services: Services, port: Port) -> None:
         self._quorum = services.quorum
@@ -108,7 +108,10 @@ def nodelist(event: MembershipChanged) -> bytes:
 
 
 def _list(counts: Sequence[int], nodes: Sequence[NodeId]) -> bytes:
-    """Encode 8-byte aligned counts, with the nodes directly after the last one, so four bytes trail the nodes."""
+    """Encode the lengths of one or more node lists, each aligned to 8 bytes, followed by the node ids.
+
+    The ids start directly after the last length, so that length's four bytes of padding come after the ids.
+    """
     return Struct("=" + "4x".join("I" * len(counts)) + f"{len(nodes)}I4x").pack(*counts, *nodes)
 
 

@@ -16,7 +16,8 @@ WORD: Final = 4
 """Size in bytes of the unit in which positions are counted."""
 CHUNK_COMMITTED: Final = 0xA1A1A1A1
 CHUNK_HEADER: Final = Struct("=II")
-"""A chunk's length in bytes and its commit mark. The payload follows."""
+"""The header of a chunk (one message in the ring buffer): the payload's length in bytes, and a magic number that marks
+the chunk as completely written."""
 CHUNK_HEADER_SIZE: Final = CHUNK_HEADER.size
 CHUNK_SPARE: Final = 12
 """Bytes that must be free in addition to a chunk's payload."""
@@ -37,12 +38,13 @@ _PLACE: Final = Struct("=I")
 _read_chunk_header: Final = CHUNK_HEADER.unpack_from
 
 READ_AT_ONCE: Final = 65536
-"""Maximum bytes read for a batch. `GUESS` is the initial read size per request; nearly all requests are smaller."""
+"""Approximate maximum of bytes read from the ring buffer for one batch of requests."""
 GUESS: Final = 256
 LARGE: Final = 65536
-"""A message of at least this size is returned alone."""
+"""The size in bytes from which a request is read on its own instead of in a batch with others."""
 READ_AHEAD: Final = 65536
-"""If less space than this seems free, `place` rereads the client's position, which may be long out of date."""
+"""The free space in a ring buffer below which `RingWriter.place` rereads the client's read position. The cached
+position may be long out of date."""
 WRITE_AT_ONCE: Final = 65536
 """Number of bytes of messages that are buffered before a write."""
 
@@ -50,8 +52,11 @@ _PADDING: Final = tuple(bytes(-size % WORD) for size in range(WORD))
 
 
 ABANDONED: Final[tuple[tuple[int, bytes], ...]] = ((REFERENCES, _PLACE.pack(1)), (FLOW, _PLACE.pack(0)))
-"""The (offset, bytes) writes that mark a request ring as no longer served. The client checks the header before sending,
-and would wait forever if flow control still told it to hold."""
+"""The (offset, bytes) writes to a request ring buffer's header that tell the client that the daemon is gone.
+
+They lower the reference count, which the client checks before sending, and lift flow control, which would otherwise
+keep the client waiting forever.
+"""
 
 
 class File(Protocol):
@@ -68,10 +73,10 @@ class Semaphore(Protocol):
     """The semaphore in a ring's header. Its methods raise BadRing if the memory is gone."""
 
     def post(self, count: int) -> None:
-        """Add `count` and wake any waiters."""
+        """Increase the semaphore's value by `count` and wake any waiters."""
 
     def take(self, count: int) -> None:
-        """Subtract `count` without checking the value."""
+        """Decrease the semaphore's value by `count`, without blocking or checking the current value."""
 
     def value(self) -> int: ...
 
@@ -83,7 +88,8 @@ def data_size(message_max: int, page_size: int) -> int:
 
 
 def new_header(size: int, header_path: bytes, data_path: bytes, semaphore: bytes) -> bytes:
-    """Return the header of an empty ring of `size` bytes. `semaphore` is a new one from the C library."""
+    """Return the header of an empty ring buffer with `size` bytes of data. `semaphore` holds the bytes of a semaphore
+    that the C library has just initialized."""
     start = _HEADER_START.pack(0, 0, size // WORD, header_path, data_path, 1)
     return (start + semaphore.ljust(SEMAPHORE_SIZE, b"\0")).ljust(HEADER_SIZE, b"\0")
 
@@ -101,19 +107,27 @@ class RingReader:
         self._at = 0
         """Byte offset of the next chunk."""
         self._taken = 0
-        """Number of chunks taken since the last `release`."""
+        """The number of messages read from the ring buffer whose space `release` has not freed yet."""
         self._available = 0
-        """Number of further chunks, according to the last semaphore check."""
+        """The number of unread messages in the ring buffer, as of the last time the semaphore was read."""
         self._guess = GUESS
-        """Estimated chunk size: that of the last chunk, but at least GUESS."""
+        """The estimated size in bytes of the next request, which determines how much is read at once. It is the size of
+        the previous request, but at least GUESS."""
 
     def take(self) -> bytes | None:
-        """Return the next message, or None. Call `release` soon afterwards. Raise BadRing if the ring is corrupt."""
+        """Return the client's next message, or None if there is none. Call `release` soon afterwards to free its space.
+
+        Raises BadRing if the ring buffer is corrupt.
+        """
         messages = self.take_many(1)
         return messages[0] if messages else None
 
     def take_many(self, count: int) -> list[bytes]:
-        """Like `take`, for up to `count` messages and about READ_AT_ONCE bytes. A LARGE message is returned alone."""
+        """Return up to `count` of the client's messages, about READ_AT_ONCE bytes at most. A message of LARGE bytes or
+        more is returned alone.
+
+        Call `release` soon afterwards to free their space. Raises BadRing if the ring buffer is corrupt.
+        """
         if not self._available:
             # Stale memory can look like a message, so only the semaphore is reliable.
             self._available = max(0, self._semaphore.value() - self._taken)
@@ -165,7 +179,8 @@ class RingReader:
             left -= 1
 
     def put_back(self, messages: Sequence[bytes]) -> None:
-        """Undo the taking of the last `messages`, which are still in the ring. Not allowed after `release`."""
+        """Move the read position back over the most recently read `messages`, so that they are read again. This is not
+        allowed once `release` has freed their space."""
         back = sum(CHUNK_HEADER.size + -(-len(message) // WORD) * WORD for message in messages)
         self._at = (self._at - back) % self._size
         self._taken -= len(messages)
@@ -182,9 +197,10 @@ class RingReader:
         return found
 
     def release(self) -> None:
-        """Free the space of the messages taken.
+        """Free the ring buffer space of the messages read so far, so that the client can reuse it.
 
-        The semaphore is updated first: with equal positions and a non-zero count, the ring looks full to the client.
+        The semaphore is updated before the read position: with equal read and write positions and a non-zero count, the
+        buffer looks full to the client.
         """
         if self._taken:
             self._semaphore.take(self._taken)
@@ -211,7 +227,8 @@ class RingWriter:
         self._last_length = -1
         self._last_header = b""
         self.unannounced = 0
-        """Number of messages written but not yet announced."""
+        """The number of messages written to the ring buffer that the client has not yet been told about through the
+        semaphore."""
 
     def write(self, message: bytes) -> bool:
         """Write a message. Return False if there is no room; raise BadRing if the ring is corrupt."""
@@ -261,9 +278,10 @@ class RingWriter:
             self._data.write(0, data[room:])
 
     def place(self, least: int) -> tuple[int, int, int] | None:
-        """Return the ring's size, write offset and free bytes, for a caller that writes to the ring directly.
+        """Return the ring buffer's size, write offset and free bytes, for a caller that writes to the buffer directly.
 
-        Return None if fewer than `least` bytes are free or messages are unannounced. May raise BadRing.
+        Returns None if fewer than `least` bytes are free, or if earlier messages have not been signalled to the client
+        yet. May raise BadRing.
         """
         if self.unannounced:
             return None
@@ -280,7 +298,10 @@ class RingWriter:
         return self._read_at != self._at
 
     def went_on(self, at: int, unannounced: int) -> None:
-        """Account for direct writes after `place`, up to offset `at`, of which `unannounced` are not announced."""
+        """Move the write position to offset `at`, after the caller has written messages directly to the ring buffer.
+
+        `unannounced` is the number of those messages that have not been signalled to the client yet.
+        """
         self._at = self._parts_at = at
         self.unannounced = unannounced
 

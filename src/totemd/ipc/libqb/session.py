@@ -25,14 +25,21 @@ from totemd.services.base import ServiceId
 
 RUN: Final = 0
 HOLD: Final = 2
-"""Flow control words. RUN allows requests; HOLD blocks multicasts and delays the others. (1, unused, blocks all.)"""
+"""The values of the flow control word, which tells a libqb client what it may send.
+
+RUN (0) allows all requests. HOLD (2) blocks multicasts and delays other requests. The value 1, which blocks all
+requests, is not used.
+"""
 
 FLUSH_MAX: Final = 64
-"""Maximum messages written by one `flush`. An emptied ring has room for tens of thousands."""
+"""Maximum queued messages written to a client by one `flush`. Without a limit, an emptied ring buffer would accept tens
+of thousands at once."""
 
 PATIENCE_S: Final = 0.1
-"""How long to throttle a client that sends faster than it reads, if it reads nothing meanwhile. The limit is needed
-because some clients read only after they have sent."""
+"""The longest time for which a client's requests are paused because it sends faster than it reads its events.
+
+The pause must end even if the client reads nothing, because some clients read only after they have finished sending.
+"""
 
 _REFUSED: Final = 0
 """The response id used when a request is rejected before it reaches its service."""
@@ -80,7 +87,7 @@ class Counters:
         """Requests rejected or delayed because the ring was not accepting messages."""
         self.invalid = 0
         self.flow_control_count = 0
-        """How often the client was told to hold."""
+        """The number of times that flow control told the client to stop sending multicasts."""
 
 
 class Room(Protocol):
@@ -92,11 +99,13 @@ class Room(Protocol):
 
     @property
     def queue_ready(self) -> bool:
-        """False while multicasts are rejected: the ring is synchronizing, or its queue is nearly full."""
+        """Whether the node accepts multicasts now. It does not while the ring is synchronizing or the send queue is
+        nearly full."""
 
 
 class QbSession:
-    """The daemon's side of one connection, and the `Port` of its front end."""
+    """The daemon's state for one libqb client: it passes requests to the service's front end, applies flow control and
+    queues output. Implements `Port`."""
 
     def __init__(
         self,
@@ -109,8 +118,11 @@ class QbSession:
         *,
         reads_only: bool = False,
     ) -> None:
-        """Create a session. It adds itself to `with_work` when it has queued output, holds a request, or must be
-        closed. `reads_only` marks a read-only client."""
+        """Create the session for a newly accepted client. `reads_only` marks a client with read-only access.
+
+        The session adds itself to the shared set `with_work` when it has queued output, has postponed a request, or
+        must be closed.
+        """
         self.service = service
         self.counters = Counters()
         self.flow = RUN
@@ -119,10 +131,12 @@ class QbSession:
         self._backlog = services.backlog
         self._account = Account(services.backlog, credentials.uid, self.cut)
         self._unread_bytes = 0
-        """Bytes that the client must read before its next request is accepted, unless `_patience_until` passes."""
+        """The number of bytes of queued output that a throttled client must read before its next request is accepted.
+        The throttling also ends at `_patience_until`."""
         self._patience_until = 0.0
         self.goes_on = False
-        """Whether the last `flush` stopped at FLUSH_MAX rather than for lack of room."""
+        """Whether more output can be written right away, because the last `flush` stopped at its limit of FLUSH_MAX
+        messages and not for lack of room."""
         self._credentials = credentials
         self._reads_only = reads_only
         self.channel = channel
@@ -149,22 +163,22 @@ class QbSession:
 
     @property
     def holds(self) -> bool:
-        """Whether a multicast is being held until the ring accepts it."""
+        """Whether a multicast from the client has been postponed until the ring accepts messages again."""
         return self._held is not None
 
     @property
     def has_queued(self) -> bool:
-        """Whether `flush` has something to write."""
+        """Whether responses or events are queued, waiting for `flush` to write them to the client."""
         return bool(self._responses or self._events)
 
     @property
     def queued_bytes(self) -> int:
-        """The number of bytes queued for lack of room."""
+        """The number of bytes of responses and events that are queued because the client's buffer was full."""
         return self._account.queued_bytes
 
     @property
     def queued_events(self) -> int:
-        """The number of events queued for lack of room."""
+        """The number of events that are queued because the client's buffer was full."""
         return len(self._events)
 
     def receive(self, message: bytes) -> None:
@@ -202,7 +216,10 @@ class QbSession:
         return done
 
     def flush(self) -> bool:
-        """Write some queued output and retry a held request. Return False if work remains, including closing."""
+        """Write some queued output to the client, and retry a postponed multicast.
+
+        Returns True if nothing is left to do, and False if work remains or the connection must be closed.
+        """
         self.goes_on = False
         if self.closing is not None:
             return False
@@ -228,7 +245,11 @@ class QbSession:
         return self._held is None and not self.has_queued and self.closing is None and not self._unread_bytes
 
     def set_flow(self, *, synchronizing: bool, critical: bool) -> None:
-        """Update the client's flow control word."""
+        """Tell the client to stop or resume sending multicasts, through its flow control word.
+
+        The client must stop while the send queue is nearly full (`critical`) and, unless it is a votequorum client,
+        while the ring is `synchronizing`.
+        """
         waits_for_sync = synchronizing and self.service.service_id != ServiceId.VOTEQUORUM
         word = HOLD if critical or waits_for_sync else RUN
         if word == self.flow or self.closing is not None:
@@ -321,10 +342,11 @@ class QbSession:
         return self._front.handle(function, message)
 
     def _slow_down(self, sent_bytes: int) -> None:
-        """Apply backpressure to a client that has sent `sent_bytes` while the backlog is large.
+        """Throttle a client that has just sent `sent_bytes` while much output is queued: pause its requests until it
+        has read some.
 
-        The larger its own or the total backlog, the more it must read before it may continue. The backlog thus levels
-        off, however many clients send.
+        The more output is queued for this client or for all clients together, the more it must read before it may
+        continue. The queued output thus levels off, however many clients send.
         """
         times = self._account.queued_bytes // QB_UNREAD_BYTES + self._backlog.total_bytes // QB_UNREAD_TOGETHER_BYTES
         if times:
@@ -348,7 +370,10 @@ class QbSession:
         return None
 
     def _try_later(self, ident: int, message: bytes) -> None:
-        """Reply TRY_AGAIN, or hold a request that has no response, because its client considers it sent."""
+        """Handle a request that the ring cannot accept now, by replying TRY_AGAIN.
+
+        A request that has no response (a multicast) is kept and retried instead, because its client considers it sent.
+        """
         self.counters.overload += 1
         if ident in self.service.unanswered:
             self._held = message

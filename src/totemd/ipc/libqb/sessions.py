@@ -16,7 +16,7 @@ class NodeState(Protocol):
 
     synchronizing: bool
     served: bool
-    """True once a synchronization has completed, until the node stops."""
+    """Whether the node accepts clients: true from the end of its first synchronization until it stops."""
 
     @property
     def now(self) -> float:
@@ -32,7 +32,7 @@ class NodeState(Protocol):
 
 
 class QbSessions:
-    """The registry of one node's libqb sessions."""
+    """The registry of all libqb clients connected to one node, with one `QbSession` per connection."""
 
     def __init__(self, services: Services, node: NodeState) -> None:
         self._services = services
@@ -41,7 +41,8 @@ class QbSessions:
         self.sessions: dict[QbSession, None] = {}
         self._statistics = ConnectionsSource(services.cmap.statistics)
         self.with_work: dict[QbSession, None] = {}
-        """Sessions that are waiting for room or must be closed."""
+        """The client sessions that need attention: they have queued output or a postponed request, are throttled, or
+        must be closed."""
 
     @property
     def offered(self) -> tuple[QbService, ...]:

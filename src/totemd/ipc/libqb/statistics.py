@@ -35,7 +35,7 @@ _NUMBERS: Final[dict[str, tuple[CmapType, Read]]] = {
 }
 _NAME: Final = "procname"
 _FIELDS: Final = (*list(_NUMBERS)[:5], _NAME, *list(_NUMBERS)[5:])
-"""A block's fields, in the order in which trackers are notified."""
+"""The names of the stats.ipcs keys that each connection has, in the order in which trackers are notified of them."""
 
 
 @record
@@ -60,7 +60,7 @@ class ConnectionsSource:
         statistics.add_source(PREFIX, self, cleared_by="ipc")
 
     def opened(self, session: QbSession, process_name: str) -> None:
-        """Add a connection's block. `process_name` is the kernel's name for the client process."""
+        """Add the stats.ipcs keys for a new connection. `process_name` is the kernel's name for the client process."""
         pid = session.credentials.pid
         name = f"{PREFIX}service{int(session.service.service_id)}.{pid}.0x{next(self._numbers):x}"
         block = _Block(name, session, process_name)
@@ -68,7 +68,7 @@ class ConnectionsSource:
         self._statistics.came(block.names())
 
     def closing(self, session: QbSession) -> None:
-        """Remove a closing connection's block."""
+        """Remove the stats.ipcs keys of a connection that is closing, and count it as closed."""
         block = self._by_session.pop(session)
         self._statistics.goes(block.names())
         del self._blocks[block.name]

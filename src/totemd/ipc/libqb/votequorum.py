@@ -78,7 +78,7 @@ _DONE: Final = response(Reply.STATUS)
 
 
 class VotequorumFront:
-    """The votequorum front end for one connection."""
+    """The handler for one libvotequorum client's requests and events."""
 
     def __init__(self, services: Services, port: Port) -> None:
         if services.votequorum is None:
@@ -102,13 +102,18 @@ class VotequorumFront:
         }
 
     def handle(self, function: int, message: bytes) -> bytes | None:
-        """Serve a request (see `totemd.ipc.libqb.api.Front`)."""
+        """Serve the libvotequorum request with the id `function`. Return the response, or None if it will be sent
+        later.
+
+        Raises ServiceError (ACCESS) if the request changes votes or the quorum device and the client may not do that.
+        """
         if function not in _LOOKING:
             self._access.check_library_votes(self._port.credentials)
         return self._handlers[function](message)
 
     def close(self) -> None:
-        """Stop tracking. A quorum device stays registered; its vote expires when it misses a poll."""
+        """Stop sending quorum events to a client that has disconnected. A quorum device that it registered stays
+        registered; its vote expires when it misses a poll."""
         if self._tracking:
             self._tracking = False
             self._votes.track_stop(self)

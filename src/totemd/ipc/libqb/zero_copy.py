@@ -16,7 +16,7 @@ from totemd.limits import ZERO_COPY_BUFFERS_MAX
 _ADDRESS: Final = Struct("=Q")
 _ADDRESS_OFFSET: Final = 8
 _HEADER_SIZE: Final = 16
-"""The size of the header before the multicast request."""
+"""The size in bytes of a zero-copy buffer's header, which precedes the multicast request in the file."""
 
 
 class ZeroCopyBuffers:

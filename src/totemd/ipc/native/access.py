@@ -25,13 +25,15 @@ RESERVED: Final = b"totemd."
 """Name prefix of the process groups that totemd's own programs use."""
 
 FILES: Final = RESERVED + b"files"
-"""The group of the shared files' replicas."""
+"""The name of the process group through which the replicas of the shared files communicate."""
 
 LOCKS: Final = RESERVED + b"locks"
-"""The group of file stores that extend their own clients' locks and leave those of its other members alone."""
+"""The name of a process group for the file stores (the processes that hold the shared files' replicas). Each member
+renews its own clients' locks, and leaves alone the locks of the other members' clients."""
 
 ALERTS: Final = b"totemd.alerts"
-"""The group in which alert senders agree on who sends. The alerts user may join it even if otherwise read-only."""
+"""The name of the process group in which the nodes' alert processes agree on which of them sends the alerts. The user
+configured for alerts may join it even with read-only access."""
 
 
 class AccessPolicy:
@@ -111,7 +113,11 @@ class AccessPolicy:
             self.check_administers(peer)
 
     def check_library_key(self, peer: Credentials, key: str) -> None:
-        """Like `check_key`, for clients of corosync's libraries."""
+        """Raise ServiceError (ACCESS) unless the peer may change this cmap key through corosync's libraries.
+
+        Administrative keys are reserved for root and the daemon's own user. Keys that affect quorum are reserved for
+        them only in a managed cluster.
+        """
         if is_administrative(key):
             self.check_key(peer, key)
         elif decides_quorum(key):

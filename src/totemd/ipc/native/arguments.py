@@ -27,7 +27,8 @@ class BadRequest(CallerError):
 
 @record
 class Kind:
-    """An argument type. `convert` returns the value to use, or raises ValueError."""
+    """The type of a request argument. `allowed` describes the valid values for error messages; `convert` returns the
+    value to use, or raises ValueError."""
 
     allowed: str
     convert: Callable[[object], Any]
@@ -44,7 +45,7 @@ class Argument:
 
 
 def integer(low: int, high: int) -> Kind:
-    """Return the type of integers from `low` to `high` inclusive. Booleans are rejected."""
+    """Return an argument type that accepts integers from `low` to `high` inclusive. Booleans are rejected."""
 
     def convert(value: object) -> int:
         if type(value) is not int or not low <= value <= high:
@@ -55,7 +56,7 @@ def integer(low: int, high: int) -> Kind:
 
 
 def choice(*words: str) -> Kind:
-    """Return the type that accepts exactly these words."""
+    """Return an argument type that accepts only the strings in `words`."""
 
     def convert(value: object) -> str:
         if type(value) is not str or value not in words:
@@ -66,7 +67,8 @@ def choice(*words: str) -> Kind:
 
 
 def text(characters_max: int, *, empty: bool = False) -> Kind:
-    """Return the type of strings with a bounded length."""
+    """Return an argument type that accepts strings of up to `characters_max` characters, and the empty string only if
+    `empty` is true."""
 
     def convert(value: object) -> str:
         if type(value) is not str or len(value) > characters_max or not (value or empty):
@@ -105,7 +107,8 @@ IDENT: Final = integer(0, U64_MAX)
 
 
 def check_arguments(request: str, specification: Iterable[Argument], given: Mapping[Any, object]) -> Arguments:
-    """Validate and convert `given`. Raise BadRequest for the first invalid, unknown or missing argument."""
+    """Validate and convert a request's arguments according to `specification`. Raise BadRequest for the first invalid,
+    unknown or missing argument."""
     checked: Arguments = {}
     known = 0
     for argument in specification:

@@ -13,26 +13,29 @@ from typing import Final
 from totemd.limits import CLIENT_BACKLOG_BYTES_MAX, CLIENT_SILENCE_MAX_S, CLIENTS_BACKLOG_BYTES_MAX
 
 PAUSE_S: Final = 1.0
-"""A client that has read within this time is disconnected only after those that have not."""
+"""How long a client with too much queued output may go without reading before it counts as stalled. When clients must
+be disconnected to free memory, stalled ones go first."""
 
 
 class Backlog:
-    """The total backlog of one node's clients."""
+    """The total output queued for all of a node's clients, with enforcement of the limit on that total."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         """Create an empty backlog. `clock` returns monotonic seconds."""
         self.clock = clock
         self.total_bytes = 0
-        """The total backlog of the clients that have not been disconnected."""
+        """The number of bytes queued for all clients that have not been disconnected."""
         self._waiting: dict[Account, None] = {}
 
     @property
     def too_much(self) -> bool:
-        """Whether `enforce` would disconnect a client."""
+        """Whether the output queued for all clients together exceeds the limit, so that `enforce` would disconnect a
+        client."""
         return self.total_bytes > CLIENTS_BACKLOG_BYTES_MAX
 
     def enforce(self) -> None:
-        """Disconnect clients until the total is within the limit. Call this after writing all that can be written."""
+        """Disconnect clients until the output queued for all of them is within the limit. Call this after writing all
+        that can be written."""
         while self.too_much:
             by_user: Counter[int] = Counter()
             for account in self._waiting:
@@ -45,34 +48,38 @@ class Backlog:
             )
 
     def add(self, account: "Account", size_bytes: int) -> None:
-        """Count newly queued bytes. Called by the client's account."""
+        """Add `size_bytes`, newly queued for the client of `account`, to the total queued output."""
         self._waiting[account] = None
         self.total_bytes += size_bytes
 
     def remove(self, account: "Account", size_bytes: int) -> None:
-        """Count written bytes. Called by the client's account."""
+        """Subtract `size_bytes`, just written to the client of `account`, from the total queued output."""
         self.total_bytes -= size_bytes
         if not account.queued_bytes:
             self._waiting.pop(account, None)
 
     def forget(self, account: "Account") -> None:
-        """Stop counting a client that is disconnecting. Called by its account."""
+        """Subtract everything queued for a disconnecting client from the total queued output."""
         self._waiting.pop(account, None)
         self.total_bytes -= account.queued_bytes
 
 
 class Account:
-    """The backlog of one client of user `uid`."""
+    """The count of output bytes queued for one client, which runs as user `uid`."""
 
     __slots__ = ("_backlog", "_closed", "_cut", "_silent_since", "queued_bytes", "uid")
 
     def __init__(self, backlog: Backlog, uid: int, cut: Callable[[str], None]) -> None:
-        """Create an account. `cut` closes the connection, may queue a final message, and must be safe at any time."""
+        """Start counting a client's queued output towards the total in `backlog`.
+
+        `cut(reason)` disconnects the client. It may queue a final message, and must be safe to call at any time.
+        """
         self._backlog = backlog
         self._cut = cut
         self._closed = False
         self._silent_since: float | None = None
-        """When the backlog exceeded the per-client limit; None if it is below, or the client has read since."""
+        """The time since which the client's queued output has been over the per-client limit without the client reading
+        anything; otherwise None."""
         self.uid = uid
         self.queued_bytes = 0
 
@@ -95,21 +102,26 @@ class Account:
         self._backlog.add(self, size_bytes)
 
     def remove(self, size_bytes: int) -> None:
-        """Count bytes that have been written."""
+        """Subtract bytes that were written to the client from its queued output, and note that the client is
+        reading."""
         self.queued_bytes -= size_bytes
         self._silent_since = None
         if not self._closed:
             self._backlog.remove(self, size_bytes)
 
     def cut_off(self, reason: str, *, added_bytes: int = 0) -> None:
-        """Disconnect the client. `added_bytes` of its backlog are not yet included in the total."""
+        """Disconnect the client and subtract its queued output from the total for all clients.
+
+        `added_bytes` is the part of its queued output that has not been added to that total yet.
+        """
         self.queued_bytes -= added_bytes
         self.close()
         self.queued_bytes += added_bytes
         self._cut(reason)
 
     def close(self) -> None:
-        """Remove this backlog from the total, as it will be freed soon. Safe to call twice."""
+        """Subtract this client's queued output from the total for all clients, because it will be freed soon. Safe to
+        call twice."""
         if not self._closed:
             self._closed = True
             self._backlog.forget(self)

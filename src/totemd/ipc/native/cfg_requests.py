@@ -14,7 +14,8 @@ if TYPE_CHECKING:
 
 _SHUTDOWN_KINDS: Final = {kind.name.lower(): kind for kind in ShutdownKind}
 _REASON_CHARACTERS_MAX: Final = 4096
-"""A loose bound: the service enforces a lower one, in bytes, with its own error message."""
+"""Maximum length in characters of the reason in a `kill` request. The cfg service enforces a lower limit, in bytes,
+with its own error message."""
 
 
 def _kill(session: "Session", ident: int, given: Arguments) -> object:

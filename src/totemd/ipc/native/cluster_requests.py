@@ -1,4 +1,7 @@
-"""Requests that change cluster membership: tickets, remove, leave and links. The node's shell carries them out."""
+"""Requests that administer a managed cluster: join tickets, removing a node, leaving, and adding or removing links.
+
+The daemon carries them out through `ClusterPort`.
+"""
 
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
@@ -14,13 +17,15 @@ if TYPE_CHECKING:
 NAME_CHARACTERS_MAX: Final = 255
 
 Done: TypeAlias = Callable[[Mapping[str, object] | ServiceError], None]
-"""Called once with the reply's value or the error."""
+"""A callback that completes a client's request. It is called once, with the reply's value or the error."""
 
 
 class ClusterPort(Protocol):
-    """The shell's implementation of these requests. `who` identifies the caller in the history.
+    """The interface through which the daemon carries out cluster administration requests: invite, remove, leave and
+    links.
 
-    A request is rejected by raising ServiceError or passing one to `done`.
+    `who` identifies the caller in the configuration history. A method rejects a request by raising ServiceError or
+    passing one to `done`.
     """
 
     def invite(self, ttl_s: int, node_name: str | None, votes: int, done: Done) -> None:
@@ -56,7 +61,7 @@ def not_managed(then: str) -> ServiceError:
 
 
 def who_asks(session: "Session") -> str:
-    """Describe the client for the history."""
+    """Return the client's uid and node as text, to record in the configuration history who requested a change."""
     return f"uid {session.credentials.uid} on node {session.services.node.nodeid}"
 
 
@@ -85,7 +90,8 @@ def answer_by(session: "Session", ident: int) -> Answer:
 
 
 def _cluster(session: "Session") -> ClusterPort:
-    """Return the cluster port. ServiceError: NOT_SUPPORTED (the cluster is not managed)."""
+    """Return the daemon's handler for cluster administration. Raise ServiceError (NOT_SUPPORTED) if the cluster is not
+    managed."""
     if session.services.cluster is None:
         raise not_managed(" instead")
     return session.services.cluster

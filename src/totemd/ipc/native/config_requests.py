@@ -1,6 +1,6 @@
 """Requests about the replicated configuration: show, validate, propose, history, rollback, rotate_key.
 
-The node's shell carries them out.
+The daemon carries them out through `ConfigurationPort`.
 """
 
 from collections.abc import Mapping
@@ -16,25 +16,27 @@ if TYPE_CHECKING:
 
 
 class ConfigurationPort(Protocol):
-    """The shell's implementation of these requests. `who` identifies the caller in the history.
+    """The interface through which the daemon carries out requests that show or change the replicated configuration.
 
-    A ServiceError, raised or passed to `done`, means that the request was rejected before any node was asked. The
-    outcome of a change is in the reply's value.
+    `who` identifies the caller in the configuration history. A ServiceError, raised or passed to `done`, means that the
+    request was rejected before any node was asked. The outcome of a change is in the reply's value.
     """
 
     def show(self, version: int | None) -> Mapping[str, object]:
-        """Return the active version, or an earlier one that is still kept."""
+        """Return the text and details of the configuration with this `version`, or of the active one if `version` is
+        None."""
 
     def history(self) -> Mapping[str, object]:
         """Return the latest changes, oldest first."""
 
     def validate(self, text: str, done: Done) -> None:
-        """Check whether every member would accept this text."""
+        """Check whether every member would accept `text` as the cluster's configuration, without applying it."""
 
     def propose(
         self, text: str, base_version: int | None, rollback_after_s: int, who: str, what: str, done: Done
     ) -> None:
-        """Propose the text as the next version. `base_version` is the version that it was derived from."""
+        """Propose `text` as the next version of the cluster's configuration. `base_version` is the version that the
+        text was derived from."""
 
     def roll_back(self, version: int | None, who: str, done: Done) -> None:
         """Propose the text of an earlier version (None: the previous one) as the next version."""
@@ -44,7 +46,8 @@ class ConfigurationPort(Protocol):
 
 
 def _replicated(session: "Session") -> ConfigurationPort:
-    """Return the configuration port. ServiceError: NOT_SUPPORTED (the cluster is not managed)."""
+    """Return the daemon's handler for replicated configuration requests. Raise ServiceError (NOT_SUPPORTED) if the
+    cluster is not managed."""
     if session.services.replicated is None:
         raise not_managed(", then: totemctl reload")
     return session.services.replicated

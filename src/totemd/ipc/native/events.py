@@ -173,6 +173,7 @@ def deliver_head(group: bytes, nodeid: NodeId, pid: int, size_bytes: int) -> byt
 
 
 def event_prefix(name: str, ident: int) -> bytes:
-    """Return the encoded map of an event for the subscription `ident`, up to the value of its "data" field."""
+    """Return the start of a msgpack-encoded event for the subscription with the id `ident`: everything before the value
+    of its "data" field."""
     whole: bytes = _pack({"event": name, "of": ident, "data": None})
     return whole[:-1]

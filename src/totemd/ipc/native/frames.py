@@ -35,11 +35,14 @@ class FrameBounds:
 
 
 REQUEST_BOUNDS: Final = FrameBounds(array_entries_max=0, map_entries_max=PROCESSOR_COUNT_MAX)
-"""Requests have no arrays, because msgpack allocates memory for every announced entry, at up to 1024 nesting levels.
-The largest map has one entry per node: the addresses of a new link."""
+"""The limits on arrays and maps in a client's request.
+
+Arrays are not allowed, because msgpack allocates memory for every announced entry, at up to 1024 nesting levels. The
+largest map has one entry per node: the addresses of a new link.
+"""
 
 REPLY_BOUNDS: Final = FrameBounds(array_entries_max=FRAME_SIZE_MAX, map_entries_max=FRAME_SIZE_MAX)
-"""The limits for the client, which trusts its daemon."""
+"""The limits on arrays and maps in frames from the daemon. They are generous, because the client trusts its daemon."""
 
 
 class FrameDecoder:
@@ -59,7 +62,8 @@ class FrameDecoder:
 
     @property
     def has_frame(self) -> bool:
-        """True if `take` would return a frame, or raise."""
+        """Whether the next frame is complete or known to be invalid, so that `take` would return it or raise
+        BadFrame."""
         if self._broken is not None:
             return True
         available = self.buffered_bytes - LENGTH_SIZE
@@ -69,7 +73,8 @@ class FrameDecoder:
         return not 0 < length <= FRAME_SIZE_MAX or available >= length
 
     def feed(self, data: bytes) -> list[Frame]:
-        """Add `data` and return all complete frames. Raise BadFrame at the first invalid one."""
+        """Append received bytes to the buffer and return all complete frames. Raise BadFrame at the first invalid
+        one."""
         self.append(data)
         frames = []
         while (frame := self.take()) is not None:
@@ -77,7 +82,7 @@ class FrameDecoder:
         return frames
 
     def append(self, data: bytes) -> None:
-        """Add `data` without decoding anything."""
+        """Append received bytes to the buffer without decoding them."""
         buffer = self._buffer
         if not buffer:
             self._buffer = bytes(data)

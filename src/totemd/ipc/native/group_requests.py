@@ -51,8 +51,10 @@ def _multicast(session: "Session", ident: int, given: Arguments) -> object:
 
 
 def multicast_at_once(session: "Session", frame: Frame) -> bool:
-    """Fast path for cpg_multicast. If the request is unusual, do nothing and return False; the normal path then
-    validates it and reports any error."""
+    """Handle an ordinary cpg_multicast request without the general argument validation, for speed, and return True.
+
+    If the request is unusual, do nothing and return False; the normal path then validates it and reports any error.
+    """
     given = frame.get("with")
     if type(given) is not dict or len(frame) != 3:
         return False
@@ -86,9 +88,10 @@ def is_quiet(frame: Frame) -> bool:
 
 
 def multicast_together(session: "Session", frames: Sequence[Frame]) -> int:
-    """Queue the leading run of valid, quiet, agreed-order multicasts to one group while there is room.
+    """Queue consecutive multicast requests from the start of `frames` in one call, and return how many were queued.
 
-    Return how many were queued. The next frame must take the normal path, which reports errors.
+    This covers valid requests to the same group that use agreed order and ask for no reply ("quiet"), as long as the
+    send queue has room. The next frame must take the normal path, which reports errors.
     """
     group = frames[0]["with"].get("group")
     endpoint = session.groups.get(group) if type(group) is bytes else None
@@ -104,7 +107,7 @@ def multicast_together(session: "Session", frames: Sequence[Frame]) -> int:
 
 
 def _is_plain(frame: Frame, given: Frame) -> bool:
-    """Return whether a request is a valid quiet multicast in agreed order."""
+    """Return whether a request is a valid multicast that uses agreed order and asks for no reply ("quiet")."""
     ident, data = frame.get("id"), given.get("data")
     return (
         len(frame) == 3

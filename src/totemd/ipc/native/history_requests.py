@@ -65,7 +65,8 @@ def _note(session: "Session", ident: int, given: Arguments) -> object:
 
 
 def _noted_kind(value: object) -> str:
-    """Accept only the kind that clients may record, so that they cannot forge events that diagnosis relies on."""
+    """Validate the event kind in a `history_note` request. Only FILE_RESCUED is allowed, so that clients cannot forge
+    events that diagnosis relies on."""
     if value != EventKind.FILE_RESCUED:
         raise ValueError
     return str(value)

@@ -1,24 +1,30 @@
 """The output buffer of one client.
 
-The shell takes chunks, writes them as the socket allows, and reports what it wrote. If the client does not read, the
-backlog grows until the client is disconnected (`ipc.native.backlog`), which bounds the daemon's memory.
+The daemon's socket code takes chunks of bytes from it, writes them as the socket allows, and reports what it wrote. If
+the client does not read, the backlog grows until the client is disconnected (`ipc.native.backlog`), which bounds the
+daemon's memory.
 """
 
 from totemd.ipc.native.backlog import Account
 
 
 class Outbox:
-    """Queued chunks, in order. Chunks are not frames: a frame may span two chunks."""
+    """The queue of byte strings (chunks) waiting to be written to one client. A protocol frame may span two chunks."""
 
     __slots__ = ("_account", "_chunks")
 
     def __init__(self, account: Account) -> None:
         self._chunks: list[bytes] = []
         self._account = account
-        """Counts the queued bytes not yet reported as written, whether or not they have been taken."""
+        """The count of this client's output bytes not yet reported as written, including those that `take` has already
+        returned."""
 
     def put(self, *chunks: bytes) -> None:
-        """Queue a whole frame. It is counted in one step, so a "closing" event that it triggers comes after it."""
+        """Queue the chunks of one whole frame for the client.
+
+        They are counted in one step, so that if they exceed the client's output limit, the resulting "closing" event
+        follows the complete frame.
+        """
         self._chunks += chunks
         self._account.add(sum(map(len, chunks)))
 

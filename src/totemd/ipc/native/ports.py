@@ -54,7 +54,8 @@ class SharedBuffers(Protocol):
 
 
 class PresencePort(Protocol):
-    """Confirms to a local file store that the cluster still counts it as present (`node.presence`)."""
+    """The interface through which the local file store (the process that holds this node's replica of the shared files)
+    confirms that the cluster still counts it as present. Implemented in `node.presence`."""
 
     def watch(self, pid: int, timeout_s: float, evict: Callable[[], None]) -> bool: ...
 
@@ -64,7 +65,7 @@ class PresencePort(Protocol):
 
 
 class NodePort(Protocol):
-    """The node's interface for sessions."""
+    """The interface through which client request handlers query the node and subscribe to its membership changes."""
 
     @property
     def nodeid(self) -> NodeId: ...
@@ -88,19 +89,19 @@ class NodePort(Protocol):
         """Write a log line. Most repeats of an identical line are only counted."""
 
     def status(self) -> Mapping[str, object]:
-        """Return the reply to `status`."""
+        """Return the node's current status, as the reply to a client's `status` request."""
 
     def nodes(self) -> Sequence[Mapping[str, object]]:
         """Return all listed nodes and all nodes ever seen, ascending by node id."""
 
     def stats(self) -> Mapping[str, object]:
-        """Return the reply to `stats`."""
+        """Return the node's statistics, as the reply to a client's `stats` request."""
 
     def metrics(self) -> Sequence[Mapping[str, object]]:
-        """Return the values of `stats`, each with its description."""
+        """Return the node's statistics as a list of metrics, each with its description."""
 
     def flight_record(self) -> Sequence[Mapping[str, object]]:
-        """Return the token visits, second by second."""
+        """Return the node's recent record of token activity, one entry per second."""
 
     def current_membership(self) -> RingMembership | None:
         """Return the latest regular configuration; None before the first."""

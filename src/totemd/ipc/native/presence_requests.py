@@ -1,4 +1,5 @@
-"""Requests of the local file store: presence_watch and presence_confirm."""
+"""Requests with which the local file store checks that the cluster still counts it as present: presence_watch and
+presence_confirm."""
 
 from typing import TYPE_CHECKING, Final
 
@@ -14,7 +15,7 @@ _TIMEOUT: Final = Argument("timeout_ms", integer(1, 3_600_000))
 
 
 class _Watch:
-    """The subscription that ties a store's presence to its connection."""
+    """A subscription that makes the node stop monitoring a file store process when that process's connection closes."""
 
     def __init__(self, presence: PresencePort, pid: int) -> None:
         self._presence = presence

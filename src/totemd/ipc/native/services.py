@@ -1,4 +1,5 @@
-"""State shared by all of a node's sessions: the services, and the sessions that wait for the send queue."""
+"""State shared by all client connections (sessions) of a node: the services, and the clients that wait for room in the
+send queue."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING
@@ -65,34 +66,41 @@ class Services:
         self.presence = presence
         self.history = history
         self.shared_buffers: SharedBuffers = NoSharedBuffers()
-        """Access to clients' shared-memory files; replaced by the shell."""
+        """The object that opens clients' shared-memory files for zero-copy multicasts. The daemon replaces the default,
+        which rejects every file."""
         self.cluster: ClusterPort | None = None
-        """Handler of cluster membership requests; set by the shell in a managed cluster."""
+        """The handler for cluster administration requests. The daemon sets it in a managed cluster; otherwise it is
+        None."""
         self.replicated: ConfigurationPort | None = None
-        """Handler of replicated configuration requests; set by the shell in a managed cluster."""
+        """The handler for replicated configuration requests. The daemon sets it in a managed cluster; otherwise it is
+        None."""
         self.renew_session: Callable[[], None] = _not_sealed
-        """Starts a new encryption session; replaced by the shell in an encrypted ring."""
+        """A callback that switches the ring's encryption to a new session id. The daemon replaces the default, which
+        raises NOT_SUPPORTED."""
         self.backlog = Backlog(lambda: node.now)
         self.group_events = GroupEventEncoder()
         self.readers: dict[object, None] = {}
-        """The read-only sessions of both front ends."""
+        """The connections of read-only users, on both the native and the libqb sockets."""
         self.waiting: dict[Session, None] = {}
-        """Sessions that got try_again and no "ready" event since, in request order."""
+        """The clients that wait for the send queue to accept messages again after a try_again error, in request
+        order."""
         self.resumable: dict[Session, None] = {}
-        """Blocked sessions that can be resumed. The shell removes them from here."""
+        """The clients whose requests were blocked by a full send queue and can now be retried. The daemon's socket code
+        removes them from this set."""
         self.with_output: dict[Session, None] = {}
-        """Sessions with new output. The shell removes them from here."""
+        """The clients that have new output to be written. The daemon's socket code removes them from this set."""
 
     def has_room_for(self, *, reader: bool) -> bool:
         """Return whether the limit on read-only connections allows another client."""
         return not reader or len(self.readers) < READERS_MAX
 
     def queue_became_ready(self) -> None:
-        """Notify every waiting session, once.
+        """Tell each client that is waiting after a try_again error that it may retry, and clear the list of waiting
+        clients.
 
         The node calls this after each token visit that finds room in the send queue and no synchronization in progress,
         and when synchronization has completed. It does so even if nothing has changed, because a request may have got
-        try_again for another reason, such as a leave in progress. The call costs nothing while no session waits.
+        try_again for another reason, such as a leave in progress. The call costs nothing while no client waits.
         """
         waiting, self.waiting = self.waiting, {}
         for session in waiting:

@@ -43,10 +43,11 @@ FEATURES: Final = ("quiet", "whisper", "presence")
 """Optional features that older servers with the same protocol version lack."""
 
 FRAMES_PER_TURN_MAX: Final = 256
-"""Frames handled before other clients and the ring get their turn."""
+"""Maximum requests of one client that are handled before other clients and the ring get their turn."""
 
 READERS_FRAMES_PER_TURN_MAX: Final = 8
-"""The same limit for a read-only client, whose requests are all expensive."""
+"""Maximum requests of a read-only client that are handled before other clients and the ring get their turn. The limit
+is low because all such requests are expensive."""
 
 LATER_MAX: Final = 16
 """Maximum number of one client's requests with a deferred reply (such as reload or shutdown)."""
@@ -56,7 +57,8 @@ _CODE_WORDS: Final = {code: code.name.lower() for code in Code}
 
 
 class Session:
-    """The daemon's side of one connection."""
+    """The daemon's state for one client of the native socket: it decodes and handles requests, and queues replies and
+    events."""
 
     def __init__(self, credentials: Credentials, services: Services) -> None:
         self.credentials = credentials
@@ -69,9 +71,11 @@ class Session:
         self.groups: dict[bytes, GroupSubscription] = {}
         self.shutdown_caller = ShutdownCaller()
         self._held: deque[Frame] = deque()
-        """A quiet multicast that waits for queue space, and the requests after it."""
+        """The requests that are postponed because the send queue is full: a multicast that asks for no reply, and all
+        requests after it."""
         self._owes_ready = False
-        """Whether a request has got try_again since the last "ready" event."""
+        """Whether the client must be sent a "ready" event when the send queue has room, because one of its requests
+        failed with try_again."""
         self._later: dict[int, Callable[[], None]] = {}
         """Requests with a deferred reply, each with the callback that cancels it if the client disconnects."""
         self._decoder = FrameDecoder()
@@ -92,12 +96,13 @@ class Session:
 
     @property
     def has_pending_input(self) -> bool:
-        """Whether complete frames are waiting for `resume`."""
+        """Whether complete requests are buffered that a call to `resume` can handle now."""
         return self.closing is None and not self._held and self._decoder.has_frame
 
     @property
     def blocked(self) -> bool:
-        """Whether input is suspended until the send queue has room for a quiet multicast."""
+        """Whether the client's requests are suspended because a multicast that asks for no reply is waiting for room in
+        the send queue."""
         return bool(self._held)
 
     @property
@@ -118,7 +123,7 @@ class Session:
                 self.resume()
 
     def resume(self) -> None:
-        """Handle more of the buffered input."""
+        """Handle the client's buffered requests, as many as one turn allows."""
         frames, self._held = self._held, deque()
         error: BadFrame | None = None
         most = READERS_FRAMES_PER_TURN_MAX if self.reads_only else FRAMES_PER_TURN_MAX
@@ -174,7 +179,11 @@ class Session:
             self.closing = reason
 
     def queue_became_ready(self) -> None:
-        """Send "ready" if a request got try_again, and mark a blocked session as resumable."""
+        """Let the client continue, now that the send queue accepts messages again.
+
+        Send it a "ready" event if one of its requests failed with try_again, and add this session to
+        `Services.resumable` if it has postponed requests.
+        """
         if self._owes_ready:
             self._owes_ready = False
             self.event(0, "ready", {})
@@ -195,18 +204,20 @@ class Session:
             self._put(*chunks)
 
     def answer(self, ident: int, value: object) -> None:
-        """Reply to the request `ident`."""
+        """Send `value` as the successful reply to the request with the id `ident`, or a too_big error if it does not
+        fit into a frame."""
         try:
             self._send({"id": ident, "ok": value})
         except BadFrame as error:
             self.refuse(ident, "too_big", f"the reply does not fit into one frame: {error}")
 
     def refuse(self, ident: int, code: str, message: str) -> None:
-        """Reply to the request `ident` with an error."""
+        """Send an error reply to the request with the id `ident`."""
         self._send({"id": ident, "error": {"code": code, "message": message}})
 
     def begin_later(self, ident: int) -> None:
-        """Defer the reply to the request `ident`. ServiceError: BUSY (too many replies are pending)."""
+        """Record that the request with the id `ident` will be answered later. Raise ServiceError (BUSY) if too many
+        replies are pending."""
         if ident in self._later:
             raise BadRequest(f"request id {ident} is still waiting for its answer; use another id")
         if len(self._later) >= LATER_MAX:
@@ -214,7 +225,8 @@ class Session:
         self._later[ident] = lambda: None
 
     def when_gone(self, ident: int, end: Callable[[], None]) -> None:
-        """Call `end` if the client disconnects before the reply to `ident`; immediately if it already has."""
+        """Register `end` to be called if the client disconnects before the request with the id `ident` is answered.
+        Call it immediately if the client is already gone."""
         if self._gone:
             end()
         elif ident in self._later:
@@ -231,7 +243,8 @@ class Session:
         self.refuse(ident, _CODE_WORDS[code], message)
 
     def check_subscription(self, ident: int) -> None:
-        """Raise BadRequest or ServiceError unless the request `ident` can become a subscription."""
+        """Check that the request with the id `ident` may create a subscription. Raise BadRequest if the id is 0, and
+        ServiceError if it is in use or the client has too many subscriptions."""
         if ident == 0:
             raise BadRequest("a request that subscribes needs an id other than 0")
         if ident in self.subscriptions:
@@ -243,7 +256,8 @@ class Session:
             )
 
     def end_group(self, ident: int, endpoint: GroupSubscription) -> None:
-        """Remove a group's subscription after the leave, which frees its id."""
+        """Remove the client's subscription to a process group once it has left the group, so that the id `ident` can be
+        reused."""
         self.subscriptions.pop(ident, None)
         if self.groups.get(endpoint.group) is endpoint:
             del self.groups[endpoint.group]
@@ -278,7 +292,11 @@ class Session:
         self._fail("protocol", message, supported=[PROTOCOL_VERSION])
 
     def _take_some(self, frames: deque[Frame]) -> bool:
-        """Handle one request or a run of quiet multicasts. Return False if the next must wait for queue space."""
+        """Handle the first request in `frames`, or several consecutive multicasts that ask for no reply, and remove
+        them.
+
+        Returns False if the next request must wait for room in the send queue.
+        """
         if not is_quiet(frames[0]):
             self._handle(frames.popleft())
             return True

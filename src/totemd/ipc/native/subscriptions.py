@@ -25,10 +25,12 @@ if TYPE_CHECKING:
     from totemd.ipc.native.session import Session
 
 JOINED_BYTES_MAX: Final = 16384
-"""Up to this size, copying an encoded message once more is cheaper than writing two chunks."""
+"""The size up to which an event's header and data are joined into one buffer. Up to this size, the extra copy is
+cheaper than writing two buffers."""
 
 SHARED_BYTES_MIN: Final = 256
-"""Above this size, a membership event is queued as a chunk that all local group members share."""
+"""The size above which a membership event's encoded data is shared by all local group members instead of being copied
+for each."""
 
 
 class Subscription(Protocol):
@@ -50,7 +52,8 @@ class GroupSubscription:
         self._members_prefix = event_prefix("members", ident)
 
     def push(self, event: object) -> None:
-        """Queue a cpg event. The process's own leave is the last one."""
+        """Queue a process group event for the client. The event that reports the client's own leave ends the
+        subscription."""
         if type(event) is CpgDelivered:
             self._deliver(event)
         elif type(event) is CpgMembershipChanged:
@@ -128,7 +131,7 @@ class CmapSubscription:
 
 
 class ShutdownCaller:
-    """A session's identity when it requests a shutdown from the cfg service."""
+    """The object that identifies a client to the cfg service when that client requests a shutdown."""
 
     def push(self, event: object) -> None:
-        """Ignore the event: only trackers are asked about shutdowns."""
+        """Ignore an event from the cfg service. Only clients that track cfg events are asked to agree to a shutdown."""

@@ -1,4 +1,5 @@
-"""The row type of the request table. Rows are defined next to their handlers and collected in `requests`."""
+"""The `Request` type, which describes one kind of client request. Instances are defined next to their handlers and
+collected in `ipc.native.requests`."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, TypeAlias
@@ -10,23 +11,25 @@ if TYPE_CHECKING:
     from totemd.ipc.native.session import Session
 
 Handler: TypeAlias = "Callable[[Session, int, Arguments], object]"
-"""Called with the request's id and its validated arguments; returns the reply's value, or LATER.
+"""A function that handles one kind of client request.
 
-May raise ServiceError or BadRequest, which become the error reply.
+It receives the client's session, the request's id and the validated arguments, and returns the reply's value, or LATER
+to reply later. It may raise ServiceError or BadRequest, which become the error reply.
 """
 
 
 @record
 class Request:
-    """One request of protocol/, chapter "Native socket"."""
+    """The definition of one kind of client request: its name, arguments, handler and access rules (protocol/, chapter
+    "Native socket")."""
 
     name: str
     arguments: tuple[Argument, ...]
     handle: Handler
     administrative: bool = False
-    """Whether only root and the daemon's own user may send it."""
+    """Whether only root and the daemon's own user may send this request."""
     for_readers: bool = False
-    """Whether read-only users may send it: it changes nothing, and its reply has no secrets."""
+    """Whether read-only users may send this request, because it changes nothing and its reply has no secrets."""
 
 
 class _Later:

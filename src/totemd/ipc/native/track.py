@@ -23,7 +23,7 @@ class TrackSubscription:
         self._ident = ident
 
     def start(self) -> None:
-        """Subscribe to all future changes."""
+        """Subscribe to all future membership changes and, if there is a quorum provider, quorum changes."""
         services = self._session.services
         services.node.subscribe_membership(self)
         if services.votequorum is not None:
