@@ -1,11 +1,11 @@
 """The whole life cycle of one client of corosync's libraries, without sockets or shared memory.
 
-    shell: whole request --> receive() --> admission --> front --> services
-                                                           |
-    shell: Channel.put_response, Channel.put_event <-- queues <--+
+    caller: whole request --> receive() --> admission --> front --> services
+                                                            |
+    caller: Channel.put_response, Channel.put_event <-- queues <--+
 
 Responses and events are written immediately while nothing is queued. Those that do not fit are queued here, up to a
-limit. A session that cannot continue sets `closing` and appears in `QbSessions.with_work`; the shell then closes the
+limit. A session that cannot continue sets `closing` and appears in `QbSessions.with_work`; the caller then closes the
 connection and calls `closed`, never from within a service's push (protocol/, chapter "libqb sockets").
 """
 

@@ -1,13 +1,13 @@
 """The whole life cycle of one native socket client, without IO.
 
-    shell: bytes read --> receive() --> frames --> request table --> services
-                                                                        |
-    shell: bytes to write <-- take_output() <-- outbox <-- replies, subscriptions' events
+    caller: bytes read --> receive() --> frames --> request table --> services
+                                                                         |
+    caller: bytes to write <-- take_output() <-- outbox <-- replies, subscriptions' events
 
 If the send queue is full, a quiet multicast and all later requests wait here. The session is then `blocked`, and
 appears in `Services.resumable` when it should retry.
 
-The shell must:
+The caller must:
 
 - Pass every byte that it reads to `receive`, in order.
 - Write what `take_output` returns, in order, and report it with `written`.
