@@ -18,13 +18,13 @@ from totemd.files.core.tree import BUCKETS, digest_of
 from totemd.record import record
 
 PIECE_BYTES: Final = 128 * 1024
-"""Bytes of content after which no further bucket is added to a message."""
+"""Content size, in bytes, after which a state transfer message takes no further bucket (hash partition of the tree)."""
 
 KEPT_BYTES_MAX: Final = 64 * 1024 * 1024
 """Limit on the operations that a replica buffers while it catches up."""
 
 Buckets: TypeAlias = Mapping[int, tuple[int, tuple[Entry, ...]]]
-"""Each bucket's digest and entries, by bucket number."""
+"""The buckets (hash partitions of the file tree) received in a state transfer: digest and entries, by bucket number."""
 
 
 class Source:
@@ -49,7 +49,8 @@ class Source:
             self._send_next()
 
     def came_back(self) -> None:
-        """Send the next piece, now that the previous one has been delivered."""
+        """Send the next state transfer message, if any buckets remain to be sent. Called when the previous one is
+        delivered."""
         self._waits = False
         if self._wanted:
             self._send_next()
@@ -89,7 +90,7 @@ class Finished:
 
 
 class Receiver:
-    """The receiving side of a state transfer. `buckets` are those received in an earlier round."""
+    """The receiving side of a state transfer. `buckets` are the parts of the tree kept from an interrupted transfer."""
 
     def __init__(self, state: State, round_: bytes, send: Callable[[Message], None], buckets: Buckets) -> None:
         self._state = state
@@ -109,7 +110,8 @@ class Receiver:
         return self._kept_bytes <= KEPT_BYTES_MAX
 
     def compare(self, digests: bytes) -> None:
-        """Compare the source's digests with the local ones, and request the buckets that differ."""
+        """Request from the source replica the buckets (hash partitions of the tree) whose digests differ from the local
+        ones."""
         own = self._state.tree.digests
         self._digests = [int.from_bytes(digests[place : place + 8], "big") for place in range(0, 8 * BUCKETS, 8)]
         differ = {bucket for bucket, digest in enumerate(self._digests) if own[bucket] != digest}
@@ -121,7 +123,8 @@ class Receiver:
         self._send(Need(self._round, bits.to_bytes(BUCKETS // 8, "big")))
 
     def take(self, piece: Piece) -> None:
-        """Take the buckets that this replica needs from a piece. Raise BadPacket if one does not match its digest."""
+        """Keep the missing parts of the tree from a state transfer message. Raise BadPacket if one does not match its
+        digest."""
         for bucket, entries in piece.buckets:
             if bucket in self._missing:
                 digest = digest_of(entries)

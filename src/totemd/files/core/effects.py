@@ -34,7 +34,7 @@ class Whisper:
 
 @record
 class ShareCountdowns:
-    """Multicast `data` to the group `totemd.locks`, for `Leases.shared`. Loss is harmless."""
+    """Multicast `data`, the remaining lease times of locks, to the process group `totemd.locks`. Loss is harmless."""
 
     data: bytes
 
@@ -51,7 +51,8 @@ class Cause:
 
 @record
 class Announce:
-    """The operations that are applied next, so that they can be journaled early. A `Store` follows for each."""
+    """Advance notice of the operations about to be applied, so that they can be journaled early. A `Store` follows for
+    each."""
 
     causes: tuple[Cause, ...]
 
@@ -62,12 +63,12 @@ class Store:
 
     changes: Stored
     cause: Cause | None = None
-    """The operation that made the changes: equivalent to them, but shorter. None if no operation made them."""
+    """The operation that produced `changes`, as a shorter equivalent of them. None if no operation produced them."""
 
 
 @record
 class Promise:
-    """Write the promised epoch to disk, then call `Replica.promised`."""
+    """Write to disk this replica's promise not to return to an epoch before `epoch`, then call `Replica.promised`."""
 
     epoch: int
     store: bytes
@@ -83,7 +84,8 @@ class Answer:
 
 @record
 class PutAside:
-    """Save these files as conflict copies: they were changed on a minority, and the majority continued without that."""
+    """Save these files as conflict copies: their last changes reached only a minority, and the majority continued
+    without them."""
 
     files: tuple[tuple[str, Entry], ...]
 

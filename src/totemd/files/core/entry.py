@@ -19,17 +19,18 @@ LINK: Final = 3
 """Kinds of entries."""
 
 ROOT: Final = 1
-"""The ident of the root directory."""
+"""The ident (permanent entry id) of the root directory."""
 
 NAME_BYTES_MAX: Final = 255
 PATH_BYTES_MAX: Final = 4095
-"""The same limits as in Linux."""
+"""Maximum length of a file name and of a path, in bytes. These are the same limits as in Linux."""
 
 DEPTH_MAX: Final = 100
 """Maximum number of components in a path. Limited because every lookup walks the whole path."""
 
 MODE_MAX: Final = 0o777
-"""Excludes the setuid and setgid bits: no file runs with other privileges than its caller's."""
+"""The permission bits that an entry may have. Setuid and setgid are excluded, so that no file runs with extra
+privileges."""
 
 PRIVATE: Final = "private"
 """The top-level directory whose entries only root can access."""
@@ -46,7 +47,7 @@ class Entry:
     """A file, a directory or a symbolic link."""
 
     ident: int
-    """The version that created the entry. It is never reused."""
+    """The entry's permanent id: the file system version at which it was created. An id is never reused."""
     parent: int
     name: str
     kind: int

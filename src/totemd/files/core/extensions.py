@@ -1,5 +1,7 @@
-"""Extends the locks of a store's own clients without a replicated operation, so that a stalled ring does not end them.
-The rules and the safety argument are in docs/locks.md."""
+"""Local lease extension: renews the locks of this node's clients without a replicated operation.
+
+This keeps the locks from expiring while the ring is stalled. The rules and the safety argument are in docs/locks.md.
+"""
 
 from collections.abc import Collection
 from math import inf
@@ -10,18 +12,24 @@ from totemd.files.core.state import State
 from totemd.record import record
 
 TIMEOUT_S: Final = 2.0, 60.0
-"""The daemon disconnects a frozen store after half the shortest lease on its node, but within these bounds."""
+"""Lower and upper bound, in seconds, of the timeout after which the daemon disconnects a frozen totemd-files process.
+
+Within these bounds, the timeout is half the shortest lock lease on the node.
+"""
 
 POLLS: Final = 4
-"""How many times per timeout a store polls its daemon."""
+"""How many times totemd-files polls its daemon within the timeout after which the daemon would disconnect it."""
 
 AGAIN_S: Final = 0.05
-"""The polling interval while a renewal waits for the other stores."""
+"""The interval, in seconds, at which the daemon is polled while a lock renewal waits for the other nodes."""
 
 
 @record
 class Hold:
-    """A lock that was committed to a client of this store in the daemon's `term`. It is safe up to the time `until`."""
+    """A lock held by a local client, which no other client can get before the time `until`.
+
+    `term` is the daemon's number for the period of uninterrupted presence in which the lock was committed.
+    """
 
     token: int
     term: int
@@ -29,7 +37,10 @@ class Hold:
 
 
 class Extensions:
-    """The holds of one store, whose incarnation is `life`, during one connection to the daemon."""
+    """Tracks which locks of local clients can be extended without a replicated operation.
+
+    An instance serves one incarnation of totemd-files (`life`) during one connection to the daemon.
+    """
 
     def __init__(self, life: bytes, state: State, leases: Leases) -> None:
         self._life = life
@@ -37,22 +48,28 @@ class Extensions:
         self._leases = leases
         self._holds: dict[str, Hold] = {}
         self.term = 0
-        """The last term that the daemon has reported."""
+        """The last term that the daemon has reported: the number of this process's period of uninterrupted presence."""
         self._is_confirmed = False
         self._shortest_s = self._requested_s = inf
         """The shortest lease of local holders and waiters, and the shortest one requested since the last `review`."""
 
     @property
     def timeout_s(self) -> float:
-        """How long the daemon should wait for this store's next request."""
+        """How long the daemon should wait for this process's next request before it disconnects the process as
+        frozen."""
         return min(max(TIMEOUT_S[0], min(self._shortest_s, self._requested_s) / 2), TIMEOUT_S[1])
 
     def expect(self, lease_s: float) -> None:
-        """Note that a client is about to acquire or renew a lock with this lease."""
+        """Record the lease that a client is about to request, so that the daemon's timeout for this process can be
+        shortened."""
         self._requested_s = min(self._requested_s, lease_s)
 
     def review(self, now: float) -> None:
-        """Drop the holds that have expired, and adjust the timeout. Call this POLLS times per timeout."""
+        """Forget the local locks that are no longer safe, and recompute the shortest lease, which determines
+        `timeout_s`.
+
+        Call this POLLS times per `timeout_s`.
+        """
         self._holds = {name: hold for name, hold in self._holds.items() if now < hold.until}
         self._shortest_s, self._requested_s = self._requested_s, inf
         for lock in self._state.locks.all().values():
@@ -61,7 +78,11 @@ class Extensions:
                     self._shortest_s = min(self._shortest_s, lease_ms / 1000)
 
     def confirmed(self, term: int, nodes: Collection[int]) -> None:
-        """Record the daemon's reply: the store's term or 0, and the nodes whose grants the daemon holds."""
+        """Record the daemon's reply to a poll, which decides whether locks may be extended locally.
+
+        `term` numbers this process's period of uninterrupted presence, or is 0 if the daemon does not confirm it.
+        `nodes` are the nodes that have granted the daemon its quorum lease.
+        """
         self.term, self._is_confirmed = term or self.term, term != 0
         copies = self._state.copies.values()
         if term and 2 * sum(copy.nodeid in nodes for copy in copies) < len(copies):
@@ -69,7 +90,11 @@ class Extensions:
             self.term, self._holds = 0, {}
 
     def committed(self, name: str, token: int, term: int, submitted_at: float) -> None:
-        """Note that an acquisition or renewal was committed. `term` was read before it was submitted."""
+        """Record that a local client's lock acquisition or renewal was committed, so that the lock can be extended
+        locally.
+
+        `term` is the value of `self.term` from before the operation was submitted.
+        """
         lock = self._state.locks.get(name)
         if lock is not None and lock.token == token and term:
             self._holds[name] = Hold(token, term, submitted_at + lock.lease_ms / 1000)
@@ -80,14 +105,18 @@ class Extensions:
             del self._holds[name]
 
     def may_extend(self, name: str, now: float) -> bool:
-        """Return whether this store has been present, and the lock safe, continuously since the lock's commit."""
+        """Return whether a lock qualifies for local extension.
+
+        It does if, ever since the lock was committed, this process has been present and the lock's lease has not run
+        out.
+        """
         hold = self._holds.get(name)
         return hold is not None and hold.term == self.term and now < hold.until
 
     def extend(self, name: str, token: int, asked_at: float, now: float) -> bool:
-        """Make a lock safe for one lease from `asked_at`, if that is possible without the other stores.
+        """Extend a lock by one lease from `asked_at` without involving other nodes. Return whether that was possible.
 
-        The last call of `confirmed` must carry the reply to a request that was sent at `asked_at` or later.
+        The last call of `confirmed` must carry the daemon's reply to a request that was sent at `asked_at` or later.
         """
         if not self._is_confirmed or not self.may_extend(name, now):
             return False

@@ -1,7 +1,8 @@
 """Decides when a lock expires. The rules and the safety argument are in docs/locks.md.
 
-While the holder's store is present, only that store counts the lease. The other stores start a countdown when they find
-it absent, and keep it across rounds until the lock is renewed or changes hands.
+While the store (totemd-files process) on the holder's node is present, only that store times the lease. The other
+stores start a countdown when they find it absent, and keep counting across membership changes until the lock is renewed
+or changes hands.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -20,20 +21,20 @@ from totemd.files.core.operations import Expire
 from totemd.record import record
 
 GRACE: Final = 1.02
-"""A store whose clock is a little fast must not be early: it waits this much longer than the lease, plus GRACE_S."""
+"""Safety factor against fast clocks: a lock is expired only after its lease times this factor, plus GRACE_S seconds."""
 
 GRACE_S: Final = 0.2
 
 STALE_MAX: Final = 1000
-"""Outdated heap entries that are tolerated before the heap is rebuilt."""
+"""The number of outdated entries that the heap of lock expiry times may hold before it is rebuilt."""
 
 SHARED_MAX: Final = 1000
-"""Countdowns in one message. Those that end first are sent."""
+"""Maximum number of lease countdowns sent to the other nodes in one message. Those that end first are sent."""
 
 
 @record
 class Countdown:
-    """When a lock may expire, and the operation that does it."""
+    """The time at which a lock's lease runs out, and the operation to submit then to expire the lock."""
 
     end: float
     expire: Expire
@@ -41,7 +42,7 @@ class Countdown:
 
 
 class Leases:
-    """The countdowns of one store, whose incarnation is `life`."""
+    """The lock expiry timers of one store (totemd-files process), whose incarnation id is `life`."""
 
     def __init__(self, life: bytes, emit: Callable[[Effect], None]) -> None:
         self._life = life
@@ -53,20 +54,23 @@ class Leases:
         self._lives: dict[Member, bytes] = {}
         """The incarnation of each member that has sent a `Hello`."""
         self._seen_as: dict[bytes, Member] = {}
-        """The reverse of `_lives`. Also covers stores that have left while their clients hold locks."""
+        """The group member for each incarnation id, including members that have left while their clients hold locks."""
         self._round = b""
-        """The current round; empty between rounds."""
+        """The id of the current replication round (the period between two membership changes); empty between rounds."""
         self._later_s = 0.0
         self._due: dict[str, float] = {}
-        """When this store submits each expiry in the current round."""
+        """The time at which this node submits each lock's expiry, by lock name. Cleared when the replication round
+        ends."""
         self._heap: list[tuple[float, str]] = []
         self._early: list[tuple[bytes, Countdown]] = []
-        """Countdowns of other stores that arrived while this one was catching up, with their round."""
+        """Lease countdowns received from other nodes while this replica was catching up, each with its replication
+        round id."""
 
     # Membership
 
     def watched_are(self, members: Collection[Member]) -> None:
-        """Note the members of the group `totemd.locks`."""
+        """Record the members of the process group `totemd.locks`: the processes that may extend their clients' locks
+        locally."""
         self._watched = frozenset(members)
 
     def members_are(self, members: Collection[Member]) -> None:
@@ -75,11 +79,15 @@ class Leases:
         self._lives = {member: life for member, life in self._lives.items() if member in self._members}
 
     def met(self, member: Member, life: bytes) -> None:
-        """Record the incarnation from a member's `Hello`."""
+        """Record a group member's incarnation id, which it announced in its `Hello` message."""
         self._lives[member], self._seen_as[life] = life, member
 
     def _may_extend(self, life: bytes) -> bool:
-        """Return whether the store `life` may be present and watched. A member without a `Hello` could be any store."""
+        """Return whether the totemd-files process with incarnation id `life` might still be extending its clients'
+        locks.
+
+        That requires it to be in both process groups. A member that has not sent its `Hello` yet could be that process.
+        """
         seen_as = self._seen_as.get(life)
         for member in self._watched if seen_as is None else self._watched & {seen_as}:
             if member in self._members and self._lives.get(member, life) == life:
@@ -89,7 +97,8 @@ class Leases:
     # Rounds
 
     def round_ended(self) -> None:
-        """Stop submitting expiries until the next round. The countdowns keep running."""
+        """Stop submitting lock expiries until replication resumes with a new round. The lease countdowns keep
+        running."""
         self._round, self._due, self._heap = b"", {}, []
         if not self._watched:
             # The daemon cannot tell which stores are present, so this store counts every lease and must restart the
@@ -97,14 +106,15 @@ class Leases:
             self._countdowns = {}
 
     def fell_behind(self) -> None:
-        """Drop all countdowns: this replica has missed operations, and its own last ones may not count."""
+        """Drop all lease countdowns, because this replica has missed operations and its own latest ones may be
+        discarded."""
         self._countdowns = {}
         self._seen_as = {life: member for member, life in self._lives.items()}
 
     def begin(self, round_: bytes, locks: Mapping[str, Lock], later_s: float, now: float) -> None:
-        """Start a round in which this replica is up to date.
+        """Resume expiring locks, now that this replica is up to date in the new replication round `round_`.
 
-        This store submits the expiry of other stores' locks `later_s` seconds after the first member does.
+        For locks held on other nodes, this node submits the expiry `later_s` seconds after the first member does.
         """
         self._round, self._later_s = round_, later_s
         self._countdowns = {name: one for name, one in self._countdowns.items() if name in locks}
@@ -123,7 +133,10 @@ class Leases:
     # Locks
 
     def follow(self, name: str, lock: Lock | None, now: float) -> None:
-        """Record the state of a lock (None if it is free). A new holder or a renewal ends its countdown."""
+        """Update a lock's expiry timer after the lock has changed (None if it is free).
+
+        A new holder or a renewal cancels the running countdown.
+        """
         known = self._countdowns.get(name)
         if lock is not None and known is not None and known.expire == _expiry(name, lock):
             return
@@ -147,7 +160,7 @@ class Leases:
                 heapify(self._heap)
 
     def next_deadline(self) -> float:
-        """Return when the next expiry is due."""
+        """Return the time at which the next lock expiry is due; infinity if there is none."""
         while self._heap:
             due, name = self._heap[0]
             if self._due.get(name) == due:
@@ -156,7 +169,8 @@ class Leases:
         return inf
 
     def take_expired(self, now: float) -> list[Expire]:
-        """Return the expiries that are due. Each is returned once per round."""
+        """Return the `Expire` operations for the locks whose lease has run out. Each is returned once per replication
+        round."""
         found = []
         while self.next_deadline() <= now:
             _, name = heappop(self._heap)
@@ -176,7 +190,8 @@ class Leases:
             self._emit(ShareCountdowns(msgpack.packb([self._round, rows])))
 
     def shared(self, data: bytes, locks: Mapping[str, Lock], now: float) -> None:
-        """Take another store's countdowns. Raise BadPacket if the message is malformed."""
+        """Adopt the remaining lease times that another node has multicast. Raise BadPacket if the message is
+        malformed."""
         round_, countdowns = _decode_countdowns(data, now)
         if round_ == self._round:
             for countdown in countdowns:

@@ -26,15 +26,15 @@ STORED: Final = "lock/"
 """The prefix of the keys under which locks are stored."""
 
 LEASE_MS: Final = 500, 3_600_000
-"""The shortest and the longest lease."""
+"""The shortest and the longest lease that a lock may have, in milliseconds."""
 
 
 @record
 class Session:
-    """A client that holds or waits for locks.
+    """The identity of a client that holds or waits for locks.
 
-    `number` is unique within the store's incarnation, `life`. The number 0 stands for a client of an earlier
-    incarnation.
+    `life` is the incarnation id of the client's totemd-files process, and `number` is unique within that incarnation.
+    The number 0 stands for a client of an earlier incarnation.
     """
 
     life: bytes
@@ -54,7 +54,7 @@ class Lock:
     lease_ms: int
     renewals: int = 0
     waiters: tuple[tuple[Session, int], ...] = ()
-    """The wait queue: each session with its requested lease in milliseconds."""
+    """The wait queue: each waiting client with its requested lease in milliseconds."""
 
     def encode(self) -> bytes:
         waiters = [[session.life, session.number, lease_ms] for session, lease_ms in self.waiters]
@@ -111,7 +111,11 @@ class Locks:
         self._waiting = sum(len(lock.waiters) for lock in locks.values())
 
     def acquire(self, life: bytes, wanted: Acquire, version: int) -> Lock:
-        """Grant a lock or queue the session, and return the lock's new state. Otherwise raise FileError."""
+        """Grant a lock to a client or add the client to the wait queue, and return the lock's new state.
+
+        Raise FileError if the request is invalid, a limit is reached, or the lock is held and the client cannot wait
+        for it.
+        """
         if not wanted.name or len(wanted.name.encode()) > NAME_BYTES_MAX:
             raise FileError("invalid", f"a lock name must have 1 to {NAME_BYTES_MAX} bytes")
         if not LEASE_MS[0] <= wanted.lease_ms <= LEASE_MS[1]:
@@ -136,9 +140,10 @@ class Locks:
         return self._set(wanted.name, _with(lock, waiters=(*lock.waiters, (session, wanted.lease_ms))))
 
     def renew(self, life: bytes, wanted: Renew) -> Lock:
-        """Restart a lock's lease. Raise FileError if the token is not the current one.
+        """Restart a lock's lease. Raise FileError if the fencing token is not the current one.
 
-        The token alone proves ownership, even if the holder's store has restarted since.
+        The token alone proves ownership, even if totemd-files on the holder's node has restarted since the lock was
+        granted.
         """
         lock = self._held(wanted.name, wanted.token)
         holder = lock.holder if lock.holder.life == life else Session(life, 0)
@@ -149,10 +154,10 @@ class Locks:
         self._pass_on(wanted.name, self._held(wanted.name, wanted.token), version)
 
     def withdraw(self, life: bytes, wanted: Withdraw) -> Lock | None:
-        """Remove a session from the named wait queue, or from all. Return the named lock if the session holds it.
+        """Remove a client from the wait queue of the named lock, or from all wait queues if no name is given.
 
-        The session keeps the locks that it holds: a client that has exited may have left processes that are still
-        working, and the lease protects those.
+        Return the named lock if the client already holds it. The client keeps the locks that it holds: it may have
+        exited and left processes that are still working, and the lease protects those.
         """
         session = Session(life, wanted.session)
         for name in [wanted.name] if wanted.name else sorted(self._locks):
@@ -161,7 +166,8 @@ class Locks:
         return lock if lock is not None and lock.holder == session else None
 
     def forget(self, lives: Collection[bytes]) -> None:
-        """Remove all waiters whose store incarnation is not in `lives`."""
+        """Remove from all wait queues the clients whose totemd-files process is gone: its incarnation id is not in
+        `lives`."""
         for name in sorted(self._locks):
             self._forget(name, lambda waiter: waiter.life not in lives)
 
@@ -171,7 +177,10 @@ class Locks:
             self._set(name, _with(lock, waiters=tuple(one for one in lock.waiters if not is_gone(one[0]))))
 
     def expire(self, wanted: Expire, version: int) -> None:
-        """Pass a lock to the next waiter or free it, unless it has been renewed or has changed hands since."""
+        """Expire a lock: pass it to the next waiter, or free it.
+
+        Do nothing if the lock was renewed or changed hands after the expiry was submitted.
+        """
         lock = self._locks.get(wanted.name)
         if lock is not None and (lock.token, lock.renewals) == (wanted.token, wanted.renewals):
             self._pass_on(wanted.name, lock, version)

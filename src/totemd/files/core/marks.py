@@ -10,13 +10,16 @@ from totemd.files.core.messages import Hello
 
 
 class Marks:
-    """One replica's marks, by replica id. A mark that is too low is harmless: it only detects less."""
+    """The newest version that each replica is known to have had on disk (its high-water mark), by replica id.
+
+    A mark that is too low is harmless, except that some lost writes go undetected.
+    """
 
     def __init__(self) -> None:
         self._versions: dict[bytes, int] = {}
 
     def of(self, copy: bytes) -> int:
-        """Return a replica's mark; 0 if it has none."""
+        """Return the newest version that a replica is known to have had on disk; 0 if none is known."""
         return self._versions.get(copy, 0)
 
     def raise_to(self, copy: bytes, version: int) -> None:
@@ -25,21 +28,23 @@ class Marks:
             self._versions[copy] = version
 
     def merge(self, versions: Iterable[tuple[bytes, int]]) -> None:
-        """Take over marks from the disk or from another replica."""
+        """Merge in (replica id, version) high-water marks from disk or from another replica, keeping the higher of
+        each."""
         for copy, version in versions:
             self.raise_to(copy, version)
 
     def keep_only(self, copies: Collection[bytes]) -> None:
-        """Forget the marks of all other replicas."""
+        """Forget the high-water marks of all replicas that are not in `copies`."""
         self._versions = {copy: version for copy, version in self._versions.items() if copy in copies}
 
     def items(self) -> tuple[tuple[bytes, int], ...]:
-        """Return all marks, sorted."""
+        """Return all high-water marks as sorted (replica id, version) pairs."""
         return tuple(sorted(self._versions.items()))
 
 
 def damaged_among(hellos: Mapping[tuple[int, int], Hello]) -> frozenset[bytes]:
-    """Return the replicas that have less than one of the members knows they had."""
+    """Return the ids of the replicas that have lost writes: their version is lower than one that a member knows they
+    had."""
     marks = Marks()
     for hello in hellos.values():
         marks.merge(hello.marks)

@@ -15,12 +15,13 @@ from totemd.packed import packed_up_to_bytes
 from totemd.record import record
 
 PROTOCOL: Final = 2
-"""The protocol version. A store that sees a different one stops writing and reports that the older needs an upgrade."""
+"""The replication protocol version. If two nodes differ, writes stop and the older node is reported as needing an
+upgrade."""
 
 FEATURE_MARKS: Final = 1
-"""The store knows high-water marks, and does not count damaged replicas."""
+"""Feature bit: the sender detects replicas that have lost writes, and does not count them towards a majority."""
 FEATURE_PRIVATE_RIGHTS: Final = 2
-"""The store applies `SetRights.in_private`."""
+"""Feature bit: the sender supports changing permissions below /private (`SetRights.in_private`)."""
 FEATURES: Final = FEATURE_MARKS | FEATURE_PRIVATE_RIGHTS
 
 ROUND_BYTES: Final = 8
@@ -34,16 +35,20 @@ Member = tuple[int, int]
 
 @record
 class Begin:
-    """Starts a round, in which all members compare their state. `round` is a fresh id each time."""
+    """The message that starts a replication round, in which all members compare their state and continue from the
+    newest.
+
+    `round` is a fresh id each time.
+    """
 
     round: bytes
     without: tuple[Member, ...] = ()
-    """Unresponsive members that the round does not wait for."""
+    """Unresponsive members whose state report the others do not wait for."""
 
 
 @record
 class Hello:
-    """A member's state at the start of a round."""
+    """The message in which a member reports its replica's state to the others, in reply to `Begin`."""
 
     round: bytes
     protocol: int
@@ -59,7 +64,7 @@ class Hello:
     version: int
     digest: bytes
     promised: int
-    """The highest epoch that the member has promised."""
+    """The highest epoch that the member has accepted. It has promised never to return to an earlier one."""
     listed: int
     """The number of nodes in the member's configuration."""
     founds: bool
@@ -98,7 +103,8 @@ class Progress:
 
 @record
 class Slow:
-    """Marks `member` as slow: replies do not wait for it until it reports its progress."""
+    """Notice that `member` is slow: replies to clients no longer wait for it to apply changes, until it reports
+    progress."""
 
     round: bytes
     member: Member
@@ -106,7 +112,8 @@ class Slow:
 
 @record
 class Digests:
-    """The digests of all buckets, for replicas that need to catch up."""
+    """The digests of all buckets (hash partitions of the tree), from which an outdated replica finds the ones it
+    needs."""
 
     round: bytes
     digests: bytes
@@ -114,7 +121,8 @@ class Digests:
 
 @record
 class Need:
-    """A request for buckets from a replica that is catching up. `buckets` is a bitmap."""
+    """An outdated replica's request for buckets (hash partitions of the tree). `buckets` is a bitmap of their
+    numbers."""
 
     round: bytes
     buckets: bytes
@@ -122,7 +130,7 @@ class Need:
 
 @record
 class Piece:
-    """Some buckets from the snapshot that was taken when the round was decided."""
+    """A state transfer message: some buckets (hash partitions of the tree) from the source replica's snapshot."""
 
     round: bytes
     buckets: tuple[tuple[int, tuple[Entry, ...]], ...]
@@ -140,14 +148,14 @@ class Whole:
 
 @record
 class CaughtUp:
-    """The sender has caught up."""
+    """Notice that the sender has finished its state transfer, so that its replica is up to date."""
 
     round: bytes
 
 
 @record
 class Ask:
-    """A request for a new round."""
+    """A request to start a new replication round, in which all members compare their state."""
 
 
 SEVERITIES: Final = "error", "warning", "notice", "info"
@@ -182,7 +190,7 @@ class LogEntry:
 
 @record
 class Said:
-    """Entries for the cluster log. This message, `LogIs` and `Values` do not belong to a round."""
+    """A message with entries for the cluster log. It is accepted even while file replication is blocked."""
 
     entries: tuple[LogEntry, ...]
 
@@ -340,7 +348,8 @@ def decode_message(data: bytes) -> Message:
 
 
 def _hello_extension(copies: list[object]) -> tuple[int, tuple[tuple[bytes, int], ...]]:
-    """Return the features and marks at the end of a hello's list of replicas, if it has any."""
+    """Return the feature bits and high-water marks that newer senders append to the replica list of a `Hello`
+    message."""
     match copies:
         case [*_, {"features": int(features), "marks": dict(marks)}]:
             if not _are_numbers(features) or not all(

@@ -37,7 +37,8 @@ class Change:
 
 @record
 class Acquire:
-    """Acquire a lock for `session`, a client of the sending store. With `waits`, queue if the lock is held."""
+    """Acquire a lock for the client with the number `session` on the sending node. With `waits`, queue if the lock is
+    held."""
 
     name: str
     session: int
@@ -63,7 +64,7 @@ class Release:
 
 @record
 class Withdraw:
-    """Remove a session from a lock's wait queue."""
+    """Remove the client with the number `session` from a lock's wait queue."""
 
     session: int
     name: str = ""
@@ -95,7 +96,11 @@ class Admit:
 
 @record
 class Dismiss:
-    """Remove a voting replica. `since` works as in `Admit`; the submitting replica fills it in."""
+    """Remove a voting replica.
+
+    The submitting replica sets `since` to `State.copies_since`, so only one of two concurrent changes to the replica
+    set succeeds.
+    """
 
     copy: bytes
     since: int = 0

@@ -14,7 +14,7 @@ PENDING_MAX: Final = 10_000
 PENDING_BYTES_MAX: Final = 64 * 1024 * 1024
 
 SLOW_S: Final = 1.0
-"""A member that has not applied an operation after this long is no longer waited for."""
+"""Seconds after which replies to clients stop waiting for a member that has not applied their operation."""
 
 
 TOGETHER_MAX: Final = 64
@@ -23,7 +23,7 @@ TOGETHER_BYTES: Final = 256 * 1024
 
 
 class Pending:
-    """One unanswered operation. `count` is the value of `State.count` when the operation was sent."""
+    """A submitted operation that has not been answered yet. `count` is how many had been applied when it was sent."""
 
     __slots__ = ("count", "deadline", "encoded", "is_own", "operation", "outcome", "sent_at", "was_sent")
 
@@ -50,7 +50,7 @@ class PendingOperations:
         self._last = 0
         self._own = 0
         self.deadline = inf
-        """The time at or before which `look` next has work to do."""
+        """The time by which `look` must next be called to check for timeouts and slow members."""
 
     def __iter__(self) -> Iterator[tuple[int, Pending]]:
         return iter(list(self._pending.items()))
@@ -93,7 +93,8 @@ class PendingOperations:
         return pending.operation if pending is not None and pending.encoded == encoded else decode_operation(encoded)
 
     def send_again(self, numbers: Iterable[int]) -> None:
-        """Queue these operations for the current round, because sending them in an earlier round had no effect."""
+        """Queue the operations with these numbers to be sent again, because a new replication round began before they
+        were applied."""
         self._unsent = deque(numbers)
 
     def done(self, number: int, outcome: Outcome) -> None:
@@ -102,7 +103,10 @@ class PendingOperations:
             self._pending[number].outcome = outcome
 
     def answer_up_to(self, version: int) -> None:
-        """Answer the operations up to `version`, which is committed and has been applied by all awaited members."""
+        """Send the outcomes of the operations up to `version` to their clients.
+
+        That version must be committed, and applied by every member that is neither slow nor catching up.
+        """
         while self._pending:
             # Operations are applied in order, so the first one has the lowest version.
             number, pending = next(iter(self._pending.items()))
@@ -119,7 +123,8 @@ class PendingOperations:
             self._answer(number, outcome)
 
     def fail(self, code: str, text: str) -> None:
-        """Fail all pending operations. Those that were already sent get the outcome `open`."""
+        """Fail all pending operations with an error. Those already sent get the code `open` (outcome unknown)
+        instead."""
         for number, pending in self:
             if pending.was_sent:
                 self.end(number, Outcome(0, "open", f"{text}: the outcome of the change is not known yet"))
@@ -127,7 +132,10 @@ class PendingOperations:
                 self.end(number, Outcome(0, code, text))
 
     def round_ended(self) -> None:
-        """Stop the slow-member timers and drop the replica's own operations, which it submits again if needed."""
+        """Handle the end of a replication round: stop the timers that detect slow members.
+
+        Also drop the operations that the replica itself submitted; it submits them again if they are still needed.
+        """
         for number, pending in self:
             pending.sent_at = inf
             if pending.is_own:

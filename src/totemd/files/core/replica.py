@@ -63,22 +63,28 @@ The disk is usually faster, and then one message reports both.
 """
 
 LATER_S: Final = 0.25
-"""Delay before a member multicasts progress that no member waits for, or that it has sent only by unicast."""
+"""Seconds before a member multicasts a progress report that nobody waits for, or that it has sent only by unicast."""
 
 WHISPERS_MAX: Final = 3
-"""Progress is multicast instead of unicast if more members than this wait for it."""
+"""The most members to which a progress report is unicast. If more are waiting for it, it is multicast."""
 
 SILENT_S: Final = 1.0
-"""Timeout after which a round restarts without its unresponsive members. It is multiplied by the member's rank."""
+"""Seconds after which the replicas restart their state comparison without the members that have not responded.
+
+Each member multiplies this by its position in the member list.
+"""
 
 BEHIND_S: Final = 5.0
-"""A replica that is catching up asks for a new round if it receives nothing for this long."""
+"""Seconds without state transfer messages after which a replica that is catching up asks to restart the transfer."""
 
 STOOD_S: Final = 0.25
-"""A timer this late means that the process was stalled. It then reads its backlog before it times out other members."""
+"""Timer lateness, in seconds, from which this process assumes that it was stalled.
+
+It then reads the messages that have queued up before it times out other members.
+"""
 
 HEARS_S: Final = 0.1
-"""The time allowed for reading that backlog."""
+"""Seconds that a process gets after a stall to read the queued messages, before its timers are handled."""
 
 
 @record
@@ -94,8 +100,8 @@ class Identity:
 class Replica:
     """The state machine of one replica. It passes its effects to `emit`.
 
-    `now` is the caller's monotonic time; `wall_ns` returns the wall-clock time, which is only for display. `store` and
-    `promised` come from the last promise on disk.
+    `now` is the caller's monotonic time; `wall_ns` returns the wall-clock time, which is only for display. `store` (the
+    file system id) and `promised` (the highest accepted epoch) are the values last written to disk.
     """
 
     def __init__(
@@ -120,17 +126,17 @@ class Replica:
         self.founds = False
         """Whether to create the file system here if no member has one."""
         self._goes_on = False
-        """Whether the next round should continue without the absent replicas."""
+        """Whether the operator has asked to continue without the absent replicas, which the next `Hello` announces."""
         self.quorate = False
         self.present: frozenset[bytes] = frozenset()
-        """The replicas that were present when the last round was decided."""
+        """The ids of the replicas that were present when the members last compared their state."""
         self.damaged: frozenset[bytes] = frozenset()
         """The present replicas that have lost writes and have not caught up since."""
         self.marks = Marks()
         self.features = 0
-        """The feature bits that all members of the last round announced."""
+        """The feature bits that all members announced when they last compared their state."""
         self.wants_private = False
-        """Whether the directory for secrets is created when it is missing at the beginning of a round."""
+        """Whether to create the directory /private, if it is missing, whenever replication starts or resumes."""
         self.committed = 0
         """The highest committed version."""
         self.now = now
@@ -144,22 +150,24 @@ class Replica:
         self._members: tuple[Member, ...] = ()
         self._me: Member = (identity.nodeid, 0)
         self._left_out: frozenset[Member] = frozenset()
-        """Members that the last round began without."""
+        """The members that were excluded as unresponsive from the last state comparison."""
         self._round = b""
         self._awaited: frozenset[Member] = frozenset()
         self._peers: dict[Member, Peer] = {}
-        """The members that take part in the round, with the state that they have reported."""
+        """The members that take part in the current replication round, with the state that they have reported."""
         self._decision: Decision | None = None
         self._open = False
         self._source: Source | None = None
         self._receiver: Receiver | None = None
         self._had: Buckets = {}
-        """The buckets received before the last state transfer was interrupted."""
+        """The parts of the tree received before the last state transfer was interrupted, for reuse in the next
+        transfer."""
         self._pending = PendingOperations(lambda number, outcome: emit(Answer(number, outcome)))
         self.leases = Leases(identity.life, emit)
         self._round_deadline = inf
         self._soon_deadline = self._later_deadline = inf
-        """When progress is reported: soon if the disk is slow, and later in any case."""
+        """Two deadlines for reporting this member's progress: a short one in case its disk is slow, and a later
+        unconditional one."""
         self._behind_deadline = inf
         self._hears_until = -inf
         self._told = (0, 0)
@@ -167,13 +175,18 @@ class Replica:
         self._all_wait = False
         """Whether all members wait for this member's next progress report."""
         self._waiting: set[Member] = set()
-        """The senders of applied operations that wait to hear that this member has them on disk."""
+        """The members that wait for this member to confirm that their operations are on its disk."""
         self._patient: set[Member] = set()
-        """The senders that usually reach a majority without this member's disk, and are told slightly later."""
+        """The members whose operations usually reach a majority without this member's disk. They get its progress
+        report later."""
         self._copies_fit = -1
-        """The `copies_since` for which the replica set needs no change. Reset when members or the node list change."""
+        """The value of `State.copies_since` at which no replica needed adding or removing, cached to skip the check.
+
+        Reset to -1 when the members or the node list change.
+        """
         self._has_begun = False
-        """Whether this member has sent a `Begin` that has not been delivered yet."""
+        """Whether this member has multicast a `Begin` (start of a replication round) that has not been delivered
+        yet."""
         self._has_sent = False
         """Whether this member has sent operations that have not been delivered yet."""
 
@@ -214,7 +227,8 @@ class Replica:
         return next((member[0] for member, peer in self._peers.items() if peer.hello.life == life), 0)
 
     def counts(self, message: Send) -> bool:
-        """Return whether a message is still worth sending, which it is not after its round has ended."""
+        """Return whether a queued message is still worth sending: it is not if the replication round it belongs to has
+        ended."""
         return message.round in (b"", self._round)
 
     # Inputs
@@ -237,11 +251,12 @@ class Replica:
         self.notes.view(me, members)
 
     def ring_ends(self, left: Collection[int], now: float) -> None:
-        """Handle a transitional configuration that lacks the nodes in `left`: end the round if it includes any of them.
+        """Handle a transitional configuration: suspend replication if a group member runs on one of the nodes in
+        `left`.
 
         Messages that are delivered before the new group membership may have gaps where those nodes' messages are
-        missing, so they are ignored. The operations that a replica applies in a round are thus always a prefix of the
-        same sequence.
+        missing, so they are ignored. The operations that a replica applies between two membership changes are thus
+        always a prefix of the same sequence.
         """
         self.now = now
         if any(nodeid in left for nodeid, _ in self._members):
@@ -299,9 +314,10 @@ class Replica:
             self._progress(sender, peer, message)
 
     def submit(self, operation: Operation, now: float, timeout_s: float, *, is_good: bool = False) -> int:
-        """Submit an operation, and return the number that its `Answer` will carry.
+        """Submit an operation for replication, and return the number that its `Answer` will carry.
 
-        Raise FileError if the operation is known to be impossible now. For `is_good`, see `checked_operation`.
+        Raise FileError if the operation is known to be impossible now. `is_good` skips validation, for fields that were
+        already checked.
         """
         self.now = now
         if self.reason not in ("", "comparing"):
@@ -340,7 +356,7 @@ class Replica:
             self._commit()
 
     def promised(self, epoch: int, now: float) -> None:
-        """Record that the promise for `epoch` is on disk."""
+        """Tell the other members that this replica has accepted `epoch`. Called once that promise is on disk."""
         self.now = now
         if self._decision is not None and epoch == self._decision.epoch:
             self._send(Promised(self._round))
@@ -391,7 +407,8 @@ class Replica:
     # Rounds
 
     def _close(self, reason: str) -> None:
-        """End the current round. Delivered operations are ignored until the next round is decided."""
+        """End the current replication round. Delivered operations are ignored until the members have compared their
+        state again."""
         self._open = False
         self.reason = "no_quorum" if reason == "comparing" and not self.quorate else reason
         self._round = b""
@@ -408,11 +425,12 @@ class Replica:
         self._pending.round_ended()
 
     def _first(self) -> Member:
-        """Return the member that is responsible for starting rounds."""
+        """Return the member that starts replication rounds: the lowest one that has not been excluded as
+        unresponsive."""
         return next((member for member in self._members if member not in self._left_out), self._me)
 
     def _ask(self) -> None:
-        """Request a new round."""
+        """Ask the group to start a new replication round, in which all members compare their state."""
         self._send(Ask())
         self._watch_round()
 
@@ -423,7 +441,8 @@ class Replica:
         self._watch_round()
 
     def _watch_round(self) -> None:
-        """Set the timer that starts a round if no other member does, or if a member does not respond."""
+        """Set the timer after which this member starts a replication round itself, if no other does or one does not
+        respond."""
         turn = sum(member <= self._me and member not in self._left_out for member in self._members)
         self._round_deadline = self.now + SILENT_S * max(1, turn)
 
@@ -512,7 +531,8 @@ class Replica:
         self._commit()
 
     def _decide(self) -> None:
-        """Decide the round once every `Hello` has arrived. All members reach the same decision."""
+        """Decide from the members' `Hello` messages whether writes can resume, and from whose state. All members decide
+        alike."""
         self.present = frozenset(peer.hello.copy for peer in self._peers.values())
         self._compare_marks()
         decision = decide(self._peers, self._round)
@@ -538,7 +558,8 @@ class Replica:
         self._emit(Promise(decision.epoch, decision.store))
 
     def _compare_marks(self) -> None:
-        """Learn from the members' hellos which replicas are damaged."""
+        """Find and report the replicas that have lost writes, using the high-water marks in the members' `Hello`
+        messages."""
         hellos = {member: peer.hello for member, peer in self._peers.items()}
         was_damaged = self.is_damaged
         for hello in hellos.values():
@@ -552,13 +573,14 @@ class Replica:
             self.report_damage("another replica knows that it had later writes: was its disk rolled back?")
 
     def report_damage(self, evidence: str) -> None:
-        """Report in the local log and the cluster log that this replica is damaged."""
+        """Report in the local log and the cluster log that this replica has lost writes."""
         text = f"this replica is damaged, and does not count towards a majority until it has caught up; {evidence}"
         self._emit(Tell("error", text))
         self.notes.say("error", text)
 
     def _go_on(self, decision: Decision) -> None:
-        """Open the round for operations, now that a majority has promised."""
+        """Resume replication once a majority has accepted the new epoch: send pending operations, or start to catch
+        up."""
         self._open, self.reason, self.founds = True, "", False
         self._copies_fit = -1
         self._told, self._all_wait = (0, 0), True
@@ -596,7 +618,8 @@ class Replica:
     # Operations
 
     def _send_operations(self) -> None:
-        """Send the next batch, unless one is in flight. Batching keeps the number of multicasts low under load."""
+        """Multicast the next batch of pending operations, unless a batch is in flight. Batching saves multicasts under
+        load."""
         if self._takes_part and not self._has_sent:
             operations = self._pending.send(self.now, self.state.count)
             if operations:
@@ -606,13 +629,14 @@ class Replica:
                     self._emit(Send(part, message.round))
 
     def _lacks_feature(self, operation: Operation) -> bool:
-        """Return whether some member of the round is too old to apply `operation`."""
+        """Return whether some member runs a version of totemd-files that is too old to apply `operation`."""
         if self.features & FEATURE_PRIVATE_RIGHTS or not isinstance(operation, Change):
             return False
         return any(isinstance(step, SetRights) and step.in_private for step in operation.steps)
 
     def _send_pending(self) -> None:
-        """Resolve the operations left from the last round: each has either been applied or is safe to send again."""
+        """Send the pending operations when replication resumes, except those that turn out to have been applied
+        already."""
         unsent = []
         for number, pending in self._pending:
             pending.outcome = self.state.outcome(self.identity.life, number)
@@ -667,9 +691,10 @@ class Replica:
         self._acknowledge()
 
     def _is_counted_on(self, sender: Member) -> bool:
-        """Return whether `sender` waits for this member's disk.
+        """Return whether `sender` relies on this member's disk to reach a majority for its operations.
 
-        A sender forms its majority from itself and the members that follow it in cyclic order, skipping those that lag.
+        A sender forms its majority from itself and the members that follow it in cyclic order, skipping those whose
+        disk lags.
         """
         copies, those = self.state.copies, (sender, self._me)
         able = [
@@ -758,7 +783,10 @@ class Replica:
             self._whisper_progress()
 
     def _whisper_progress(self) -> None:
-        """Unicast progress to the members that wait for it. Multicast reports would outnumber the changes."""
+        """Unicast this member's applied and stored versions to the members that wait for them.
+
+        Multicast reports would outnumber the changes themselves.
+        """
         self._whisper(sorted(self._waiting))
         if self._stored == self.state.version:
             self._waiting.clear()
@@ -777,8 +805,8 @@ class Replica:
     def _commit(self) -> None:
         """Advance `committed` to the highest version that a majority of the replicas has on disk.
 
-        Versions from earlier rounds are committed only once the majority has stored the start of this round. Otherwise
-        an absent replica with a later version could still override them.
+        Versions from earlier epochs are committed only once the majority has stored the start of the current epoch.
+        Otherwise an absent replica with a later version could still override them.
         """
         if not self._takes_part or self._decision is None:
             return

@@ -44,10 +44,10 @@ def may(caller: Caller, entry: Entry | Rights, wanted: int) -> bool:
 
 
 def reach(caller: Caller, tree: Tree, target: str | int) -> Entry:
-    """Return the entry for a path or an ident.
+    """Return the entry for a path or an entry id, after checking that the caller may traverse the directories above it.
 
-    Raise FileError if it does not exist or the caller may not reach it. In the latter case, the error does not reveal
-    whether it exists.
+    Raise FileError if it does not exist or permission is denied. In the latter case, the error does not reveal whether
+    it exists.
     """
     check_way_to(caller, tree, target)
     found = tree.at(target)
@@ -58,7 +58,7 @@ def reach(caller: Caller, tree: Tree, target: str | int) -> Entry:
 def check_way_to(caller: Caller, tree: Tree, target: str | int) -> None:
     """Raise FileError if the caller may not traverse the path to `target`, whether or not the target exists.
 
-    Idents can be guessed, so for an ident the caller must also be allowed to list every directory above the entry.
+    Entry ids can be guessed, so if `target` is an id, the caller must also be allowed to list every directory above it.
     """
     if caller.is_root:
         return
@@ -91,7 +91,10 @@ def check(caller: Caller, tree: Tree, entry: Entry, wanted: int) -> None:
 
 
 def allowed(caller: Caller, tree: Tree, step: Step) -> Step:
-    """Return a step with the caller as the owner of new entries. Raise FileError if permission is denied."""
+    """Check that the caller may perform `step`, and return the step with the caller as the owner of any new entry.
+
+    Raise FileError if permission is denied.
+    """
     if caller.is_root:
         return step
     for path in places_of(step):
@@ -140,7 +143,7 @@ def allowed(caller: Caller, tree: Tree, step: Step) -> Step:
 
 
 def places_of(step: Step) -> tuple[str | int, ...]:
-    """Return the paths or idents that a step affects."""
+    """Return the paths or entry ids that one step of a change affects."""
     match step:
         case Put(target) | Remove(target) | SetRights(target):
             return (target,)

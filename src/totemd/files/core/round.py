@@ -1,4 +1,7 @@
-"""Decides a round from the members' `Hello` messages. All members receive the same ones and so decide alike."""
+"""Decides after a membership change whether writes can resume, and from which replica's state.
+
+The decision starts a replication *round*. All members receive the same `Hello` messages, and so decide alike.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
@@ -29,11 +32,11 @@ REASONS: Final = {
 
 
 LOST_EPOCHS: Final = 100_000
-"""Epochs to skip when replicas are declared lost, because those may have begun epochs that are unknown here."""
+"""How far the epoch jumps when replicas are declared lost, to get past any epochs that those may have begun."""
 
 
 class Peer:
-    """A member of a round, and its progress since the round began."""
+    """A group member's reported state, and its replication progress since the members last compared their state."""
 
     __slots__ = ("applied", "hello", "lags", "promised", "slow", "stored", "synced")
 
@@ -43,7 +46,7 @@ class Peer:
         self.synced = False
         """Whether the member is up to date, rather than catching up."""
         self.slow = False
-        """Whether replies have stopped waiting for the member."""
+        """Whether the member is considered slow, so that replies to clients no longer wait for it to apply changes."""
         self.lags = False
         """Whether the member's disk made no progress between its last two reports."""
         self.applied = 0
@@ -52,7 +55,10 @@ class Peer:
 
 @record
 class Decision:
-    """The result of a round. It takes effect once a majority has promised."""
+    """The result of comparing the replicas: the new epoch, its members, and which of them have the newest state.
+
+    It takes effect once a majority of the replicas has accepted the epoch on disk.
+    """
 
     store: bytes
     members: frozenset[Member]
@@ -63,12 +69,12 @@ class Decision:
     synced: frozenset[Member]
     copies: frozenset[bytes]
     founded: Mapping[bytes, Copy] | None = None
-    """The initial replicas, if this round creates the file system."""
+    """The initial voting replicas, if the decision is to create the file system; otherwise None."""
     left: Mapping[bytes, Copy] | None = None
     """The remaining replicas, if the operator has declared the others lost."""
 
     def is_promised(self, peers: Mapping[Member, Peer]) -> bool:
-        """Return whether more than half of the replicas have promised."""
+        """Return whether more than half of the replicas have promised not to return to an epoch before the new one."""
         return _are_most({peer.hello.copy for peer in peers.values() if peer.promised}, self.copies)
 
 
@@ -77,7 +83,8 @@ def _are_most(here: set[bytes], copies: frozenset[bytes]) -> bool:
 
 
 def decide(peers: Mapping[Member, Peer], round_: bytes) -> Decision | str:
-    """Return the round's decision, or the key of REASONS that blocks it."""
+    """Decide from the members' reported states how replication continues. If it cannot, return the key of REASONS for
+    why."""
     hellos = {member: peer.hello for member, peer in sorted(peers.items())}
     if any(hello.protocol != PROTOCOL for hello in hellos.values()):
         return "upgrade"
@@ -114,7 +121,8 @@ def decide(peers: Mapping[Member, Peer], round_: bytes) -> Decision | str:
 
 
 def _obstacle(hellos: Mapping[Member, Hello], here: set[bytes], copies: frozenset[bytes]) -> str:
-    """Return why the replicas that are `here` may lack an acknowledged write; empty if they cannot."""
+    """Return the key of REASONS for why the replicas `here` may lack an acknowledged write; empty if they have them
+    all."""
     if not _are_most(here, copies):
         return "no_majority"
     # A write is on a majority of the disks, so it is safe unless the absent and damaged replicas together form a
@@ -128,9 +136,9 @@ def _copies_of(hellos: Mapping[Member, Hello], members: Iterable[Member]) -> dic
 
 
 def _found(hellos: Mapping[Member, Hello], round_: bytes, epoch: int) -> Decision | str:
-    """Decide a round in which no member has a file system yet.
+    """Decide whether to create the file system when no member has one yet, and with which replicas.
 
-    One is created on the operator's request, or automatically if all nodes are present, since no absent node can then
+    It is created on the operator's request, or automatically if all nodes are present, since no absent node can then
     have one.
     """
     founders = [member for member, hello in hellos.items() if hello.founds][:1]

@@ -46,7 +46,7 @@ OUTCOMES_MAX: Final = 4096
 """The number of recent operations whose outcome is kept for retries and queries."""
 
 _SLOTS: Final = {f"outcome/{slot}": slot for slot in range(OUTCOMES_MAX)}
-"""The slot number for each storage key of an outcome."""
+"""Maps the storage key of each saved operation outcome to its position in the ring buffer of outcomes."""
 
 COPIES_MAX: Final = 64
 
@@ -82,7 +82,8 @@ class Outcome:
 
 @record
 class Event:
-    """The effect of one step, for watchers. `what` is put, directory, link, removed, renamed or rights."""
+    """A change to one entry, as reported to watching clients. `what` is put, directory, link, removed, renamed or
+    rights."""
 
     version: int
     what: str
@@ -102,9 +103,10 @@ class Stored:
     replaced: tuple[tuple[str, Entry], ...] = ()
     """The previous state of overwritten, moved and removed entries, by path."""
     previous: tuple[tuple[int, Entry | None], ...] = ()
-    """The previous state of every changed entry, by ident; None for a new entry."""
+    """The previous state of every changed entry, by entry id; None for a new entry."""
     is_transfer: bool = False
-    """Whether this is the net effect of operations that the replica has missed."""
+    """Whether the changes come from a state transfer, and so are the net effect of all operations that the replica
+    missed."""
 
 
 def whole_digest(version: int, items_digest: int, tree_digest: int) -> bytes:
@@ -267,8 +269,8 @@ class State:
     def begin_epoch(self, epoch: int, lives: Collection[bytes], copies: Mapping[bytes, Copy] | None = None) -> Stored:
         """Begin a new epoch, whose versions exceed any that disconnected replicas may have reached.
 
-        `lives` are the store incarnations that remain. `copies` replaces the replica set if the other replicas were
-        declared lost.
+        `lives` are the incarnation ids of the totemd-files processes still present; clients of others stop waiting for
+        locks. `copies` replaces the replica set if the other replicas were declared lost.
         """
         if copies is not None:
             self.copies = dict(copies)
@@ -349,9 +351,10 @@ class State:
         return dict(self._items)
 
     def load(self, version: int, items: Mapping[str, bytes], buckets: Mapping[int, Iterable[Entry]]) -> Stored:
-        """Load state from disk or from another replica: replace all items and the given buckets. Return the changes.
+        """Load state from disk or from another replica, and return the resulting changes.
 
-        Raise BadPacket, and change nothing, if the data is inconsistent.
+        `items` replaces all state except the tree, and `buckets` replaces those hash partitions of the tree. Raise
+        BadPacket, and change nothing, if the data is inconsistent.
         """
         copies_since, copies, epochs, limits, locks, outcomes = 0, dict[bytes, Copy](), {}, Limits(), {}, {}
         for name, value in items.items():

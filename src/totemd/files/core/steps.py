@@ -8,7 +8,7 @@ from totemd.record import record
 
 @record
 class Put:
-    """Create or replace a file; see `Tree.put`."""
+    """Create or replace a file. With `if_version`, the file must have that version; 0 means that it must not exist."""
 
     target: str | int
     data: bytes

@@ -24,20 +24,20 @@ from totemd.files.core.errors import FileError
 from totemd.record import record
 
 BUCKETS: Final = 4096
-"""The number of buckets that entries are hashed into by ident. State transfer sends only the buckets that differ."""
+"""The number of buckets that entries are hashed into by their id. State transfer sends only the buckets that differ."""
 
 LARGE_BYTES: Final = 4096
 """The size from which an entry's digest is cached, because it is slow to compute."""
 
 _SPREAD: Final = 0x9E3779B97F4A7C15
-"""An odd 64-bit multiplier for hashing idents."""
+"""An odd 64-bit multiplier for hashing entry ids into buckets."""
 
 
 def bucket_of(ident: int) -> int:
-    """Return the bucket of an entry.
+    """Return the number of the hash bucket for the entry whose permanent id is `ident`.
 
-    Idents are versions, so changes with a fixed number of steps create evenly spaced idents. Hashing keeps those from
-    piling up in one bucket, which could become too large for a message.
+    An entry's id is the version that created it, so changes with a fixed number of steps create evenly spaced ids.
+    Hashing keeps those from piling up in one bucket, which could become too large for a message.
     """
     return (ident * _SPREAD >> 52) % BUCKETS
 
@@ -72,7 +72,8 @@ PRIVATE_RIGHTS: Final = {DIRECTORY: Rights(0o700), FILE: Rights(0o600), LINK: Ri
 
 
 class Tree:
-    """All entries. The previous state of changed entries is kept until `settle`, for undo and for storage."""
+    """The in-memory file tree. It keeps the previous state of changed entries until `settle` finishes the change, for
+    undo."""
 
     def __init__(self, limits: Limits | None = None) -> None:
         self.limits = limits or Limits()
@@ -87,18 +88,18 @@ class Tree:
         """How many more entries the current change may move or remove recursively."""
         self._links = 0
         self._large: dict[int, int] = {}
-        """Cached digests of large entries, by ident."""
+        """Cached digests of large entries, by entry id."""
         self._children: dict[int, dict[str, int]] = {}
         self._touched: dict[int, Entry | None] = {}
         self._frozen: dict[int, dict[int, Entry | None]] | None = None
-        """The state at `freeze` of each entry that has changed since, by bucket and ident."""
+        """The copy-on-write snapshot: the old state of each entry changed since `freeze`, by bucket and entry id."""
         self._put(Entry(ROOT, 0, "", DIRECTORY, ROOT, 0, 0o755, "root", "root"))
         self._touched.clear()
 
     # Queries
 
     def get(self, ident: int) -> Entry | None:
-        """Return the entry with this ident, or None."""
+        """Return the entry whose permanent id is `ident`, or None."""
         return self.buckets[bucket_of(ident)].get(ident)
 
     def find(self, path: str) -> Entry | None:
@@ -106,7 +107,7 @@ class Tree:
         return self._walk(split(path))
 
     def at(self, target: str | int) -> Entry:
-        """Return the entry for a path or an ident. Raise FileError if there is none."""
+        """Return the entry for a path or an entry id. Raise FileError if there is none."""
         found = self.get(target) if isinstance(target, int) else self.find(target)
         if found is None:
             raise FileError("not_found", f"{self._words(target)} does not exist")
@@ -184,7 +185,7 @@ class Tree:
     # Primitives for all changes
 
     def _put(self, entry: Entry) -> None:
-        """Insert an entry, replacing any with the same ident."""
+        """Insert an entry, replacing any with the same id."""
         self._take(entry.ident)
         bucket = bucket_of(entry.ident)
         self.buckets[bucket][entry.ident] = entry
@@ -200,7 +201,7 @@ class Tree:
             self._children.setdefault(entry.parent, {})[entry.name] = entry.ident
 
     def _take(self, ident: int) -> None:
-        """Remove the entry with this ident, if there is one."""
+        """Remove the entry whose permanent id is `ident`, if there is one."""
         bucket = bucket_of(ident)
         before = self.buckets[bucket].pop(ident, None)
         self._touched.setdefault(ident, before)
@@ -221,13 +222,14 @@ class Tree:
                 del self._children[before.parent]
 
     def settle(self) -> dict[int, Entry | None]:
-        """Finish the current change. Return the new and changed entries by ident, with None for removed ones."""
+        """Finish the current change. Return the new and changed entries by id, with None for removed ones."""
         changed = {ident: self.get(ident) for ident, before in self._touched.items() if self.get(ident) is not before}
         self._touched.clear()
         return changed
 
     def previous(self) -> tuple[tuple[int, Entry | None], ...]:
-        """Return the state at the last `settle` of each entry changed since, by ident; None for a new entry."""
+        """Return the id and former state of each entry that the current change has modified; the state is None for a
+        new entry."""
         found = []
         for ident, before in self._touched.items():
             now = self.get(ident)
@@ -236,7 +238,8 @@ class Tree:
         return tuple(found)
 
     def replaced(self) -> tuple[tuple[str, Entry], ...]:
-        """Return the former path and state of removed entries and overwritten or moved files, since `settle`."""
+        """Return the former path and state of the entries that the current change has removed, and of files it
+        overwrote or moved."""
         found = []
         for ident, before in self._touched.items():
             if before is None:
@@ -258,7 +261,7 @@ class Tree:
         return "/" + "/".join(reversed(names))
 
     def undo(self) -> None:
-        """Roll back to the state at the last `settle`."""
+        """Roll back the current change: everything done to the tree since the last call of `settle`."""
         before, self._touched = self._touched, {}
         for ident in before:
             self._take(ident)
@@ -274,7 +277,7 @@ class Tree:
         self._frozen = {}
 
     def thaw(self) -> None:
-        """Drop the snapshot."""
+        """Drop the copy-on-write snapshot that `freeze` took for a state transfer."""
         self._frozen = None
 
     def frozen(self, bucket: int) -> list[Entry]:
@@ -429,7 +432,8 @@ class Tree:
         return found
 
     def _look_below(self, entry: Entry) -> Iterator[Entry]:
-        """Yield entries like `below`, charging them to the current change's `may_look_at` budget."""
+        """Yield an entry and its descendants. Raise FileError if the current change exceeds its entry budget,
+        `may_look_at`."""
         for found in self.below(entry, self.may_look_at):
             self.may_look_at -= 1
             yield found
@@ -459,7 +463,10 @@ class Tree:
         mtime_ns: int | None = None,
         in_private: bool = False,
     ) -> Entry:
-        """Set the given attributes. Permissions of /private are fixed, as are those below it without `in_private`."""
+        """Set an entry's mode, owner, group or modification time, and return the changed entry.
+
+        The permissions of /private cannot be changed, and those of entries below it only with `in_private`.
+        """
         found = self.at(target)
         if self._is_private(self.names_of(found)) and not (in_private and found.parent != ROOT):
             wanted = Rights(
