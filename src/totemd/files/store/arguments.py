@@ -21,7 +21,7 @@ from totemd.ipc.native.arguments import (
 )
 
 TIMEOUT_S: Final = 10.0
-"""The default timeout of a change."""
+"""The default timeout of a request that changes files, in seconds."""
 
 TIMEOUT_MAX_S: Final = 3600.0
 WAIT_MAX_S: Final = 1e9
@@ -106,7 +106,10 @@ STEP_ARGUMENTS: Final[Mapping[str, tuple[Argument, ...]]] = {
 
 
 def step_from(given: object, number: int) -> Step:
-    """Convert a client's map to a step, or raise BadRequest. `number` is the step's position, for error messages."""
+    """Convert one step of a client's change request from a map to a `Step`. Raise BadRequest if it is invalid.
+
+    `number` is the step's position in the request, for error messages.
+    """
     if not isinstance(given, dict):
         raise BadRequest(f"step {number} is {shown(given)}; it must be a map")
     named = dict(given)

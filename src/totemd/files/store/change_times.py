@@ -10,7 +10,10 @@ class ChangeTimes:
     __slots__ = ("_by_ident", "_unrecorded_ns")
 
     def __init__(self, by_ident: dict[int, int], unrecorded_ns: int) -> None:
-        """`unrecorded_ns` stands in for entries that were last changed by a release that recorded no times."""
+        """Start with the ctimes in `by_ident`, keyed by entry id.
+
+        `unrecorded_ns` is the ctime reported for entries that were last changed by a release that recorded no ctimes.
+        """
         self._by_ident = by_ident
         self._unrecorded_ns = unrecorded_ns
 
@@ -19,7 +22,7 @@ class ChangeTimes:
         return self._by_ident.get(entry.ident, self._unrecorded_ns)
 
     def advance(self, changes: Stored, time_ns: int, unwritten: dict[int, int]) -> None:
-        """Record changes that were made at `time_ns`, and add the new times to `unwritten`.
+        """Update the ctimes of the entries changed at `time_ns`, and also put them in `unwritten`, to be saved to disk.
 
         Every change of an entry increases its ctime, even if the clock of the writing node is behind.
         """

@@ -56,13 +56,17 @@ class GroupMessage:
 
 @record
 class Countdowns:
-    """A message of the group `totemd.locks`."""
+    """A message of the process group `totemd.locks`, in which another node shares the remaining lease times of
+    locks."""
 
     data: bytes
 
 
 def _decode_event(name: str, value: object) -> object:
-    """Decode an event. Messages bypass the client library's uncompiled records, because each change causes three."""
+    """Decode an event from the daemon.
+
+    Group messages bypass the client library's slower, uncompiled record classes, because each file change causes three.
+    """
     if name in ("deliver", "whisper") and isinstance(value, dict):
         nodeid, pid, data = value.get("nodeid"), value.get("pid"), value.get("data")
         if isinstance(nodeid, int) and isinstance(pid, int) and isinstance(data, bytes):
@@ -94,13 +98,17 @@ class Daemon:
         self._asked: dict[int, Callable[[Reply | None], None]] = {}
         """The callback of each pending request, by id. It is called with None if no reply will come."""
         self._ready = trio.Event()
-        """Set at the daemon's next "ready" message."""
+        """An event that is set when the daemon next signals that it is ready for the requests that it has rejected as
+        busy."""
         self._changed = trio.Event()
         """Set when the daemon's hello arrives or the connection ends."""
         self._unsent: deque[memoryview] = deque()
         """Data that the socket has not accepted yet."""
         self._held: list[bytes] = []
-        """Posts held back to go with the next one. A daemon woken for each would preempt the store on its CPU."""
+        """Outgoing group messages that are buffered, to be written to the socket together with the next one.
+
+        A daemon that was woken for each message would preempt the store on its CPU.
+        """
         self._held_bytes = 0
         self._heads = {0: _head()}
         """Cached request prefixes: key 0 for multicasts, a node id for unicasts."""
@@ -202,10 +210,10 @@ class Daemon:
     # Sending
 
     def post(self, data: bytes, only: int = 0, *, more: bool = False) -> bool:
-        """Multicast to the group. Return False if the message was not accepted; `room` is then called later.
+        """Multicast `data` to the process group. Return False if the socket is full or closed.
 
-        With `only`, send an unreliable, unordered unicast to the members on that node instead. `more` says that another
-        message follows immediately.
+        The callback `room` is called once a full socket has drained. If `only` is a node id, send an unreliable,
+        unordered unicast to the members on that node instead. `more` says that another message follows immediately.
         """
         if self._unsent or self.failure is not None:
             return False
@@ -293,7 +301,7 @@ class Daemon:
             self._changed.set()
 
     def end(self, failure: TotemdClientError) -> None:
-        """Treat the connection as lost."""
+        """Mark the daemon connection as lost because of `failure`, and fail all pending requests."""
         if self.failure is None:
             self.failure = failure
             self._readiness.unregister(self._socket.fileno())

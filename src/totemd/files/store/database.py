@@ -27,13 +27,13 @@ from totemd.record import record
 
 FORMAT: Final = 3
 FORMAT_BEFORE: Final = 2
-"""The previous format. It differs only in how the state's digest is computed."""
+"""The previous database format, which is still accepted. It differs only in how the state's digest is computed."""
 
 _DAMAGE: Final = sqlite3.Error, ValueError, TypeError, OverflowError
 """The exceptions that a corrupt database can cause."""
 
 OLD_S: Final = 14 * 86400
-"""Maximum age of older versions."""
+"""How long older versions of files are kept, in seconds."""
 
 OLD_BYTES_MAX: Final = 512 * 1024 * 1024
 """Size limit for older versions: their contents plus OLD_COST_BYTES each."""
@@ -45,15 +45,18 @@ All replicas grow at the same rate, so small disks would otherwise fill up toget
 """
 
 HISTORY_RECORD_BYTES: Final = 512
-"""The undo log has one record for this many bytes of the older versions' space. A record takes about 100."""
+"""Sizes the undo log: it may have one record for every this many bytes of the space allowed for older file versions.
+
+A record itself takes about 100 bytes.
+"""
 
 _OLD_BYTES: Final = f"SELECT coalesce(sum(bytes + {OLD_COST_BYTES}), 0) FROM old"
 
 _PAGE_BYTES: Final = 16 * 1024
-"""With the default page size of 4 KiB, writing a large content takes twice as long."""
+"""The SQLite page size. With the default of 4 KiB, writing a large file takes twice as long."""
 
 _CACHE_KIB: Final = 12 * 1024
-"""Large enough for the index of entries by content, which is written in random order."""
+"""The SQLite cache size: large enough for the index of entries by content, which is written in random order."""
 
 _TABLES: Final = f"""
 BEGIN;
@@ -102,7 +105,7 @@ class OldVersion:
 
 @record
 class Loaded:
-    """The state that the store's previous incarnation left on disk."""
+    """The state loaded from the database at startup, with the replica id, file system id, promised epoch and ctimes."""
 
     state: State
     copy: bytes
@@ -228,7 +231,8 @@ class Database:
             raise OSError(f"{self.path}: {error}") from error
 
     def write(self, new: Unwritten, now_ns: int) -> None:
-        """Write `new` atomically. Raise OSError, and change nothing, if the disk fails."""
+        """Write the batch of changes `new` to the database atomically. Raise OSError, and change nothing, if the disk
+        fails."""
         with self._transaction():
             if new.promise is not None:
                 self._set_fact("promised", str(new.promise.epoch).encode())
@@ -316,7 +320,8 @@ class Database:
         )
 
     def entries(self, idents: Sequence[int]) -> tuple[int, dict[int, Entry]]:
-        """Return the version on disk, and those of the given entries that exist and are readable.
+        """Read entries by id. Return the database's state version, and those of the entries that exist and are
+        readable.
 
         Raise OSError if the database is corrupt.
         """
@@ -340,12 +345,14 @@ class Database:
             self._write_changes(again)
 
     def history(self, time_ns: int, after: int, limit: int, now_ns: int) -> Page:
-        """Call `History.since` in a transaction. Raise OSError if the disk fails."""
+        """Return one page of the undo log: the former state of entries changed after `time_ns`. Raise OSError if the
+        disk fails."""
         with self._transaction():
             return self._history.since(time_ns, after, limit, now_ns)
 
     def history_contents(self, records: Sequence[tuple[int, int]], bytes_max: int) -> list[bytes | None]:
-        """Call `History.contents` in a transaction. Raise OSError if the disk fails."""
+        """Return the file contents for undo log records, as many as fit in `bytes_max`. Raise OSError if the disk
+        fails."""
         with self._transaction():
             return self._history.contents(records, bytes_max)
 

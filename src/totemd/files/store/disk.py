@@ -32,7 +32,7 @@ BEGINS_NICER: Final = 10
 """The nice increment of the thread that loads the database at startup."""
 
 REPLACED_BYTES: Final = 16 * 1024 * 1024
-"""The amount of replaced content that triggers a database write. It is held in memory only for that write."""
+"""The amount of overwritten file content, buffered in memory for the history, that triggers a database write."""
 
 
 class Disk:
@@ -53,13 +53,14 @@ class Disk:
         self._version = self._settled = self.loaded.state.version
         """The latest version on disk, and the latest version in the database."""
         self._behind = Unwritten()
-        """The changes that the database lacks."""
+        """The changes that are in the journal but have not been written to the database yet."""
         self._digest = b""
-        """The digest of the state at `_version`."""
+        """The digest of the replicated state at the latest version on disk."""
         self._present: Unwritten | None = None
         """The batch that is being written."""
         self._announced = 0
-        """The number of announced operations in that batch for which `put` has yet to be called."""
+        """The number of operations whose journal write `announce` has started, but whose effects `put` has yet to
+        receive."""
         self._next = Unwritten()
         """The batch to write next."""
         self._written: Callable[[Unwritten], None] = lambda _: None
@@ -69,14 +70,15 @@ class Disk:
         self._turn = trio.Lock()
         """Serializes access to the database."""
         self.lost_up_to = 0
-        """If the journal has a gap, a version that this disk once had; else 0."""
+        """A version that this replica once had on disk, if a gap in the journal shows that writes were lost; otherwise
+        0."""
         self._do_again(self.loaded)
 
     def _do_again(self, loaded: Loaded) -> None:
-        """Replay the operations that the database lacks, up to the first gap in the journal.
+        """Replay at startup the journaled operations that the database lacks, up to the first gap in the journal.
 
         A crash can only tear the last batch. An intact batch that does not follow from the state therefore shows that
-        acknowledged writes are lost. It is found again at each start, until the replica has caught up.
+        acknowledged writes are lost. Such a gap is found again at each start, until the replica has caught up.
         """
         state, missed = loaded.state, Unwritten()
         try:
@@ -128,7 +130,7 @@ class Disk:
             self._present, self._announced = Unwritten(), len(causes)
 
     def put(self, effect: Store | Promise) -> None:
-        """Queue an effect for writing. The write starts with `begin`."""
+        """Queue a state change or an epoch promise for writing to disk. The write starts with `begin`."""
         if not self._announced:
             self._next.add(effect, time.time_ns(), self.loaded.ctimes)
             return
@@ -148,7 +150,11 @@ class Disk:
                 self._refused.set()
 
     async def ask(self, question: Callable[..., T], *arguments: object) -> T:
-        """Bring the database up to date, then run one of its methods in a thread. Raise OSError if the disk fails."""
+        """Call the `Database` method `question` in a thread and return its result, after flushing pending changes to
+        the database.
+
+        Raise OSError if the disk fails.
+        """
         async with self._turn:
             await self._settle()
             return await trio.to_thread.run_sync(question, self._database, *arguments)
@@ -173,7 +179,7 @@ class Disk:
             readiness.unregister(self._helper.bell)
 
     def _append(self, causes: Sequence[Cause]) -> bool:
-        """Start to append operations that follow the version on disk to the journal. Return False if it is full."""
+        """Start appending a batch of operations to the journal. Return False if the journal is full."""
         data = Batch(self._version, time.time_ns(), self._digest, tuple(causes)).encode()
         if not self._journal.has_room(len(data[0]) + len(data[1]), self._settled):
             return False
@@ -227,7 +233,8 @@ class Disk:
             log("notice", "the disk is writable again")
 
     async def _settle(self) -> None:
-        """Bring the database up to date, or raise OSError and leave it unchanged. The caller holds `_turn`."""
+        """Write the journaled changes to the database, or raise OSError and leave it unchanged. The caller holds the
+        lock `_turn`."""
         behind, self._behind = self._behind, Unwritten()
         if not behind:
             return

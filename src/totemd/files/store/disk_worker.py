@@ -13,15 +13,24 @@ from totemd.host.portability import RUSAGE_THREAD, Wakeup
 Job: TypeAlias = Callable[[], int]
 
 SLEEPS_MAX: Final = 8
-"""Switch to the thread after this many consecutive submissions have blocked, as they do on some file systems."""
+"""The number of consecutive blocking io_submit(2) calls after which writes go to the worker thread instead.
+
+Submissions do block on some file systems.
+"""
 
 AGAIN_AFTER: Final = 16
 AGAIN_AFTER_MAX: Final = 1 << 16
-"""Writes before asynchronous IO is retried; the interval doubles. Under load, a fast disk can seem to block too."""
+"""Initial and maximum number of writes done in the worker thread before asynchronous IO is tried again.
+
+The number doubles after each failed attempt. Retrying matters because under load even a fast disk can seem to block.
+"""
 
 
 class Helper:
-    """Runs one job at a time. The descriptor `bell` becomes readable on completion; the caller must then call `end`."""
+    """The disk worker, which runs one write at a time in the background.
+
+    The descriptor `bell` becomes readable on completion; the caller must then call `end`.
+    """
 
     def __init__(self) -> None:
         self._wakeup = Wakeup()
@@ -33,7 +42,7 @@ class Helper:
         self._is_kernels = False
         """Whether the current job is run by the kernel rather than the thread."""
         self._sleeps = 0
-        """The number of consecutive submissions that have blocked."""
+        """The number of consecutive io_submit(2) calls that have blocked."""
         self._passed_over = 0
         self._again_after = AGAIN_AFTER
         """The number of writes that have bypassed asynchronous IO, and the number after which it is retried."""

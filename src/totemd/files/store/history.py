@@ -18,19 +18,19 @@ from totemd.files.store.unwritten import Unwritten
 from totemd.record import record
 
 AWAY: Final = "away"
-"""The replica missed the changes, and has recorded only their net effect."""
+"""A reason for a gap in the undo log: the replica missed the changes, and has recorded only their net effect."""
 
 UNRECORDED: Final = "unrecorded"
-"""An earlier release ran, which kept only replaced contents."""
+"""A reason for a gap in the undo log: an earlier release was running, which kept only replaced contents."""
 
 PRUNED: Final = "pruned"
-"""The records were dropped for their age, or for lack of space."""
+"""A reason for a gap in the undo log: the records were dropped for their age, or for lack of space."""
 
 CLOCK: Final = "clock"
-"""The clock was set back, so the time that was asked for is ambiguous."""
+"""A reason for a gap in the undo log: the clock was set back, so the requested time is ambiguous."""
 
 GAPS_MAX: Final = 100
-"""Maximum number of gaps in one page. A single gap is enough to make a restore inexact."""
+"""Maximum number of undo log gaps reported in one reply. A single gap is enough to make a restore inexact."""
 
 _TABLES: Final = (
     """CREATE TABLE IF NOT EXISTS history (
@@ -48,7 +48,8 @@ _FIELDS: Final = attrgetter("ident", "parent", "name", "kind", "version", "mtime
 
 @record
 class Gap:
-    """A period whose changes are not recorded one by one. `version` is the state's at its end."""
+    """A period for which the undo log lacks the individual changes. `version` is the file system's version at its
+    end."""
 
     reason: str
     since_ns: int
@@ -58,7 +59,7 @@ class Gap:
 
 @record
 class PastEntry:
-    """An entry as it was until the change `until_version`.
+    """An undo log record: an entry as it was before the change with the version `until_version`.
 
     If the entry still has this content, `same_as` is its current version, otherwise 0.
     """
@@ -79,9 +80,10 @@ class PastEntry:
 
 @record
 class Page:
-    """One page of the log since a given time.
+    """One page of the undo log's records since a requested time.
 
-    `version` had been applied by that time. `after` is the cursor for the next page, or 0 at the end.
+    `version` is a file system version that had been applied by that time. `after` is the cursor for the next page, or 0
+    at the end.
     """
 
     entries: list[PastEntry]
@@ -104,7 +106,7 @@ class History:
             self._number("SELECT max(version) FROM entries") > (recorded or 0)
         )
         self.is_prepared = self._exists and not self._missed_changes
-        """Whether a transaction with `prepare` has been committed, or none is needed."""
+        """Whether the undo log's tables are ready for use: `prepare` has been committed, or was not needed."""
         self._unrecorded_ns = (self._fact("unrecorded_ns") or 0) if self.is_prepared else now_ns
         if not self._exists and not self._missed_changes:
             self._unrecorded_ns = 0
@@ -138,7 +140,7 @@ class History:
         self._set_fact("unrecorded_ns", self._unrecorded_ns)
 
     def _add_gap(self, reason: str, until_ns: int, version: int) -> None:
-        """Add a gap that starts at the last record."""
+        """Record a gap (a period without individual records) from the end of the undo log until `until_ns`."""
         since_ns = max(
             self._number("SELECT until_ns FROM history ORDER BY number DESC LIMIT 1"),
             self._number("SELECT until_ns FROM history_gaps ORDER BY version DESC LIMIT 1"),
@@ -146,7 +148,8 @@ class History:
         self._connection.execute("INSERT INTO history_gaps VALUES (?, ?, ?, ?)", (reason, since_ns, until_ns, version))
 
     def write(self, new: Unwritten, version: int, digest_of: Callable[[bytes], bytes]) -> None:
-        """Append the changes that lead to `version`."""
+        """Append the changes in the batch `new` to the undo log, and save their ctimes. `version` is the resulting
+        version."""
         run_all = self._connection.executemany
         if new.dropped is not None:
             self._add_gap(PRUNED, *new.dropped)
@@ -184,7 +187,7 @@ class History:
         self._drop(kept - 1 if kept else self._number("SELECT max(number) FROM history"))
 
     def _drop(self, number: int) -> None:
-        """Replace the records up to `number`, and the gaps among them, by one gap."""
+        """Delete the undo log records up to `number`, and mark the whole period that they covered as one gap."""
         run = self._connection.execute
         last = run("SELECT until_ns, until_version FROM history WHERE number = ?", (number,)).fetchone()
         if last is not None:

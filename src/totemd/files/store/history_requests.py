@@ -71,11 +71,11 @@ class HistoryRequests(Handler):
         }
 
     async def history_get(self, given: Arguments, ident: int) -> Answer:
-        """Return the contents of records from `history`, in order, as many as fit in the reply."""
+        """Return the file contents for the given undo log records, in order, as many as fit in the reply."""
         return {"contents": await self._ask(Database.history_contents, given["records"], PART_BYTES)}
 
     async def _wait_for_database(self, timeout_s: float) -> None:
-        """Wait until the log covers every change that a client can have seen on this node."""
+        """Wait until the database's undo log includes every change that a client can have seen on this node."""
         version = self._store.state.version
         deadline = trio.current_time() + timeout_s
         while (await self._ask(Database.entries, ()))[0] < version:

@@ -58,7 +58,7 @@ USER_SUBSCRIPTIONS_MAX: Final = 200
 """Maximum number of subscriptions for all clients of one non-root user."""
 
 CHANGE: Final = "files_change"
-"""The most expensive request, which has a fast path."""
+"""The name of the request that changes files. It is the most expensive request, and has a fast path."""
 
 
 class Interface(LockRequests, HistoryRequests):
@@ -74,10 +74,10 @@ class Interface(LockRequests, HistoryRequests):
         later: Later,
         share: AbstractAsyncContextManager[object],
     ) -> None:
-        """Set up a client's session.
+        """Set up the request handler for one client connection.
 
-        `session` is the client's number within this store incarnation. `later` starts tasks that outlive the client.
-        `share` is held during each replicated operation.
+        `session` is the client's number, unique until the store restarts. `later` starts tasks that outlive the
+        connection. `share` is held during each replicated operation, to limit how many are in flight.
         """
         super().__init__(store, caller, session, later, share)
         self._outbox = outbox
@@ -94,7 +94,11 @@ class Interface(LockRequests, HistoryRequests):
         self._watched.clear()
 
     def answer(self, request: "Request", given: Mapping[Any, object], ident: int) -> Answer | Awaitable[Answer]:
-        """Return the reply, or an awaitable if the request `waits`. Raise FileError or BadRequest to reject it."""
+        """Check and handle a client's request. Return the reply, or an awaitable of it for a request type that may
+        wait.
+
+        Raise FileError or BadRequest to reject the request.
+        """
         arguments = check_arguments(request.name, request.arguments, given)
         if request.for_root and not self._caller.is_root:
             raise FileError("access", f"{request.name}: only root may do this")
@@ -156,9 +160,10 @@ class Interface(LockRequests, HistoryRequests):
         return found
 
     def stat(self, given: Arguments, ident: int) -> Answer:
-        """Return an entry without its content.
+        """Return an entry's metadata, without its content.
 
-        While writes are possible, add the file size limit and the free space, which saves a writer one request.
+        While writes are possible, the reply includes the file size limit and the free space, which saves a writer one
+        request.
         """
         entry, replica = self._found(given), self._store.replica
         found = self._entry_map(entry, self._path(entry))
@@ -237,7 +242,7 @@ class Interface(LockRequests, HistoryRequests):
     def copy(self, given: Arguments, ident: int) -> Answer:
         """Return one page of a consistent snapshot of the tree.
 
-        The first pass returns all entries, each with its parent's ident. An optional second pass, with `contents`,
+        The first pass returns all entries, each with its parent's entry id. An optional second pass, with `contents`,
         returns the file contents from the same snapshot. `begin` requests the first page of a pass.
         """
         contents = given["contents"]
@@ -266,14 +271,17 @@ class Interface(LockRequests, HistoryRequests):
     # Changing
 
     async def change(self, given: Arguments, ident: int) -> Answer:
-        """Apply steps atomically."""
+        """Apply the steps of a client's change atomically on all replicas, and return the new version and the change's
+        id."""
         number, outcome = await self._do(self._wanted(given), given["timeout_s"])
         return self._changed(number, outcome)
 
     def change_at_once(self, given: Mapping[Any, object], answer: Callable[[Answer | FileError], None]) -> bool:
-        """Start a change on the fast path, which needs no task and takes half the time. Most changes qualify.
+        """Start a client's change on the fast path, which needs no trio task and takes half the time. Most changes
+        qualify.
 
-        Return False, having done nothing, if anything is unusual. The caller then uses `change`, which reports errors.
+        Return False, having done nothing, if the client is unprivileged or the request cannot be submitted. The caller
+        then uses `change`, which reports errors.
         """
         if not self._caller.is_root:
             return False
@@ -415,7 +423,7 @@ class Interface(LockRequests, HistoryRequests):
         return {}
 
     async def go_on(self, given: Arguments, ident: int) -> Answer:
-        """Continue with only the replicas that are present, because the others are lost."""
+        """Resume writes with only the replicas that are present, because the operator has declared the others lost."""
         if self._store.replica is not None:
             self._store.replica.go_on(trio.current_time())
         return await self.barrier(given, ident)

@@ -25,19 +25,22 @@ from totemd.packed import packed_up_to_bytes
 from totemd.record import record
 
 BLOCK_BYTES: Final = 4096
-"""Batches are block-aligned, so a write never rewrites live data and can bypass the page cache."""
+"""The alignment of batches in the journal. An aligned write never rewrites live data and can bypass the page cache."""
 
 PART_BYTES: Final = 16 * 1024 * 1024
 """The size of each journal file."""
 
 GROWS_BYTES: Final = 1024 * 1024
-"""The step by which a file grows to its full size. A write that extends a file is several times slower."""
+"""The step by which a journal file grows to its full size. A write that extends a file is several times slower."""
 
 SHORT_BYTES: Final = 64 * 1024
-"""Longer batches extend a file only as far as they need, so that little padding is written."""
+"""The largest batch for which a journal file grows by a whole step of GROWS_BYTES.
+
+Larger batches extend the file only as far as they need, so that little padding is written.
+"""
 
 ROOMY_BYTES: Final = 1 << 30
-"""The free disk space from which the files are preallocated to their full size."""
+"""The minimum free disk space at which the journal files are preallocated to their full size."""
 
 _USUAL_BYTES: Final = 2 * 1024 * 1024
 """The size of the reusable write buffer: one huge page on most hosts.
@@ -84,14 +87,15 @@ class Journal:
     """Writes one batch at a time. Failures raise OSError, and the failed batch may still have reached the disk."""
 
     def __init__(self, beside: Path, copy: bytes, helper: Helper) -> None:
-        """Open the journal of the database at `beside`, whose id is `copy`. The journal needs `helper` to itself."""
+        """Open the journal next to the database file `beside`, whose id is `copy`. The disk worker `helper` must not be
+        shared."""
         self._copy = copy
         self._helper = helper
         self._paths = [Path(f"{beside}-operations{number}") for number in (1, 2)]
         self._files = [_opened(path) for path in self._paths]
         self._sizes = [os.fstat(file).st_size for file in self._files]
         self._begins = [-1, -1]
-        """The version that precedes the last batch in each file."""
+        """For each of the two journal files, the version to which its last batch applies; -1 if it has no batch."""
         self._present = 0
         self._place = 0
         self._memory = _in_one_piece(_USUAL_BYTES)
@@ -100,9 +104,9 @@ class Journal:
         """The write in progress: the preceding version, the size written, and the offset of the next batch."""
 
     def batches(self) -> list[Batch]:
-        """Return all intact batches in order, including those after a corrupt one.
+        """Read all intact batches from the journal in version order, including those after a corrupt one.
 
-        The database may already contain the first of them. New batches are written after the last.
+        The database may already contain the earliest batches. Later writes are appended after the newest one.
         """
         found = []
         for number, path in enumerate(self._paths):
@@ -142,21 +146,26 @@ class Journal:
                 self._sizes[number] = os.fstat(file).st_size
 
     def needs(self, settled: int) -> bool:
-        """Return whether the inactive file holds operations that a database at version `settled` lacks.
+        """Return whether the inactive journal file holds operations that the database, at version `settled`, still
+        lacks.
 
         The file cannot be reused until the database has them.
         """
         return self._begins[1 - self._present] >= settled
 
     def has_room(self, size: int, settled: int) -> bool:
-        """Return whether `size` bytes can be appended. Batches that a database at `settled` has may be overwritten."""
+        """Return whether `size` bytes can be appended to the journal, switching to the other journal file if necessary.
+
+        That file may be overwritten only if the database, at version `settled`, has all its batches.
+        """
         size = _whole(_HEAD.size + size, BLOCK_BYTES)
         if self._place + size > PART_BYTES and not self.needs(settled):
             self._present, self._place = 1 - self._present, 0
         return self._place + size <= PART_BYTES
 
     def begin(self, data: tuple[bytes, bytes], before: int) -> None:
-        """Start writing an encoded batch that follows the version `before`. Call `end` when the helper has finished."""
+        """Start appending an encoded batch, which applies to version `before`. Call `end` when the disk worker has
+        finished."""
         place, known = self._place, self._sizes[self._present]
         length = len(data[0]) + len(data[1])
         end = place + _whole(_HEAD.size + length, BLOCK_BYTES)

@@ -37,7 +37,7 @@ class LockRequests(Handler):
     ) -> None:
         super().__init__(store, caller, session, later, share)
         self._given_up: dict[trio.Event, str] = {}
-        """Locks that the client has stopped waiting for, until that withdrawal is committed."""
+        """The locks that the client has stopped waiting for, but from whose wait queues it has not been removed yet."""
 
     def _lock_name(self, given: Arguments) -> str:
         """Return the requested lock's name. Raise FileError if it belongs to another user or to root."""
@@ -64,7 +64,7 @@ class LockRequests(Handler):
         # If the session already holds the lock, it keeps it whatever becomes of this request.
         has_it = self._is_own(name)
         may_be_left = False
-        """Whether the session may hold the lock, or be queued for it, without the client knowing."""
+        """Whether the client may hold the lock, or be queued for it, without knowing that."""
         try:
             while True:
                 wanted = Acquire(name, self._session, given["lease_ms"], waits=trio.current_time() < deadline)
@@ -95,9 +95,9 @@ class LockRequests(Handler):
         return await self._hold(Renew(name, token), LEASE_MS[1] if lock is None else lock.lease_ms, timeout_s)
 
     async def _hold(self, operation: Acquire | Renew, lease_ms: int, timeout_s: float) -> int:
-        """Acquire or renew a lock for one lease from now, and return its token; 0 if the client has to wait.
+        """Acquire or renew a lock for one lease from now, and return its fencing token; 0 if the client has to wait.
 
-        A renewal is not replicated if this store can extend the lock by itself.
+        A renewal is not replicated if this node can extend the lock by itself.
         """
         presence = self._store.presence
         if presence is None:
@@ -138,7 +138,8 @@ class LockRequests(Handler):
         return token
 
     async def _is_kept(self, name: str, token: int) -> bool:
-        """Confirm by a renewal that this session holds the lock. The local grant may not have been committed."""
+        """Return whether the client really holds a lock, by renewing it. A grant seen locally may not have been
+        committed."""
         try:
             await self._renew(name, token, TIMEOUT_S)
         except FileError as error:
@@ -148,7 +149,10 @@ class LockRequests(Handler):
         return True
 
     async def _give_up(self, name: str, patience_s: float) -> None:
-        """Withdraw from a lock's wait queue. Retries outlast the client's connection and any loss of quorum."""
+        """Remove the client from a lock's wait queue, waiting at most `patience_s` for that to be committed.
+
+        Retries continue in the background, even after the client disconnects or quorum is lost.
+        """
         is_done = trio.Event()
         self._given_up[is_done] = name
 
@@ -170,7 +174,10 @@ class LockRequests(Handler):
             await is_done.wait()
 
     async def _settled(self, name: str) -> None:
-        """Wait until earlier attempts on this lock are withdrawn. A pending withdrawal would release the new grant."""
+        """Wait until the client's abandoned requests for this lock have been withdrawn from the wait queue.
+
+        A withdrawal that is still pending would release the lock right after a new request is granted.
+        """
         with trio.move_on_after(TIMEOUT_S) as patience:
             while before := [is_done for is_done, other in self._given_up.items() if other == name]:
                 await before[0].wait()
@@ -179,7 +186,7 @@ class LockRequests(Handler):
 
     @property
     def _own(self) -> Session:
-        """This client's session, as it appears in the lock table."""
+        """This client's identity, as it appears in the lock table."""
         assert self._store.replica is not None
         return Session(self._store.replica.identity.life, self._session)
 
@@ -188,7 +195,8 @@ class LockRequests(Handler):
         return lock is not None and self._store.replica is not None and lock.holder == self._own
 
     async def _granted(self, name: str) -> int:
-        """Wait until this session holds the lock, and return the token. Return 0 if the session is no longer queued."""
+        """Wait until this client holds the lock, and return the fencing token. Return 0 if the client is no longer
+        queued."""
         changed = trio.Event()
 
         def follow(changes: Stored) -> None:

@@ -1,7 +1,7 @@
-"""Keeps a replica's high-water marks in a small file beside its database.
+"""Saves the newest version that each replica is known to have had on disk (its high-water mark), to detect rollbacks.
 
-The file is only evidence. If it is lost, outdated or corrupt, the only effect is that a rolled-back disk may go
-unnoticed.
+The marks are kept in a small file beside the database. If the file is lost, outdated or corrupt, the only effect is
+that a rolled-back disk may go unnoticed.
 """
 
 from collections.abc import Callable
@@ -26,7 +26,8 @@ def _with_checksum(body: bytes) -> bytes:
 
 
 class MarksFile:
-    """The marks file: pairs of a replica id and a version, followed by their CRC-32."""
+    """The file of high-water marks: each replica's id with the newest version it is known to have had, then a
+    CRC-32."""
 
     def __init__(self, database: Path) -> None:
         self._path = Path(f"{database}-marks")
@@ -38,7 +39,8 @@ class MarksFile:
                 self.saved = tuple(_MARK.iter_unpack(body))
 
     def save(self, marks: MarkItems) -> None:
-        """Replace the file. A failed write is retried at the next call."""
+        """Replace the file with these (replica id, version) pairs if they have changed. After an error, the next call
+        retries."""
         if marks == self.saved:
             return
         new = self._path.with_name(f"{self._path.name}.new")
@@ -49,7 +51,8 @@ class MarksFile:
             self.saved = marks
 
     async def keep_saved(self, current: Callable[[], MarkItems]) -> None:
-        """Save the marks whenever they have changed, and once more when cancelled."""
+        """Periodically save the replicas' high-water marks from `current` if they have changed, and once more when
+        cancelled."""
         try:
             while True:
                 await trio.sleep(SAVE_EVERY_S)

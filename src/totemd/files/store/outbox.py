@@ -27,12 +27,13 @@ EVENT: Final = "file"
 
 
 class Subscription:
-    """The queued events of one subscription, which the client made with the request `ident`."""
+    """The queued events of one subscription. `ident` is the id of the client's request that created it."""
 
     __slots__ = ("_bytes", "_events", "ident", "is_lost", "start_anew")
 
     def __init__(self, ident: int, start_anew: Callable[[], Mapping[str, object]]) -> None:
-        """`start_anew` returns the event that replaces dropped events."""
+        """Create an empty event queue. `start_anew` builds the event that tells the client to reread everything after
+        an overflow."""
         self.ident = ident
         self.start_anew = start_anew
         self.is_lost = False
@@ -130,7 +131,7 @@ class Outbox:
         return self._answers_bytes <= ANSWERS_BYTES_MAX
 
     async def room(self) -> None:
-        """Wait until `has_room` is true."""
+        """Wait until the client's queued replies are within their size limit."""
         while not self.has_room:
             self._less = trio.Event()
             await self._less.wait()

@@ -1,5 +1,9 @@
-"""Asks the daemon to confirm this store's presence (docs/locks.md), over a connection of its own: while the ring is
-stalled, requests on the main connection wait behind its multicasts."""
+"""Polls the daemon to confirm that the cluster still counts this process as present, so that it may extend locks
+locally.
+
+The rules are in docs/locks.md. The polls use a connection of their own: while the ring is stalled, requests on the main
+connection wait behind its multicasts.
+"""
 
 from math import inf
 
@@ -13,22 +17,26 @@ from totemd.files.store.readiness import Readiness
 
 
 class Presence:
-    """Polls the daemon for the lifetime of one connection. All clients share one request in flight."""
+    """Polls the daemon for confirmation that this process may still extend locks locally.
+
+    An instance lasts for one daemon connection. All clients share one request in flight.
+    """
 
     def __init__(self, extensions: Extensions) -> None:
         self.extensions = extensions
         self._wanted = trio.Event()
         self._answered = trio.Event()
-        """Set when the next request, which has not been sent yet, is answered."""
+        """An event that is set when the daemon answers the next poll, which has not been sent yet."""
         self._under_way = trio.Event()
 
     async def confirm(self) -> None:
-        """Update `extensions` with the answer to a request that is sent after this call."""
+        """Poll the daemon now, and wait until `extensions` has the answer to a poll that was sent after this call."""
         self._wanted.set()
         await self._answered.wait()
 
     async def run(self, main: Daemon, path: str | None, readiness: Readiness) -> None:
-        """Poll periodically and on demand until cancelled. A failure ends the `main` connection too."""
+        """Poll the daemon periodically and on demand until cancelled. If polling fails, close the `main` connection
+        too."""
         try:
             async with Daemon(path, readiness, lambda event: None, lambda: None) as line:
                 await self._ask(line)

@@ -21,7 +21,7 @@ PART_BYTES: Final = 512 * 1024
 """The size of one page of a long reply. The client requests the pages one by one."""
 
 PART_ENTRIES: Final = 1000
-"""Maximum number of entries in one page. They are processed without yielding."""
+"""Maximum number of entries in one page of a long reply. A page is built without yielding to other tasks."""
 
 Answer: TypeAlias = Mapping[str, object]
 Later: TypeAlias = Callable[[Callable[[], Awaitable[None]]], None]

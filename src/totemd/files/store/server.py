@@ -44,7 +44,7 @@ REQUESTS_MAX: Final = 64
 """Maximum number of unanswered requests per client. Further requests wait."""
 
 LARGE_BYTES: Final = 16 * 1024
-"""An unprivileged client's request above this size is answered before its next is read, to bound memory use."""
+"""The size above which an unprivileged client's request is answered before its next is read, to bound memory use."""
 
 TOGETHER_MAX: Final = 16
 """Maximum number of one client's requests that are answered without yielding."""
@@ -164,20 +164,27 @@ class _Connection:
     def __init__(
         self, program: socket.socket, readiness: Readiness, turn: AbstractAsyncContextManager[object] | None
     ) -> None:
-        """`turn` is held during each read request. It is None for a privileged user."""
+        """Set up a client connection on the socket `program`.
+
+        `turn` is the lock that serializes the read requests of unprivileged users; None for a privileged user.
+        """
         self.outbox = Outbox()
         self._program = program
         self._readiness = readiness
         self._is_trusted = turn is None
         self._turn = turn or nullcontext()
         self._frame_bytes = 0
-        """The size of the last frame."""
+        """The size in bytes of the last frame received from the client."""
         self._interface: Interface | None = None
-        """Set only for a privileged user, whose requests are mostly answered directly from the read callback."""
+        """The request handler for the fast path, which answers directly from the socket's read callback.
+
+        None for an unprivileged client.
+        """
         self._heard = trio.Event()
-        """Set when there is work that needs the connection's task."""
+        """An event that wakes the connection's trio task when the socket's read callback has work for it."""
         self._postponed: Frame | None = None
-        """The request that the read callback has left to the task."""
+        """A request that the socket's read callback could not answer directly, and has left to the connection's trio
+        task."""
         self._fault: Exception | None = None
         self._has_ended = False
         self._writing = trio.Lock()
@@ -186,7 +193,7 @@ class _Connection:
         self._between_frames = True
 
     async def say(self, frame: Frame) -> None:
-        """Write a frame now."""
+        """Write a frame to the client directly, bypassing the output queue."""
         await self._write(encode_frame(frame))
 
     async def _write(self, data: bytes) -> None:
@@ -218,7 +225,8 @@ class _Connection:
         return False
 
     async def _receive(self) -> Frame | None:
-        """Return the next frame that needs the task, or None at the end of the connection."""
+        """Return the client's next frame that was not answered on the fast path, or None at the end of the
+        connection."""
         while True:
             try:
                 frame, self._postponed = self._postponed or self._take(), None
@@ -263,7 +271,10 @@ class _Connection:
         self._heard.set()
 
     def _answer_at_once(self, data: bytes) -> bool:
-        """Answer requests on the fast path. Return False if the rest needs the task, which yields to other clients."""
+        """Append `data` to the input buffer, and answer the complete requests in it on the fast path.
+
+        Return False if requests remain that need the connection's trio task, which yields to other clients.
+        """
         self._decoder.append(data)
         if self._interface is None:
             return not self._decoder.has_frame

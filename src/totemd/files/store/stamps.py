@@ -1,8 +1,8 @@
-"""Change stamps: shared memory that lets the mount validate its cache without a request to the store.
+"""Change counters ("stamps") in shared memory, which let the mount validate its cache without a request to the store.
 
 The store counts the changes that it applies. Word 0 of the file is that count; each other word is the count at the last
-change of any entry whose ident maps to it. The store writes the words before it acknowledges a change, so a cached
-entry whose word has not grown is exactly what the store would return.
+change of any entry whose id maps to it. The store writes the words before it acknowledges a change, so a cached entry
+whose word has not grown is exactly what the store would return.
 """
 
 import mmap
@@ -14,16 +14,18 @@ from typing import Final
 from totemd.errors import MachineError
 
 FILE_NAME: Final = "files.stamps"
-"""The name of the stamp file, in the directory of the store's socket."""
+"""The name of the shared-memory file with the change counters, in the directory of the store's socket."""
 
 SLOTS: Final = 65521
-"""A prime, so that idents at regular distances do not share slots."""
+"""The number of change counters that entry ids map to. It is prime, so that evenly spaced ids do not share a
+counter."""
 
 _BYTES: Final = 8 * (1 + SLOTS)
 
 
 class StampWriter:
-    """The store's side of the stamp file. Each start of the store creates a new file."""
+    """Writes the shared-memory change counters by which the mount validates its cache. Each store start creates a new
+    file."""
 
     def __init__(self, directory: Path) -> None:
         path = directory / FILE_NAME
@@ -38,7 +40,7 @@ class StampWriter:
             raise MachineError(f"cannot create {path}: {error.strerror}") from error
 
     def changed(self, idents: Iterable[int]) -> None:
-        """Record one change, which has touched these entries."""
+        """Increase the total change count, and record it as the last change of the entries with these ids."""
         words = self._words
         count = words[0] + 1
         for ident in idents:
@@ -47,7 +49,10 @@ class StampWriter:
 
 
 class StampReader:
-    """The mount's side of the stamp file. Opening raises OSError or ValueError if there is no valid file."""
+    """Reads the store's shared-memory change counters, by which the mount validates its cache.
+
+    Opening raises OSError or ValueError if there is no valid file.
+    """
 
     def __init__(self, path: Path) -> None:
         with path.open("rb") as file:

@@ -69,7 +69,8 @@ class FileStore:
         self.nodes: dict[int, str] = {}
         """Node names, by node id."""
         self.listed_names: dict[int, str] = {}
-        """The names that the nodelist gives now. A replica's stored name is the one its node had when it was added."""
+        """Node names from the current nodelist, by node id. They override the name stored when a node's replica was
+        added."""
         self.nodeid = 0
         self._clock: Callable[[], float] = trio.current_time
         self._socket = socket
@@ -78,25 +79,32 @@ class FileStore:
         self._marks_file = MarksFile(disk.path)
         self._outbox: deque[Send] = deque()
         self._daemon: Daemon | None = None
-        """None while there is no connection, or this store has not joined the group yet."""
+        """The connection to the daemon; None while there is none, or this store has not joined the process group
+        yet."""
         self._quorum_bell = trio.Event()
         self._wakes_at = inf
         """When the timer task wakes up next."""
         self._clock_bell = trio.Event()
-        """Set to wake the timer task earlier."""
+        """An event that wakes the timer task before its planned time."""
         self._is_busy = False
-        """Whether anything has happened since the timer task last woke up."""
+        """Whether the replica has handled any input since the timer task last woke up."""
         self._waiting: dict[int, Callable[[Outcome], None]] = {}
         """The callback for each pending operation's outcome, by number."""
         self.replica: Replica | None = None
-        """None until the daemon has reported this node's id."""
+        """The replication state machine; None until the daemon has reported this node's id."""
         self.presence: Presence | None = None
-        """None while there is no connection, or if the daemon is too old to confirm this store's presence."""
+        """The poller that asks the daemon whether locks may be extended locally.
+
+        None while there is no connection, or if the daemon is too old to support that.
+        """
 
     # Clients
 
     async def do(self, operation: Operation, timeout_s: float) -> tuple[int, Outcome]:
-        """Commit an operation, and return its number and outcome. Raise FileError if it is rejected or still `open`."""
+        """Commit an operation, and return its number and outcome.
+
+        Raise FileError if it is rejected, or if its outcome is still unknown at the timeout.
+        """
         is_answered, found = trio.Event(), list[Outcome]()
 
         def answer(outcome: Outcome) -> None:
@@ -122,7 +130,7 @@ class FileStore:
         return number
 
     def check(self, number: int, outcome: Outcome) -> None:
-        """Raise FileError unless the operation has succeeded."""
+        """Raise FileError unless `outcome` says that the operation with this number has succeeded."""
         if outcome.code == "open":
             raise NotKnown(outcome.text, self.name_of(number))
         if outcome.code:

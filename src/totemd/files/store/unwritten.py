@@ -9,10 +9,13 @@ from totemd.files.store.change_times import ChangeTimes
 from totemd.record import record
 
 REPLACED_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Memory limit for the history, besides its largest change. If the disk is stuck, the oldest changes are dropped."""
+"""Memory limit for the history that waits to be written to disk, not counting its largest change.
+
+If the disk is stuck, the oldest changes are dropped from the history.
+"""
 
 OLD_COST_BYTES: Final = 200
-"""The overhead of an older version, besides its content."""
+"""The bytes charged for each older version of an entry, in addition to its content."""
 
 CAUSES_BYTES_MAX: Final = 4 * 1024 * 1024
 """Size limit for the operations of a batch. Beyond it, their effects go to the database instead of the journal."""
@@ -20,7 +23,7 @@ CAUSES_BYTES_MAX: Final = 4 * 1024 * 1024
 
 @record
 class Applied:
-    """One change of the tree, for the history. `replaced` and `previous` are those of `Stored`."""
+    """One change of the tree, as kept for the undo log. `replaced` and `previous` hold the entries' former states."""
 
     time_ns: int
     """The time of the change by this node's clock."""
@@ -28,12 +31,12 @@ class Applied:
     replaced: tuple[tuple[str, Entry], ...]
     previous: tuple[tuple[int, Entry | None], ...]
     is_late: bool
-    """Whether the other replicas applied it earlier, while this one was away or catching up."""
+    """Whether the other replicas applied this change earlier, while this replica was offline or catching up."""
     cost_bytes: int
 
 
 class Unwritten:
-    """Several `Store` and `Promise` effects merged into one batch."""
+    """A batch of state changes and epoch promises, merged so that they can be written to disk together."""
 
     __slots__ = (
         "_is_late",
@@ -54,15 +57,16 @@ class Unwritten:
     def __init__(self) -> None:
         self.promise: Promise | None = None
         self.version: int | None = None
-        """The state's version after all effects; None if the batch holds only a promise."""
+        """The file system's version after this batch; None if the batch holds no state change."""
         self.digest = b""
-        """The digest of that state, if the caller has set it."""
+        """The digest of the replicated state after this batch; empty unless the caller has set it."""
         self.entries: dict[int, Entry | None] = {}
         self.ctimes: dict[int, int] = {}
         self.items: dict[str, bytes | None] = {}
         self.changes: deque[Applied] = deque()
         self.dropped: tuple[int, int] | None = None
-        """Time and version of the last change that was dropped from the start of `changes`."""
+        """The time and version of the latest change that was dropped from the history to save memory; None if none
+        was."""
         self.replaced_bytes = 0
         """The memory that `changes` takes."""
         self._largest_bytes = 0
@@ -75,7 +79,8 @@ class Unwritten:
         return self.promise is not None or self.version is not None
 
     def add(self, effect: Store | Promise, now_ns: int, ctimes: ChangeTimes | None = None) -> None:
-        """Append an effect, and advance the `ctimes` of the entries that it changes."""
+        """Add a state change or an epoch promise to this batch, and advance the `ctimes` of the entries that it
+        changes."""
         if isinstance(effect, Promise):
             self.promise, self.causes = effect, None
             return

@@ -22,7 +22,7 @@ from totemd.record import record
 
 LOCK: Final = "totemd/verify"
 VALUE: Final = "totemd/verified"
-"""The name of the status value."""
+"""The name of the status value in which each replica publishes its verification result."""
 
 LEASE_MS: Final = 600_000
 
@@ -35,10 +35,10 @@ PART: Final = 500
 
 @record
 class Finding:
-    """One replica's result.
+    """One replica's verification result.
 
-    `digest` covers the whole state. `problem` is empty if memory and disk are correct, possibly after `mended` entries
-    were repaired.
+    `digest` covers the whole state. `mended` is the number of entries that were repaired. `problem` is empty if memory
+    and disk are now correct.
     """
 
     token: int
@@ -68,7 +68,7 @@ def finding_from(value: bytes) -> Finding | None:
 
 
 class Verification:
-    """This node's side of a verification."""
+    """Checks and repairs this node's replica whenever any node requests a verification, and publishes the result."""
 
     def __init__(self, store: FileStore) -> None:
         self._store = store
@@ -158,7 +158,7 @@ def _parts(entries: Sequence[Entry]) -> Iterator[Sequence[Entry]]:
 
 
 async def findings(store: FileStore, token: int, timeout_s: float) -> dict[int, Finding | None]:
-    """Collect the result of each present replica, by node id; None for one that does not answer in time."""
+    """Collect each present replica's verification result, by node id; None for one that does not answer in time."""
     found: dict[int, Finding | None] = {}
     with trio.move_on_after(timeout_s):
         while True:

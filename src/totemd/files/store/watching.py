@@ -14,7 +14,7 @@ EVENTS_MAX: Final = 4096
 """The minimum number of past events kept for clients that resume from an earlier version."""
 
 TELLS_MAX: Final = 50_000
-"""Limit on a change's steps times the number of watchers.
+"""The most notifications (steps times watching clients) that one change may cause.
 
 Beyond it, all watchers are told to read everything again, because the store does no other work while it notifies them.
 """
@@ -28,7 +28,10 @@ class Place:
 
     names: Names
     above: tuple[Rights, ...] | None
-    """None if the same change has removed one of these directories, which is reported too."""
+    """The permissions of the directories above the path, from the root down.
+
+    None if the same change has removed one of these directories, which is reported too.
+    """
 
 
 @record
@@ -65,7 +68,8 @@ class Watcher:
             self._say_of(place, event.version, "all")
 
     def _say_of(self, place: Place, version: int, what: str) -> None:
-        """Report an event at `place` if that is inside the watched path or one of its ancestors."""
+        """Send the client an event about the path `place`, if that is inside the watched path or is one of its
+        ancestors."""
         if self._sees(place) or (self._is_above(place) and self._may_know(place)):
             self._say(version, what, max(place.names, self._path, key=len))
 
