@@ -1,6 +1,7 @@
-"""Permission checks for processes that use the mount, by this host's uids and gids, as the kernel does them.
+"""Permission checks for the processes that use the mount, based on this host's uids and gids.
 
-The kernel has already checked, but against cached attributes, and the store grants the mount every request.
+They repeat the kernel's own checks, because the kernel uses cached attributes and the store grants the mount every
+request.
 """
 
 import errno

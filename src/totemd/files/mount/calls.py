@@ -21,7 +21,7 @@ CHANGE_S: Final = 10.0
 """Timeout for a change. If its outcome is still unknown by then, the calling process is told so."""
 
 ANSWER_S: Final = 2.0
-"""The extra time allowed for the store to report that timeout."""
+"""Seconds that the mount waits beyond a change's timeout, so that the store can report the timeout itself."""
 
 AWAY_S: Final = 5.0
 """How long to wait for an unreachable store, which may be restarting."""
@@ -34,9 +34,10 @@ CHANGES_MAX: Final = 400
 
 CONFIRMED_MIN_S: Final = 0.005
 CONFIRMED_MAX_S: Final = 0.05
-"""Bounds on how long a commit proves that the cluster is writable, which is twice as long as the commit took.
+"""Lower and upper bound, in seconds, on how long the mount assumes after a commit that the cluster is still writable.
 
-A series of writes then costs one round trip each, and a failure goes unnoticed for about as long as one commit takes.
+Within these bounds, that period is twice as long as the commit took. A series of writes then costs one round trip each,
+and a failure goes unnoticed for about as long as one commit takes.
 """
 
 IDLE_MAX: Final = 32
@@ -56,10 +57,12 @@ class StoreCalls:
         self._counting = Lock()
         self._confirmed_at = -inf
         self._confirmed_s = 0.0
-        """When this mount's last commit was acknowledged, and how long that proves the cluster writable."""
+        """When this mount's last commit was acknowledged, and for how long afterwards the cluster is assumed to be
+        writable."""
 
     def ask(self, request: Request[T]) -> T:
-        """Send a request that can safely be repeated, and wait for a store that is restarting."""
+        """Send a request that is safe to repeat to the store, and return the reply. Retry while the store is
+        restarting."""
         return self._repeat(request, READ_S)
 
     def _repeat(self, request: Request[T], timeout_s: float) -> T:
@@ -77,15 +80,17 @@ class StoreCalls:
                 return answer
 
     def confirm_writable(self, within_s: float = 0.0) -> None:
-        """Raise EROFS unless a majority has acknowledged a commit just now or within `within_s`, or confirms a probe.
+        """Check that the cluster is writable, and raise OSError (EROFS) if it is not.
 
-        The store's status is no proof: after a cable is pulled, it says "writable" until the failure timeout expires.
+        A commit that was acknowledged just now, or in the last `within_s` seconds, is proof enough; otherwise an empty
+        change is committed. The store's status is no proof: after a cable is pulled, it says "writable" until the
+        failure timeout expires.
         """
         if time.monotonic() >= self._confirmed_at + max(within_s, self._confirmed_s):
             self.probe()
 
     def probe(self) -> None:
-        """Commit an empty change, or raise EROFS."""
+        """Check that the cluster is writable by committing an empty change. Raise OSError (EROFS) if it is not."""
         began = self._count_change()
         try:
             self._repeat(files.barrier(timeout_s=CHANGE_S), CHANGE_S + ANSWER_S)
@@ -113,7 +118,10 @@ class StoreCalls:
         return version
 
     def _commit(self, request: Request[int]) -> int:
-        """Send a change once. A store that has restarted, or is about to, gets some time to rejoin first."""
+        """Send a change to the store, at most once, and return the new version.
+
+        If the store is unreachable, first give it some time to restart and become writable.
+        """
         try:
             return self._call(request, CHANGE_S + ANSWER_S)
         except CannotConnect:
@@ -127,7 +135,8 @@ class StoreCalls:
         self._confirmed_s = min(max(2 * (now - began), CONFIRMED_MIN_S), CONFIRMED_MAX_S)
 
     def _count_change(self) -> float:
-        """Count a pending change, and return the current time."""
+        """Increment the number of pending changes, and return the current time. Raise OSError if the limit is
+        reached."""
         with self._counting:
             if self._changes >= CHANGES_MAX:
                 raise OSError(errno.EAGAIN, f"too many changes are pending: the limit is {CHANGES_MAX}")

@@ -1,4 +1,7 @@
-"""The store's current entries, looked up by ident. Replies are cached while the change stamps prove them current."""
+"""Reads files and directories from the store by entry id, with a cache.
+
+A cached reply is used only while the store's shared-memory change counters show that the entry is unchanged.
+"""
 
 import errno
 import time
@@ -17,7 +20,10 @@ from totemd.record import record
 CACHED_MAX: Final = 100_000
 
 ALIVE_S: Final = 0.1
-"""The cache is used only this long after a reply from the store, because the stamps of a dead store never change."""
+"""Seconds for which the cache is trusted after a reply from the store.
+
+The limit is needed because the change counters of a dead store make every entry look unchanged.
+"""
 
 
 @record
@@ -37,7 +43,7 @@ class Stat:
     to: str = ""
 
     def with_content(self, version: int, size: int, mtime_ns: int, ctime_ns: int) -> "Stat":
-        """Return the same entry with another content."""
+        """Return a copy of this metadata with the version, size and times of another content."""
         mode, owner, group = self.mode, self.owner, self.group
         return Stat(self.ident, self.path, self.kind, version, size, mode, owner, group, mtime_ns, ctime_ns, self.to)
 
@@ -77,12 +83,13 @@ def _stat(fields: Mapping[str, Any]) -> Stat:
 
 
 class _Cache:
-    """Replies from one incarnation of the store, each with the change count from before its request."""
+    """Cached replies from the store since its last start, each with the store's change count from before the
+    request."""
 
     def __init__(self, stamps: StampReader | None) -> None:
         self.stamps = stamps
         self.entries: dict[int | tuple[int, str], tuple[int, Stat]] = {}
-        """The cached entries, keyed both by ident and by the pair of directory ident and name."""
+        """The cached entries, keyed both by entry id and by the pair of directory id and name."""
         self.quota: tuple[int, Quota] | None = None
 
     def count(self) -> int:
@@ -113,7 +120,8 @@ class Entries:
         self._renewing = Lock()
 
     def stat(self, ident: int, name: str = "") -> Stat:
-        """Return the entry with this ident or, given a name, the entry of that name in it."""
+        """Return the metadata of the entry with the id `ident` or, given a `name`, of that child of the directory
+        `ident`."""
         if time.monotonic() < self._alive_until:
             cached = self._cache.get((ident, name) if name else ident)
             if cached is not None:
@@ -121,7 +129,7 @@ class Entries:
         return self.fetch(ident, name)
 
     def fetch(self, ident: int, name: str = "") -> Stat:
-        """Like `stat`, but bypass the cache: the path is current too."""
+        """Return an entry's metadata straight from the store, bypassing the cache, so that even its path is current."""
         return self._entry("files_stat", ident, name)[0]
 
     def content(self, ident: int, name: str = "") -> tuple[Stat, bytes]:
@@ -180,7 +188,7 @@ class Entries:
         return answer
 
     def _follow_restart(self) -> None:
-        """Start with an empty cache if the store has made a new stamp file."""
+        """Start with an empty cache if the store has restarted, which shows in a new file of change counters."""
         stamps = self._cache.stamps
         try:
             if stamps is None or stamps.inode != self._stamps_path.stat().st_ino:

@@ -22,7 +22,7 @@ from totemd.files.mount.rescue import Rescue
 from totemd.files.mount.snapshots import Budget, Mark, Snapshot, mark_of
 
 WRITE_CONFIRMED_S: Final = 0.1
-"""A write checks again that the cluster is writable if the last confirmation is older than this."""
+"""Seconds after which a write(2) must check again that the cluster is writable."""
 
 IN_FLIGHT_S: Final = 60.0
 """How long pages may wait in a socket's queue after sendfile(2)."""
@@ -40,13 +40,20 @@ class Backend:
         self.rescue = rescue
         self.budget = Budget()
         self.lock = Lock()
-        """Guards inodes, pins, snapshots and `reserved_bytes`. Never held while waiting for the store."""
+        """Guards the inodes, the file versions that they and the handles refer to, and `reserved_bytes`.
+
+        Never held while waiting for the store.
+        """
         self.reserved_bytes = 0
-        """The quota reserved by all drafts on this node."""
+        """The file system space reserved for the uncommitted writes of all open files on this node."""
 
 
 class Draft:
-    """Uncommitted content. `base` is the content at `version` that it started from; None if it replaces any content."""
+    """The content of an open file with uncommitted writes.
+
+    `base` is the content, at `version`, to which the writes were applied; None if they replace the file whatever it
+    contains.
+    """
 
     def __init__(self, base: bytes | None, version: int) -> None:
         self.data = bytearray(base or b"")
@@ -57,9 +64,11 @@ class Draft:
         self.mtime_ns: int | None = None
         """An mtime that was set after the last write, as by `cp -p`. It is committed with the content."""
         self.refusal: OSError | None = None
-        """Why the last write failed. New content that is incomplete is not committed."""
+        """The error of the last write, if it failed and left a new content incomplete. Such content is not
+        committed."""
         self.doubtful: list[Mark] = []
-        """Fingerprints of the contents whose commit had an unknown outcome."""
+        """The sizes and digests of contents that were sent to the store without learning whether they were
+        committed."""
         self.held_bytes = 0
         self.reserved_bytes = 0
 
@@ -79,7 +88,10 @@ class Handle:
         self.is_pinning = False
         self.has_read = False
         self.replaces = False
-        """Whether the handle created the file with O_TRUNC, and nothing has been committed on this node since."""
+        """Whether this handle's writes replace the file's content, even if another node has written to it.
+
+        True if the handle created the file with O_TRUNC, until the next commit of the file on this node.
+        """
         self.has_written = False
         self.has_emptied = False
         """Whether the handle has written to, or truncated, the file since the last commit.
@@ -88,10 +100,13 @@ class Handle:
         when the last descriptor is closed.
         """
         self.lost: OSError | None = None
-        """The error for which a draft with this handle's writes was dropped."""
+        """The error to report to this handle because its uncommitted writes were dropped; None if none were."""
 
     def check(self) -> None:
-        """Raise if earlier writes were dropped. Only an appending handle can continue without leaving a gap."""
+        """Raise OSError if this handle's earlier writes were dropped after a failed commit.
+
+        An appending handle gets the error only once, because it alone can continue without leaving a gap.
+        """
         lost = self.lost
         if lost is not None:
             if self.appends:
@@ -99,21 +114,25 @@ class Handle:
             raise OSError(lost.errno, lost.strerror)
 
     def move_to(self, snapshot: Snapshot | None) -> None:
-        """Read this version from now on. The caller holds the backend's lock."""
+        """Make this handle read the file version `snapshot` from now on. The caller holds the backend's lock."""
         if snapshot is not self.snapshot:
             self.unpin()
             _exchange(self.snapshot, snapshot)
             self.snapshot = snapshot
 
     def pin(self) -> None:
-        """Make fstat(2) agree with the snapshot, unless the inode is pinned to another. The caller holds the lock."""
+        """Make fstat(2) report the size and mtime of the file version that this handle reads.
+
+        Do nothing if the inode is already fixed to another version. The caller holds the backend's lock.
+        """
         inode = self.inode
         if not self.is_pinning and (inode.pinned is None or inode.pinned is self.snapshot):
             inode.pinned, self.is_pinning = self.snapshot, True
             inode.pins += 1
 
     def unpin(self) -> None:
-        """Undo `pin`. The caller holds the lock."""
+        """Stop fixing the inode's size and mtime to the version that this handle reads. The caller holds the backend's
+        lock."""
         if self.is_pinning:
             self.is_pinning = False
             self.inode.pins -= 1
@@ -136,11 +155,12 @@ class SharedFile:
         self._entry = entry
         self.handles: set[Handle] = set()
         self.latest: Snapshot | None = None
-        """The last version seen. It remains the content after the file is removed."""
+        """The last committed version of the file that was seen. Open descriptors keep reading it after the file is
+        removed."""
         self.draft: Draft | None = None
         self.commits = 0
         self._writing = Lock()
-        """Held while the draft is changed or committed. Readers do not wait for it."""
+        """The lock held while the file's uncommitted content is changed or committed. Readers do not wait for it."""
 
     # Reading
 
@@ -185,7 +205,11 @@ class SharedFile:
         return data[: snapshot.entry.size]
 
     def refresh(self, handle: Handle, *, only_appended: bool = False) -> Snapshot:
-        """Move a handle to the current version; with `only_appended`, only if that extends the handle's content."""
+        """Make a handle read the file's current version, and return the version that it now reads.
+
+        With `only_appended`, switch only if the new content begins with the old. A handle that backs memory pages never
+        switches.
+        """
         commits, before = self.commits, handle.snapshot
         if before is not None and handle.is_mapped:
             return before
@@ -199,7 +223,8 @@ class SharedFile:
             return handle.snapshot or present
 
     def read(self, handle: Handle, size: int, offset: int, *, is_paged: bool = False) -> bytes:
-        """Return at most `size` bytes. `is_paged` means that the read fills the page cache."""
+        """Read at most `size` bytes at `offset`, including uncommitted writes. `is_paged` means the read fills the page
+        cache."""
         draft = self.draft
         if draft is not None:
             return bytes(draft.data[offset : offset + size])
@@ -227,7 +252,7 @@ class SharedFile:
             handle.has_emptied = True
 
     def write(self, handle: Handle, data: bytes, offset: int | None) -> None:
-        """Write at `offset`, or append if it is None."""
+        """Write `data` to the file's uncommitted content at `offset`, or append it if `offset` is None."""
         with self._writing:
             handle.check()
             draft = self.draft
@@ -259,7 +284,7 @@ class SharedFile:
             self._changed(handle, draft)
 
     def set_mtime(self, mtime_ns: int) -> bool:
-        """Set the mtime that is committed with the draft. Return False if there is no draft."""
+        """Set the mtime to commit together with the file's uncommitted writes. Return False if there are none."""
         with self._writing:
             if self.draft is None:
                 return False
@@ -277,7 +302,8 @@ class SharedFile:
         self._set_draft(draft)
 
     def _make_room(self, draft: Draft, size: int) -> None:
-        """Reserve quota and memory for a draft of this size, or raise."""
+        """Reserve file system space and memory for uncommitted content of `size` bytes. Raise OSError if a limit is
+        reached."""
         backend = self._backend
         quota = backend.entries.quota()
         if size > quota.file_bytes:
@@ -309,14 +335,17 @@ class SharedFile:
     # Committing
 
     def sync(self, handle: Handle | None = None) -> None:
-        """Commit the draft. On failure it is kept, for another attempt."""
+        """Commit the file's uncommitted writes. If that fails, raise OSError and keep them for another attempt."""
         with self._writing:
             if handle is not None:
                 handle.check()
             self._commit()
 
     def flush(self, handle: Handle) -> None:
-        """Commit for close(2) by the process that opened the handle. On failure, rescue the draft and drop it."""
+        """Commit the file's writes when the process that opened the handle calls close(2).
+
+        If that fails, save the content to the rescue directory on the local disk, drop the writes, and raise OSError.
+        """
         if not (handle.has_written or handle.has_emptied or handle.lost):
             return
         with self._writing:
@@ -326,7 +355,8 @@ class SharedFile:
             handle.check()
 
     def finish(self, handle: Handle) -> None:
-        """Commit what is left when a handle's last descriptor is closed. Errors cannot be reported to the process."""
+        """Commit any remaining writes when a handle's last descriptor is closed. Errors cannot be reported to the
+        process."""
         if not (handle.has_written or handle.has_emptied):
             return
         with self._writing:
@@ -336,14 +366,16 @@ class SharedFile:
                 self._commit_or_rescue(draft)
 
     def discard(self, handle: Handle) -> None:
-        """Drop a handle's change after its process was told of the failure, unless other handles share the draft."""
+        """Drop a handle's uncommitted writes after its process was told of the failure, unless other handles have
+        written too."""
         with self._writing:
             handle.has_written = handle.has_emptied = False
             if not self._writers():
                 self._set_draft(None)
 
     def abandon(self) -> None:
-        """Rescue the draft, because the mount is stopping."""
+        """Save the file's uncommitted content to the rescue directory on the local disk, because the mount is
+        stopping."""
         draft = self.draft
         if draft is not None and draft.data:
             self._backend.rescue.save(self._entry.path, bytes(draft.data), "the mount was stopped while it was open")
@@ -377,7 +409,11 @@ class SharedFile:
                 raise OSError(errno.EAGAIN, "other nodes keep changing the file")
 
     def _try_commit(self, draft: Draft) -> bool:
-        """Try to commit the draft. Return False if another node has changed the file and the draft was rebased."""
+        """Try to commit the file's uncommitted writes, and return whether that succeeded.
+
+        If another node has changed the file, reapply the writes to the new content and return False, so that the caller
+        retries.
+        """
         data, ident = bytes(draft.data), self._entry.ident
         put: dict[str, object] = {"do": "put", "path": ident, "data": data}
         if draft.base is not None:
@@ -409,7 +445,8 @@ class SharedFile:
         return True
 
     def _rebase(self, draft: Draft) -> None:
-        """Reapply the appended bytes to the store's current content. Raise OSError if the changes conflict."""
+        """Reapply uncommitted appends on top of the content that another node has written. Raise OSError if the changes
+        conflict."""
         base = draft.base
         assert base is not None
         try:

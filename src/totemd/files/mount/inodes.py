@@ -1,4 +1,4 @@
-"""The kernel's inodes. Each stands for one entry, by its ident, regardless of renames.
+"""The kernel's inodes. Each stands for one entry, identified by its permanent id (`ident`) regardless of renames.
 
 The kernel has one size and one page cache per inode, which sendfile(2) and mappings use. When the size shrinks, it
 zeroes pages that are still in a socket's queue. So when another node changes a file's size, or rewrites a file that is
@@ -27,20 +27,22 @@ class Inode:
         self.entry = entry
         """The last known metadata, which an open file keeps after its removal."""
         self.size = entry.size
-        """The size that the kernel is told, unless the file has a draft."""
+        """The file size that is reported to the kernel, unless the file has uncommitted writes."""
         self.is_resized = False
-        """Whether a change on another node has reached `size`. The kernel may then have either size."""
+        """Whether `size` was updated after a change on another node. The kernel may then have the old or the new
+        size."""
         self.frozen_until = 0.0
-        """The time until which `size` ignores changes on other nodes."""
+        """The time until which the size reported to the kernel stays fixed, even if another node changes the file."""
         self.newest = entry.version
-        """The highest version that was seen."""
+        """The highest version of this entry that the mount has seen."""
         self.has_changed = False
         """Whether the kernel may have cached attributes of more than one version."""
         self.lookups = 0
         """The kernel's reference count."""
         self.looked_at = 0.0
         self.pinned: Snapshot | None = None
-        """The content whose size and mtime the inode shows, while `pins` descriptors have not finished reading it."""
+        """The file version whose size and mtime the inode reports, for as long as descriptors (`pins` of them) are
+        reading it."""
         self.pins = 0
 
     def update(self, entry: Stat) -> None:
@@ -92,7 +94,7 @@ class Inodes:
             del self._by_ident[inode.ident]
 
     def resize(self, inode: Inode, size: int) -> None:
-        """Follow a change of size on another node."""
+        """Update an inode's size after another node has changed it. Later lookups of the file then get a new inode."""
         if size != inode.size:
             inode.size, inode.is_resized = size, True
             self.retire(inode)

@@ -24,13 +24,13 @@ from totemd.errors import MachineError, OperatorError, printable
 from totemd.host.portability import system_call
 
 FILES: Final = "totemd-files"
-"""The source of a mount of the shared files in the mount table."""
+"""The source name under which a mount of the shared files appears in the mount table."""
 
 COVER: Final = "totemd-guard"
-"""The source of the read-only tmpfs."""
+"""The source name, in the mount table, of the read-only tmpfs that keeps writes out of the unmounted directory."""
 
 ATTEMPTS: Final = 5
-"""How often a directory is emptied while some process keeps writing into it."""
+"""Maximum number of attempts to empty and write-protect the mount point while some process keeps writing into it."""
 
 LOCK_FILE: Final = "/run/totemd-mountpoints.lock"
 
@@ -71,9 +71,11 @@ def _resolved(directory: Path) -> Path:
 
 @contextmanager
 def locked(directory: Path) -> Iterator[None]:
-    """Exclude other processes that mount on this directory or change its guard: systemd may run them at the same time.
+    """Hold a lock that keeps other processes from mounting on this directory or changing its write protection.
 
-    Each directory has one byte of the lock file. Without a writable /run there is no systemd, and no lock."""
+    systemd may run such processes at the same time. Each directory has one byte of the lock file. Without a writable
+    /run there is no systemd, and no lock is taken.
+    """
     with ExitStack() as opened:
         with suppress(OSError):
             descriptor = os.open(LOCK_FILE, os.O_RDWR | os.O_CREAT, 0o600)
@@ -93,9 +95,11 @@ def unmount(directory: Path) -> None:
 
 
 def guard(directory: Path, log: Log, *, move_aside: bool) -> None:
-    """Make the bare directory reject writes. Do nothing if the shared files are mounted on it.
+    """Write-protect the mount point, so that writes fail while the shared files are not mounted. Do nothing if they
+    are.
 
-    If it contains local files, raise OperatorError, or with `move_aside` move them to a new sibling directory.
+    If the directory contains local files, raise OperatorError, or with `move_aside` move them to a new sibling
+    directory.
     """
     directory = _resolved(directory)
     try:
@@ -110,7 +114,8 @@ def guard(directory: Path, log: Log, *, move_aside: bool) -> None:
 
 
 def remove_guard(directory: Path) -> None:
-    """Make the directory an ordinary one again, if it exists."""
+    """Remove the write protection from the mount point, if it exists. Raise OperatorError if the shared files are
+    mounted."""
     try:
         with locked(directory), suppress(FileNotFoundError):
             if _live_source(directory) == FILES:
@@ -134,7 +139,12 @@ def about_local_files(directory: Path) -> str:
 
 
 def _live_source(directory: Path) -> str | None:
-    """Detach mounts whose process has died, then return FILES, COVER or None. Raise OperatorError for other mounts."""
+    """Return what is mounted at the directory: the shared files (FILES), the protective tmpfs (COVER) or nothing
+    (None).
+
+    Mounts of the shared files whose process has died are detached first. Raise OperatorError if any other file system
+    is mounted.
+    """
     if os.geteuid() != 0:
         raise OperatorError(f"only root can change the guard of {directory}")
     while (source := mounted_source(directory)) == FILES and _is_dead(directory):

@@ -64,19 +64,20 @@ class Operations:
         self._entries = self.backend.entries
         self._lock = self.backend.lock
         self._files: dict[int, SharedFile] = {}
-        """The open files, by ident."""
+        """The open files, by entry id."""
         self._handles: dict[int, Handle] = {}
         self._numbers = count(1)
         self._retrying: dict[int, float] = {}
-        """Threads whose file was replaced or resized between lookup and open, with the time.
+        """The threads whose open(2) the kernel is retrying, with the time at which the first attempt failed.
 
-        The kernel retries lookup and open only once, so the next lookup of such a thread also fetches the content.
+        An attempt fails if the file was replaced or resized between lookup and open. The kernel retries only once, so
+        the next lookup of such a thread also fetches the content.
         """
         self._prefetched: dict[int, tuple[Stat, bytes]] = {}
-        """The contents fetched by those lookups, by inode number."""
+        """File contents fetched during the lookup of a retried open(2), for the open that follows, by inode number."""
 
     def end(self) -> None:
-        """Rescue all uncommitted writes, because the mount is stopping."""
+        """Save all uncommitted writes to the rescue directory on the local disk, because the mount is stopping."""
         for file in list(self._files.values()):
             file.abandon()
         self.backend.rescue.report()
@@ -101,7 +102,8 @@ class Operations:
         return time.monotonic() < self._retrying.get(self._who()[2], -LOOKUP_S) + LOOKUP_S
 
     def _found(self, entry: Stat, frozen_s: float = 0.0) -> Inode:
-        """Return an inode that can show this version: the entry's current one, or a new one."""
+        """Return the inode to report for a looked-up entry: the existing one, or a new one if that is tied to other
+        content."""
         inode = self.inodes.current(entry.ident)
         pinned = None if inode is None else inode.pinned
         if pinned is not None and pinned.entry.version != entry.version and pinned.entry.size == entry.size:
@@ -167,7 +169,7 @@ class Operations:
         self._process().check(inode.entry, READ)
 
     def readdir(self, inode: Inode) -> Iterator[tuple[str, int, int]]:
-        """List a directory: names, types as in a mode, and idents."""
+        """List a directory: yield each entry's name, file type bits (as in st_mode) and entry id."""
         found = self._entries.listing(inode.ident)
         yield ".", TYPES["directory"], inode.ident
         # Any number but 0, which would hide the name.
@@ -218,7 +220,8 @@ class Operations:
         return number, handle
 
     def _take_snapshot(self, handle: Handle, access: int) -> None:
-        """Give a new handle the version that its lookup has found, or a later one."""
+        """Choose the file version that a newly opened handle reads: the one that the kernel's lookup found, or a later
+        one."""
         inode = handle.inode
         # There is no lookup if the file is opened through a bind mount or /proc/self/fd.
         reads_by_name = access == os.O_RDONLY and time.monotonic() < inode.looked_at + LOOKUP_S
@@ -253,7 +256,10 @@ class Operations:
             handle.file.adopt(snapshot.entry, snapshot.data)
 
     def _look_again(self, inode: Inode) -> Snapshot | None:
-        """Make the kernel repeat lookup and open. The second time, return the content that the lookup has fetched."""
+        """Handle a file that has changed between lookup and open: raise ESTALE, which makes the kernel repeat both.
+
+        If this is already the repeated open, return instead the content that its lookup has fetched, if any.
+        """
         if self._is_retrying():
             prefetched = self._prefetched.get(inode.number)
             return None if prefetched is None else Snapshot(self.backend.budget, *prefetched)
@@ -304,12 +310,13 @@ class Operations:
             raise
 
     def read(self, file: int, size: int, offset: int, *, is_paged: bool = False) -> bytes:
-        """Return at most `size` bytes. `is_paged` means that the read fills the page cache."""
+        """Read at most `size` bytes at `offset` from an open file. `is_paged` means that the read fills the page
+        cache."""
         handle = self._handles[file]
         return handle.file.read(handle, size, offset, is_paged=is_paged)
 
     def refresh(self, file: int) -> None:
-        """Move a handle to the file's current version."""
+        """Make an open file handle read the file's current version from now on."""
         handle = self._handles[file]
         handle.file.refresh(handle)
 
@@ -336,7 +343,8 @@ class Operations:
             self.release(file)
 
     def flush(self, file: int) -> None:
-        """Implement close(2). Only the process that opened the file commits, not those that inherited it."""
+        """Implement close(2): commit the file's writes if the caller opened the file, but not if it inherited the
+        descriptor."""
         handle, thread = self._handles[file], self._who()[2]
         if handle.process >= 0 and (thread == handle.process or process_of(thread) == handle.process):
             handle.file.flush(handle)
@@ -363,7 +371,7 @@ class Operations:
         return Process(*self._who())
 
     def _change(self, *steps: Mapping[str, object]) -> int:
-        """Commit a change of names. The store checks the caller's permissions as it applies the change."""
+        """Commit steps that create, remove or rename entries. The store checks the calling process's permissions."""
         return self._calls.change(*steps, caller=self._process().names())
 
     def _path(self, directory: Inode, name: str) -> str:
@@ -422,7 +430,11 @@ class Operations:
                     raise
 
     def rename(self, directory: Inode, name: str, new_directory: Inode, new_name: str, flags: int) -> None:
-        """Move an entry. Drafts in it are committed first, or other nodes would find an empty file at the new name."""
+        """Move an entry.
+
+        Uncommitted writes to it, or to files below it, are committed first, or other nodes would find an empty file at
+        the new name.
+        """
         if flags & ~RENAME_NOREPLACE:
             raise OSError(errno.EINVAL, "RENAME_EXCHANGE and RENAME_WHITEOUT are not supported")
         self._commit_below(directory, name)

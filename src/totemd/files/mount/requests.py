@@ -98,7 +98,7 @@ class Requests:
         return None
 
     def end(self) -> None:
-        """Rescue uncommitted writes. Call this when the mount stops."""
+        """Save uncommitted writes to the rescue directory on the local disk. Call this when the mount stops."""
         self._operations.end()
 
     def _greet(self, request: bytes) -> bytes:

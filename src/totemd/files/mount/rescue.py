@@ -1,4 +1,7 @@
-"""Saves content on the local disk when its commit at close fails, since shells and many programs ignore that error."""
+"""Saves a file's content to a rescue directory on the local disk if committing it at close(2) fails.
+
+Shells and many other programs ignore an error from close(2), so the content would otherwise be lost.
+"""
 
 import os
 import time
@@ -16,10 +19,11 @@ from totemd.files.mount.calls import StoreCalls
 
 BYTES_MAX: Final = 128 * 1024 * 1024
 FILES_MAX: Final = 1000
-"""Beyond either limit the oldest rescued files are deleted."""
+"""Limits on the total size and the number of files in the rescue directory. Beyond either, the oldest are deleted."""
 
 REPORT_S: Final = 10.0
-"""The minimum interval between reports to the event history, and their retry interval."""
+"""The minimum interval, in seconds, between reports of failed commits to the event history; also their retry
+interval."""
 
 REPORT_TRIES: Final = 8640
 
@@ -99,7 +103,8 @@ class Rescue:
         self._is_reporting = False
 
     def report(self) -> None:
-        """Send the pending reports to the history. They stay pending if the store or the daemon is unreachable."""
+        """Report the failed commits to the event history. They stay pending if the store or the daemon is
+        unreachable."""
         with self._sending:
             self._send()
 
@@ -119,7 +124,8 @@ class Rescue:
 
 
 def _prune(directory: Path, new_bytes: int) -> list[Path]:
-    """Make room for one more file, and return the removed ones. Names sort by age."""
+    """Delete the oldest rescued files to make room for one more of `new_bytes`, and return their paths. Names sort by
+    age."""
     total_bytes, removed = new_bytes, []
     for number, place in enumerate(sorted(directory.iterdir(), reverse=True), 2):
         if place.is_file():

@@ -50,16 +50,20 @@ class Snapshot:
 
     def __init__(self, budget: Budget, entry: Stat, data: bytes) -> None:
         self.entry = entry
-        """The newest version that is known to have this content."""
+        """The metadata of the newest file version that is known to have this content."""
         self._budget = budget
         self._users = 0
         self._is_counted = False
         self.data: bytes | None = data
-        """The content, or None if it is over budget. Each read then fetches it again and checks its fingerprint."""
+        """The file's content, or None if keeping it would exceed the memory budget.
+
+        In that case each read fetches the content again and checks its digest.
+        """
         self._mark: Mark | None = None
 
     def retain(self) -> None:
-        """Add a reference."""
+        """Add a reference to this file version. If its content does not fit the memory budget, keep only a digest of
+        it."""
         self._users += 1
         data = self.data
         if data is not None and not self._is_counted:
@@ -68,7 +72,7 @@ class Snapshot:
                 self._mark, self.data = mark_of(data), None
 
     def release(self) -> None:
-        """Drop a reference."""
+        """Drop a reference to this file version. Dropping the last one returns its memory to the budget."""
         self._users -= 1
         if not self._users and self._is_counted:
             self._is_counted = False

@@ -15,7 +15,11 @@ from totemd.files.mount.requests import Requests
 from totemd.files.mount.wire import ANSWER, REQUEST, REQUEST_BYTES
 
 THREADS_MAX: Final = CHANGES_MAX + 100
-"""The pool's size limit. Each thread blocks on one request, so it exceeds CHANGES_MAX to leave threads for readers."""
+"""Maximum number of threads that serve FUSE requests.
+
+Each thread blocks on one request, so the limit exceeds that of pending changes (CHANGES_MAX) to leave threads for
+readers.
+"""
 
 IDLE_THREADS_MAX: Final = 16
 

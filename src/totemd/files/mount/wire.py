@@ -68,7 +68,8 @@ SETS_BY_FILE: Final = 1 << 6
 SETS_MTIME_NOW: Final = 1 << 8
 
 READS_FOR_OWNER: Final = 1 << 1
-"""Set for read(2), but not when the kernel fills its page cache for a mapping or sendfile(2)."""
+"""A flag of read requests, set for read(2) but not when the kernel fills its page cache for a mapping or
+sendfile(2)."""
 
 INVALIDATE_INODE: Final = 2
 """The code of the notification that invalidates an inode."""
@@ -82,22 +83,22 @@ ANSWER: Final = Struct("=IiQ")
 """The reply header: total length, negative errno or 0, request id."""
 
 INIT_IN: Final = Struct("=IIII")
-"""Major and minor version, readahead in bytes, the kernel's features."""
+"""The body of an INIT request: major and minor version, readahead in bytes, the kernel's features."""
 INIT_OUT: Final = Struct("=IIII4xII36x")
-"""The fields of INIT_IN, then the maximum write size and the time granularity in ns."""
+"""The reply to INIT: major and minor version, readahead, features, maximum write size, time granularity in ns."""
 FORGET_IN: Final = Struct("=Q")
 BATCH_FORGET_IN: Final = Struct("=I4x")
 FORGET_ONE: Final = Struct("=QQ")
 SETATTR_IN: Final = Struct("=I4xQQ16xq12xI4xI4xII4x")
-"""Field flags, file handle, size, mtime in seconds and ns, mode, uid, gid."""
+"""The body of a SETATTR request: field flags, file handle, size, mtime in seconds and ns, mode, uid, gid."""
 MKNOD_IN: Final = Struct("=I12x")
 MKDIR_IN: Final = Struct("=I4x")
 RENAME_IN: Final = Struct("=Q")
 RENAME2_IN: Final = Struct("=QI4x")
-"""The new directory, flags; two names follow."""
+"""The body of a RENAME2 request: the destination directory's inode and the flags. The old and the new name follow."""
 OPEN_IN: Final = Struct("=I4x")
 CREATE_IN: Final = Struct("=II8x")
-"""Flags, mode; a name follows."""
+"""The body of a CREATE request: open flags and mode. The file name follows."""
 OPEN_OUT: Final = Struct("=QI4x")
 FILE_IN: Final = Struct("=Q")
 """The file handle, with which every request on an open file begins."""
@@ -105,13 +106,15 @@ TRANSFER_IN: Final = Struct("=QQII8xI4x")
 """A read or write request: file handle, offset, size, the request's flags, the descriptor's flags."""
 WRITE_OUT: Final = Struct("=I4x")
 LOCK_IN: Final = Struct("=32xI")
-"""The lock type."""
+"""The body of a file lock request, of which only the lock type is decoded."""
 LOCK_OUT: Final = Struct("=16xI4x")
 STATFS_OUT: Final = Struct("=QQQQQIII28x")
-"""Total, free and available blocks; total and free entries; block size, name length limit, fragment size."""
+"""The reply to STATFS: total, free and available blocks; total and free entries; block size, name limit, fragment
+size."""
 
 _ENTRY_OUT: Final = Struct("=Q24x4xI")
-"""The inode number, and how many ns its attributes stay valid. The name is never cached."""
+"""The start of a lookup reply: the inode number, and how many ns its attributes stay valid. The name is never
+cached."""
 _ATTR_OUT: Final = Struct("=8xI4x")
 _ATTRIBUTES: Final = Struct("=QQQQQQIIIIIII12x")
 _INVALIDATION: Final = Struct("=Qqq")
