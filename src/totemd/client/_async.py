@@ -77,12 +77,14 @@ class Subscription(Generic[E]):
         return self._end or requests.untrack(self.id)
 
     def begun(self, value: object) -> None:
-        """Handle the daemon's reply to `begin`. Called by the connection."""
+        """Queue the initial events, if any, from the daemon's reply to the subscribe request. Called by the
+        connection."""
         for event in self.begin.decode(value) or ():
             self.put(event, EVENT_COST_BYTES)
 
     def put(self, event: Any, cost_bytes: int) -> None:
-        """Append an event. Called by the connection."""
+        """Append an event to this subscription's queue, or pass it to the `listen` callback. Called by the
+        connection."""
         if self._hear is not None:
             self._hear(event)
             return
@@ -134,7 +136,8 @@ class Subscription(Generic[E]):
         return event  # type: ignore[no-any-return]
 
     def _took(self, event: object) -> None:
-        """Hook for subclasses that follow their own events."""
+        """Hook called with each event that the application takes from the queue, so that subclasses can update their
+        state."""
 
     def __aiter__(self) -> Self:
         return self
@@ -166,10 +169,10 @@ class Group(Subscription[GroupEvent]):
         await self._client.persist(requests.cpg_multicast(self.name, data, safe=safe))
 
     async def post(self, data: bytes, *, safe: bool = False) -> None:
-        """Send `data` like `multicast`, but without waiting for the daemon to queue it.
+        """Send `data` to all group members in total order, without waiting for the daemon to confirm that it is queued.
 
-        This gives much higher throughput. Posts are sent in order, ahead of any later request. The call waits only
-        while the daemon accepts no more posts.
+        This gives much higher throughput than `multicast`. Posts are sent in order, ahead of any later request. The
+        call waits only while the daemon accepts no more posts.
 
         Raises Refused if an earlier post was rejected; call `Client.settle` to confirm all posts. Unconfirmed posts are
         lost if the connection is lost.
@@ -177,18 +180,18 @@ class Group(Subscription[GroupEvent]):
         await self._client.post(self, data, safe)
 
     def post_now(self, data: bytes, *, only: int | None = None) -> bool:
-        """Post `data` if that is possible without waiting. Return False if nothing was sent.
+        """Multicast `data` to the group if that is possible without waiting. Return False if nothing was sent.
 
-        With `only`, send an unordered unicast to the group members on that node. It arrives promptly as a `Whispered`
-        event, outside the total order, or is lost. If a daemon involved does not support unordered unicast, all members
-        receive an ordinary multicast instead.
+        If `only` is a node id, send an unordered unicast to the group members on that node. It arrives promptly as a
+        `Whispered` event, outside the total order, or is lost. If a daemon involved does not support unordered unicast,
+        all members receive an ordinary multicast instead.
         """
         return self._client.post_now(self, data, only)
 
     def track(self) -> AbstractAsyncContextManager[Subscription[TrackEvent]]:
-        """Deliver the events of `Client.track` through this group, in order with its messages.
+        """Deliver ring membership and quorum events through this group, in order with its messages.
 
-        Use as `async with group.track()`.
+        These are the events of `Client.track`. Use as `async with group.track()`.
         """
         return self._client._subscribed(Among[TrackEvent](self._client._backlog, requests.track(), self))
 
@@ -209,7 +212,10 @@ class Among(Subscription[E]):
 
 
 Tracker = Subscription[TrackEvent]
-"""Yields Membership, QuorumStatus, ExpectedVotes, Synchronized and, when reconnecting, DaemonRestarted."""
+"""A subscription to ring membership and quorum changes.
+
+It yields Membership, QuorumStatus, ExpectedVotes, Synchronized and, when reconnecting, DaemonRestarted.
+"""
 
 
 class BaseClient:
@@ -224,7 +230,7 @@ class BaseClient:
         self._backlog = Backlog()
         self._connection: Connection | None = None
         self._posted_on: Connection | None = None
-        """The connection that carries unconfirmed posts, if any."""
+        """The connection on which multicasts were sent that `settle` has not confirmed yet, if any."""
         self._link_changed = anyio.Event()
         self._failure: TotemdClientError | None = None
         self._subscriptions: set[Subscription[Any]] = set()
@@ -236,7 +242,7 @@ class BaseClient:
         return await (await self._connected()).call(request)
 
     async def persist(self, request: Request[T]) -> T:
-        """Send a request; while it is rejected with try_again, retry after each "ready" event."""
+        """Send a request and return its reply, retrying for as long as the daemon is busy (error code try_again)."""
         return await (await self._connected()).persist(request)
 
     async def _connected(self) -> Connection:
@@ -349,7 +355,7 @@ class Client(BaseClient):
     """A connection to the local daemon, created by `open_client`. Rejected requests raise Refused."""
 
     async def post(self, group: Group, data: bytes, safe: bool) -> None:
-        """See `Group.post`."""
+        """Multicast `data` to `group` without waiting for the daemon's confirmation. This implements `Group.post`."""
         connection = await self._connected()
         if connection.may_post:
             self._posted_on = self._posted_on or connection
@@ -358,7 +364,8 @@ class Client(BaseClient):
             await group.multicast(data, safe=safe)
 
     def post_now(self, group: Group, data: bytes, only: int | None) -> bool:
-        """See `Group.post_now`."""
+        """Send `data` to `group` if that is possible without waiting, else return False. This implements
+        `Group.post_now`."""
         connection = self._connection
         if connection is None or not connection.may_post:
             return False
@@ -368,7 +375,7 @@ class Client(BaseClient):
         return connection.post_now(requests.cpg_post(group.name, data, safe=False))
 
     async def settle(self) -> None:
-        """Wait until the daemon has queued all posted messages.
+        """Wait until the daemon has queued all messages that were sent with `Group.post`.
 
         Raises Refused if the daemon rejected any of them, and ConnectionLost if some may have been lost with a
         connection.

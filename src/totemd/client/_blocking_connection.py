@@ -33,10 +33,13 @@ T = TypeVar("T")
 E = TypeVar("E")
 
 READY_POLL_S = 1.0
-"""Retry interval after try_again, in case no "ready" event arrives."""
+"""Seconds after which a request that the daemon rejected as busy is retried, even if no "ready" event has arrived."""
 
 _RECEIVE_SIZE_BYTES = 120 * 1024
-"""With a larger buffer, the C library would request memory from the kernel on every call, however little arrives."""
+"""The most bytes read from the socket at once.
+
+With a larger buffer, the C library would request memory from the kernel on every call, however little arrives.
+"""
 
 
 def open_socket(where: str, end: OtherEnd, timeout_s: float) -> socket.socket:
@@ -102,7 +105,8 @@ class Subscription(Closing, Generic[E]):
 
     @property
     def _place(self) -> int:
-        """The arrival number of the next event across all subscriptions. A rejection sorts last."""
+        """The position of this subscription's next event in the arrival order of all subscriptions. An error sorts
+        last."""
         return self._queue[0][2] if self._queue else self._client._arrived + 1
 
     def _take(self) -> Any:
@@ -136,7 +140,7 @@ class BlockingConnection(Closing):
 
     @classmethod
     def connected(cls, path: str | os.PathLike[str] | None, protocol: ClientProtocol, timeout_s: float) -> Self:
-        """See `connect`."""
+        """Connect to the server's socket, exchange hellos and return the client. Raises CannotConnect."""
         where = socket_path(path, protocol.end)
         connection = open_socket(where, protocol.end, timeout_s)
         try:
@@ -161,9 +165,10 @@ class BlockingConnection(Closing):
         """The number of events received so far."""
         self._ready = False
         self._refused: Refused | None = None
-        """The error of a rejected post, until it is raised to the caller."""
+        """The error with which the daemon rejected an earlier `post` (an unconfirmed multicast), until it is raised."""
         self._posted_on: ClientProtocol | None = None
-        """The protocol state of the connection that carries unconfirmed posts, if any."""
+        """The protocol state of the connection on which multicasts were sent that `settle` has not confirmed yet, if
+        any."""
         self._poll: select.epoll | None = None
         """An epoll object that watches the current socket, for callers that use `select`."""
         self._use(connection, protocol)
@@ -224,7 +229,10 @@ class BlockingConnection(Closing):
             self._awaited.discard(request_id)
 
     def _have_connection(self, timeout_s: float | None) -> None:
-        """Raise the error that ended the connection, if any. A reconnecting client waits up to `timeout_s` instead."""
+        """Check that the connection is usable, and raise the error that ended it if not.
+
+        A reconnecting client overrides this to wait up to `timeout_s` for a new connection.
+        """
         if self._failure is not None:
             raise self._failure
 
@@ -247,7 +255,7 @@ class BlockingConnection(Closing):
     def _when_ready(
         self, request: Request[None], timeout_s: float | None, subscription: Subscription[Any] | None = None
     ) -> None:
-        """Send a request; while it is rejected with try_again, retry after each "ready" event."""
+        """Send a request, retrying while the daemon is busy. Raise TryAgain if it is still busy after `timeout_s`."""
         deadline = None if timeout_s is None else time.monotonic() + timeout_s
         while True:
             self._ready = False
@@ -312,7 +320,8 @@ class BlockingConnection(Closing):
         return self._fail(self._protocol.ended())
 
     def _wait_for_events(self, done: Callable[[], bool], timeout_s: float | None) -> bool:
-        """Like `_wait`, but for events rather than for a reply."""
+        """Read events from the socket, at least once, until `done()` is true. Return False if `timeout_s` passes
+        first."""
         return self._wait(done, timeout_s, at_least_once=True)
 
     def _wait(self, done: Callable[[], bool], timeout_s: float | None, *, at_least_once: bool = False) -> bool:

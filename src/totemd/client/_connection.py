@@ -40,7 +40,7 @@ HELLO_TIMEOUT_S = 10.0
 """How long the daemon may take to answer our hello."""
 
 READY_POLL_S = 1.0
-"""Retry interval after try_again, in case no "ready" event arrives."""
+"""Seconds after which a request that the daemon rejected as busy is retried, even if no "ready" event has arrived."""
 
 OUTBOX_FRAMES = 16
 """Maximum number of requests queued for the socket. Beyond it, callers wait."""
@@ -70,7 +70,7 @@ class Backlog:
             self._bell = None
 
     async def wait(self) -> None:
-        """Wait for `ring`. Only one task may wait at a time."""
+        """Wait until `ring` signals that reading the socket may be able to resume. Only one task may wait at a time."""
         self._bell = anyio.Event()
         await self._bell.wait()
 
@@ -84,7 +84,7 @@ class Sink(Protocol):
         """Handle `value`, the reply to the subscribe request. Events follow."""
 
     def put(self, event: Any, cost_bytes: int) -> None:
-        """Accept one event."""
+        """Accept one event for the subscription. `cost_bytes` is the memory that it takes while queued."""
 
 
 class _Waiter:
@@ -105,19 +105,22 @@ class Connection:
         self.failure: TotemdClientError | None = None
         self.sinks: dict[int, Sink] = {}
         self.ready = anyio.Event()
-        """Set by the next "ready" event. Read this attribute before sending a request, and wait on it afterwards."""
+        """An event that is set when the daemon next signals that requests it has rejected as busy may be retried.
+
+        Read this attribute before sending a request, and wait on it afterwards.
+        """
         self._stream = stream
         self._protocol = protocol
         self._backlog = backlog
         self.refused: Refused | None = None
-        """The error of a rejected post, until it is raised to the caller."""
+        """The error with which the daemon rejected an earlier `post` (an unconfirmed multicast), until it is raised."""
         self._waiters: dict[int, _Waiter] = {}
         self._impatient = 0
         self._outbox: list[bytes] = []
         self._filled = anyio.Event()
-        """Set when the outbox is not empty."""
+        """An event that wakes the write task when frames are queued for the socket."""
         self._emptied = anyio.Event()
-        """Set when the outbox has room again."""
+        """An event that wakes blocked senders when the queue of outgoing frames has room again."""
         self._is_sending = False
 
     async def run(self) -> TotemdClientError:
@@ -165,7 +168,7 @@ class Connection:
             del self._waiters[request_id]
 
     async def persist(self, request: Request[T], sink: Sink | None = None) -> T:
-        """Send a request; while it is rejected with try_again, retry after each "ready" event."""
+        """Send a request and return its reply, retrying for as long as the daemon is busy (error code try_again)."""
         while True:
             ready = self.ready
             with suppress(TryAgain):
@@ -174,7 +177,8 @@ class Connection:
                 await ready.wait()
 
     async def post(self, request: Request[None]) -> None:
-        """Send a request that gets a reply only if it is rejected. Wait while the daemon accepts no more."""
+        """Send a request that gets a reply only if it is rejected. Wait first if the queue of outgoing frames is
+        full."""
         self.tell_refusal()
         frame = self._protocol.post(request)
         with self.reading():
@@ -183,7 +187,11 @@ class Connection:
             await self._send(frame)
 
     def post_now(self, request: Request[None]) -> bool:
-        """Like `post`, but return False, with nothing sent, where `post` would wait or raise."""
+        """Send a request that expects no reply, without waiting, and return whether it was sent.
+
+        Nothing is sent if the socket is busy, the connection has failed, or the rejection of an earlier request has yet
+        to be raised.
+        """
         if self._outbox or self._is_sending or self.failure is not None or self.refused is not None:
             return False
         frame = self._protocol.post(request)
@@ -204,7 +212,8 @@ class Connection:
         return self._protocol.may_whisper
 
     def tell_refusal(self) -> None:
-        """Raise the error of a rejected post, once."""
+        """Raise Refused if the daemon has rejected an earlier `post` (an unconfirmed multicast). Each error is raised
+        once."""
         refused, self.refused = self.refused, None
         if refused is not None:
             raise refused

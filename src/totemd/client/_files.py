@@ -22,7 +22,7 @@ from totemd.client.requests import Request
 T = TypeVar("T")
 
 Open = Callable[..., BlockingConnection]
-"""Connects to the store, within the client's timeout or within the seconds given as its argument."""
+"""The type of a function that connects to totemd-files. Its optional argument overrides the timeout, in seconds."""
 
 
 def open_files(
@@ -41,7 +41,8 @@ def open_files(
 
 
 def files_at(path: str | os.PathLike[str] | None, name: str, timeout_s: float = ANSWER_S) -> "Files":
-    """Like `open_files`, but connect on the first request."""
+    """Return a client for the shared files that connects on its first request. The arguments are those of
+    `open_files`."""
 
     def connect(within_s: float = timeout_s) -> BlockingConnection:
         return BlockingConnection.connected(path, ClientProtocol(name, TOTEMD_FILES), within_s)
@@ -50,7 +51,8 @@ def files_at(path: str | os.PathLike[str] | None, name: str, timeout_s: float = 
 
 
 def carry_out(plan: Plan[T], call: Callable[[Request[Any]], Any], sleep: Callable[[float], object] = time.sleep) -> T:
-    """Run a plan (see `_plans`) and return its result."""
+    """Run a multi-request operation from `_plans`: send each request or sleep each delay it yields, and return its
+    result."""
     try:
         wanted = next(plan)
         while True:
@@ -93,7 +95,7 @@ class Files(Closing):
             self._connection = None
 
     def has_ended(self) -> bool:
-        """Return whether the store has closed the current connection, so that a request on it would fail."""
+        """Return whether totemd-files has closed the current connection, so that a request on it would fail."""
         return self._connection is not None and self._connection.has_ended()
 
     def call(self, request: Request[T], *, timeout_s: float | None = None) -> T:
@@ -159,10 +161,9 @@ class Files(Closing):
             begin, more = False, contents.more
 
     def old_at(self, path: str, time_ns: int) -> tuple[OldVersion, ...]:
-        """Return the versions at or below `path` as of wall-clock time `time_ns` that have since changed or been
-        removed.
+        """Return the old versions that the entries at or below `path` had at the wall-clock time `time_ns`.
 
-        Requires root.
+        Only entries that have since changed or been removed are included. Requires root.
         """
         return carry_out(_plans.old_at(path, time_ns), self.call)
 

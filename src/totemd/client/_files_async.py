@@ -20,7 +20,10 @@ from totemd.client.requests import Request
 T = TypeVar("T")
 
 LOOK_S: Final = 1.0
-"""Interval between lease checks. Polling is needed because the event loop's clock may stop during a host suspend."""
+"""Seconds between checks that a held lock's lease has not expired.
+
+Polling is needed because the event loop's clock may stop during a host suspend.
+"""
 
 
 class Watch(Subscription[FileChange]):
@@ -35,12 +38,13 @@ class Watch(Subscription[FileChange]):
         self._path = path
 
     def begun(self, value: object) -> None:
-        """Handle the reply to the watch request. Called by the connection."""
+        """Record the version in the reply to the watch request, to resume from after a reconnect. Called by the
+        connection."""
         # Any missed changes arrived before this reply.
         self._go_on_from(self.begin.decode(value))
 
     def put(self, event: Any, cost_bytes: int) -> None:
-        """Append an event. Called by the connection."""
+        """Queue a file change, and record its version to resume from after a reconnect. Called by the connection."""
         if not isinstance(event, DaemonRestarted):
             super().put(event, cost_bytes)
             self._go_on_from(event.version)
@@ -65,7 +69,8 @@ class AsyncFiles(BaseClient):
         raise ConnectionLost(f"{self.end.called} did not answer {request.do!r} within {patience_s(request):g} s")
 
     async def _carry_out(self, plan: Plan[T]) -> T:
-        """Run a plan (see `_plans`) and return its result."""
+        """Run a multi-request operation from `_plans`: send each request or sleep each delay it yields, and return its
+        result."""
         try:
             wanted = next(plan)
             while True:
@@ -108,10 +113,9 @@ class AsyncFiles(BaseClient):
         return await self._carry_out(_plans.entries(path, whole=whole))
 
     async def old_at(self, path: str, time_ns: int) -> tuple[OldVersion, ...]:
-        """Return the versions at or below `path` as of wall-clock time `time_ns` that have since changed or been
-        removed.
+        """Return the old versions that the entries at or below `path` had at the wall-clock time `time_ns`.
 
-        Requires root.
+        Only entries that have since changed or been removed are included. Requires root.
         """
         return await self._carry_out(_plans.old_at(path, time_ns))
 

@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 def awaited(make: Callable[P, Request[T]]) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]:
-    """Build a method for an async client."""
+    """Turn the request builder `make` into an async client method that sends the request and returns its reply."""
 
     async def method(self: Any, /, *arguments: P.args, **named: P.kwargs) -> T:
         answer: T = await self.call(make(*arguments, **named))
@@ -28,7 +28,8 @@ def awaited(make: Callable[P, Request[T]]) -> Callable[Concatenate[Any, P], Coro
 
 
 def answered(make: Callable[P, Request[T]], *, timeout_s: float | None = None) -> Callable[Concatenate[Any, P], T]:
-    """Build a method for a blocking client. `timeout_s` defaults to the connection's timeout."""
+    """Turn the request builder `make` into a blocking client method. `timeout_s` defaults to the connection's
+    timeout."""
 
     def method(self: Any, /, *arguments: P.args, **named: P.kwargs) -> T:
         answer: T = self.call(make(*arguments, **named), timeout_s=timeout_s)

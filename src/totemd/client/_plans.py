@@ -28,7 +28,7 @@ AGAIN_S: Final = 0.5
 """Retry delay after a transient error."""
 
 PASSING: Final = frozenset({"locked", "busy", "no_quorum", "open"})
-"""Error codes that are transient."""
+"""The error codes after which acquiring or renewing a lock is retried, because they are transient."""
 
 ANSWER_S: Final = 10.0
 """Time allowed for a reply on top of the request's own timeout. A healthy store replies within milliseconds."""
@@ -76,11 +76,14 @@ def locks() -> Plan[tuple[HeldLock, ...]]:
 
 
 _CLOCK_BOOTTIME = getattr(time, "CLOCK_BOOTTIME", 7)
-"""Some Python builds lack the constant; the number is part of the kernel ABI."""
+"""The clock id of CLOCK_BOOTTIME. Some Python builds lack the constant, but the number is part of the kernel ABI."""
 
 
 def clock() -> float:
-    """Return monotonic seconds that include host suspends, because leases keep expiring on the other nodes."""
+    """Return the time for lock leases, in monotonic seconds.
+
+    This clock keeps running while the host is suspended, because leases keep expiring on the other nodes.
+    """
     return time.clock_gettime(_CLOCK_BOOTTIME)
 
 

@@ -26,7 +26,10 @@ DELAY_MAX_S: Final = 2.0
 
 
 class ReconnectingClient(BlockingClient):
-    """See `blocking.connect`."""
+    """A blocking client that reconnects and renews its subscriptions after losing the connection to the daemon.
+
+    Created by `blocking.connect(reconnect=True)`.
+    """
 
     _path = ""
     _closed = False
@@ -39,7 +42,7 @@ class ReconnectingClient(BlockingClient):
 
     @classmethod
     def connected(cls, path: str | os.PathLike[str] | None, protocol: ClientProtocol, timeout_s: float) -> Self:
-        """See `connect`."""
+        """Connect to the daemon and return the client, which remembers the socket path for reconnecting."""
         client = super().connected(path, protocol, timeout_s)
         client._path = socket_path(path, protocol.end)
         return client
@@ -145,7 +148,10 @@ class ReconnectingClient(BlockingClient):
         return True
 
     def _begins(self, ident: int, subscription: Subscription[Any]) -> bool:
-        """Renew the subscription with the old id `ident`, or record its rejection. Return False on try_again."""
+        """Renew a subscription on the new connection, or record its rejection. Return False if the daemon is busy.
+
+        `ident` is the id that the subscription had on the old connection.
+        """
         assert subscription.begin is not None
         self._ready = False
         try:

@@ -110,10 +110,11 @@ class BlockingGroup(Subscription[Delivered | MembersChanged]):
         self._client._when_ready(requests.cpg_multicast(self.name, data, safe=safe), timeout_s)
 
     def post(self, data: bytes, *, safe: bool = False, timeout_s: float | None = None) -> None:
-        """Send `data` like `multicast`, but without waiting for the daemon to queue it.
+        """Send `data` to all group members in total order, without waiting for the daemon to confirm that it is queued.
 
-        This gives much higher throughput. Posts are sent in order, ahead of any later request. The call blocks only
-        while the daemon accepts no more posts, and raises TryAgain, with nothing sent, after `timeout_s`.
+        This gives much higher throughput than `multicast`. Posts are sent in order, ahead of any later request. The
+        call blocks only while the daemon accepts no more posts, and raises TryAgain, with nothing sent, after
+        `timeout_s`.
 
         Raises Refused if an earlier post was rejected; call `BlockingClient.settle` to confirm all posts.
         """
@@ -174,7 +175,7 @@ class BlockingClient(BlockingConnection):
     history_note = answered(requests.history_note)
 
     def settle(self, timeout_s: float | None = None) -> None:
-        """Wait until the daemon has queued all posted messages.
+        """Wait until the daemon has queued all messages that were sent with `BlockingGroup.post`.
 
         Call this before making other requests: they can time out behind posts that are waiting for queue space.
 

@@ -44,15 +44,18 @@ class ConfigurationVersion:
     text: str | None
     """The configuration text, or None if it is no longer kept."""
     digest: str
-    """32 hex digits. Equivalent texts have the same digest."""
+    """The digest of the configuration text, as 32 hex digits. Equivalent texts have the same digest."""
     committed_version: int
-    """The latest committed version. It is higher than the active version while this node has rolled back on its own."""
+    """The latest configuration version that the cluster has committed.
+
+    It is higher than the active version while this node has rolled back on its own.
+    """
     confirmed: bool
-    """Whether a quorate ring has run with the latest version."""
+    """Whether a quorate ring has run with the latest configuration version."""
     file: str
     """The path of this node's corosync.conf."""
     edited: bool
-    """Whether the file was edited by hand and differs from the active configuration."""
+    """Whether this node's corosync.conf was edited by hand and differs from the active configuration."""
     problem: str
     pending: ChangeProgress | None
 

@@ -56,7 +56,10 @@ class TryAgain(Refused):
 
 
 class Undecided(Refused):
-    """A write timed out with an unknown result. Pass its id, `change`, to `outcome` on any node to find out."""
+    """A write to the shared files timed out, and may or may not have been applied.
+
+    To find out, pass the write's id, `change`, to the files client's `outcome` method on any node.
+    """
 
     def __init__(self, code: str, message: str, change: str) -> None:
         super().__init__(code, message)

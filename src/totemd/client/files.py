@@ -39,7 +39,10 @@ TIMEOUT_S: Final = 10.0
 """Default timeout for a write, after which its outcome is reported as unknown."""
 
 HISTORY_S: Final = 120.0
-"""Timeout for history queries. The store may have to flush its history first, as after removing a large tree."""
+"""Timeout for queries of the file history, in seconds.
+
+It is long because totemd-files may first have to write its history to disk, for example after a large tree was removed.
+"""
 
 VERIFY_S: Final = 300.0
 """Timeout for the replicas to verify all their data."""
@@ -64,7 +67,8 @@ class FileEntry:
     to: str | None = None
     data: bytes | None = None
     ctime_ns: int = field(default=0, compare=False)
-    """The time of its last change of any kind; 0 if unknown. It may differ between replicas, so `==` ignores it."""
+    """The time of the entry's last change of any kind; 0 if unknown. It may differ between replicas, so `==` ignores
+    it."""
 
 
 @record
@@ -78,7 +82,7 @@ class Part:
 
 @record
 class Contents:
-    """One page of file contents, keyed by `FileEntry.ident`."""
+    """One page of file contents from a snapshot of the tree, keyed by each file's permanent id (`FileEntry.ident`)."""
 
     by_ident: Mapping[int, bytes]
     more: bool
@@ -124,9 +128,10 @@ class OldPart:
 
 @record
 class PastEntry:
-    """An entry as it was until the change `until_version`; `parent` is the ident of its directory.
+    """A history record: an entry as it was before the change with the version `until_version`.
 
-    If the entry still has this content, `same_as` is its current version, otherwise 0.
+    `ident` is the entry's permanent id, and `parent` is that of its directory. If the entry still has this content,
+    `same_as` is its current version, otherwise 0.
     """
 
     number: int
@@ -145,9 +150,10 @@ class PastEntry:
 
 @record
 class HistoryGap:
-    """A period whose changes this node did not record individually. `version` is the version at its end.
+    """A period for which this node's file history lacks the individual changes. `version` is the version at its end.
 
-    `reason` is away, unrecorded (an earlier release was running), pruned, or clock (the clock was set back).
+    `reason` is away (the replica missed the changes), unrecorded (an earlier release was running), pruned (the records
+    were dropped), or clock (the clock was set back).
     """
 
     reason: str
@@ -276,7 +282,8 @@ TOTEMD_FILES: Final = OtherEnd(
 
 
 def status() -> Request[dict[str, Any]]:
-    """Return the store's status: whether it is `writable`, why not (`text`), its replicas and its space usage."""
+    """Return the status of the shared files: whether they are `writable`, why not (`text`), the replicas and space
+    usage."""
     return Request("files_status", {}, records.as_map)
 
 
@@ -310,7 +317,8 @@ def entries(path: str | int = "/", *, whole: bool = False, after: str = "") -> R
 def copy_entries(*, begin: bool) -> Request[tuple[tuple[tuple[FileEntry, int], ...], bool]]:
     """Return the next page of a snapshot of all entries, and whether more pages follow.
 
-    `begin` takes a new snapshot. Each entry is paired with its parent's ident, and its `path` holds only its name.
+    `begin` takes a new snapshot. Each entry is paired with its parent directory's id (`ident`), and its `path` holds
+    only its name.
     """
 
     def decode(value: object) -> tuple[tuple[tuple[FileEntry, int], ...], bool]:
@@ -419,9 +427,9 @@ def old_versions(path: str) -> Request[tuple[OldVersion, ...]]:
 
 
 def old_at(path: str, time_ns: int, after: str = "") -> Request[OldPart]:
-    """Return one page of the versions at or below `path` as of `time_ns` that have since changed or been removed.
+    """Return one page of the old versions that the entries at or below `path` had at the wall-clock time `time_ns`.
 
-    `time_ns` is wall-clock time. The page starts after the path `after`.
+    Only entries that have since changed or been removed are included. The page starts after the path `after`.
     """
 
     def decode(value: object) -> OldPart:
@@ -436,9 +444,9 @@ def old_content(path: str, version: int) -> Request[bytes]:
 
 
 def history(time_ns: int, after: int = 0, *, timeout_s: float = HISTORY_S) -> Request[HistoryPart]:
-    """Return one page of the entries that have changed since `time_ns`, by this node's clock.
+    """Return one page of the former states of the entries that have changed since `time_ns`, by this node's clock.
 
-    The first record for each ident describes the entry as it was at that time.
+    The first record for each entry id (`ident`) describes the entry as it was at that time.
     """
 
     def decode(value: object) -> HistoryPart:

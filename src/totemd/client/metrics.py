@@ -13,14 +13,14 @@ class Metric:
     """One metric and its current value."""
 
     name: str
-    """The section and name, as in `stats`."""
+    """The metric's name, prefixed with its section in the `stats` reply, such as `ring.orf_token_tx`."""
     kind: str
-    """One of "counter" (starts at 0 when the daemon starts and only grows), "gauge" and "state" (a string)."""
+    """The type: "counter" (starts at 0 when the daemon starts and only grows), "gauge" or "state" (a string)."""
     help: str
     unit: str
     """The unit: "ms", "s" or "bytes". Empty for plain counts."""
     by: str
-    """The name of the label that distinguishes the values, if there are several."""
+    """The name of the label that distinguishes the metric's values, if it has several; otherwise empty."""
     value: int | float | str | Mapping[str, int | float] | None
     """The current value, or None if the daemon has none at the moment."""
 

@@ -24,7 +24,7 @@ CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 """The HTTP Content-Type for the result of `text`."""
 
 Sample: TypeAlias = tuple[tuple[str, ...], float]
-"""A pair of label values and the sample's value."""
+"""One Prometheus sample: its label values, and its numeric value."""
 
 _Values: TypeAlias = GaugeMetricFamily | CounterMetricFamily
 

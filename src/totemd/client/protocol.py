@@ -62,7 +62,10 @@ QUEUED_BYTES_PAUSE: Final = 8 * 1024 * 1024
 """Size of queued events above which the client stops reading the socket, unless a reply is awaited."""
 
 QUEUED_BYTES_MAX: Final = CLIENT_BACKLOG_BYTES_MAX
-"""Size of queued events above which the client fails, because it awaits replies without consuming its events."""
+"""The total size of unread events above which the client gives up the connection with an error.
+
+It is reached if an application keeps awaiting replies without consuming its events.
+"""
 
 EVENT_COST_BYTES: Final = 256
 """Approximate memory overhead of a queued event, beyond its frame."""
@@ -131,7 +134,8 @@ class ClientProtocol:
         return request_id, _encode(request_id, request)
 
     def post(self, request: Request[None]) -> bytes:
-        """Like `request`, but encode with the id POST. The daemon replies only if it rejects the request."""
+        """Encode a request that expects no reply, and return the bytes to send. The daemon replies only if it rejects
+        it."""
         return _encode(POST, request)
 
     @property
@@ -149,7 +153,10 @@ class ClientProtocol:
         self._decoder.append(data)
 
     def take(self) -> Incoming | None:
-        """Return the next complete message, or None. Raises ProtocolError, Refused or CutOff, all of them fatal."""
+        """Return the next complete message from the received bytes, or None.
+
+        Raises ProtocolError, Refused or CutOff, after which the connection is unusable.
+        """
         while True:
             before = self._decoder.buffered_bytes
             try:

@@ -23,7 +23,10 @@ class Welcome:
     cluster_name: str
     incarnation: str
     features: tuple[str, ...] = ()
-    """The optional protocol features that this daemon supports: "quiet", "whisper"."""
+    """The names of the optional protocol features that this daemon supports.
+
+    Examples are "quiet" (multicast without a reply) and "whisper" (unordered unicast).
+    """
 
 
 @record
@@ -73,7 +76,10 @@ class Member:
     links: tuple[NodeLink, ...] = ()
     """The member's links. Empty with udp or udpu on a single network, where the link is not monitored."""
     hearing: Hearing | None = None
-    """Latency and loss. None for the local node, for non-members, and if the ring has corosync or an older totemd."""
+    """Latency and packet loss between the local node and this member.
+
+    None for the local node, for non-members, and if any node of the ring runs corosync or an older totemd.
+    """
     version: str | None = None
     """The member's totemd version. None: unknown, because it runs corosync or a totemd that announces none."""
 
@@ -91,7 +97,7 @@ class Node:
     links: tuple[NodeLink, ...] = ()
     hearing: Hearing | None = None
     version: str | None = None
-    """The same as `Member.version`; None for a non-member."""
+    """The totemd version that the node runs; None if it is not a member, runs corosync, or announces no version."""
 
 
 @record
@@ -112,7 +118,10 @@ class ForcedVotes:
     configured: int
     seconds_left: float
     timed: bool = True
-    """False if set without a time limit, by `totemctl expected` or corosync-quorumtool. `seconds_left` is then 0."""
+    """Whether the forced expected votes have a time limit.
+
+    False if they were set by `totemctl expected` or corosync-quorumtool; `seconds_left` is then 0.
+    """
 
 
 @record
@@ -131,7 +140,8 @@ class ConfigurationInForce:
     file: str
     version: int
     cluster_id: str | None
-    """32 hex digits, or None for an unmanaged cluster, whose configuration files are synchronized by hand."""
+    """The cluster's id, as 32 hex digits. None for an unmanaged cluster, whose configuration is synchronized by
+    hand."""
     transport: str
     address: str | None
     port: int
@@ -143,7 +153,8 @@ class ConfigurationInForce:
     after_restart: tuple[str, ...] = ()
     """Keys whose values in the file take effect only when the daemon is restarted."""
     all_at_once: tuple[str, ...] = ()
-    """The subset of `after_restart` that must change on all nodes at once: stop every daemon, then start them."""
+    """The changed keys in `after_restart` that must take effect on all nodes at once: stop every daemon, then start
+    them."""
 
 
 @record
@@ -181,15 +192,18 @@ class FailureTimeout:
     """How long a host may be unreachable before the others go on without it."""
 
     seconds: float
-    """This node's own timeout; 0: the failure detector and the lease are off."""
+    """This node's own failure timeout, in seconds. 0 means that the failure detector and the quorum lease are off."""
     source: str
-    """The origin of the timeout: "silence", "token", "managed" or "managed_guest". More values may be added."""
+    """Where the failure timeout comes from: the `silence` or `token` setting, or a default for managed clusters.
+
+    The values are "silence", "token", "managed" and "managed_guest". More may be added.
+    """
     ring_seconds: float | None
-    """The effective timeout, which is the longest among the members. None if the ring has no quorum lease."""
+    """The failure timeout in effect, which is the longest among the members. None if the ring has no quorum lease."""
     failover_seconds: float
     """The time from a host failure until the other nodes start to install a ring without that host."""
     without_lease: tuple[NodeId, ...]
-    """Members that run corosync or an older totemd, or have `silence: 0`."""
+    """Members that do not take part in the quorum lease: they run corosync or an older totemd, or have `silence: 0`."""
 
 
 @record
@@ -198,9 +212,11 @@ class QuorumLease:
 
     granted_by: tuple[NodeId, ...]
     withheld_by: tuple[NodeId, ...]
-    """Members whose votes are still promised to nodes outside the ring."""
+    """Members whose votes this node cannot count yet, because their quorum lease to nodes outside the ring is still
+    running."""
     own_vote_in_s: float
-    """The remaining time for which this node withholds its own vote."""
+    """Seconds until this node's own vote counts again. It is withheld while still promised to nodes outside the
+    ring."""
     blocks_quorum: str = ""
     """Why the ring has no quorum although enough votes are present; empty unless the lease is the reason."""
 
@@ -211,14 +227,17 @@ class QuarantinedNode:
 
     nodeid: NodeId
     reason: str
-    """One of "silent", "flapping", "loss", "delay", "mtu", "unicast" and "cut". More values may be added."""
+    """Why the node was quarantined: "silent", "flapping", "loss", "delay", "mtu", "unicast" or "cut". More may be
+    added."""
     evidence: str
     """The measurements that led to the quarantine, as human-readable text."""
     strikes: int
-    """The number of recent evictions; the wait doubles with each."""
+    """How many times the node was recently evicted from the ring. Its waiting time in quarantine doubles with each
+    eviction."""
     since_s: float
     state: str
-    """Either "waiting" or "probation"."""
+    """The phase of the quarantine: "waiting" for the next attempt, or "probation" while the node's links are being
+    tested."""
     next_attempt_in_s: float
     probation_s: float
     """How long the node's links must stay healthy before it is readmitted."""
@@ -271,7 +290,8 @@ class Status:
     failure_timeout: FailureTimeout | None = None
     """The failure timeout. None if the daemon is too old to report it."""
     lease: QuorumLease | None = None
-    """The quorum lease, or None if the ring has none."""
+    """The state of the quorum lease, which determines whose votes this node may count. None if the ring uses no
+    lease."""
     quarantined: tuple[QuarantinedNode, ...] = ()
     excluded_by: tuple[NodeId, ...] = ()
     """Nodes of another ring that keep this node in quarantine."""
@@ -280,7 +300,7 @@ class Status:
     sync_phase: str = ""
     """The current phase of service synchronization."""
     sync_waits_for: tuple[NodeId, ...] = ()
-    """Members that the synchronization is waiting for."""
+    """The members that service synchronization, which follows each membership change, is still waiting for."""
 
 
 @record
@@ -310,7 +330,8 @@ class NodeState:
 
 @record
 class QuorumStatus:
-    """Quorum gained, lost or confirmed on `ring`."""
+    """An event that reports whether `ring` has quorum, with the vote counts, when quorum is gained, lost or
+    confirmed."""
 
     quorate: bool
     ring: RingId
@@ -410,7 +431,7 @@ class CmapValue:
 
 @record
 class CmapChanged:
-    """A key was added, modified or deleted (`event`: "add", "modify" or "delete")."""
+    """An event that reports a change of a cmap key. `event` is "add", "modify" or "delete"."""
 
     event: str
     key: str
@@ -427,7 +448,8 @@ class HistoryEvent:
     time: float
     """Unix time, by the clock of the recording node."""
     kind: str
-    """A stable name such as "membership" or "quorum_lost". The protocol's chapter "History" lists them all."""
+    """The type of event: a stable name such as "membership" or "quorum_lost". The protocol's chapter "History" lists
+    them."""
     nodes: tuple[NodeId, ...]
     """The affected nodes; empty if the whole ring is affected."""
     text: str

@@ -63,7 +63,7 @@ def stats() -> Request[dict[str, Any]]:
 
 
 def metrics() -> Request[tuple[Metric, ...]]:
-    """Return the values of `stats`, each with its kind, unit and description."""
+    """Return the daemon's statistics (the same values as `stats`), each with its kind, unit and description."""
     return Request("metrics", {}, decode_metrics)
 
 
@@ -109,7 +109,7 @@ votes = set_votes
 
 
 def cancel_wait_for_all() -> Request[None]:
-    """Stop waiting for all nodes (quorum.wait_for_all) for this run of the daemon."""
+    """Stop requiring all nodes to be seen before quorum is granted (quorum.wait_for_all), until the daemon restarts."""
     return Request("cancel_wait_for_all", {}, records.nothing)
 
 
@@ -128,13 +128,16 @@ def cpg_multicast(group: str | bytes, data: bytes, *, safe: bool) -> Request[Non
 
 
 def cpg_post(group: str | bytes, data: bytes, *, safe: bool) -> Request[None]:
-    """Multicast without a reply unless it is rejected. The daemon holds the message while its queue is full."""
+    """Multicast `data` to a process group, with a reply only if the daemon rejects it.
+
+    If the daemon's send queue is full, it holds the message until there is room.
+    """
     arguments = {**cpg_multicast(group, data, safe=safe).arguments, "quiet": True}
     return Request("cpg_multicast", arguments, records.nothing)
 
 
 def cpg_whisper(group: str | bytes, data: bytes, nodeid: NodeId) -> Request[None]:
-    """Like `cpg_post`, but send only to the members on `nodeid`, unordered. The message may be lost."""
+    """Send `data` to the group's members on node `nodeid` as an unordered unicast, without a reply. It may be lost."""
     return Request("cpg_multicast", {**cpg_post(group, data, safe=False).arguments, "only": nodeid}, records.nothing)
 
 
@@ -162,7 +165,7 @@ def cmap_get(key: str, map_name: str = "icmap") -> Request[CmapValue]:
 
 
 def cmap_set(key: str, value: Scalar, type_name: str | None = None) -> Request[None]:
-    """Set a key on this node. Without `type_name`, keep the key's current type, or infer one from `value`."""
+    """Set a cmap key on this node. Without `type_name`, keep the key's current type, or infer one from `value`."""
     arguments: dict[str, object] = {"key": key, "value": value}
     if type_name is not None:
         arguments["type"] = type_name
@@ -170,17 +173,17 @@ def cmap_set(key: str, value: Scalar, type_name: str | None = None) -> Request[N
 
 
 def cmap_delete(key: str) -> Request[None]:
-    """Delete a key on this node."""
+    """Delete a cmap key on this node."""
     return Request("cmap_delete", {"key": key}, records.nothing)
 
 
 def cmap_adjust(key: str, step: int) -> Request[None]:
-    """Add `step` to a numeric key."""
+    """Add `step` to the value of a numeric cmap key."""
     return Request("cmap_adjust", {"key": key, "step": step}, records.nothing)
 
 
 def cmap_list(prefix: str = "", map_name: str = "icmap") -> Request[tuple[CmapValue, ...]]:
-    """Return all keys that start with `prefix`."""
+    """Return all cmap keys that start with `prefix`, with their values."""
     return Request("cmap_list", _of_map({"prefix": prefix}, map_name), records.decode_cmap_list)
 
 
@@ -207,14 +210,19 @@ def pause(seconds: int) -> Request[None]:
 
 
 def presence_watch(timeout_s: float) -> Request[None]:
-    """Ask the daemon to close this connection if no `presence_confirm` arrives in time. Used by the store."""
+    """Ask the daemon to close this connection if this process sends no `presence_confirm` request for `timeout_s`.
+
+    totemd-files uses this so that, if it freezes, the other nodes see it leave and can expire its clients' locks.
+    """
     return Request("presence_watch", {"timeout_ms": round(timeout_s * 1000)}, records.nothing)
 
 
 def presence_confirm(timeout_s: float) -> Request[tuple[int, tuple[NodeId, ...]]]:
-    """Restart the `presence_watch` timeout.
+    """Tell the daemon that this process is alive, which restarts the timeout set with `presence_watch`.
 
-    Returns the process's term (0 if not confirmed) and the nodes whose grants this node holds.
+    Returns a pair. The first item, the term, is a number that changes whenever this node has been without quorum lease
+    grants from a majority; it is 0 if the daemon cannot confirm that the process is present in a majority now. The
+    second lists the nodes that currently grant the lease.
     """
 
     def decode(value: object) -> tuple[int, tuple[NodeId, ...]]:
@@ -225,7 +233,7 @@ def presence_confirm(timeout_s: float) -> Request[tuple[int, tuple[NodeId, ...]]
 
 
 def readmit(nodeid: NodeId) -> Request[None]:
-    """End a node's quarantine wait on all members. The node must still pass its probation.
+    """Let a quarantined node skip the rest of its waiting time, on all members. Its links must still pass probation.
 
     Raises Refused ("not_exist") if the node is not quarantined.
     """
@@ -250,12 +258,12 @@ def cluster_invite(ttl_s: int, node_name: str | None = None, votes: int = 1) -> 
 
 
 def cluster_tickets() -> Request[dict[str, Any]]:
-    """Return a map whose `tickets` lists the tickets that this node issued and who used them."""
+    """List the join tickets that this node has issued and who used them. Returns a map with `tickets`."""
     return Request("cluster_tickets", {}, records.as_map)
 
 
 def cluster_revoke(ticket: str) -> Request[dict[str, Any]]:
-    """Revoke one of this node's tickets by id, or every open ticket with "all". Returns a map with `tickets`."""
+    """Revoke one of this node's join tickets by id, or every open ticket with "all". Returns a map with `tickets`."""
     return Request("cluster_revoke", {"ticket": ticket}, records.as_map)
 
 
@@ -341,7 +349,10 @@ def _joined(words: object) -> str:
 
 
 def history_note(kind: str, text: str) -> Request[None]:
-    """Add an event to the history. For totemd's own services; `text` completes a sentence that starts with "node N"."""
+    """Add an event to the cluster history, on behalf of one of totemd's own services.
+
+    `text` completes a sentence that starts with "node N".
+    """
     return Request("history_note", {"kind": str(kind), "text": text}, records.nothing)
 
 
