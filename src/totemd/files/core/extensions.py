@@ -28,7 +28,8 @@ AGAIN_S: Final = 0.05
 class Hold:
     """A lock held by a local client, which no other client can get before the time `until`.
 
-    `term` is the daemon's number for the period of uninterrupted presence in which the lock was committed.
+    `term` identifies the period, at the lock's commit, in which the daemon held a majority's quorum lease without a
+    break.
     """
 
     token: int
@@ -48,7 +49,8 @@ class Extensions:
         self._leases = leases
         self._holds: dict[str, Hold] = {}
         self.term = 0
-        """The last term that the daemon has reported: the number of this process's period of uninterrupted presence."""
+        """The last term that the daemon has reported: a number that changes after any break in its majority's quorum
+        lease."""
         self._is_confirmed = False
         self._shortest_s = self._requested_s = inf
         """The shortest lease of local holders and waiters, and the shortest one requested since the last `review`."""
@@ -80,8 +82,8 @@ class Extensions:
     def confirmed(self, term: int, nodes: Collection[int]) -> None:
         """Record the daemon's reply to a poll, which decides whether locks may be extended locally.
 
-        `term` numbers this process's period of uninterrupted presence, or is 0 if the daemon does not confirm it.
-        `nodes` are the nodes that have granted the daemon its quorum lease.
+        `term` is a number that changes whenever the daemon has been without a quorum lease from a majority; it is 0 if
+        the daemon cannot confirm this process's presence now. `nodes` are the nodes that grant the lease.
         """
         self.term, self._is_confirmed = term or self.term, term != 0
         copies = self._state.copies.values()
@@ -107,8 +109,8 @@ class Extensions:
     def may_extend(self, name: str, now: float) -> bool:
         """Return whether a lock qualifies for local extension.
 
-        It does if, ever since the lock was committed, this process has been present and the lock's lease has not run
-        out.
+        It does if, ever since the lock was committed, the daemon has kept its quorum lease and the lock's own lease has
+        not run out.
         """
         hold = self._holds.get(name)
         return hold is not None and hold.term == self.term and now < hold.until
