@@ -51,14 +51,15 @@ def test(arguments: Namespace) -> int:
 
 
 def run(arguments: Namespace) -> int:
-    """Run `totemctl alerts run`."""
+    """Run `totemctl alerts run`: read an alert request from standard input, run the handlers and print their
+    results."""
     order = sys.stdin.buffer.read(handing.SIZE_MAX)
     sys.stdout.buffer.write(trio.run(handing.run, order, arguments.directory))
     return EXIT_OK
 
 
 def follow(arguments: Namespace) -> int:
-    """Run `totemctl alerts follow`."""
+    """Run `totemctl alerts follow`: monitor the cluster and pass alerts to the handlers until SIGTERM or Ctrl-C."""
     from totemd.alerts.following import Follower
     from totemd.host.service_manager import keep_informed, notify_service_manager
 

@@ -22,7 +22,7 @@ from totemd.errors import MachineError, OperatorError, printable
 from totemd.ipc.native.access import ALERTS
 
 EVENTS: Final = 1000
-"""The number of recent history events kept, the same as for `totemctl why`."""
+"""The number of recent history events that the monitor keeps to diagnose problems. `totemctl why` uses as many."""
 
 AGAIN_S: Final = 5.0
 """The delay before retrying the daemon or the service that runs the handlers."""
@@ -33,7 +33,7 @@ WAITING_MAX: Final = 100
 """The maximum number of alerts queued for the handlers."""
 
 KEPT_S: Final = 3600.0
-"""The age beyond which saved state is discarded at startup."""
+"""The maximum age of the monitor's state file. An older file is ignored at startup."""
 
 SAVED_S: Final = 600.0
 
@@ -41,7 +41,7 @@ HandOver: TypeAlias = Callable[[Mapping[str, Any]], Awaitable[tuple[Outcome, ...
 
 
 class Follower:
-    """The alert monitor, of which each process has one."""
+    """The alert monitor, which watches the cluster through the local daemon and passes alerts to the handlers."""
 
     def __init__(self, file: Path, hand_over: HandOver, log: Callable[[str], None]) -> None:
         """Create a monitor that keeps its state across restarts in `file`."""
@@ -51,7 +51,7 @@ class Follower:
         self._judge: Judge | None = None
         self._follows = False
         self._seen: tuple[Status, Mapping[int, str]] | None = None
-        """The last status, and the names of the nodes."""
+        """The daemon's most recent status reply, and the node names by node id."""
         self._events: deque[HistoryEvent] = deque(maxlen=EVENTS)
         self._waiting: deque[Mapping[str, Any]] = deque()
         self._news, self._work = trio.Event(), trio.Event()
@@ -65,7 +65,10 @@ class Follower:
         return f"{state}; {counted(self._told, 'alert')} sent, {counted(self._failed, 'handler run')} failed"
 
     async def run(self, socket: str | None) -> None:
-        """Run until cancelled. Raise Refused if the daemon denies access to this user or is too old."""
+        """Monitor the cluster and deliver alerts until cancelled, reconnecting whenever the daemon is lost.
+
+        Raise Refused if the daemon denies access to this user or is too old.
+        """
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._tell)
             while True:

@@ -19,11 +19,11 @@ from totemd.errors import MachineError, OperatorError
 SOCKET: Final = "/run/totemd-alerts.sock"
 
 SIZE_MAX: Final = 1024 * 1024
-"""The maximum size of a request or reply."""
+"""The maximum size in bytes of a request to, or a reply from, the service that runs the alert handlers."""
 
 
 async def run(order: bytes, directory: Path) -> bytes:
-    """Execute a request received over the socket, and return the reply."""
+    """Run the alert handlers for the JSON request `order`, and return a JSON reply with their results or an error."""
     try:
         given = json.loads(order)
         alert, only = given["alert"], given["only"]
@@ -50,7 +50,7 @@ async def run_here(alert: Mapping[str, Any], only: str | None, directory: Path) 
 
 
 async def hand_over(alert: Mapping[str, Any], only: str | None, socket: str) -> tuple[Outcome, ...]:
-    """Run the handlers through their service.
+    """Send an alert to the service that runs the alert handlers, and return each handler's result.
 
     Raise MachineError if the service is unreachable, or OperatorError if it cannot run any handler.
     """

@@ -17,16 +17,22 @@ from totemd.ids import NodeId
 from totemd.record import record
 
 SETTLE_S: Final = 5.0
-"""How long a problem must last before its alert. Related problems are grouped; shorter ones count as transient."""
+"""How long a problem must last before an alert is sent for it.
+
+Problems that appear within this time share one alert. A problem that ends sooner counts as a transient incident.
+"""
 
 LEFT_S: Final = 600.0
-"""The delay used instead of SETTLE_S for nodes that left cleanly, because most of them are just restarting."""
+"""How long a node that left cleanly must be absent before an alert is sent. Most such nodes are just restarting."""
 
 START_S: Final = 60.0
-"""The quiet period after the local daemon starts, while the other nodes may still be starting."""
+"""How long no new alerts are raised after the local daemon starts, because other nodes may still be starting."""
 
 JOIN_S: Final = 15.0
-"""How long a monitor observes before it may send alerts, so that it knows which ones others have already sent."""
+"""How long a newly started monitor watches the cluster before it may send alerts.
+
+In this time it learns which problems already exist, whose alerts other nodes have sent.
+"""
 
 STEADY_S: Final = 30.0
 STEADY_MAX_S: Final = 3600.0
@@ -44,7 +50,7 @@ CLOCKS_S: Final = 60.0
 """The tolerated clock skew between nodes."""
 
 IDLE_S: Final = 30.0
-"""The polling interval when nothing happens."""
+"""The longest interval between two checks of the cluster's state, which applies while no events arrive."""
 
 LOOK_MIN_S: Final = 0.5
 
@@ -54,9 +60,9 @@ LATEST_MAX: Final = 100
 """The maximum number of alerts remembered for resending in case their sender disappears."""
 
 Key: TypeAlias = tuple[str, NodeId]
-"""The kind of a problem and the affected node (0 for the whole cluster).
+"""The identity of a problem: its kind and the id of the affected node (0 for the whole cluster).
 
-The cause of an absence is not part of the key, because the diagnosis may change later.
+All absences of a node have the same kind, whatever their cause, because the diagnosis may change later.
 """
 
 ABSENT: Final = "absent"
@@ -68,12 +74,12 @@ class Alert:
     """An alert to be passed to the handlers."""
 
     ident: str
-    """An id that stays the same when the alert fires, resolves or is resent."""
+    """The alert's id, which stays the same when the alert fires, resolves or is resent."""
     state: str
     """The state: "firing", "resolved", or "passed" if the problem ended before an alert could be sent."""
     since: float
     found: tuple[Explanation, ...]
-    """The explanations, most important first."""
+    """The descriptions of the problems that this alert reports, most important first."""
 
 
 @dataclass(slots=True)
@@ -93,13 +99,18 @@ class Trouble:
 
 @dataclass(slots=True)
 class Past:
-    """A problem that was reported and has ended."""
+    """The record of a reported problem that has ended, kept to avoid repeated alerts if the problem recurs."""
 
     over_at: float
     steady_s: float
-    """How long a recurrence must stay away to be resolved, or how long a repeated transient is suppressed."""
+    """The hold-down time in seconds that applies if this problem recurs.
+
+    A lasting problem must be gone for this long before its alert is resolved. A transient incident is not reported
+    again within this time.
+    """
     event_at: float = 0.0
-    """The time of the last event, for a transient incident."""
+    """For a transient incident, the time of the last history event that was reported. Only later events count as
+    new."""
 
 
 _Told: TypeAlias = tuple[Alert, NodeId | None]
@@ -113,7 +124,7 @@ class _Found:
 
 
 class Judge:
-    """The alert state of one node's monitor."""
+    """The alert policy of one node's monitor: it tracks problems, and decides when to alert and which node sends."""
 
     def __init__(self, me: NodeId) -> None:
         self._me = me
@@ -123,7 +134,8 @@ class Judge:
         """The time at which each new problem is due for an alert."""
         self._tellers: tuple[NodeId, ...] = ()
         self._latest: list[tuple[float, Alert, NodeId | None]] = []
-        """The recent alerts, each with its time and sender."""
+        """The recent alerts, each with its time and the node that sends it, kept for resending if that node
+        disappears."""
         self._looks_since = 0.0
 
     # Observation
@@ -131,7 +143,10 @@ class Judge:
     def look(
         self, status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float
     ) -> tuple[Alert, ...]:
-        """Return the alerts that this node must send now. `events` is as for `explain`."""
+        """Update the tracked problems from the cluster's current state, and return the alerts that this node must send.
+
+        `events` are the latest history events, in order.
+        """
         members = {member.nodeid for member in status.members}
         absent = {node.nodeid for node in nodes if node.state != "leaving"} - members
         self._past = {key: past for key, past in self._past.items() if past.over_at > now - REMEMBERED_S}
@@ -148,7 +163,7 @@ class Judge:
         return tuple(alert for alert, teller in alerts if self._tells(alert, teller, now))
 
     def may_tell(self, now: float) -> bool:
-        """Return whether this node has observed for long enough to be eligible to send alerts."""
+        """Return whether this node's monitor has watched the cluster for long enough (JOIN_S) to send alerts."""
         return bool(self._looks_since) and now >= self._looks_since + JOIN_S
 
     def next_look_s(self, now: float) -> float:
@@ -179,9 +194,10 @@ class Judge:
         return found
 
     def _mishaps(self, events: Sequence[HistoryEvent], now: float) -> list[_Found]:
-        """Return new transient incidents, except those that are part of an absence already reported.
+        """Return the transient incidents, such as a stall or a brief absence, that have not been reported yet.
 
-        Unsaved data always gets its own alert.
+        An incident is left out if it is part of a node's absence that already has an alert. The exception is a file
+        that the mount could not commit and saved locally, which always gets its own alert.
         """
         found = []
         absent = {nodeid for trouble in self._open.values() for word, nodeid in trouble.keys if word == ABSENT}
@@ -207,7 +223,11 @@ class Judge:
         return {key for trouble in self._open.values() for key in trouble.keys}
 
     def _new(self, found: Iterable[_Found], now: float) -> list[_Found]:
-        """Return all new problems as soon as one is due. Nodes that left cleanly keep their longer delay."""
+        """Return the unreported problems to combine into one alert, or an empty list if none has lasted long enough.
+
+        Problems that are due within SETTLE_S are included early. A node that left cleanly still waits for its longer
+        delay.
+        """
         told = self._told()
         new = [_Found(each.what, each.keys - told) for each in found if not each.keys <= told]
         if not any(self._due[key] <= now for each in new for key in each.keys):
@@ -276,9 +296,10 @@ class Judge:
     # Choosing the sender
 
     def hear_tellers(self, nodes: Iterable[NodeId], now: float) -> tuple[Alert, ...]:
-        """Record the monitors in this partition, and return the alerts to resend for a sender that has gone.
+        """Record which nodes in this partition run an alert monitor, and return the alerts that this node must resend.
 
-        `nodes` includes this node. It is empty while the set of monitors is unknown.
+        These are the recent alerts whose sender has disappeared. `nodes` includes this node. It is empty while the set
+        of monitors is unknown.
         """
         joins, self._tellers = not self._tellers, tuple(sorted(set(nodes)))
         if not self._tellers:
@@ -302,7 +323,10 @@ class Judge:
         return tuple(taken)
 
     def _tells(self, alert: Alert, teller: NodeId | None, now: float) -> bool:
-        """Record the alert and return whether this node sends it. `teller` is the sender if it is still present."""
+        """Choose and record the node that sends `alert`, and return whether that is this node.
+
+        The sender is the node `teller` if its monitor is still present, or else the monitor with the lowest node id.
+        """
         if teller not in self._tellers:
             teller = self._tellers[0] if self._tellers else None
         if alert.ident in self._open:
@@ -312,19 +336,25 @@ class Judge:
         return teller == self._me
 
     def _forget(self, now: float) -> None:
-        """Drop old alerts, but keep those with no known sender, because they may not have been sent."""
+        """Drop alerts older than TAKEOVER_S from the list kept for resending.
+
+        Alerts without a known sender are kept, because they may never have been sent.
+        """
         kept = [each for each in self._latest if each[2] is None or each[0] > now - TAKEOVER_S]
         self._latest = kept[-LATEST_MAX:]
 
     # Persistence across restarts
 
     def state(self) -> dict[str, Any]:
-        """Return the state for `restore` as JSON data."""
+        """Return the open and recently ended problems as JSON data, which `restore` loads after a restart."""
         past = [[*key, *asdict(past).values()] for key, past in self._past.items()]
         return {"open": [{**asdict(each), "keys": sorted(each.keys)} for each in self._open.values()], "past": past}
 
     def restore(self, state: Mapping[str, Any]) -> None:
-        """Load a state saved by `state`. Raise ValueError, TypeError or KeyError if it is invalid."""
+        """Load the open and recently ended problems from JSON data that the `state` method returned.
+
+        Raise ValueError, TypeError or KeyError if the data is invalid.
+        """
         troubles = [
             Trouble(**{**each, "keys": {(str(word), int(nodeid)) for word, nodeid in each["keys"]}})
             for each in state["open"]
@@ -334,7 +364,7 @@ class Judge:
 
 
 def _time(what: Explanation) -> float:
-    """Return the time of the latest evidence."""
+    """Return the time of the latest history event that supports the explanation `what`."""
     return what.evidence[-1].time
 
 

@@ -28,7 +28,7 @@ TIME_MAX_S: Final = 30.0
 """The time limit for each handler."""
 
 OUTPUT_MAX: Final = 64 * 1024
-"""The output limit in bytes. A handler that prints more is killed."""
+"""The maximum number of bytes that an alert handler may print. A handler that prints more is killed."""
 
 SHOWN_MAX: Final = 2000
 """The number of bytes kept from the end of a handler's output."""
@@ -47,7 +47,7 @@ class Program:
 
     name: str
     path: str
-    """The path with symbolic links resolved."""
+    """The handler's file path, with symbolic links resolved."""
     problem: str = ""
     """The reason why the file is not run, or empty."""
 
@@ -58,7 +58,7 @@ class Outcome:
 
     program: str
     problem: str
-    """The error, or empty on success."""
+    """A description of how the handler failed, or an empty string if it succeeded."""
     seconds: float
     output: str
 

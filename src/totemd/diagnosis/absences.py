@@ -75,7 +75,7 @@ ABSENT: Final = {
         "whether they are stopped, or running but unreachable",
     ),
 }
-"""Message texts by machine-readable cause."""
+"""The message texts that describe an absent node, keyed by the cause of its absence, such as "crash"."""
 
 _CAUSES: Final = {
     "left": "left",
@@ -87,10 +87,13 @@ _CAUSES: Final = {
     "cut_off": "cut",
     "quarantined": "quarantined",
 }
-"""The cause for each way in which a member can leave (protocol/, chapter "History")."""
+"""A map from the way a member left, as recorded in the history, to the cause reported for its absence.
+
+The recorded values are defined in protocol/, chapter "History".
+"""
 
 _ENDS: Final = {"left": "stopped", "crash": "crashed", "silence": "crashed"}
-"""The kind of event that the absent node itself records for each cause."""
+"""A map from the cause of a node's absence to the kind of history event that the node itself records in that case."""
 
 _OTHER_KEY: Final = "neighbour"
 _CUTS: Final = ("deaf", "unheard")
@@ -101,7 +104,10 @@ OF_ABSENT: Final = (_OTHER_KEY, QUARANTINE, *_CUTS, *_FILES)
 
 @record
 class Absence:
-    """One node's absence. If `sentence` or `remedy` is empty, the default text for the cause applies."""
+    """The diagnosis of why one node is absent from the ring.
+
+    If `sentence` or `remedy` is empty, the default text for the cause applies.
+    """
 
     nodeid: NodeId
     cause: str
@@ -141,7 +147,10 @@ def absence_of(node: Node, status: Status, events: Sequence[HistoryEvent]) -> Ab
 
 
 def _cut(warning: ClusterWarning, status: Status) -> str:
-    """Describe a cut link. The first node in the warning is the excluded one."""
+    """Return a sentence that says which node is excluded by a broken link, and whether one or both directions fail.
+
+    The first node in `warning` is the excluded one.
+    """
     outside = warning.nodes[0]
     kinds = {other.kind for other in status.warnings if other.kind in _CUTS and other.nodes[0] == outside}
     direction = "in both directions" if len(kinds) == 2 else "in one direction"
@@ -160,7 +169,11 @@ def departures(nodeid: NodeId, events: Sequence[HistoryEvent]) -> Iterator[tuple
 def return_of(
     nodeid: NodeId, joined: HistoryEvent, events: Sequence[HistoryEvent]
 ) -> tuple[str, tuple[HistoryEvent, ...]] | None:
-    """Explain the absence that ended with `joined`, from the node's own events. Return None if it was never away."""
+    """Explain why a node was absent before it rejoined in the membership event `joined`.
+
+    Return a sentence and the supporting events, based on what the node itself recorded. Return None if the history
+    shows no earlier departure of the node.
+    """
     # A node that returns before it is missed leaves and joins in the same membership change.
     until = events[: events.index(joined) + 1]
     went = next(departures(nodeid, until), None)
@@ -175,7 +188,10 @@ def return_of(
 
 
 def _reason(own: Sequence[HistoryEvent], cause: str) -> tuple[str, tuple[HistoryEvent, ...]]:
-    """Return the reason for an absence and its evidence, preferring the node's own events."""
+    """Return the reason why a node was absent, and the events that show it.
+
+    `own` holds the events that the node itself recorded. They take precedence over `cause`, which other nodes observed.
+    """
     # The node may have been started and stopped several times since.
     ends = [event for event in reversed(own) if event.kind in ("crashed", "stopped")]
     for event in sorted(ends, key=lambda event: event.kind != _ENDS.get(cause)):

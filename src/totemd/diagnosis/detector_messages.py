@@ -12,7 +12,7 @@ QUARANTINE: Final = "quarantine"
 
 
 def quarantine_text(node: QuarantinedNode) -> str:
-    """Name a quarantined node, the evidence and the next attempt."""
+    """Return a sentence that says which node is quarantined, on what evidence, and when it may try to rejoin."""
     return f"node {node.nodeid} is quarantined: {node.evidence}; {next_attempt_text(node)}"
 
 
@@ -24,19 +24,19 @@ def next_attempt_text(node: QuarantinedNode) -> str:
 
 
 def exclusion_text(status: Status) -> str:
-    """Say which nodes keep this one in quarantine; empty if none does."""
+    """Return a sentence naming the nodes that have quarantined the local node, or "" if there are none."""
     if not status.excluded_by:
         return ""
     return f"node {status.nodeid} is quarantined by {listed(status.excluded_by)}"
 
 
 def lease_text(status: Status) -> str:
-    """Say why a ring with enough votes has no quorum; empty unless the lease is the reason."""
+    """Return why the quorum lease denies quorum to a ring that has enough votes, or "" if it does not."""
     return "" if status.lease is None else status.lease.blocks_quorum
 
 
 def warning_texts(status: Status) -> Iterator[str]:
-    """Yield the daemon's warnings, reporting each quarantine once and in full."""
+    """Yield the texts of the daemon's warnings, replacing its brief quarantine warnings with detailed ones."""
     yield from (warning.text for warning in status.warnings if warning.kind != QUARANTINE)
     yield from map(quarantine_text, status.quarantined)
     if status.excluded_by:

@@ -20,17 +20,27 @@ RECENT_S: Final = 600.0
 """How long a stall or a token loss remains worth reporting."""
 
 _MAY_BE_LOST: Final = ("left", "crash", "silence", "unseen")
-"""Causes for which a node may be lost permanently. With other causes, it may be running in a quorate partition."""
+"""The causes of absence for which the missing node may be permanently lost.
+
+Only for these does the remedy suggest lowering the expected votes. With other causes, the node may be running in a
+quorate partition.
+"""
 
 STALL_S: Final = 1.0
 SHORT_STALL_S: Final = 0.5
-"""A stall shorter than STALL_S matters only if it caused a token loss. One shorter than this cannot have caused it."""
+"""The shortest stall of a daemon that is reported, provided that it coincided with a token loss.
+
+A shorter stall cannot have caused the loss. A stall of STALL_S or more is reported even without a token loss.
+"""
 
 LOST_TOKEN_S: Final = 5.0
 """Maximum time between a stall and a new ring for the two to count as related."""
 
 LOST_RINGS: Final = 3
-"""This many new rings caused by token loss, with no node joining or leaving, indicate a real problem."""
+"""The number of recent token losses at which packet loss is reported as a problem.
+
+Only losses that re-formed the ring with no node joining or leaving are counted.
+"""
 
 PAUSE_GRACE_S: Final = 10.0
 """How long a pause may overrun its announced duration before it is reported."""
@@ -47,7 +57,7 @@ _FOUND: Final = ("membership", "quorum_gained", "quorum_lost", "configuration", 
 
 @record
 class Explanation:
-    """One problem or recent change."""
+    """The diagnosis of one cluster problem or recent change: its cause, description, remedy and evidence."""
 
     cause: str
     """The machine-readable cause, such as "crash", "silence", "cut" or "key". More values may be added."""
@@ -66,9 +76,10 @@ class Explanation:
 def explain(
     status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float
 ) -> tuple[Explanation, ...]:
-    """Return at least one explanation, the most important first.
+    """Explain the cluster's current problems or, if there are none, its last change.
 
-    `events` are the latest history events, in order. `now` is the wall-clock time.
+    Return at least one explanation, the most important first. `events` are the latest history events, in order. `now`
+    is the wall-clock time.
     """
     found = troubles(status, nodes, events, now)
     stalls = tuple(machine_stalls(events, now))
@@ -137,7 +148,7 @@ def _absences(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEve
 
 
 def _excluded(status: Status) -> Explanation:
-    """Explain a quarantine on the excluded side, which does not have the evidence."""
+    """Explain that other nodes have quarantined this node, and refer the user to one of them for the evidence."""
     there = f"node {status.excluded_by[0]}"
     remedy = (
         f"totemctl why on {there} shows the evidence and the next attempt; after the repair, "
@@ -162,7 +173,10 @@ def _grouped(absences: Sequence[Absence]) -> Iterator[Explanation]:
 
 
 def _isolated(me: NodeId, absences: Collection[Absence]) -> Explanation:
-    """Blame this node for losing all others: several hosts rarely fail, or change keys, at the same time."""
+    """Explain the loss of contact with all other nodes as a fault of this node's own network or key.
+
+    This is the likely cause, because several hosts rarely fail, or change keys, at the same time.
+    """
     others = listed(tuple(absence.nodeid for absence in absences))
     evidence = tuple(
         {(each.node, each.number): each for each in (absence.event for absence in absences) if each}.values()
@@ -177,7 +191,7 @@ def _isolated(me: NodeId, absences: Collection[Absence]) -> Explanation:
 
 
 def _without_quorum(status: Status, found: list[Explanation]) -> list[Explanation]:
-    """Put the loss of quorum first, combined with its most important cause."""
+    """Return the explanations in `found` with the loss of quorum reported first, along with its main cause."""
     votes = status.votes
     if lease := lease_text(status):
         remedy = "wait: quorum returns by itself when the votes are granted, or a new ring forms"
@@ -249,7 +263,11 @@ def _links(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]
 
 
 def _noted_links(events: Sequence[HistoryEvent]) -> Iterator[tuple[int, HistoryEvent, set[NodeId]]]:
-    """Yield the link number, event and remote nodes of each link that its node last reported as down."""
+    """Yield the links that are still down according to the history events.
+
+    Each item is the link number, the event that reported the failure, and the nodes that the reporting node cannot
+    reach over that link.
+    """
     down: dict[tuple[NodeId, int, NodeId], HistoryEvent] = {}
     for event in events:
         if event.kind == "started":
@@ -308,7 +326,7 @@ def _lost_token(stall: HistoryEvent, events: Sequence[HistoryEvent]) -> bool:
 
 
 def paused(events: Sequence[HistoryEvent], time: float) -> set[NodeId]:
-    """Return the nodes whose announced pause covers `time`."""
+    """Return the nodes that had announced a pause (`totemctl pause`) for a period that includes `time`."""
     return {
         event.node
         for event in events
@@ -341,7 +359,7 @@ def _lost_tokens(events: Sequence[HistoryEvent], now: float) -> Iterator[Explana
 
 
 def times(event: HistoryEvent) -> int:
-    """Return the number of occurrences that this event stands for."""
+    """Return how many repetitions of the same incident a history event represents, at most 1000."""
     count = event.details.get("times", 1)
     return min(count, 1000) if isinstance(count, int) else 1
 
@@ -374,7 +392,10 @@ def _last_change(events: Sequence[HistoryEvent]) -> Explanation:
 
 
 def returned(nodeid: NodeId, joined: HistoryEvent, events: Sequence[HistoryEvent]) -> Explanation | None:
-    """Explain the absence that ended with `joined`. Return None if the node was never away."""
+    """Explain why a node was absent before it rejoined in the membership event `joined`.
+
+    Return None if the history shows no earlier departure of the node.
+    """
     found = return_of(nodeid, joined, events)
     if found is None:
         return None

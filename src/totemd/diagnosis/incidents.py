@@ -22,7 +22,10 @@ def mishaps(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ..
 
 
 def rescues(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ...]:
-    """Report each node's latest file that its mount could not commit, if the cluster learned of it recently."""
+    """Return an explanation for each node whose mount failed to commit a file and saved its content locally instead.
+
+    Only a node's latest such file is reported, and only if the other nodes learned of it within the last RECENT_S.
+    """
     latest = {event.node: event for event in events if event.kind == "file_rescued"}
     remedy = "compare the saved content with the shared file, and copy it back if it is still wanted"
     return tuple(
@@ -33,7 +36,10 @@ def rescues(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ..
 
 
 def _known_since(event: HistoryEvent, events: Sequence[HistoryEvent]) -> float:
-    """Return when the other nodes could first learn of an event: if its node was cut off, when it rejoined."""
+    """Return the time at which the other nodes could first learn of `event`.
+
+    This is the event's own time or, if its node was cut off then, the time at which that node rejoined.
+    """
     for change in events:
         if change.kind != "membership" or change.node == event.node or change.time <= event.time:
             continue
@@ -61,6 +67,6 @@ def returns(events: Sequence[HistoryEvent], since: float) -> Iterator[Explanatio
 
 
 def _in_order(back: Explanation) -> bool:
-    """Return whether the node had been shut down cleanly."""
+    """Return whether the absence that `back` explains began with a clean shutdown of the node."""
     ways = [event.details.get("left") for event in back.evidence if event.kind == "membership"]
     return any(isinstance(left, dict) and back.nodes[0] in left.get("left", ()) for left in ways)

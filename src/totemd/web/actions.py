@@ -13,18 +13,21 @@ NODE: Final = "NODE"
 """The placeholder for a node's name in a command."""
 
 _PLAIN: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
-"""Names that are safe to pass to a shell or argument parser. Other nodes are referred to by id."""
+"""The pattern for node names that are safe in a shell command. A node with any other name is referred to by id."""
 
 
 @record
 class Action:
-    """A command, with its description and its risk."""
+    """A totemctl command that the web UI offers, with its description and its risk."""
 
     command: str
     what: str
     risk: str
     entry: str
-    """The command's entry in the allowlist, or empty if the user must type it in a terminal."""
+    """The command as written in the allowlist of commands that the web UI may run.
+
+    It is empty if the command is not on that list, so that the user must type it in a terminal.
+    """
     nodeid: int | None = None
 
 
@@ -83,7 +86,7 @@ def words_of(entry: object, nodeid: object) -> list[str] | None:
 
 
 def about_all(parser: argparse.ArgumentParser) -> list[Action]:
-    """Return the actions for the cluster as a whole."""
+    """Return the totemctl commands that the web UI offers for the cluster as a whole."""
     return [
         Action(command, _description(parser, command), risk, "" if command in _TYPED else command)
         for command, risk in _ABOUT_ALL
@@ -91,7 +94,7 @@ def about_all(parser: argparse.ArgumentParser) -> list[Action]:
 
 
 def about_node(parser: argparse.ArgumentParser, node: Node, status: Status) -> list[Action]:
-    """Return the actions for one node, with its name filled in."""
+    """Return the totemctl commands that the web UI offers for `node`, with the node's name filled in."""
     found = []
     for command, risk in _ABOUT_OWN if node.local else _ABOUT_OTHER[node.state != "member" :]:
         name = node.name if _PLAIN.fullmatch(node.name) else str(node.nodeid)

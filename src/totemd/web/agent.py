@@ -27,7 +27,10 @@ COMMAND_S: Final = 90.0
 """The time limit for one command."""
 
 ANSWER_S: Final = COMMAND_S + 10.0
-"""The timeout for the agent's reply. An agent suspended with Ctrl-Z never replies."""
+"""How long the web server waits for `totemctl web login --act` to report a command's result.
+
+The limit is needed because that process never replies while it is suspended with Ctrl-Z.
+"""
 
 
 class Lines:
@@ -69,7 +72,10 @@ class Agent:
             self._told.close()
 
     async def run(self, command: str, nodeid: object) -> str:
-        """Run a command through the agent and return its output. Raise ConnectionLost without a valid reply."""
+        """Have the connected `totemctl web login --act` process run a command, and return the command's output.
+
+        Raise ConnectionLost if no valid reply arrives.
+        """
         async with self._turn:
             self._number += 1
             request = {"number": self._number, "command": command, "nodeid": nodeid}

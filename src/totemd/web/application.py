@@ -91,7 +91,8 @@ class Application:
         return JSONResponse({"session": session})
 
     async def _run(self, request: Request) -> Response:
-        """Run a command through this session's agent."""
+        """Handle POST /run: forward a command to the logged-in user's `totemctl web login --act`, and return its
+        output."""
         given = self._logins.find(_shown(request), trio.current_time())
         if given is None:
             return PlainTextResponse(LOG_IN, 401)
@@ -165,7 +166,7 @@ def _shown(request: Request) -> str:
 
 
 def _templates() -> Environment:
-    """Return the template environment.
+    """Return the Jinja2 environment that renders the web UI's HTML pages.
 
     Names and messages are untrusted, so every value is escaped and rendered as plain text on one line.
     """

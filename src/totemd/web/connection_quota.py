@@ -14,18 +14,23 @@ LOOK_S: Final = 1.0
 
 
 class Room:
-    """The connection limiter, which finds connections by scanning this process's descriptors below `files_max`."""
+    """A limiter for the number of browser connections to the web server's port.
+
+    It finds the connections by scanning this process's file descriptors below `files_max`.
+    """
 
     def __init__(self, port: int, files_max: int, connections_max: int) -> None:
         self._port = port
         self._files_max = files_max
         self._connections_max = connections_max
         self._seen: dict[int, int] = {}
-        """The number of the scan in which each connection was first seen, by socket inode."""
+        """A map from each connection's socket inode to the number of the scan that first found it, which gives its
+        age."""
         self._looks = 0
 
     def make(self) -> None:
-        """While there are too many connections, drop the oldest one from the address that has the most."""
+        """Enforce the connection limit by repeatedly dropping the oldest connection of the address that has the
+        most."""
         self._looks += 1
         here: dict[str, list[tuple[int, int, int]]] = defaultdict(list)
         for descriptor in range(self._files_max):

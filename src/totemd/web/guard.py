@@ -27,14 +27,14 @@ HEADERS: Final = {
 
 
 class Guard:
-    """ASGI middleware that applies the checks before the application sees a request."""
+    """ASGI middleware that rejects requests with a foreign Host or Origin header, and adds security headers."""
 
     def __init__(self, app: ASGIApp, names: Collection[str]) -> None:
         self._app = app
         self._names = frozenset(name.lower().rstrip(".") for name in names)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Handle one request."""
+        """Pass an HTTP request to the application if its Host and Origin headers are acceptable, or else reply 403."""
         if scope["type"] == "websocket":
             await send({"type": "websocket.close", "code": 1008})
             return

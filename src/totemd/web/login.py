@@ -72,7 +72,10 @@ class _Service:
     """A connection to the web server's login socket."""
 
     def __init__(self, arguments: Namespace) -> None:
-        """Connect. Raise CommandError if the server is not running or this user has no access."""
+        """Connect to the web server's login socket.
+
+        Raise CommandError if the server is not running or this user has no access.
+        """
         self._path = arguments.socket or os.environ.get(SOCKET_VARIABLE) or LOGIN_SOCKET
         self._connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self._connection.settimeout(PATIENCE_S)
@@ -110,7 +113,7 @@ class _Service:
         return told
 
     def say(self, what: Mapping[str, object]) -> None:
-        """Send a message. Raise CommandError on failure."""
+        """Send `what` to the web server as one line of JSON. Raise CommandError on failure."""
         try:
             self._connection.sendall(json.dumps(what).encode() + b"\n")
         except OSError as error:

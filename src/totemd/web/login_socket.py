@@ -22,7 +22,11 @@ PATIENCE_S: Final = 5.0
 """How long a client may take to send its request."""
 
 Answer: TypeAlias = Callable[[str, Mapping[str, Any], Agent | None], Mapping[str, object]]
-"""A handler that takes the user name, the request and the agent, if any. It raises TotemdError to reject."""
+"""The type of the callback that answers a request on the login socket, or raises TotemdError to reject it.
+
+It takes the user name, the request, and the connection for running commands if the client is `totemctl web login
+--act`.
+"""
 
 
 class LoginSocket:

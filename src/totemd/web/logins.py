@@ -1,6 +1,7 @@
-"""Login links and sessions. Secrets are issued once and stored only as hashes. The caller passes in the time.
+"""Single-use login links and browser sessions for the web UI.
 
-Failed attempts are not limited: 256 random bits cannot be guessed, and a limit would let anyone lock others out.
+Each is identified by a random secret, which is handed out once and stored only as a hash. The caller passes in the
+time. Failed attempts are not limited: 256 random bits cannot be guessed, and a limit would let anyone lock others out.
 """
 
 import secrets
@@ -16,21 +17,21 @@ LINK_S: Final = 600.0
 SESSION_S: Final = 12 * 3600.0
 
 OF_USER_MAX: Final = 10
-"""The maximum number of links, and of sessions, per user. Beyond that the oldest is revoked."""
+"""The maximum number of login links, and of browser sessions, per user. Beyond that the oldest is revoked."""
 
 
 @record
 class Given:
-    """The owner and expiry time of an issued secret."""
+    """The record of a login link or browser session: the user it was issued to, and its expiry time."""
 
     user: str
     until: float
     agent: Agent | None
-    """The agent that runs the actions chosen in this session, if any."""
+    """The connection to the `totemctl web login --act` process that runs this user's commands, or None if read-only."""
 
 
 class Secrets:
-    """The issued secrets of one kind: links or sessions."""
+    """A store of expiring random secrets, which identify either login links or browser sessions."""
 
     def __init__(self, valid_s: float) -> None:
         self._valid_s = valid_s
@@ -53,7 +54,7 @@ class Secrets:
         return None if given is None or given.until <= now else given
 
     def take_back(self, secret: str) -> None:
-        """Revoke a secret."""
+        """Revoke the login link or browser session that `secret` identifies."""
         self._given.pop(_hashed(secret), None)
 
 
@@ -75,11 +76,12 @@ class Logins:
         return None if given is None else self._sessions.give(given.user, now, given.agent)
 
     def find(self, session: str, now: float) -> Given | None:
-        """Return the record of a session, or None if it is unknown or has expired."""
+        """Return the user and expiry of the browser session with this secret, or None if it is unknown or has
+        expired."""
         return self._sessions.find(session, now)
 
     def end(self, session: str) -> None:
-        """Log out."""
+        """Log a browser out by revoking its session secret."""
         self._sessions.take_back(session)
 
 

@@ -12,7 +12,10 @@ RADIUS: Final = 110.0
 LABEL_AT: Final = 128.0
 
 LEVEL_MAX: Final = 10
-"""The most nodes with horizontal labels. With more they would overlap, so they point outwards instead."""
+"""The largest number of nodes for which the ring diagram uses horizontal labels.
+
+With more nodes the labels would overlap, so they are rotated to point outwards.
+"""
 
 LETTER: Final = 9.0
 """The typical width of a character at a font size of 14 pixels."""
@@ -39,7 +42,7 @@ class Dot:
 
 @record
 class Way:
-    """A faulty path from this node to another one."""
+    """A line in the ring diagram that marks a broken or lossy network path from this node to another one."""
 
     dot: Dot
     broken: bool
@@ -48,7 +51,7 @@ class Way:
 
 @record
 class Picture:
-    """The whole diagram. `path` lists the points of the token's route."""
+    """The layout of the ring diagram. `path` holds the SVG coordinates of the members, in token order."""
 
     dots: tuple[Dot, ...]
     path: str

@@ -20,7 +20,7 @@ from totemd.errors import MachineError
 from totemd.record import record
 
 FILES_MAX: Final = 256
-"""The limit on open files and connections. When it is reached, new requests have to wait."""
+"""The web server's limit on open file descriptors, including connections. At the limit, new requests have to wait."""
 
 CONNECTIONS_MAX: Final = 128
 """The limit on browser connections. Excess ones are dropped within a second to make room for new ones."""
@@ -183,7 +183,7 @@ async def _run(
 
 
 class Tokens:
-    """The single access token for /metrics, stored only as a hash."""
+    """The bearer token that grants access to /metrics. There is only one at a time, and only its hash is stored."""
 
     def __init__(self, state_dir: Path) -> None:
         """Load the token's hash. May raise MachineError."""
@@ -193,7 +193,11 @@ class Tokens:
         self.hashed = (read_file(self._file, 1000) or b"").decode("ascii", "replace").strip()
 
     def change(self, given: object) -> str:
-        """Replace the token with `given` or a random one, and return it. Raise CommandError or MachineError."""
+        """Replace the /metrics access token with `given`, or with a random one if that is None, and return the new
+        token.
+
+        Raise CommandError if `given` is invalid, or MachineError if the token's hash cannot be stored.
+        """
         from totemd.host.state import replace_file
 
         if given is not None and (not isinstance(given, str) or len(given) < TOKEN_LENGTH_MIN or not given.isascii()):

@@ -20,7 +20,7 @@ EVENTS_MAX: Final = 1000
 """The number of recent history events kept. The daemon returns no more than this per request."""
 
 KEPT_S: Final = 2.0
-"""How long a reply is cached."""
+"""How long the web server caches the daemon's replies about status, nodes and metrics."""
 
 PATIENCE_S: Final = 5.0
 """The timeout for one reply from the daemon."""
@@ -44,7 +44,7 @@ class Seen:
 
 
 class Shared(Generic[T]):
-    """A briefly cached result or error, shared by all callers that ask at about the same time."""
+    """A cache that keeps the result or error of one query for a short time, so that concurrent callers share it."""
 
     def __init__(self, ask: Callable[[], Awaitable[T]], kept_s: float) -> None:
         self._ask = ask
@@ -84,7 +84,7 @@ class Source:
         """The last snapshot that was fetched successfully."""
 
     async def run(self) -> None:
-        """Stay connected and follow the history until cancelled."""
+        """Keep a connection to the daemon open and collect its history events, until cancelled."""
         while True:
             try:
                 async with (
@@ -109,7 +109,10 @@ class Source:
             self._events = {(event.node, event.number): event for event in self._latest()}
 
     def _latest(self) -> tuple[HistoryEvent, ...]:
-        """Return the latest events, sorted by time because a returning node contributes older ones."""
+        """Return the latest EVENTS_MAX history events, oldest first.
+
+        They need sorting because a node that rejoins delivers older events late.
+        """
         return tuple(
             sorted(self._events.values(), key=lambda event: (event.time, event.node, event.number))[-EVENTS_MAX:]
         )

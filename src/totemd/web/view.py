@@ -10,7 +10,7 @@ Filled: TypeAlias = tuple[str, dict[str, Any]]
 
 
 def nothing(text: str, back: str = "/") -> Filled:
-    """Return a view that shows only a message and a link to `back`."""
+    """Return the template name and context for a page that shows only the message `text` and a link to `back`."""
     return "nothing.html", {"text": f"{text[:1].upper()}{text[1:]}", "back": back}
 
 

@@ -42,7 +42,7 @@ _GOOD: Final = frozenset({"quorum_gained", "link_up", "disk_works", "warning_ove
 
 
 class Views:
-    """All views, with `by_path` mapping URL paths to them."""
+    """The pages of the web UI. `by_path` maps each URL path to the function that returns its template and context."""
 
     def __init__(self, source: Source, daemon_socket: str | None) -> None:
         self._source = source
@@ -82,7 +82,10 @@ class Views:
         }
 
     async def _last_seen(self) -> tuple[Seen | None, str]:
-        """Return the current snapshot or, if the daemon is unreachable, the last one and the error message."""
+        """Return a snapshot of the cluster and an error message, which is empty if the daemon answered.
+
+        If the daemon is unreachable, the snapshot is the last one that was fetched, or None.
+        """
         try:
             return await self._source.seen(), ""
         except TotemdClientError as error:

@@ -1,4 +1,7 @@
-"""A round-trip test with ICMP echo, which needs root on this host but no doctor on the other one."""
+"""A ping (ICMP echo) test of whether small and full-size packets reach another host and come back.
+
+It needs root on this host, but `totemctl cluster doctor` need not run on the other one.
+"""
 
 import os
 import select
@@ -14,7 +17,7 @@ from totemd.record import record
 
 TRIES: Final = 5
 PERIOD_S: Final = 0.3
-"""The time to wait for replies after each try."""
+"""The time to wait for ICMP echo replies after each batch of requests."""
 
 _HEADER: Final = Struct(">BBHHH")
 _REQUEST: Final = {False: 8, True: 128}
@@ -82,7 +85,10 @@ def _checksum(data: bytes) -> int:
 
 
 def _answer(sock: socket.socket, *, ipv6: bool) -> bytes:
-    """Read a packet and return its key if it is an echo reply, or else empty bytes."""
+    """Read one ICMP packet and return the random key that identifies the echo request it answers.
+
+    Return empty bytes if the packet is not an echo reply.
+    """
     try:
         data = sock.recv(65536)
     except OSError:

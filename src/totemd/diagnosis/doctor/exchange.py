@@ -19,7 +19,7 @@ from totemd.record import record
 MAGIC: Final = b"TOTEMDOC"
 SMALL_BYTES: Final = 512
 HEARD_MAX: Final = 8
-"""The number of peers that one probe reports on, in rotation. This many fit into a small probe."""
+"""The maximum number of peers whose receive counts fit into one small probe. Further peers are covered in turn."""
 _LENGTH: Final = Struct(">H")
 _HEAD_BYTES: Final = len(MAGIC) + _LENGTH.size
 _TIME_MAX: Final = 1e12
@@ -34,7 +34,10 @@ class Offset:
 
 
 class Peer:
-    """The state of the doctor on another node. Counts are keyed by (multicast, full size)."""
+    """The probe results for one other node that runs `totemctl cluster doctor`.
+
+    Probe counts are keyed by a pair of flags: (sent by multicast, full size).
+    """
 
     def __init__(self, nodeid: NodeId, address: str) -> None:
         self.nodeid = nodeid
@@ -54,14 +57,20 @@ class Peer:
 
 
 class Exchange:
-    """One doctor's side of the protocol. `peers` maps the ids of the other nodes to their numeric addresses."""
+    """The local state of the probe exchange between `totemctl cluster doctor` commands on different nodes.
+
+    `peers` maps the ids of the other nodes to their numeric addresses.
+    """
 
     def __init__(self, own: NodeId, peers: Mapping[NodeId, str], full_bytes: int) -> None:
         self.own = own
         self.peers = {nodeid: Peer(nodeid, address) for nodeid, address in peers.items()}
         self.full_bytes = max(full_bytes, SMALL_BYTES)
         self.strangers: dict[str, int] = {}
-        """Probe counts from unlisted addresses or with a mismatched id, which suggest another cluster or nodelist."""
+        """The number of probes received from each sender whose address or node id does not match the nodelist.
+
+        Such probes suggest another cluster on this network, or a different nodelist.
+        """
         self._by_address = {address: self.peers[nodeid] for nodeid, address in peers.items()}
         self._turn = 0
 
@@ -85,7 +94,11 @@ class Exchange:
         )
 
     def receive(self, data: bytes, source: str, now: float) -> None:
-        """Handle a datagram from `source` at wall-clock time `now`. Probes from unlisted nodes are only counted."""
+        """Record a probe datagram received from the address `source` at wall-clock time `now`.
+
+        Update the sender's probe counts and clock offset. Probes from nodes that are not in the nodelist are only
+        counted.
+        """
         probe = _decode(data)
         if probe is None or probe["id"] == self.own:
             return

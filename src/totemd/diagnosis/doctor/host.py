@@ -19,7 +19,10 @@ IFF_MULTICAST: Final = 0x1000
 _STA_UNSYNC: Final = 0x40
 """The "clock unsynchronized" status bit from adjtimex(2)."""
 _TIMEX_BYTES: Final = 512
-"""More than the size of struct timex on any platform. `modes` is its first field; `status` is five longs in."""
+"""The buffer size for adjtimex(2), which exceeds the size of struct timex on any platform.
+
+`modes` is the first field of that struct, and `status` is at an offset of five longs.
+"""
 
 
 NFT_PATIENCE_S: Final = 5.0
@@ -27,7 +30,7 @@ NFT_PATIENCE_S: Final = 5.0
 
 
 def bridge_of(interface: str, sys: Path = Path("/sys/class/net")) -> str | None:
-    """Return the bridge that the interface is, or is a port of, or None."""
+    """Return the name of the Linux bridge that `interface` belongs to, its own name if it is a bridge, or else None."""
     if (sys / interface / "bridge").is_dir():
         return interface
     master = sys / interface / "master"

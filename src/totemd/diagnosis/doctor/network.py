@@ -17,17 +17,21 @@ from totemd.diagnosis.doctor.exchange import Exchange
 
 PERIOD_S: Final = 0.2
 BRIEF_S: Final = 60.0
-"""The longest run that may end early. A longer one is meant to show how the network behaves over time."""
+"""The longest probing duration for which the doctor stops early once its results are complete.
+
+A user who asks for a longer duration wants to see how the network behaves over time.
+"""
 LINGER_S: Final = 4 * PERIOD_S
-"""How long to keep sending after the results are complete, so that the other doctors complete theirs."""
+"""How long to keep sending probes after the local results are complete, so that other nodes can complete theirs."""
 PORT_DISTANCE: Final = 10
-"""The offset from the ring's port to the doctor's. Like the ring, the doctor uses two ports."""
+"""The offset from the ring's UDP port to the port for the doctor's probes. Like the ring, the probes use two ports."""
 
 
 def probe(settings: TransportSettings, port: int, exchange: Exchange, seconds: float) -> tuple[str, ...]:
-    """Exchange probes for `seconds`, and return the send errors that this host reported.
+    """Exchange probe packets with the doctors on other nodes for `seconds`, and return the local send errors.
 
-    A run of up to BRIEF_S ends early once the results are complete. Raise MachineError if the port is in use.
+    The results are recorded in `exchange`. If `seconds` is at most BRIEF_S, stop as soon as they are complete. Raise
+    MachineError if the port is in use.
     """
     sockets = RingSockets(replace(settings, port=port))
     refused: dict[str, None] = {}
