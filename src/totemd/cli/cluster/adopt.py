@@ -34,7 +34,10 @@ from totemd.managed.adoption import GROUP, parse_code
 from totemd.services.changes.majorities import can_go_back
 
 CODE_SIZE_MAX: Final = 65536
-"""The input limit in characters. It is large because the leader prints all node names before the code."""
+"""The maximum number of characters read from standard input when looking for the adoption code.
+
+It is large because the input may be the output of the first node's command, which lists all node names before the code.
+"""
 LOOK_S: Final = 0.05
 
 

@@ -31,7 +31,11 @@ _MANAGED: Final = (CHANGES_DIRECTORY, WRITTEN, KEYS_WRITTEN, NOTED, IDENTITY_FIL
 
 @dataclass(frozen=True)
 class AdoptionFiles:
-    """The adoption files of one node. All methods may raise MachineError."""
+    """The files that one node keeps while its ring is converted to a managed cluster (adopted).
+
+    They are the staged new configuration, keys and identity, and a backup of the old files. All methods may raise
+    MachineError.
+    """
 
     state_dir: Path
 
@@ -53,12 +57,12 @@ class AdoptionFiles:
 
     @property
     def prepared(self) -> bool:
-        """Whether the new files have been staged."""
+        """Whether the configuration, keys and identity for the managed cluster have been staged on this node."""
         return (self._new / _PLACES).exists()
 
     @property
     def agreed(self) -> bool:
-        """Whether all nodes were told to switch, and this node has not finished doing so."""
+        """Whether all nodes were told to switch to the managed cluster, and this node has not finished switching."""
         return self.prepared and self._agreed.exists()
 
     @property
@@ -74,11 +78,14 @@ class AdoptionFiles:
 
     @property
     def nodeid(self) -> str:
-        """The node id for which this host was prepared."""
+        """This host's node id, as recorded when the files for the managed cluster were staged."""
         return self._places(self._before)[2]
 
     def prepare(self, config: Path, key: Path, nodeid: NodeId, text: str, key_ring: bytes, identity: Identity) -> None:
-        """Back up the current files and stage the new ones. Nothing takes effect yet."""
+        """Back up the current corosync.conf and key, and stage the managed cluster's configuration, keys and identity.
+
+        The staged files have no effect until `install` is called.
+        """
         remove(self.state_dir / DIRECTORY)
         places = json.dumps([str(config), str(key), str(nodeid)]).encode()
         # Preserve the file's mode, because it may contain a key and be readable only by its owner.
@@ -97,11 +104,15 @@ class AdoptionFiles:
         remove(self.state_dir / DIRECTORY)
 
     def agree(self) -> None:
-        """Record that all nodes have agreed to switch."""
+        """Record on disk that all nodes have agreed to switch to the managed cluster, so that a rerun finishes the
+        switch."""
         write_file(self._agreed, b"", PUBLIC)
 
     def install(self) -> None:
-        """Install the new files, which take effect when the daemon next starts. This is idempotent."""
+        """Copy the staged configuration, keys and identity to where the daemon reads them at its next start.
+
+        Calling this again has no further effect.
+        """
         if self._installed.exists():
             # The daemon may have run since then and received a newer configuration.
             return
@@ -114,13 +125,16 @@ class AdoptionFiles:
         write_file(self._installed, b"", PUBLIC)
 
     def finish(self) -> None:
-        """Remove everything but the backup, once the node runs with the new files."""
+        """Remove the staged files and progress markers once the node runs in the managed cluster. Keep the backup."""
         remove(self._agreed)
         remove(self._new)
         remove(self._installed)
 
     def restore(self) -> None:
-        """Restore the original files, which take effect when the daemon next starts. This is idempotent."""
+        """Restore the corosync.conf and key from before the adoption, and remove the managed cluster's state.
+
+        This takes effect when the daemon next starts, and can safely be repeated.
+        """
         config, key, _ = self._places(self._before)
         # Otherwise a later adoption would resume this one.
         for path in (self._agreed, self._new, self._installed):

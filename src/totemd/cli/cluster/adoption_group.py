@@ -39,20 +39,24 @@ from totemd.managed.adoption import (
 from totemd.seal.keys import KeyRing, new_key
 
 STANDSTILL: Final = "2 to 5 seconds"
-"""The time that the daemons take to stop, start and form a ring."""
+"""The expected pause in messaging while all daemons restart into the managed cluster, as shown to the user."""
 
 LEADER_PATIENCE_S: Final = 10.0
-"""How long a follower waits for the leader to announce itself."""
+"""How long `totemctl cluster adopt CODE` waits to hear from the node on which the adoption was started."""
 
 OTHERS_PATIENCE_S: Final = 1800.0
 """How long the leader waits for the command to be run on all nodes and for the user to confirm."""
 
 SETTLE_S: Final = 0.1
-"""The period without messages after which all pending messages are assumed to have been read."""
+"""How long the process group must be quiet before the leader assumes that it has read all pending messages."""
 
 
 class _Party:
-    """The behaviour common to leader and followers: storing the offer, and switching when told to."""
+    """The base class for the leader and the followers of `totemctl cluster adopt`.
+
+    It stores the leader's offer (the managed cluster's configuration and keys), and recognizes the order to switch to
+    it.
+    """
 
     def __init__(
         self, arguments: Namespace, machine: AdoptedMachine, files: AdoptionFiles, group: BlockingGroup, secret: bytes
@@ -63,14 +67,17 @@ class _Party:
         self.group = group
         self.secret = secret
         self.stored = b""
-        """The id of the offer that is stored on disk."""
+        """The id of the leader's offer (the new configuration and keys) that this node has staged on disk, or empty."""
 
     def send(self, message: Message) -> None:
         # Use safe delivery, so that no node acts on a message before all nodes have it.
         self.group.multicast(encode(self.secret, self.machine.nodeid, message), safe=True)
 
     def read(self, event: Delivered) -> Message | None:
-        """Decode a message, or return None if it is malformed. Raise WrongCode if the sender has another code."""
+        """Decode a message from another `totemctl cluster adopt` command, or return None if it is malformed.
+
+        Raise WrongCode if the sender uses a different adoption code, the secret that the leader prints.
+        """
         try:
             return decode(self.secret, event.nodeid, event.data)
         except BadPacket as error:
@@ -78,7 +85,10 @@ class _Party:
             return None
 
     def store(self, offer: Offer, *, same_file: bool) -> None:
-        """Store the offer on disk and send Ready, or send Unfit with the reason if that fails."""
+        """Stage the configuration and keys offered by the leader on disk, and report the result to the group.
+
+        The report is a Ready message, or an Unfit message with the reason for the failure.
+        """
         try:
             self.machine.store(offer, same_file=same_file)
         except (BadPacket, OperatorError, MachineError, CommandError) as error:
@@ -89,7 +99,10 @@ class _Party:
         self.send(Ready(offer.ident))
 
     def goes(self, message: Message | None) -> bool:
-        """Return whether `message` is the order to switch to the stored offer, and record it on disk if so."""
+        """Return whether `message` orders this node to switch to the configuration that it has staged.
+
+        If so, record the order on disk, so that an interrupted command can finish the switch.
+        """
         if isinstance(message, Go) and message.ident == self.stored:
             self.files.agree()
             return True
@@ -97,10 +110,14 @@ class _Party:
 
 
 class Led(_Party):
-    """A follower: a node on which the administrator has entered the leader's code."""
+    """The follower role in `totemctl cluster adopt`, taken by each node where the code from the first node is
+    entered."""
 
     def run(self) -> None:
-        """Run until the leader orders the switch. Raise CommandError on failure."""
+        """Stage the configuration that the leader sends, and return when it orders the switch to the managed cluster.
+
+        Raise CommandError on failure.
+        """
         deadline = time.monotonic() + LEADER_PATIENCE_S
         leader, digest = self._meet(deadline)
         progress(
@@ -162,7 +179,10 @@ class Leading(_Party):
         )
 
     def run(self) -> None:
-        """Run until all nodes are ordered to switch. Raise CommandError on failure."""
+        """Distribute the new configuration and keys, and return once all nodes are ordered to switch to them.
+
+        Raise CommandError on failure.
+        """
         if not self.arguments.yes and not sys.stdin.isatty():
             raise CommandError("cannot ask for confirmation without a terminal: use --yes")
         if len(self.machine.names) > 1:
@@ -185,7 +205,8 @@ class Leading(_Party):
             pass
 
     def _begin(self) -> None:
-        """Order all nodes to switch, if the administrator confirms and all nodes are still present."""
+        """Ask the administrator to confirm, then order all nodes to switch to the managed cluster if all are still
+        ready."""
         self._ask()
         while (event := self.group.next_event(SETTLE_S)) is not None:
             self._take(event)
@@ -195,7 +216,7 @@ class Leading(_Party):
             self.send(Go(self._leader.offer.ident))
 
     def _proceed(self) -> None:
-        """Report which nodes are missing, and send the offer once all are present."""
+        """Print which nodes have yet to run the command. Once all have, send them the new configuration and keys."""
         missing = self._leader.missing
         if missing and missing != self._waits_for:
             names = ", ".join(self.machine.name_of(nodeid) for nodeid in sorted(missing))
@@ -207,7 +228,10 @@ class Leading(_Party):
             self.send(offer)
 
     def _take(self, event: Delivered | MembersChanged | None) -> bool:
-        """Handle a group event, and return whether it is the order to switch."""
+        """Handle a message or membership change of the adoption's process group.
+
+        Return whether it is the order to switch to the managed cluster.
+        """
         if event is None:
             return False
         if isinstance(event, MembersChanged):

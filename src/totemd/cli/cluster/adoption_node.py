@@ -24,14 +24,17 @@ from totemd.managed.text import digest
 from totemd.seal.keys import KeyRing
 
 DIFFERENCES: Final = ("nodelist", "options", "transport")
-"""The kinds of warning that indicate differing configuration files."""
+"""The kinds of daemon warning that show that the nodes' configuration files differ, which prevents an adoption."""
 
 
 class AdoptedMachine:
-    """The node being adopted, with a newly generated identity."""
+    """The local node during its conversion to a managed cluster: its current configuration and its new identity."""
 
     def __init__(self, arguments: Namespace, client: BlockingClient, files: AdoptionFiles) -> None:
-        """Check the preconditions. Raise CommandError, with the fix, if this node cannot be adopted now."""
+        """Read this node's configuration and generate its identity for the managed cluster.
+
+        Raise CommandError, with the fix, if the node cannot be converted now.
+        """
         status = client.status()
         _check_daemon(arguments, status)
         self.nodeid = status.nodeid
@@ -60,9 +63,10 @@ class AdoptedMachine:
         return self.names.get(nodeid, f"node {nodeid}")
 
     def store(self, offer: Offer, *, same_file: bool) -> None:
-        """Validate and stage the offer. Raise BadPacket, OperatorError or MachineError if it is unusable here.
+        """Validate the configuration and keys that the leading node has sent, and stage them on this node's disk.
 
-        `same_file` says whether this node's configuration is equivalent to the one that the offer was made from.
+        `same_file` says whether this node's corosync.conf is equivalent to the leader's, from which the new one was
+        made. Raise BadPacket, OperatorError or MachineError if they are unusable here.
         """
         key_ring = KeyRing.parse(keys_in(offer, self.nodeid, self.identity)).to_bytes()
         keyfile = None if self._arguments.keyfile is None else str(Path(self._arguments.keyfile).absolute())

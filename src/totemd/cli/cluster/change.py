@@ -28,7 +28,7 @@ from totemd.managed.text import difference, digest
 
 POLL_S: Final = 0.1
 CONFIRM_EXTRA_S: Final = 10.0
-"""How much longer than the nodes' rollback timeout to wait for a new version to be confirmed."""
+"""The extra time, beyond the rollback timeout, that totemctl waits for a new configuration to reach quorum."""
 
 ROLLBACK_AFTER_S: Final = 30
 
@@ -63,7 +63,7 @@ def rotate_key(arguments: Namespace) -> int:
 
 
 def renew_session(arguments: Namespace) -> int:
-    """Run `totemctl cluster renew-session`."""
+    """Run `totemctl cluster renew-session`, which renews this node's encryption state after a VM clone or restore."""
     with connect(arguments) as client:
         client.renew_session()
     say(arguments, "This node started a new encryption session.", renewed=True)
@@ -117,7 +117,7 @@ async def _propose(client: Client, text: str, base: int, what: str, rollback_aft
 
 
 def _base_version(text: str, path: str, now: ConfigurationVersion, *, force: bool) -> int:
-    """Return the version on which to base the change.
+    """Return the configuration version that the proposed file `text` replaces, which is the committed one.
 
     The file's config_version may be the committed version or, if raised by hand, a higher one. Raise CommandError if it
     is not a number, or if it is older and `force` is not set.
@@ -165,7 +165,10 @@ def _tell_dry_run(
 
 
 def _edited(copy: Path, now: ConfigurationVersion, arguments: Namespace) -> str | None:
-    """Run the editor and return the confirmed text, or None if unchanged. Raise CommandError if not applied."""
+    """Let the user edit `copy` until the nodes accept it and the user confirms, and return the edited configuration.
+
+    Return None if the text is unchanged. Raise CommandError if the user gives up or declines.
+    """
     assert now.text is not None
     while True:
         _run_editor(copy)
@@ -219,7 +222,7 @@ def _change(arguments: Namespace, propose: Propose, warnings: Sequence[str] = ()
 
 
 class _Change:
-    """A configuration change in progress."""
+    """One run of a command that proposes a configuration change and prints its progress and outcome."""
 
     def __init__(self, arguments: Namespace, propose: Propose, warnings: Sequence[str]) -> None:
         self._arguments = arguments
@@ -282,7 +285,10 @@ class _Change:
             await trio.sleep(POLL_S)
 
     async def _confirmed(self, client: Client, version: int) -> bool:
-        """Wait for this version or a later one to be confirmed. Return False on rollback or timeout."""
+        """Wait until the cluster has had quorum with configuration `version`, or a later version is active.
+
+        Return True then, or False if the version is rolled back or the wait times out.
+        """
         with trio.move_on_after(getattr(self._arguments, "rollback_after", ROLLBACK_AFTER_S) + CONFIRM_EXTRA_S):
             while True:
                 found = await client.config_show()

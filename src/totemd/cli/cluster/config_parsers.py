@@ -11,7 +11,7 @@ _FILE_HELP: Final = "a corosync.conf, - for standard input (default: this node's
 
 
 def add(commands: Commands, common: argparse.ArgumentParser) -> None:
-    """Add the commands, read-only ones first."""
+    """Add the subcommands `config`, `rotate-key`, `renew-session` and `keygen` to `totemctl cluster`."""
     config = commands.add(
         "config",
         None,

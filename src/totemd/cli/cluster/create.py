@@ -20,7 +20,7 @@ from totemd.managed.identity import new_identity
 from totemd.managed.nodelist_text import ListedNode, check_cluster_name, new_cluster
 
 LISTEN_S: Final = 1.0
-"""How long to listen on the multicast address. A live ring sends there several times a second."""
+"""How long to listen for another cluster on the chosen multicast address. A live ring sends several times a second."""
 
 
 def create(arguments: Namespace) -> int:

@@ -52,7 +52,7 @@ def given_addresses(arguments: Namespace) -> list[str]:
 
 
 class NodeFiles:
-    """The locations of this node's files, and the operations on them."""
+    """The files that make this host a cluster node (configuration, key, identity and state), and operations on them."""
 
     def __init__(self, config: Path, state_dir: Path, keyfile: str | None) -> None:
         """Set the paths. If `keyfile` is None, the key is at the default location."""
@@ -65,9 +65,11 @@ class NodeFiles:
         self.aside = state_dir / time.strftime("separated-%Y%m%d-%H%M%S")
         """The directory to which the files of a previous cluster are moved."""
         self._moved: list[Path] = []
-        """The original paths of the files that were moved there."""
+        """The original paths of the previous cluster's files that were moved to `aside`, so that they can be put
+        back."""
         self._joins = False
-        """Whether this command has begun a join, so that the identity on disk may belong to it."""
+        """Whether this command has begun to join a cluster, and must therefore remove the identity if it undoes the
+        join."""
 
     @staticmethod
     def of(arguments: Namespace) -> "NodeFiles":
@@ -117,7 +119,8 @@ class NodeFiles:
             ) from error
 
     def check_text(self, text: str, node: str) -> Configuration:
-        """Parse `text` as the daemon will. Raise ConfigError if it is invalid."""
+        """Parse the configuration `text` as the daemon of `node` would on this host. Raise ConfigError if it is
+        invalid."""
         from totemd.cli.machine_configuration import resolve
         from totemd.config import load
         from totemd.host.addresses import machine_addresses
@@ -151,9 +154,11 @@ class NodeFiles:
             raise
 
     def check_paths(self, configuration: Configuration, *, state_dir_given: bool) -> None:
-        """Raise CommandError if a configuration from the cluster names paths that were not approved locally.
+        """Raise CommandError if a configuration received from a cluster puts the key, state or logs in unapproved
+        paths.
 
-        The cluster that a ticket leads to is not yet trusted to choose where root writes.
+        A key or state path is approved if it is the default or was given on the command line. Logs must be under the
+        log directory. The cluster that this host is joining is not yet trusted to choose where root writes.
         """
         found = []
         if configuration.seal is not None and self.keyfile_setting is None:
@@ -194,7 +199,11 @@ class NodeFiles:
         write_file(self.config, text.encode(), PUBLIC)
 
     def has_begun(self, cluster: str) -> bool:
-        """Return whether a join of `cluster` with these files is in progress. May raise MachineError."""
+        """Return whether an earlier attempt to join `cluster` with the same file paths is unfinished and can be
+        resumed.
+
+        May raise MachineError.
+        """
         mark = read_file(self.joining, _MARK_SIZE_MAX) or b""
         mine = self._mark(cluster)
         # A join may resume with a different key path, as long as no file there would be overwritten.
@@ -214,7 +223,10 @@ class NodeFiles:
         remove(self.joining)
 
     def forget_joining(self) -> None:
-        """Undo a join that failed before any cluster data was written. May raise MachineError."""
+        """Undo a failed join: remove the new identity and the join marker, and put back the previous cluster's files.
+
+        This is for a join that failed before any data from the cluster was written. May raise MachineError.
+        """
         if not self._joins:
             return
         remove(self.identity)

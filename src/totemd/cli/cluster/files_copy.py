@@ -26,7 +26,7 @@ START: Final = "totemd-files serve"
 """The command that starts the replica when there is no systemd service for it."""
 
 PATIENCE_S: Final = 2.0
-"""The timeout for the store's reply. It is short because the commands can do without the reply."""
+"""How long to wait for a reply from totemd-files. It is short because the cluster commands work without the reply."""
 
 NAMED_MAX: Final = 20
 
@@ -54,7 +54,7 @@ def begin(config: str | Path, state: Path = Path(STATE)) -> str:
 
 
 def switch_on(config: str | Path, state: Path = Path(STATE)) -> str:
-    """Make the service start with the daemon. Return an error message, or an empty string.
+    """Enable totemd-files.service, so that it starts with the daemon. Return an error message, or an empty string.
 
     If the state directory exists but the service is disabled, the administrator has turned it off, and it stays off.
     """
@@ -77,7 +77,7 @@ def switch_on(config: str | Path, state: Path = Path(STATE)) -> str:
 
 
 def put_aside(state: Path) -> None:
-    """Move the database and SQLite's auxiliary files into a separate directory."""
+    """Move the SQLite database of the shared files, with its auxiliary files, into a new subdirectory of `state`."""
     found = sorted(state.glob("files.sqlite*"))
     if found:
         aside = state / time.strftime("separated-%Y%m%d-%H%M%S")
@@ -87,7 +87,7 @@ def put_aside(state: Path) -> None:
 
 
 def connect_store() -> Files:
-    """Connect to the local store with a short timeout. Raise TotemdClientError on failure."""
+    """Connect to this node's totemd-files process with a short timeout. Raise TotemdClientError on failure."""
     return open_files(name="totemctl", timeout_s=PATIENCE_S)
 
 

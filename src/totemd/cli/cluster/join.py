@@ -48,7 +48,10 @@ EXPIRED_TIMEOUT_S: Final = 2.0
 """The connect timeout used instead of CONNECT_TIMEOUT_S if the ticket has expired by this host's clock."""
 
 ANSWER_TIMEOUT_S: Final = 60.0
-"""The timeout for one message from the member, which may be waiting for a configuration change."""
+"""How long a joining host waits for each message from the member that issued its ticket.
+
+The member may itself have to wait for a configuration change.
+"""
 
 AGAIN_S: Final = 1.0
 LOOK_S: Final = 0.2
@@ -140,7 +143,7 @@ def _about_copy(files: NodeFiles) -> str:
 
 
 def _check_wishes(arguments: Namespace, ticket: Ticket) -> None:
-    """Raise WrongUsage if the addresses or votes are ones that a member would reject outright."""
+    """Raise WrongUsage if --address or --link is not an IP address, or if --votes exceeds what the ticket allows."""
     for address in given_addresses(arguments):
         try:
             ip_address(address)
@@ -155,7 +158,7 @@ def _check_wishes(arguments: Namespace, ticket: Ticket) -> None:
 
 
 def _check_free(arguments: Namespace, files: NodeFiles, begun: bool) -> bool:
-    """Return whether old files must be moved away.
+    """Check that this host may join a cluster, and return whether a previous cluster's files must be moved away first.
 
     Raise CommandError if a daemon is running, or if this host is already a node and --replace was not given.
     """
@@ -175,7 +178,7 @@ def _check_free(arguments: Namespace, files: NodeFiles, begun: bool) -> bool:
 
 
 def _put_aside(arguments: Namespace, files: NodeFiles) -> str:
-    """Move the old files away and return their new directory."""
+    """Move the files of this host's previous cluster into a backup directory, and return that directory's path."""
     files.put_aside()
     progress(
         arguments, f"moving the previous cluster's files to {files.aside}; they are restored if the join fails early"
@@ -185,10 +188,10 @@ def _put_aside(arguments: Namespace, files: NodeFiles) -> str:
 
 @contextmanager
 def _undone_unless_listed(attempt: "_Attempt", begun: bool) -> Iterator[None]:
-    """Restore this host's previous state if the block fails or is interrupted.
+    """Undo the changes that a join made to this host's files if the `with` block fails or is interrupted.
 
-    Nothing is undone if an earlier attempt has `begun` the join, or if the cluster has received a successful report and
-    may have added this host to its nodelist.
+    Nothing is undone if an earlier command has `begun` the join, or if this host has told the cluster that its probes
+    succeeded. The cluster may then have added it to the nodelist.
     """
     try:
         yield
@@ -210,7 +213,8 @@ def _join_in_time(attempt: "_Attempt", deadline: float) -> Finish:
 
 
 class _Attempt:
-    """The part of a join that ends with the configuration stored on this host's disk."""
+    """The first phase of a join: contact the inviting member, probe the network, and store the cluster's
+    configuration."""
 
     def __init__(self, arguments: Namespace, ticket: Ticket, identity: Identity, name: str, files: NodeFiles) -> None:
         self._arguments = arguments
@@ -219,7 +223,8 @@ class _Attempt:
         self._name = name
         self.files = files
         self.reported = False
-        """Whether the member has everything it needs to add this host to the nodelist."""
+        """Whether this host has told the inviting member that its probes succeeded, so that it may be in the
+        nodelist."""
         self._told = ""
         self._connecting: set[str] = set()
 
@@ -290,7 +295,7 @@ class _Attempt:
         return None
 
     def _probe(self, order: ProbeOrder, address: str) -> tuple[tuple[str, ...], Proofs, Links]:
-        """Probe the members on every network.
+        """Send test packets to the cluster's members on every link, to verify that this host can join their ring.
 
         Return the problems found, the proofs of connectivity, and this host's addresses on the additional links.
         """
@@ -396,7 +401,7 @@ def _exactly(connection: ssl.SSLSocket, size: int) -> bytes:
 
 
 def _start(arguments: Namespace, files: NodeFiles) -> str | None:
-    """Start the daemon, or return the command for it if that is left to the user. May raise JoinFailed."""
+    """Start the daemon and return None, or return the start command if the user has to run it. May raise JoinFailed."""
     if problem := files_copy.begin(files.config):
         progress(arguments, problem)
     if arguments.start is not None or (has_unit() and not arguments.no_start):

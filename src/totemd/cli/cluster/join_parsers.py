@@ -10,7 +10,7 @@ _QUORUM_EXIT: Final = "Exit status: 0 done, 1 refused or error, 2 no quorum, 64 
 
 
 def add(commands: Commands, common: argparse.ArgumentParser) -> None:
-    """Add the commands, in the order in which users typically need them."""
+    """Add the subcommands `create`, `invite`, `join`, `adopt`, `leave` and `remove` to `totemctl cluster`."""
     _add_create(commands)
     _add_invite(commands)
     _add_join(commands)

@@ -91,7 +91,10 @@ def _by_node(given: list[str]) -> dict[str, str]:
 
 
 def _only_link(node: Node) -> NodeLink:
-    """Derive the link state from ring membership, for a ring with a single, unmonitored network."""
+    """Return the state of the link to `node` in a ring that has one network and does not monitor it.
+
+    The link counts as up if the node is a ring member or the local node.
+    """
     up = node.local or node.state == "member"
     return NodeLink(0, node.address, up, "" if up else "the node is not in the ring")
 

@@ -10,7 +10,7 @@ _EXIT: Final = "Exit status: 0 done, 1 refused or error, 2 no quorum, 64 usage e
 
 
 def add(commands: Commands, common: argparse.ArgumentParser) -> None:
-    """Add the commands, the read-only one first."""
+    """Add `link`, with its subcommands `list`, `add` and `remove`, to `totemctl cluster`."""
     link = commands.add(
         "link",
         "cli.cluster.link:show",

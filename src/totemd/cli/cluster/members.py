@@ -61,7 +61,7 @@ def _revoke(arguments: Namespace) -> int:
 
 
 def _ticket_id(given: str) -> str:
-    """Accept a ticket, its id, or "-" for either on standard input; return the id."""
+    """Return the id of the join ticket to revoke. `given` is the ticket, its id, or "-" to read either from stdin."""
     if given == "-":
         given = secret_word(given, "Ticket", 2 * TICKET_SIZE_MAX, parse_ticket).strip()
     return parse_ticket(given).ident if PREFIX in given else given

@@ -17,7 +17,10 @@ BATCH_MAX = 1000
 
 
 def probe(order: ProbeOrder, address: str) -> tuple[tuple[str, ...], Proofs]:
-    """Probe the members. Return the problems found (empty if all is well) and the proofs of connectivity."""
+    """Exchange test packets with the cluster's members from this host's `address`, before this host joins.
+
+    Return the problems found (empty if all is well) and the proofs of connectivity to send to the inviting member.
+    """
     settings = TransportSettings(
         kind=TransportKind.UDPU if order.mcast_address is None else TransportKind.UDP,
         local_address=address,

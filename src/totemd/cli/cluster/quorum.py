@@ -9,7 +9,7 @@ from totemd.cli.command import CommandError, configured_votes, connect, counted,
 from totemd.client.records import Node, Status
 
 FORCED_S: Final = 600
-"""The default duration of the override."""
+"""The default time for which `totemctl cluster expected` overrides the expected votes."""
 
 
 def expected(arguments: Namespace) -> int:

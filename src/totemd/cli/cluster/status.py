@@ -89,7 +89,8 @@ def status_text(status: Status, nodes: Iterable[Node], version: ConfigurationVer
 
 
 def change_lines(version: ConfigurationVersion | None, *, quorate: bool) -> Iterable[tuple[str, str]]:
-    """Yield lines about pending or unconfirmed changes, rollbacks and manual edits of the file."""
+    """Yield status lines about the replicated configuration: pending or unconfirmed versions, rollbacks, manual
+    edits."""
     if version is None:
         return
     if version.pending is not None:

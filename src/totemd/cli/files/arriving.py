@@ -56,7 +56,7 @@ def merge(uploader: Uploader, items: Sequence[Item], path: str) -> None:
 
 
 def arrive(uploader: Uploader, items: Sequence[Item], path: str, *, replaces: bool | None = None) -> bool:
-    """Put items into the existing directory `path`, and return whether that was atomic.
+    """Upload `items` into the existing shared directory `path`, and return whether they all appeared in one change.
 
     Raise CommandError if a name already exists, unless `replaces` is true. Pass None if the command has no --replace
     option, so that the error does not suggest it.
@@ -103,7 +103,10 @@ class _Arrival:
         return found
 
     def check_names(self, replaces: bool | None) -> None:
-        """Refuse to overwrite entries without `replaces`, unless an interrupted run of this command wrote them."""
+        """Raise CommandError if a top-level name of the upload already exists at the destination.
+
+        Existing names are accepted if `replaces` is true, or if an interrupted run of the same command wrote them.
+        """
         self._replaces = bool(replaces)
         if self._taken and not replaces and not (self._leftovers and self._is_all_ours()):
             hint = "" if replaces is None else " (use --replace to overwrite)"
@@ -124,7 +127,7 @@ class _Arrival:
         return item.kind == DIRECTORY or item.read() == content
 
     def run(self, status: Mapping[str, object]) -> bool:
-        """Write the tree; return whether that was atomic."""
+        """Upload the tree, through a staging directory if possible. Return whether it appeared in one atomic change."""
         replaced = Usage.of(entry for path, entry in self._present.items() if path not in self._containers)
         new = (item for path, item in self._wanted.items() if path not in self._containers or path not in self._present)
         growth = Usage.of(new) - replaced - Usage.of(self._trees(self._leftovers).values())
@@ -188,7 +191,7 @@ class _Arrival:
         self._uploader.progress.note(f"{reason}, so other clients will see the entries arrive in parts")
 
     def _begin(self, places: Collection[str]) -> None:
-        """Remove the staging directories of an earlier run and create new ones."""
+        """Create the staging directories `places`, and remove those left by an interrupted run of the same upload."""
         steps = [_remove(one) for one in self._leftovers]
         if any(parent(one) == PRIVATE_PATH for one in places) and PRIVATE_PATH not in self._listing:
             steps.append({"do": "directory", "path": PRIVATE_PATH, "may_exist": True})
@@ -196,7 +199,7 @@ class _Arrival:
         self._uploader.commit([Group(steps)])
 
     def _last_steps(self, places: Iterable[str]) -> Group:
-        """Return the steps that remove the staging directories and set the containers' metadata."""
+        """Return the steps that end an upload: remove the staging directories and set the destination's metadata."""
         steps: list[Step] = [{"do": "remove", "path": one} for one in places]
         optional: list[tuple[Item, Step]] = []
         for path in reversed(self._containers):
@@ -210,7 +213,10 @@ class _Arrival:
 
 
 def _has_other_entries(present: Iterable[str], wanted: Collection[str]) -> bool:
-    """Return whether the root directory also holds other trees, whose readers depend on its mode and owner."""
+    """Return whether the shared root directory has entries besides the uploaded ones, /private and staging directories.
+
+    If so, the upload must not change the root's mode and owner, because the readers of those entries depend on them.
+    """
     return any(
         parent(path) == "/" and path not in wanted and path not in ("/", PRIVATE_PATH) and not staging.is_staged(path)
         for path in present

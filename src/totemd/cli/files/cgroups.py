@@ -19,10 +19,13 @@ EMPTY_S: Final = 2.0
 
 
 class Cgroup:
-    """A child of this process's cgroup. The owner holds a file lock on it, so abandoned cgroups can be detected."""
+    """A child cgroup that holds the processes of a command run by `totemctl lock`.
+
+    The process that owns the cgroup holds a file lock on it, so that an abandoned one can be detected.
+    """
 
     def __init__(self, path: Path) -> None:
-        """Lock the cgroup. Raise OSError if it does not exist or another process owns it."""
+        """Take ownership of the cgroup at `path` with flock(2). Raise OSError if it is missing or has another owner."""
         self._path = path
         self._descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
         try:
@@ -61,7 +64,10 @@ def own_cgroup() -> Path | None:
 
 
 def create() -> Cgroup | None:
-    """Create a cgroup. Return None if this user may not, or if the kernel (before 5.14) lacks cgroup.kill."""
+    """Create and return a cgroup for the command that `totemctl lock` runs.
+
+    Return None if this user may not create one, or if the kernel (before 5.14) lacks cgroup.kill.
+    """
     parent = own_cgroup()
     if parent is None:
         return None

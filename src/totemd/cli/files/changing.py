@@ -146,7 +146,7 @@ def limits(arguments: Namespace) -> int:
 
 
 def forget(arguments: Namespace) -> int:
-    """Run `totemctl files forget`."""
+    """Run `totemctl files forget`, which stops counting absent replicas towards the write majority."""
     if arguments.lost == (arguments.node is not None):
         raise WrongUsage("specify either NODE or --lost")
     if arguments.lost:

@@ -23,7 +23,7 @@ def listed(texts: Sequence[str], separator: str = ", ") -> str:
 
 
 def check_items(items: Sequence[Item], path: str, status: Mapping[str, Any]) -> None:
-    """Raise CommandError unless each item can exist below `path`."""
+    """Raise CommandError if an item to upload below `path` has an invalid name, type, size, owner or link target."""
     found = list(_problems(items, path, status["limits"]["file_bytes"]))
     if found:
         raise CommandError(f"nothing was changed because some entries are invalid: {listed(found, '; ')}")
@@ -65,7 +65,7 @@ def _is_text(text: str) -> bool:
 
 @record
 class Usage:
-    """A number of entries and bytes, as counted against the limits."""
+    """An amount of storage in the shared files: a number of entries and of bytes, as counted against the limits."""
 
     entries: int
     size: int = 0

@@ -18,7 +18,7 @@ class OtherVersionError(CommandError):
 
 
 class UndecidedError(CommandError):
-    """The outcome of the change is not known yet."""
+    """The error for a write to the shared files whose outcome is not known yet: it may or may not have been applied."""
 
     exit_status = 4
 

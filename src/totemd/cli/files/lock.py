@@ -26,16 +26,19 @@ from totemd.client import Lease, LockLost
 from totemd.client.errors import Refused
 
 TAKEN: Final = 75
-"""EX_TEMPFAIL from sysexits.h."""
+"""The exit status of `totemctl lock` if another client holds the lock (EX_TEMPFAIL from sysexits.h)."""
 
 LOST: Final = 124
-"""The exit status that timeout(1) uses for a command that it had to stop."""
+"""The exit status of `totemctl lock` if the lock was lost and the command was stopped, as in timeout(1)."""
 
 CANNOT_RUN: Final = 126
 NOT_FOUND: Final = 127
 
 LOOK_SHARE: Final = 0.05
-"""The keeper process checks for a renewal at this fraction of the lease, and at least once a second."""
+"""How often the process that holds the lock checks for a renewed lease, as a fraction of the lease time.
+
+It checks at least once a second in any case.
+"""
 
 TOKEN: Final = "TOTEMD_LOCK_TOKEN"
 """The environment variable with the fencing token, which is larger than that of any previous holder."""
@@ -91,7 +94,8 @@ def _command(arguments: Namespace) -> list[str]:
 
 
 def _watch(keeper: int) -> int:
-    """Wait for the keeper, and return its exit status."""
+    """Wait for the child process that holds the lock, forwarding SIGTERM and SIGHUP to it, and return its exit
+    status."""
     for number in (signal.SIGINT, signal.SIGQUIT):
         signal.signal(number, signal.SIG_IGN)
     for number in PASSED_ON:
@@ -104,7 +108,8 @@ def _watch(keeper: int) -> int:
 
 
 def _kill_leftovers() -> None:
-    """Kill the processes that remain if a process between this one and the command was killed."""
+    """Kill any processes of the locked command that are still running, for example because their supervisor was
+    killed."""
     descendants.kill_all()
     cgroups.destroy_abandoned()
 
@@ -126,7 +131,10 @@ def _keep(arguments: Namespace, command: list[str], parent: int) -> int:
 
 
 class _Run:
-    """The keeper's handle on the supervisor process, which is started immediately and waits for its job."""
+    """A handle on the supervisor process, which runs the command and stops it before the lock's lease expires.
+
+    The supervisor is started at once, and is sent the command after the lock has been acquired.
+    """
 
     def __init__(self, command: list[str], parent: int, *, pid_namespace: bool) -> None:
         self._command = command
@@ -160,7 +168,10 @@ class _Run:
         return status
 
     def _wait(self, lease: Lease) -> int | None:
-        """Return the supervisor's exit status, or None if it is still running when the lease is about to expire."""
+        """Send the command and each lease renewal to the supervisor process, and return that process's exit status.
+
+        Return None if it is still running when the lease is about to expire.
+        """
         until = lease.until
         self._order(
             Job(

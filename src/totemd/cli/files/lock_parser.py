@@ -15,7 +15,11 @@ def add_lock(lock: argparse.ArgumentParser) -> None:
 
 
 def add_lock_options(lock: argparse.ArgumentParser, *, default: bool) -> None:
-    """Add the options that may also follow the lock's name. Pass `default=False` when parsing them there."""
+    """Add --lease, --wait and --pid-namespace to a parser for `totemctl lock`.
+
+    These options may also follow the lock's name. Pass `default=False` when parsing them there, so that defaults do not
+    overwrite values given earlier.
+    """
     lock.add_argument(
         "--lease",
         metavar="SECONDS",

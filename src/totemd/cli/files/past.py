@@ -1,8 +1,8 @@
 """Reconstruction of part of the shared files at a past time, from the current tree and a node's undo log.
 
-Modification times play no part. An entry's ident is the version that created it, so the last version before the
-requested time determines which entries existed. Where the log has a gap, the closest known state is used and marked as
-uncertain.
+Modification times play no part. An entry's permanent id (`ident`) is the version that created it, so the last version
+before the requested time determines which entries existed. Where the log has a gap, the closest known state is used and
+marked as uncertain.
 """
 
 import time
@@ -29,15 +29,19 @@ CONTENTS_MAX: Final = 500
 """The maximum number of file contents fetched in one request."""
 
 Image = FileEntry | PastEntry
-"""An entry's earliest known state since the requested time.
+"""The best known state of a file, link or directory at the time to restore.
 
-A FileEntry means that the entry is unchanged. Its `path` holds only its name.
+It is a PastEntry (the first undo record since that time) if the entry has changed, or else the current FileEntry, whose
+`path` then holds only the name.
 """
 
 
 @record
 class Past:
-    """An entry as it was at an earlier time. `read` raises Refused if the content is gone."""
+    """A file, link or directory as it was at an earlier time.
+
+    `read` returns its content, and raises Refused if that is no longer kept.
+    """
 
     kind: str
     mode: int
@@ -46,7 +50,7 @@ class Past:
     mtime_ns: int | None
     read: Callable[[], bytes] = bytes
     content_in: int = 0
-    """The ident of a current entry that is known to have this content."""
+    """The permanent id of a current entry that is known to have the same content as this past one, or 0 if none is."""
 
 
 class PastTree:
@@ -55,14 +59,17 @@ class PastTree:
     def __init__(self, files: Files, path: str, time_ns: int) -> None:
         self.then: Final[dict[str, Past]] = {}
         self.doubts: Final[dict[str, HistoryGap]] = {}
-        """Paths whose state is uncertain, and directories that may have had other entries."""
+        """The paths whose past state is uncertain, each with the gap in this node's history that causes the doubt.
+
+        This includes directories that may have had further entries.
+        """
         self._files = files
         self._path = path
         self._time_ns = time_ns
         self._recorded: list[PastEntry] = []
-        """The files and links whose content is in the log, in reverse order of their paths."""
+        """The files and links whose past content must be read from the undo log, in reverse order of their paths."""
         self._places: dict[int, int] = {}
-        """Indexes into `_recorded`, by record number."""
+        """A map from the number of an undo log record to its position in the list `_recorded`, used for prefetching."""
         self._contents: dict[int, bytes | None] = {}
         # Take the snapshot first, so that the log covers every change up to the snapshot.
         self._current = _snapshot(files)
@@ -90,7 +97,8 @@ class PastTree:
         return path == self._path or path.startswith(below(self._path, ""))
 
     def _walk(self, root: Image, children: Mapping[int, Mapping[str, Image]]) -> Iterator[tuple[str, Image]]:
-        """Yield the ancestors of the requested path, and everything at and below it."""
+        """Yield the path and state of each entry at or below the path being restored, and of each directory above
+        it."""
         waiting = [("/", root)]
         while waiting:
             path, image = waiting.pop()
@@ -121,7 +129,8 @@ class PastTree:
                 self.doubts[path] = gap
 
     def _doubt(self, image: Image) -> HistoryGap | None:
-        """Return the gap that makes the entry's state at the requested time uncertain, if any."""
+        """Return the gap in this node's history that makes an entry's past state uncertain, or None if it is
+        certain."""
         for gap in self._gaps:
             if self._version < image.version <= gap.version:
                 return gap
@@ -151,7 +160,10 @@ class PastTree:
         return data
 
     def _add_older_versions(self) -> None:
-        """Add the old versions kept by an earlier release: replaced and removed entries, without creation times."""
+        """Fill gaps in the reconstructed tree from the old file versions that an earlier totemd release kept.
+
+        That release had no undo log. It kept only replaced and removed entries, without their creation times.
+        """
         gaps = [gap for gap in self._gaps if gap.reason == UNRECORDED]
         for old in self._files.old_at(self._path, self._time_ns) if gaps else ():
             gap = next((one for one in gaps if one.since_ns <= old.until_ns <= one.until_ns), None)
@@ -162,7 +174,11 @@ class PastTree:
             self.doubts[old.path] = gap
 
     def _repair(self) -> None:
-        """Make `then` a consistent tree. An old version may lack its parent directory or collide with one."""
+        """Make the reconstructed past tree (`then`) consistent.
+
+        Add missing parent directories, and drop entries that lie below something other than a directory. Both cases can
+        arise from old versions kept by an earlier release. The affected paths are marked as uncertain.
+        """
         for path in sorted(self.then):
             way = []
             above = path
@@ -194,7 +210,7 @@ def current_content(files: Files, entry: FileEntry) -> bytes:
 
 
 def _snapshot(files: Files) -> dict[int, tuple[FileEntry, int]]:
-    """Return a consistent snapshot of all entries by ident, each with the ident of its directory."""
+    """Return a consistent snapshot of the shared files, as a map from permanent entry id to (entry, parent's id)."""
     found: dict[int, tuple[FileEntry, int]] = {}
     more = True
     while more:
@@ -204,7 +220,11 @@ def _snapshot(files: Files) -> dict[int, tuple[FileEntry, int]]:
 
 
 def _read_log(files: Files, time_ns: int) -> tuple[int, Sequence[HistoryGap], dict[int, PastEntry]]:
-    """Return the last version before `time_ns`, the gaps, and the first record of each entry changed since."""
+    """Read this node's undo log of the shared files back to `time_ns`.
+
+    Return the last version before that time, the gaps in the log, and the first record of each entry changed since
+    then, keyed by the entry's permanent id.
+    """
     try:
         part = first = files.call(requests.history(time_ns))
     except Refused as error:

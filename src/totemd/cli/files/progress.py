@@ -20,7 +20,7 @@ class Progress:
         self._printed_at = time.monotonic()
 
     def note(self, text: str) -> None:
-        """Print a line now."""
+        """Print `text` as a progress line at once, regardless of the limit of one line per second."""
         progress(self._arguments, text)
         self._printed_at = time.monotonic()
 

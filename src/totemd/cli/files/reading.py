@@ -147,7 +147,7 @@ def _with_content(entry: FileEntry, data: bytes) -> dict[str, object]:
 
 
 def old(arguments: Namespace) -> int:
-    """Run `totemctl files old`."""
+    """Run `totemctl files old`, which lists the older versions of a file or of a directory's contents."""
     with connected(arguments) as files:
         versions = [one for one in files.old_versions(arguments.path) if not is_staged(one.path)]
     if arguments.json:
@@ -170,7 +170,7 @@ _STATES: Final = {
 
 
 def outcome(arguments: Namespace) -> int:
-    """Run `totemctl files outcome`."""
+    """Run `totemctl files outcome`, which shows whether a change that timed out was applied."""
     with connected(arguments) as files:
         found = files.outcome(arguments.name)
     if arguments.json:

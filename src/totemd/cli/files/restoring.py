@@ -33,7 +33,7 @@ PRINTED_MAX: Final = 100
 """The maximum number of paths printed per problem. --json lists all."""
 
 INCOMPLETE: Final = 1
-"""The exit status if something was not restored, or may differ."""
+"""The exit status of `totemctl files restore` if a path was not restored, or may differ from its past state."""
 
 
 @record
@@ -100,7 +100,7 @@ def _problem_of(gap: HistoryGap) -> Problem:
 
 
 class _Plan:
-    """The differences between the past and current trees.
+    """The writes needed to return a tree of shared files to its past state, and the paths that cannot be restored.
 
     All contents are read before anything is written, because some come from current files.
     """
@@ -158,7 +158,10 @@ class _Plan:
         return False
 
     def carry_out(self, path: str) -> None:
-        """Write the differences. A tree that is missing entirely is restored atomically where possible."""
+        """Write the planned entries to the shared files, restoring `path` to its past state.
+
+        A tree that is missing entirely is restored atomically where possible.
+        """
         above, uploader = parent(path), Uploader(self._files, self._progress)
         if kind_of(self._files, above) != "directory":
             raise CommandError(f"{printable(above)} no longer exists either: restore that directory")

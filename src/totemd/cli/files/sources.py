@@ -30,7 +30,10 @@ OTHER: Final = 0
 
 @record
 class Item:
-    """An entry to upload. `names` is its path relative to the target directory; empty for that directory."""
+    """A file, link or directory to upload into the shared files.
+
+    `names` holds the components of its path relative to the target directory. It is empty for that directory itself.
+    """
 
     names: tuple[str, ...]
     kind: int
@@ -48,7 +51,10 @@ class Item:
 
 @contextmanager
 def open_source(place: Path) -> Iterator[list[Item]]:
-    """Open a source and yield its items, which are readable until the block ends. Raise CommandError or OSError."""
+    """Open a directory, tar archive or pmxcfs database for import, and yield the list of its entries.
+
+    Their contents can be read until the `with` block ends. Raise CommandError or OSError if the source is unusable.
+    """
     if place.is_dir():
         yield list(read_directory(place))
         return
@@ -63,7 +69,10 @@ def open_source(place: Path) -> Iterator[list[Item]]:
 
 @contextmanager
 def _open_seekable(place: Path) -> Iterator[BinaryIO]:
-    """Open a file. A pipe is copied into memory, because an archive is read twice and may hold secrets."""
+    """Open a file for reading with support for seeking, which is needed because an archive is read twice.
+
+    A pipe is copied into memory rather than to disk, because it may hold secrets.
+    """
     with place.open("rb") as file:
         if file.seekable():
             yield file
@@ -102,7 +111,10 @@ def _item_of(place: Path, names: tuple[str, ...]) -> Item:
 
 
 def _unsupported(mode: int, *owners: tuple[int, str]) -> str:
-    """Return `Item.unsupported` for a mode, and for the user and the group, each as its number and the name it gets."""
+    """Return why the shared files cannot keep a source file's mode or owner, or "" if they can.
+
+    `owners` are the file's user and group, each as its numeric id and the name that it would be stored under.
+    """
     if stat.S_IMODE(mode) > MODE_MAX:
         return "the setuid, setgid and sticky bits are not supported"
     if any(number and name == "root" for number, name in owners):
@@ -271,7 +283,7 @@ def _open_database(place: Path) -> sqlite3.Connection:
 
 
 def constant(content: bytes) -> Callable[[], bytes]:
-    """Return an `Item.read` function for content that is in memory."""
+    """Return a function that returns `content`, for use as the `read` field of an item to upload."""
     return lambda: content
 
 

@@ -31,10 +31,13 @@ LOOK_S: Final = 0.03
 """The polling interval while waiting for processes to exit."""
 
 SLEEP_MAX_S: Final = 1.0
-"""The longest sleep. Timeouts do not advance while the host is suspended, but the lease does."""
+"""The longest time that the supervisor sleeps between checks of the lock's lease.
+
+The limit is needed because timeouts do not advance while the host is suspended, but the lease does.
+"""
 
 PASSED_ON: Final = (signal.SIGTERM, signal.SIGHUP)
-"""Signals that each process forwards, down to the command."""
+"""The signals that the processes of `totemctl lock` forward to their children until they reach the user's command."""
 
 TERMINALS: Final = (signal.SIGINT, signal.SIGQUIT, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
 """Signals that a terminal sends to the whole job, so the command receives them directly."""
@@ -62,12 +65,12 @@ class Failure(TypedDict):
     """The reason why the command did not run to completion."""
 
     step: str
-    """"namespace" or "exec" if that step failed with `errno`, or "lease" if the lease ran out."""
+    """The step that failed: "namespace" or "exec" (with `errno`), or "lease" if the lock's lease ran out."""
     errno: int
 
 
 class Supervisor:
-    """One run of a command."""
+    """The supervisor of one command under `totemctl lock`, which starts it and stops it before the lease expires."""
 
     def __init__(self, orders: int, failures: int) -> None:
         self._orders = orders
@@ -76,11 +79,12 @@ class Supervisor:
         self._job: Job | None = None
         self._until = 0.0
         self._stop_by = inf
-        """The deadline for killing the command even though the lock is still held."""
+        """The time at which a command that is being stopped is killed, even if the lock's lease lasts longer."""
         self._init = 0
 
     def run(self) -> int:
-        """Wait for the job and run it; return the exit status."""
+        """Read the command from the pipe, run it, kill any processes that it leaves behind, and return its exit
+        status."""
         descendants.adopt()
         while self._job is None and self._stop_by == inf:
             self._read()
@@ -122,7 +126,11 @@ class Supervisor:
         return self._until - share * job["lease_s"] - _now()
 
     def _run(self, job: Job, cgroup: cgroups.Cgroup | None) -> int:
-        """Return the command's exit status, or 1 when it has to be stopped."""
+        """Start the command and wait for it to exit, and return its exit status.
+
+        Return 1 without waiting further if the lease is about to expire, a stop is requested, or the command cannot
+        start.
+        """
         try:
             self._init = descendants.start_pid_namespace() if job["pid_namespace"] else 0
         except OSError as error:
@@ -170,7 +178,8 @@ class Supervisor:
         return 1
 
     def _terminate(self, job: Job) -> None:
-        """Send SIGTERM to all descendants, and wait for them while there is time."""
+        """Send SIGTERM to all of the command's processes, and wait until they exit or the grace period or lease runs
+        out."""
         if self._stop_by == -inf:
             return
         if self._left_s(job, TERM_SHARE) > 0:

@@ -12,13 +12,13 @@ from totemd.files.core.operations import STEPS_MAX
 from totemd.record import record
 
 BATCH_BYTES: Final = 512 * 1024
-"""The maximum size of one change, unless a single file is larger."""
+"""The maximum number of bytes that an upload sends in one atomic change, unless a single file is larger."""
 
 STEP_BYTES: Final = 100
-"""An upper bound for the size of a step besides its strings and content."""
+"""An upper bound for the encoded size of one operation (step) in a change, excluding its strings and content."""
 
 TIMEOUT_S: Final = 120.0
-"""The timeout for one change, which may have to remove the whole tree."""
+"""The timeout for each change of an upload. It is long because a change may have to remove a whole tree."""
 
 KINDS: Final = {"file": FILE, "directory": DIRECTORY, "link": LINK}
 
@@ -31,14 +31,20 @@ Step = dict[str, object]
 
 @record
 class Group:
-    """Steps that belong in one change. The `optional` ones set metadata that the store may refuse for an item."""
+    """Operations (steps) on the shared files that must be committed together in one atomic change.
+
+    The `optional` steps set an item's metadata. If the store refuses them, the others are committed without them.
+    """
 
     steps: Sequence[Step] = ()
     optional: Sequence[tuple[Item, Step]] = ()
 
 
 class Uploader:
-    """The writer for one command. Entries that a non-root user creates belong to that user."""
+    """A writer that uploads files, links and directories into the shared files, in batches.
+
+    Entries that a non-root user creates belong to that user.
+    """
 
     def __init__(self, files: Files, progress: Progress) -> None:
         self.files: Final = files
@@ -113,7 +119,11 @@ class Uploader:
         return Group([step]) if self.is_root or is_new else Group((), [(item, step)])
 
     def commit(self, batch: Sequence[Group]) -> None:
-        """Commit a batch as one change. If that is not permitted, commit the optional steps separately."""
+        """Commit all steps of `batch` to the shared files as one atomic change.
+
+        If the store does not permit that, commit the required steps first, then try each optional metadata step on its
+        own.
+        """
         steps = [step for group in batch for step in group.steps]
         optional = [one for group in batch for one in group.optional]
         try:
@@ -137,7 +147,8 @@ class Uploader:
 
 
 def _is_root(files: Files) -> bool:
-    """Return whether the store treats this user as root, as it also does for the user that it runs as."""
+    """Return whether totemd-files grants this user root privileges. It grants them to root and to the user it runs
+    as."""
     try:
         files.log()
     except Refused as error:
@@ -148,7 +159,7 @@ def _is_root(files: Files) -> bool:
 
 
 def batches(groups: Iterable[Group]) -> Iterator[list[Group]]:
-    """Split groups into batches that each fit in one change."""
+    """Pack groups of file operations into batches, each within the size and step limits of one atomic change."""
     batch: list[Group] = []
     count = size = 0
     for group in groups:

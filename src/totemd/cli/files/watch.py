@@ -22,10 +22,16 @@ DEBOUNCE_S: Final = 0.5
 
 DELAY_FACTOR: Final = 10
 DELAY_MIN_S: Final = 1.0
-"""Continuous changes delay the command by DELAY_FACTOR debounce times, or by this if it is longer."""
+"""The lower bound for how long a continuous stream of changes may postpone the --exec command.
+
+The command is postponed by at most DELAY_FACTOR times the debounce time, or by this time if that is longer.
+"""
 
 ARGUMENT_BYTES_MAX: Final = 64 * 1024
-"""Linux guarantees 128 KiB for the arguments and the environment together."""
+"""The maximum total size of the changed paths passed as arguments to the --exec command.
+
+Linux guarantees 128 KiB for the arguments and the environment together.
+"""
 
 RETRY_S: Final = 0.2
 
@@ -50,7 +56,10 @@ def watch(arguments: Namespace) -> int:
 
 
 def _warn_of_link(files: Files, path: str) -> None:
-    """Warn if the path is a link or leads through one: a service on the mount follows it, but the watch does not."""
+    """Print a warning if the watched path is a symbolic link or leads through one.
+
+    A service that reads the mount follows the link, but the watch does not see changes of its target.
+    """
     names = split(path)
     for depth in range(1, len(names) + 1):
         above = "/" + "/".join(names[:depth])
@@ -65,7 +74,10 @@ def _warn_of_link(files: Files, path: str) -> None:
 
 
 class _Changed:
-    """The paths that the command has yet to see. Too many of them are replaced by the watched path."""
+    """The changed paths to pass to the next run of the --exec command.
+
+    If they become too many for a command line, they are replaced by the watched path.
+    """
 
     def __init__(self, watched: str) -> None:
         self.paths: set[str] = set()
@@ -107,7 +119,7 @@ def _run_after_changes(arguments: Namespace, files: Files, changes: Watch) -> in
 
 
 def _collect(changes: Watch, changed: _Changed, debounce_s: float) -> None:
-    """Add changes until none has come for `debounce_s`, or the longest delay has passed."""
+    """Add incoming file changes to `changed` until none arrives for `debounce_s`, or the maximum delay has passed."""
     deadline = time.monotonic() + max(DELAY_MIN_S, DELAY_FACTOR * debounce_s)
     while (left_s := deadline - time.monotonic()) > 0 and (change := changes.next_change(min(debounce_s, left_s))):
         changed.add(change)
@@ -123,7 +135,10 @@ def _readable_version(files: Files) -> int | None:
 
 
 def _run(arguments: Namespace, paths: list[str], version: int) -> int:
-    """Run the command to its end and return its exit status. The paths are arguments, never part of the script."""
+    """Run the --exec shell command, wait for it, and return its exit status.
+
+    The changed `paths` are passed as arguments, and are never made part of the shell script.
+    """
     status = subprocess.run(
         ["/bin/sh", "-c", arguments.exec, "sh", *(path.encode() for path in paths)],
         stdin=subprocess.DEVNULL,

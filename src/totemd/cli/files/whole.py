@@ -91,9 +91,10 @@ def _write_members(entries: Iterable[FileEntry], out: IO[bytes]) -> tuple[int, i
 
 
 def _everything(files: Files) -> Iterator[FileEntry]:
-    """Yield a consistent snapshot of all entries or, for a non-root user, fetch them one by one.
+    """Yield all entries of the shared files with their contents, for a backup.
 
-    Files that the user may not read are yielded without data.
+    Root gets a consistent snapshot. For other users the files are fetched one by one, and those that the user may not
+    read are yielded without data.
     """
     try:
         yield from files.copy()
