@@ -20,7 +20,10 @@ from totemd.errors import TotemdError, printable
 EXIT_OK: Final = 0
 EXIT_ERROR: Final = 1
 EXIT_USAGE: Final = 64
-"""EX_USAGE from sysexits.h. argparse's usual status 2 would be mistaken for "not quorate"."""
+"""The exit status for an invalid command line: EX_USAGE from sysexits.h.
+
+argparse's usual status 2 would be mistaken for "not quorate".
+"""
 EXIT_INTERRUPTED: Final = 130
 EXIT_PIPE_CLOSED: Final = 141
 
@@ -83,7 +86,7 @@ class Help(argparse.RawDescriptionHelpFormatter):
 
 
 _PARAGRAPHS: Final = ("Exit status:", "example:", "examples:")
-"""Line prefixes that start a new paragraph."""
+"""The line prefixes that start a new paragraph when help text is wrapped."""
 
 
 class WrongUsage(TotemdError):

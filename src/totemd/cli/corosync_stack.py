@@ -44,7 +44,7 @@ class Resources:
     maintenance: bool
     """Whether maintenance mode is on, so that resources keep running when pacemaker stops."""
     here: int
-    """The number of resources running on this node."""
+    """The number of pacemaker resources running on this node."""
 
     def check_left_alone(self) -> None:
         """Raise CommandError if stopping pacemaker on this node would stop resources."""

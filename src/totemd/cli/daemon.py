@@ -33,7 +33,10 @@ EXIT_USAGE: Final = 64
 EXIT_INTERRUPTED: Final = 130
 
 NEW_START: Final = -1
-"""A pseudo exit status: restart, because a new configuration version cannot be applied while running."""
+"""An internal exit status that makes `totemd` start its daemon again within the same process.
+
+It is used when a new configuration version cannot be applied while the daemon is running.
+"""
 
 EXIT_KILLED: Final = 255
 
@@ -169,9 +172,10 @@ def protection(configuration: Configuration) -> str:
 
 
 def _in_force_at_home(options: argparse.Namespace) -> "tuple[Configuration, Change | None]":
-    """Return the result of `_in_force`, after waiting for this host to have its node's address.
+    """Wait until this host has its node's address, and return the configuration that the daemon should run with.
 
-    At boot the daemon may start before the network is configured.
+    The second value is the last committed configuration change if the cluster is managed, or else None. The wait is
+    needed because at boot the daemon may start before the network is configured.
     """
     from totemd.host.address_wait import once_at_home
     from totemd.host.addresses import may_bind
@@ -231,7 +235,7 @@ def _in_force(options: argparse.Namespace) -> "tuple[Configuration, Change | Non
 
 
 def _check_belongs(committed: "Change", state_dir: Path) -> None:
-    """Raise Removed if every entry of the committed nodelist has the UUID of another host."""
+    """Raise Removed if the cluster's committed configuration no longer lists this host, judging by the nodes' UUIDs."""
     from totemd.daemon.managed.node_files import load_identity
 
     identity = load_identity(state_dir)
@@ -380,7 +384,7 @@ def _hear_no_signal_twice(daemon: "Daemon") -> tuple[int, ...]:
 
 
 def _log_settings(configuration: Configuration, state_dir: Path) -> "LoggingSettings":
-    """Return the logging settings. In a managed cluster, apply this host's path allowlist.
+    """Return the daemon's logging settings, limited in a managed cluster to the log paths that this host allows.
 
     May raise MachineError.
     """

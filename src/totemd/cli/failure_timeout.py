@@ -17,7 +17,10 @@ _SOURCES: Final = {
 
 
 def configured(configuration: "Configuration") -> FailureTimeout:
-    """Return the timings that a configuration gives if all nodes run this totemd with the same failure timeout."""
+    """Compute the failure timeout and the failover time from a configuration, without asking a daemon.
+
+    The result assumes that all nodes run this version of totemd with the same failure timeout.
+    """
     # Imported here because `totemctl status` has to start quickly.
     from totemd.totem.detector.timing import failover_s
 

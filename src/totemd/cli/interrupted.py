@@ -17,7 +17,7 @@ HISTORY: Final = "totemctl cluster config history shows the outcome"
 
 @contextmanager
 def telling(arguments: Namespace, what: Callable[[], str]) -> Iterator[None]:
-    """Print the result of `what()` if Ctrl-C interrupts the block."""
+    """If Ctrl-C interrupts the `with` block, print "interrupted" and the text from `what()`, then re-raise."""
     try:
         yield
     except KeyboardInterrupt as interrupt:
@@ -28,7 +28,8 @@ def telling(arguments: Namespace, what: Callable[[], str]) -> Iterator[None]:
 
 @contextmanager
 def telling_what_goes_on(arguments: Namespace) -> Iterator[None]:
-    """Wrap a command that changes the cluster. On an interrupt or a timeout, report what will still happen."""
+    """Tell the user whether a cluster change is still pending if the `with` block is interrupted or loses the
+    daemon."""
     with telling(arguments, lambda: _ask_what_goes_on(arguments)):
         try:
             yield

@@ -26,10 +26,10 @@ NAMES_MAX: Final = 1000
 """The maximum number of host names whose addresses are remembered."""
 
 _looked_up: Final[dict[tuple[str, str], list[str]]] = {}
-"""The addresses last returned for each host name and totem.ip_version, in their order."""
+"""The last DNS result for each host name and totem.ip_version, kept so that the order of addresses stays stable."""
 
 CPUINFO_SIZE: Final = 4096
-"""Enough bytes of /proc/cpuinfo to cover the first CPU."""
+"""The number of bytes read from /proc/cpuinfo to detect a hypervisor, which is enough to cover the first CPU."""
 
 
 def read_configuration(
@@ -81,10 +81,10 @@ def read_configuration(
 
 
 def _with_zones_checked(configuration: Configuration, *, running: bool) -> Configuration:
-    """Return the configuration with warnings about this node's link-local addresses added.
+    """Check the interface names (zones) in this node's IPv6 link-local addresses.
 
-    Raise AddressAway if the node is not `running` and, for every one of its addresses, the zone names an interface that
-    lacks the address.
+    Return the configuration with a warning added for each address whose interface is ambiguous or wrong. Raise
+    AddressAway if the node is not `running` and every one of its addresses names the wrong interface.
     """
     from totemd.host.addresses import interfaces_with
 

@@ -33,9 +33,9 @@ NOT_CONFIGURED: Final = "Not configured"
 
 
 def status_text(status: Status, date: str | None = None) -> str:
-    """Format the three blocks of `totemctl status`, omitting the second if there is no quorum provider.
+    """Format the output of `totemctl status`: the quorum, votequorum and membership blocks of corosync-quorumtool.
 
-    `date` is in the format of ctime(3).
+    The votequorum block is omitted if there is no quorum provider. `date` is in the format of ctime(3).
     """
     blocks = [_quorum_block(status, date or time.ctime())]
     if status.provider is not None:
@@ -102,7 +102,10 @@ def _link_row(nodeid: int, link: NodeLink) -> str:
 
 
 def link_lines(members: Iterable[Member]) -> Iterable[str]:
-    """Yield a line per link with the number of members it reaches and its quality. A single link yields nothing."""
+    """Yield one line per link that says how many members it reaches, and its latency, MTU and loss.
+
+    Yield nothing if this node has only one link.
+    """
     own = [link for member in members if member.local for link in member.links]
     if len(own) < 2:
         return

@@ -112,7 +112,10 @@ def _start(units: list[str], *, undo: bool) -> None:
 
 
 def _check_configuration(*, undo: bool) -> None:
-    """Raise CommandError if the other daemon would reject the configuration. Called before anything is stopped."""
+    """Raise CommandError if the daemon about to take over would reject corosync.conf.
+
+    That daemon is totemd, or corosync with `undo`. This is checked before any service is stopped.
+    """
     if undo:
         asked = subprocess.run(
             ["corosync", "-t"], stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
@@ -141,7 +144,10 @@ def _check_spared(before: Votes, pacemaker: Resources | None) -> None:
 
 
 def _await_return(before: Votes | None, pacemaker: Resources | None) -> None:
-    """Wait until votes, quorum and online nodes are back to their earlier state. Raise CommandError on timeout."""
+    """Wait until the cluster again has the votes, quorum and online pacemaker nodes it had before this node stopped.
+
+    Raise CommandError on timeout.
+    """
     if before is None:
         before = Votes(total=0, quorum=0, own=0, quorate=False, survives_alone=False)
     deadline = time.monotonic() + AWAY_MAX_S

@@ -12,7 +12,10 @@ OWN_UNIT: Final = "totemd.service"
 FILES_UNIT: Final = "totemd-files.service"
 REPLACING_UNIT: Final = "corosync.service"
 REPLACING_FILE: Final = Path("/etc/systemd/system") / REPLACING_UNIT
-"""A regular file here overrides the corosync package's unit, and `systemctl disable` does not remove it."""
+"""The path of the unit file that makes corosync.service run totemd.
+
+A regular file here overrides the corosync package's unit, and `systemctl disable` does not remove it.
+"""
 
 REQUIRING: Final = ("pacemaker.service", "dlm.service", "corosync-qdevice.service", "corosync-notifyd.service")
 """Units that require corosync.service."""
@@ -78,9 +81,10 @@ def is_enabled(unit: str) -> bool:
 
 
 def systemctl(*words: str) -> "subprocess.CompletedProcess[str]":
-    """Run systemctl(1) in its own session.
+    """Run systemctl(1) with the arguments `words`, and return its exit status and output.
 
-    Ctrl-C then reaches only this process, which may have to restart the units that it has stopped.
+    It runs after setsid(2), so that Ctrl-C reaches only this process, which may have to restart the units that it has
+    stopped.
     """
     return subprocess.run(
         ["systemctl", *words],

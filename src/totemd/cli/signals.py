@@ -38,13 +38,14 @@ class Signals:
             signal.signal(number, handler)
 
     def ignore(self) -> None:
-        """Ignore these signals from now on."""
+        """Ignore SIGINT, SIGTERM and SIGHUP from now on, so that they cannot interrupt cleanup."""
         for number in self.NUMBERS:
             signal.signal(number, signal.SIG_IGN)
 
     @contextmanager
     def held(self) -> Iterator[None]:
-        """Defer signals until the end of the block."""
+        """Defer SIGINT, SIGTERM and SIGHUP until the `with` block ends, and raise Interrupted then if one has
+        arrived."""
         self._hold = True
         try:
             yield

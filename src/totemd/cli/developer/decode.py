@@ -22,7 +22,7 @@ _HEX_SEPARATORS: Final = str.maketrans("", "", " \t\r\n:-,")
 _MEANINGLESS_FIELDS: Final = frozenset(
     {"target_nodeid", "node_id", "version", "reserved1", "reserved2", "status", "channel", "clock"}
 )
-"""Uninformative fields, which appear only in JSON output."""
+"""The packet fields that text output omits because they are uninformative. JSON output includes them."""
 
 
 @record

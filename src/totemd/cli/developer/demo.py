@@ -55,7 +55,8 @@ class Teller:
                 daemon.start()
 
     def limit_s(self) -> float:
-        """Return the timeout for the next wait."""
+        """Return the timeout for the demo's next step: STEP_LIMIT_S, or the time left for the whole demo if that is
+        less."""
         return max(0.0, min(STEP_LIMIT_S, self._deadline_s - time.monotonic()))
 
     def wait(self, what: str, done: Callable[[], bool]) -> float:
@@ -246,7 +247,7 @@ class Worker:
         return True
 
     def remaining_s(self) -> float:
-        """Return the time left. Raise DemoFailed if the deadline has passed."""
+        """Return the seconds left until this client thread's deadline. Raise DemoFailed if it has passed."""
         remaining_s = self._deadline_s - time.monotonic()
         if remaining_s <= 0:
             raise DemoFailed("took too long")
@@ -282,7 +283,8 @@ class Witness(Worker):
 
 
 class Singer(Worker):
-    """A worker that multicasts messages and hashes all deliveries in order."""
+    """A demo client thread that multicasts messages, and hashes all delivered messages so that orders can be
+    compared."""
 
     def __init__(self, daemon: Daemon, nodes: int, limit_s: float) -> None:
         super().__init__(daemon, limit_s)
@@ -307,7 +309,7 @@ class Singer(Worker):
 
 
 class Chorus:
-    """A set of `Singer` workers, one per node."""
+    """A set of demo clients, one per node, that multicast at the same time and record the order of delivery."""
 
     def __init__(self, daemons: list[Daemon], limit_s: float) -> None:
         self._singers = [Singer(daemon, len(daemons), limit_s) for daemon in daemons]

@@ -19,7 +19,7 @@ STOP_TIMEOUT_S: Final = 5.0
 LOG_TAIL_LINES: Final = 25
 
 _PORTS: Final = range(20_000, 32_000, 2)
-"""Candidate ports, below Linux's ephemeral port range."""
+"""The UDP ports from which the demo's ring picks a free pair. They lie below Linux's ephemeral port range."""
 
 
 class DemoFailed(Exception):
@@ -136,7 +136,7 @@ class Cluster:
         return "\n".join(daemon.log_tail() for daemon in self.daemons)
 
     def clean_up(self) -> None:
-        """Stop every process and remove every file."""
+        """Stop the demo's daemons and remove their temporary directory."""
         for daemon in self.daemons:
             daemon.terminate()
         for daemon in self.daemons:

@@ -33,7 +33,10 @@ _UDP_HEADER: Final = Struct(">HHHH")
 
 @record
 class Datagram:
-    """A UDP payload and its origin. `frame` numbers its last frame, counting from 1 as Wireshark does."""
+    """A UDP datagram from a capture file, with its time and addresses.
+
+    `frame` is the number of the frame that completed it, counting from 1 as Wireshark does.
+    """
 
     frame: int
     time_s: float

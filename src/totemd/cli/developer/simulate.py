@@ -40,7 +40,7 @@ PROGRESS_S: Final = 1.0
 
 @record
 class Job:
-    """The parameters shared by all seeds of one invocation."""
+    """The range of cluster sizes and the fault sets that apply to all seeds of one `totemctl simulate` command."""
 
     nodes: tuple[int, int]
     faults: str
@@ -48,7 +48,7 @@ class Job:
 
 @record
 class Verdict:
-    """A worker's result for one seed."""
+    """The result of simulating one seed: the guarantees that were violated, and the length of the simulation."""
 
     seed: int
     violations: list[Violation]

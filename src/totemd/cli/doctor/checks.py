@@ -37,7 +37,7 @@ IGMP_TIMEOUT_S: Final = 260
 """The time without a query after which a snooping switch drops group members (RFC 3376, group membership interval)."""
 FAILOVER_LONG_S: Final = 30.0
 DISK_NEEDED_BYTES: Final = 1024 * 1024
-"""The space that a large configuration takes with its history."""
+"""The number of bytes that the disk check writes: the space that a large configuration takes with its history."""
 DISK_LOW_MIB: Final = 64
 
 SEE_RULES: Final = (
@@ -208,7 +208,10 @@ def check_quorum(configuration: Configuration) -> Iterator[Finding]:
 
 
 def may_fail(votes: Iterable[int], spare: int) -> int:
-    """Return how many arbitrary nodes may fail if `spare` votes can be lost."""
+    """Return how many nodes may fail in the worst case without losing more than `spare` votes.
+
+    `votes` holds the number of votes of each node.
+    """
     lost = accumulate(sorted(votes, reverse=True))
     return sum(1 for _ in takewhile(lambda votes: votes <= spare, lost))
 

@@ -48,7 +48,7 @@ CLOCK_PROBLEM_S = 10.0
 
 @record
 class Told:
-    """The daemon's replies, or the reason why there are none."""
+    """The status and node list that the doctor got from the local daemon, or the reason why it did not answer."""
 
     status: Status | None = None
     nodes: tuple[Node, ...] = ()
@@ -79,7 +79,8 @@ def doctor(arguments: Namespace) -> int:
 def examine(
     arguments: Namespace, told: Told, networks: Mapping[int, Iterable[render.Way]], *, sends: bool = True
 ) -> Iterator[Finding]:
-    """Yield all findings. The network between the nodes is probed only if `sends` is true."""
+    """Run all of the doctor's checks and yield their findings. Probe packets go to other nodes only if `sends` is
+    true."""
     status = told.status
     try:
         configuration = read_configuration(arguments.config, arguments.node, keyfile=arguments.keyfile)

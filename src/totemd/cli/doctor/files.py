@@ -12,11 +12,11 @@ from totemd.diagnosis.doctor.report import Finding, advice, ok, problem, unknown
 from totemd.errors import printable
 
 FULL: Final = 0.8
-"""The fraction of a limit above which the doctor warns."""
+"""The fraction of the shared files' size or entry limit above which the doctor warns that they are nearly full."""
 
 
 def check_files() -> Iterator[Finding]:
-    """Run all checks of the shared files, if this host has a store."""
+    """Check the health of the shared files, if totemd-files has a socket on this host."""
     if not Path(socket_path(None, TOTEMD_FILES)).exists():
         return
     try:
@@ -33,7 +33,7 @@ def check_files() -> Iterator[Finding]:
 
 
 def examine(status: Mapping[str, Any]) -> Iterator[Finding]:
-    """Yield findings from the store's status."""
+    """Yield findings about disk errors, writability, replicas and limits from the status that totemd-files reports."""
     if status["disk_error"]:
         text = f"this node's disk cannot store changes; the other replicas continue: {printable(status['disk_error'])}"
         yield problem("files", text, "free up space or check the kernel log: df -h, dmesg")

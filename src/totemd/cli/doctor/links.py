@@ -1,4 +1,4 @@
-"""Support for rings with several networks: per-link views for single-network checks, and a link quality report."""
+"""The doctor's support for rings with several links: running its checks once per link, and reporting link quality."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
@@ -37,9 +37,9 @@ def each_link(
 
 
 def _as_udpu(configuration: Configuration, mtu_bytes: int) -> Configuration:
-    """Model a knet link as udpu: one port, unicast only.
+    """Return the configuration of one knet link rewritten as udpu (one port, unicast only), for the doctor's checks.
 
-    Unless the file sets the link's MTU, knet discovers it, so assume the minimum.
+    If `mtu_bytes` is 0, knet discovers the link's MTU at run time, so the minimum MTU is assumed.
     """
     transport = replace(configuration.transport, kind=TransportKind.UDPU, knet=None)
     netmtu_bytes = mtu_bytes or MTU_MIN[transport.ipv6]

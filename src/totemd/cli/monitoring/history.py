@@ -20,7 +20,7 @@ _LISTS: Final = re.compile(r"(?<=: )[0-9]+(?:, [0-9]+)*(?=;|$)")
 _TOLD_TWICE: Final = re.compile(
     r"^(node ([0-9]+) (?:joins|left|crashed)\b[^;]*); (?:joined|left with a goodbye|crashed): \2(?=;|$)"
 )
-"""Matches a reason whose first list merely repeats the node that the reason begins with."""
+"""The pattern for a membership change reason that names the same node twice, as in "node 2 joins; joined: 2"."""
 
 
 def history(arguments: Namespace) -> int:

@@ -70,7 +70,10 @@ def _about() -> str:
 
 
 def _told(client: BlockingClient) -> dict[str, str]:
-    """Query the daemon for its state. An older daemon may reject some of the requests."""
+    """Return the daemon's status, nodes, counters, token activity, history and cmap as JSON texts, by file name.
+
+    If an older daemon rejects a request, that file holds the error instead.
+    """
     asked: Mapping[str, Callable[[], object]] = {
         "status.json": client.status,
         "nodes.json": client.nodes,

@@ -21,7 +21,7 @@ LOSS_PERCENT: Final = 1.0
 """The packet loss at or above which the figure is highlighted."""
 
 Line: TypeAlias = list[tuple[str, Colour]]
-"""Pieces of text, each with its colour."""
+"""One line of the `totemctl top` page, as pieces of text with their colours."""
 
 
 @record
@@ -137,9 +137,10 @@ def _row(node: Node) -> Line:
 
 
 def figures(node: Node) -> tuple[float | None, float | None, float | None]:
-    """Return a node's latency, its loss in the worse direction, and the time since it was last heard.
+    """Return the latency to a node, its packet loss in the worse direction, and the time since its last packet.
 
-    Use the reachability matrix if all members report to it, or else the link with the least loss.
+    The values come from the failure detector's measurements between members if those are available, or else from the
+    link with the least loss.
     """
     if node.hearing is not None:
         losses = [lost for lost in (node.hearing.lost_from_percent, node.hearing.lost_to_percent) if lost is not None]

@@ -90,7 +90,7 @@ class _Teller:
             self._line("daemon", f"lost: {reason}; reconnecting", Colour.BAD)
 
     def back(self, *, restarted: bool) -> None:
-        """Report that the connection is back. Events with the current state follow."""
+        """Print that the connection to the daemon is restored, and whether the daemon was restarted in the meantime."""
         if self._as_json:
             print_json({"time": time.time(), "event": "daemon_back", "restarted": restarted})
         else:

@@ -34,12 +34,15 @@ def why(arguments: Namespace) -> int:
 
 
 def reason(arguments: Namespace) -> list[dict[str, object]]:
-    """Return the explanations as JSON data, most important first."""
+    """Return the diagnosis of `totemctl why` as a list of JSON objects, most important first."""
     return [jsonable(explanation) for explanation in _look(arguments)[0]]
 
 
 def _look(arguments: Namespace) -> tuple[tuple[Explanation, ...], Mapping[int, str]]:
-    """Return the explanations and the node names. The names are empty if no daemon answers."""
+    """Diagnose the cluster's state, and return the explanations and the node names by id.
+
+    If no daemon answers, the explanation says why, and the names are empty.
+    """
     try:
         with connect(arguments) as client:
             return _explained(client), names_of(client.nodes())
