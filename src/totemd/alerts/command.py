@@ -51,8 +51,7 @@ def test(arguments: Namespace) -> int:
 
 
 def run(arguments: Namespace) -> int:
-    """Run `totemctl alerts run`: read an alert request from standard input, run the handlers and print their
-    results."""
+    """Run `totemctl alerts run`: read an alert from standard input, run the handlers and print their results."""
     order = sys.stdin.buffer.read(handing.SIZE_MAX)
     sys.stdout.buffer.write(trio.run(handing.run, order, arguments.directory))
     return EXIT_OK

@@ -25,7 +25,7 @@ EVENTS: Final = 1000
 """The number of recent history events that the monitor keeps to diagnose problems. `totemctl why` uses as many."""
 
 AGAIN_S: Final = 5.0
-"""The delay before retrying the daemon or the service that runs the handlers."""
+"""The delay before the alert monitor reconnects to the daemon, or to the service that runs the handlers."""
 
 TRIES: Final = 3
 

@@ -37,7 +37,11 @@ async def run(order: bytes, directory: Path) -> bytes:
 
 
 async def run_here(alert: Mapping[str, Any], only: str | None, directory: Path) -> tuple[Outcome, ...]:
-    """Run the handlers from this process, or just the one named `only`. Raise OperatorError if none can run."""
+    """Run the alert handlers in `directory` from this process, and return their results.
+
+    If `only` is given, run just the handler of that name. Raise OperatorError if it cannot run, or if the directory is
+    unusable.
+    """
     found = programs(directory)
     if only is not None:
         found = tuple(program for program in found if program.name == only)

@@ -109,12 +109,11 @@ class Past:
     again within this time.
     """
     event_at: float = 0.0
-    """For a transient incident, the time of the last history event that was reported. Only later events count as
-    new."""
+    """For a transient incident, the time of the last event that was reported. Only later events count as new."""
 
 
 _Told: TypeAlias = tuple[Alert, NodeId | None]
-"""An alert, with the node that should send it if that node is present."""
+"""An alert, paired with the id of the node that should send it, or None if any node may."""
 
 
 @record
@@ -134,8 +133,7 @@ class Judge:
         """The time at which each new problem is due for an alert."""
         self._tellers: tuple[NodeId, ...] = ()
         self._latest: list[tuple[float, Alert, NodeId | None]] = []
-        """The recent alerts, each with its time and the node that sends it, kept for resending if that node
-        disappears."""
+        """The recent alerts, each with its time and sending node, kept for resending if that node disappears."""
         self._looks_since = 0.0
 
     # Observation
@@ -167,7 +165,8 @@ class Judge:
         return bool(self._looks_since) and now >= self._looks_since + JOIN_S
 
     def next_look_s(self, now: float) -> float:
-        """Return the seconds until `look` must be called again if no event arrives."""
+        """Return the seconds until the cluster's state must be checked again with `look`, unless an event arrives
+        first."""
         ends = [trouble.gone_at + self._steady_s(trouble) for trouble in self._open.values() if trouble.gone_at]
         if not self.may_tell(now):
             ends.append(self._looks_since + JOIN_S)

@@ -119,7 +119,8 @@ def _danger(path: Path, owners: Collection[int]) -> str:
 
 
 async def run_all(found: Collection[Program], document: bytes) -> tuple[Outcome, ...]:
-    """Run all handlers concurrently and independently, with `document` as their input."""
+    """Run the alert handlers concurrently, each with the JSON `document` on standard input, and return their
+    results."""
     outcomes: dict[str, Outcome] = {}
 
     async def run(program: Program) -> None:

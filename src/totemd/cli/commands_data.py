@@ -83,7 +83,10 @@ def cpg_send(arguments: Namespace) -> int:
 
 
 def _wait_for_own(group: BlockingGroup, nodeid: int, data: bytes, deadline: float) -> int | None:
-    """Wait for our own message and return the group's size at delivery, or None on timeout."""
+    """Wait until the message that this command sent is delivered back to it by the process group.
+
+    Return the number of group members at that moment, or None on timeout.
+    """
     members = 0
     while (remaining_s := deadline - time.monotonic()) > 0:
         event = group.next_event(remaining_s)

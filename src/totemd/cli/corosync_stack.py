@@ -29,7 +29,7 @@ class Votes:
 
     @property
     def spares_this_node(self) -> bool:
-        """Whether the other nodes keep quorum without this node."""
+        """Whether the other nodes would keep quorum if this node were stopped."""
         others = self.total - self.own
         # A lone node has no peer to keep quorum, and with two_node it regains quorum only with its peer.
         return others > 0 and (self.survives_alone or others >= self.quorum)

@@ -138,7 +138,11 @@ class _GroupedHelp(Help):
 
 
 def build_parser(words: Collection[str] | None = None) -> Parser:
-    """Build the argument parser. If `words` is given, fill in only the command groups that it mentions."""
+    """Build the argument parser of `totemctl`.
+
+    If the command line is passed as `words`, the subcommands of `cluster`, `files`, `web` and `alerts` are added only
+    if they are needed for it, which keeps startup fast.
+    """
     parser = Parser(
         prog="totemctl",
         description="Query and control totemd on this host: membership, votes, messages, configuration map.",

@@ -28,8 +28,7 @@ def telling(arguments: Namespace, what: Callable[[], str]) -> Iterator[None]:
 
 @contextmanager
 def telling_what_goes_on(arguments: Namespace) -> Iterator[None]:
-    """Tell the user whether a cluster change is still pending if the `with` block is interrupted or loses the
-    daemon."""
+    """Report whether a cluster change is still pending if the `with` block is interrupted or loses the daemon."""
     with telling(arguments, lambda: _ask_what_goes_on(arguments)):
         try:
             yield

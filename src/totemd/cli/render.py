@@ -26,7 +26,7 @@ _LABEL_WIDTH: Final = 18
 _CELL_WIDTH: Final = 10
 
 Way: TypeAlias = tuple[Node, NodeLink]
-"""A link, with the node that it leads to."""
+"""A node, paired with the state of one network link from the local node to it."""
 
 NOT_CONFIGURED: Final = "Not configured"
 """The quorum provider shown when none is configured."""

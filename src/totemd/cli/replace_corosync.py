@@ -48,7 +48,7 @@ def replace_corosync(arguments: Namespace) -> int:
 
 
 def _replace_now(arguments: Namespace, change: Callable[[], dict[str, Any]]) -> None:
-    """Stop the running cluster services, apply `change`, and start them again."""
+    """Switch a running node between corosync and totemd: stop the cluster services, call `change`, and start them."""
     if arguments.undo != replaces_corosync():
         place = "not totemd here" if arguments.undo else "already totemd"
         raise CommandError(f"{REPLACING_UNIT} is {place}: there is nothing to do")

@@ -44,8 +44,7 @@ class Signals:
 
     @contextmanager
     def held(self) -> Iterator[None]:
-        """Defer SIGINT, SIGTERM and SIGHUP until the `with` block ends, and raise Interrupted then if one has
-        arrived."""
+        """Defer SIGINT, SIGTERM and SIGHUP until the `with` block ends, then raise Interrupted if one has arrived."""
         self._hold = True
         try:
             yield

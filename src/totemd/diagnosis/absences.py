@@ -215,7 +215,10 @@ def _reason(own: Sequence[HistoryEvent], cause: str) -> tuple[str, tuple[History
 
 
 def shortage(stall: HistoryEvent) -> str:
-    """Name the resource that was overloaded during a stall. Return "" if the daemon was stopped or frozen instead."""
+    """Return the name of the resource (CPU, memory or disk I/O) whose overload caused a daemon to stall.
+
+    Return "" if the `stall` event shows no overload, as when the daemon was stopped or its host was frozen.
+    """
     pressure = stall.details.get("pressure")
     short = {
         name: share

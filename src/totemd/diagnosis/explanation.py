@@ -34,7 +34,7 @@ A shorter stall cannot have caused the loss. A stall of STALL_S or more is repor
 """
 
 LOST_TOKEN_S: Final = 5.0
-"""Maximum time between a stall and a new ring for the two to count as related."""
+"""The maximum time between a daemon's stall and a token loss for the stall to be considered the cause."""
 
 LOST_RINGS: Final = 3
 """The number of recent token losses at which packet loss is reported as a problem.
@@ -43,7 +43,7 @@ Only losses that re-formed the ring with no node joining or leaving are counted.
 """
 
 PAUSE_GRACE_S: Final = 10.0
-"""How long a pause may overrun its announced duration before it is reported."""
+"""How long a node may stay paused beyond the duration given to `totemctl pause` before it is reported."""
 
 _LOSS: Final = "loss"
 """The warning kind for packet loss."""
@@ -66,7 +66,7 @@ class Explanation:
     remedy: str
     """The suggested next step; empty if there is nothing to do."""
     undecided: str = ""
-    """The question that the evidence cannot answer yet, if any."""
+    """The part of the diagnosis that is still uncertain, such as which end of a link is at fault; empty if none is."""
     nodes: tuple[NodeId, ...] = ()
     """The affected nodes; empty if the whole ring is affected."""
     evidence: tuple[HistoryEvent, ...] = ()
@@ -335,7 +335,7 @@ def paused(events: Sequence[HistoryEvent], time: float) -> set[NodeId]:
 
 
 def stalled(event: HistoryEvent) -> Explanation:
-    """Explain a stall as either an overloaded host or a frozen one."""
+    """Explain a daemon's "stalled" history event as caused by an overloaded host, or else by a frozen one."""
     short = shortage(event)
     if short:
         sentence = f"the host of node {event.node} was overloaded, processes waited for {short}: {event.text}"

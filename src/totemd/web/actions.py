@@ -78,7 +78,11 @@ _TYPED: Final = ("totemctl cluster config edit", "totemctl cluster expected N")
 
 
 def words_of(entry: object, nodeid: object) -> list[str] | None:
-    """Return the totemctl arguments for an allowlist entry, or None if the web UI may not run it."""
+    """Return the totemctl arguments for the command `entry` chosen in the web UI, with `nodeid` filled in.
+
+    Return None if the command is not on the list of those that the web UI may run, or if it needs a node id and has
+    none.
+    """
     listed = {command for command, _ in (*_ABOUT_ALL, *_ABOUT_OTHER, *_ABOUT_OWN)}.difference(_TYPED)
     if entry not in listed or (NODE in str(entry) and type(nodeid) is not int):
         return None

@@ -24,7 +24,7 @@ OUTPUT_MAX: Final = 64 * 1024
 """The maximum number of characters kept of a command's output."""
 
 COMMAND_S: Final = 90.0
-"""The time limit for one command."""
+"""The time after which a totemctl command started from the web UI is killed."""
 
 ANSWER_S: Final = COMMAND_S + 10.0
 """How long the web server waits for `totemctl web login --act` to report a command's result.
@@ -63,7 +63,7 @@ class Agent:
         self.is_there = True
 
     async def serve(self) -> None:
-        """Receive the agent's replies until it disconnects."""
+        """Receive command results from the connected `totemctl web login --act` process until it disconnects."""
         try:
             while line := await self._lines.take():
                 await self._told.send(line)

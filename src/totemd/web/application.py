@@ -91,8 +91,7 @@ class Application:
         return JSONResponse({"session": session})
 
     async def _run(self, request: Request) -> Response:
-        """Handle POST /run: forward a command to the logged-in user's `totemctl web login --act`, and return its
-        output."""
+        """Handle POST /run: have the user's `totemctl web login --act` run a command, and return the output."""
         given = self._logins.find(_shown(request), trio.current_time())
         if given is None:
             return PlainTextResponse(LOG_IN, 401)

@@ -53,7 +53,7 @@ async def _by_hand(status: Status, file: str) -> Filled:
 
 
 async def _before(source: Source, shown: ConfigurationVersion) -> ConfigurationVersion | None:
-    """Return the version that precedes `shown`, or None if it is unavailable."""
+    """Return the configuration version that precedes `shown`, or None if it is unavailable."""
     if shown.version < 2:
         return None
     try:

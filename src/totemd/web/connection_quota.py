@@ -24,13 +24,12 @@ class Room:
         self._files_max = files_max
         self._connections_max = connections_max
         self._seen: dict[int, int] = {}
-        """A map from each connection's socket inode to the number of the scan that first found it, which gives its
+        """A map from each connection's socket inode to the number of the first scan that found it, which shows its
         age."""
         self._looks = 0
 
     def make(self) -> None:
-        """Enforce the connection limit by repeatedly dropping the oldest connection of the address that has the
-        most."""
+        """Enforce the connection limit by dropping the oldest connections of the address that has the most."""
         self._looks += 1
         here: dict[str, list[tuple[int, int, int]]] = defaultdict(list)
         for descriptor in range(self._files_max):

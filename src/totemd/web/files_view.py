@@ -13,7 +13,10 @@ ENTRIES_SHOWN: Final = 1000
 
 
 async def files(query: Query) -> Filled:
-    """Build the files view. Store errors are shown as a message, since the daemon itself may be fine."""
+    """Build the page that shows a directory or file of the shared files.
+
+    An error from totemd-files is shown as a message on that page, since the daemon itself may be fine.
+    """
     path = query.get("path") or "/"
     try:
         async with open_files_async(None, name="totemctl web") as store:
@@ -49,7 +52,10 @@ async def _shown(store: AsyncFiles, path: str) -> Filled:
 
 
 async def _is_for_all(store: AsyncFiles, path: str) -> bool:
-    """Return whether `path` is world-readable. The store would not enforce this if the web UI ran as root."""
+    """Return whether all users may read the shared file `path` and traverse the directories above it.
+
+    The web UI checks this itself, because totemd-files would allow everything if the web UI ran as root.
+    """
     names = [name for name in path.split("/") if name]
     for count in range(1, len(names) + 1):
         entry = await store.stat(f"/{'/'.join(names[:count])}")

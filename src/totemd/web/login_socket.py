@@ -30,7 +30,7 @@ It takes the user name, the request, and the connection for running commands if 
 
 
 class LoginSocket:
-    """The server side of the login socket."""
+    """The web server's Unix socket listener, which answers `totemctl web login` and `totemctl web token`."""
 
     def __init__(self, directory: Path, answer: Answer) -> None:
         """Bind the socket. Raise MachineError if it is already in use."""

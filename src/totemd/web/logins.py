@@ -39,7 +39,7 @@ class Secrets:
         """The issued secrets by hash, oldest first."""
 
     def give(self, user: str, now: float, agent: Agent | None = None) -> str:
-        """Issue a new secret to `user` and return it."""
+        """Create and return a random secret that identifies a new login link or browser session of `user`."""
         self._given = {hashed: given for hashed, given in self._given.items() if given.until > now}
         theirs = [hashed for hashed, given in self._given.items() if given.user == user]
         if len(theirs) >= OF_USER_MAX:
@@ -49,7 +49,7 @@ class Secrets:
         return secret
 
     def find(self, secret: str, now: float) -> Given | None:
-        """Return the record of a secret, or None if it is unknown or has expired."""
+        """Return the user and expiry time that belong to a login or session secret, or None if it is not valid."""
         given = self._given.get(_hashed(secret))
         return None if given is None or given.until <= now else given
 
@@ -70,14 +70,16 @@ class Logins:
         return self._links.give(user, now, agent)
 
     def redeem(self, link: str, now: float) -> str | None:
-        """Consume a link and return a new session's secret, or None if the link is invalid or has expired."""
+        """Exchange the secret of a single-use login link for the secret of a new browser session.
+
+        Return None if the link is invalid or has expired.
+        """
         given = self._links.find(link, now)
         self._links.take_back(link)
         return None if given is None else self._sessions.give(given.user, now, given.agent)
 
     def find(self, session: str, now: float) -> Given | None:
-        """Return the user and expiry of the browser session with this secret, or None if it is unknown or has
-        expired."""
+        """Return the user and expiry of the browser session with this secret, or None if it is unknown or expired."""
         return self._sessions.find(session, now)
 
     def end(self, session: str) -> None:

@@ -31,7 +31,7 @@ AGAIN_S: Final = 2.0
 
 @record
 class Seen:
-    """A snapshot of the cluster."""
+    """A snapshot of the cluster for the web UI: the daemon's status, its nodes, the history and the diagnosis."""
 
     time: float
     """The wall-clock time of the snapshot."""
@@ -56,7 +56,10 @@ class Shared(Generic[T]):
         self._old_at = -inf
 
     async def get(self) -> T:
-        """Return the result, refreshing it if it is stale. Raise TotemdClientError if the query failed."""
+        """Return the cached query result, repeating the query first if the cache has expired.
+
+        Raise TotemdClientError if the query failed.
+        """
         async with self._asking:
             if trio.current_time() >= self._old_at:
                 self._failure = None

@@ -67,7 +67,7 @@ class AdoptionFiles:
 
     @property
     def new(self) -> str:
-        """The text of the new corosync.conf."""
+        """The text of the staged corosync.conf for the managed cluster."""
         return self._read(self._new / _CONFIGURATION).decode()
 
     @property
@@ -104,8 +104,7 @@ class AdoptionFiles:
         remove(self.state_dir / DIRECTORY)
 
     def agree(self) -> None:
-        """Record on disk that all nodes have agreed to switch to the managed cluster, so that a rerun finishes the
-        switch."""
+        """Record on disk that all nodes have agreed to switch to the managed cluster, so that a rerun can finish."""
         write_file(self._agreed, b"", PUBLIC)
 
     def install(self) -> None:

@@ -45,7 +45,7 @@ LEADER_PATIENCE_S: Final = 10.0
 """How long `totemctl cluster adopt CODE` waits to hear from the node on which the adoption was started."""
 
 OTHERS_PATIENCE_S: Final = 1800.0
-"""How long the leader waits for the command to be run on all nodes and for the user to confirm."""
+"""How long the first `totemctl cluster adopt` waits for the command to be run on all other nodes."""
 
 SETTLE_S: Final = 0.1
 """How long the process group must be quiet before the leader assumes that it has read all pending messages."""
@@ -110,8 +110,7 @@ class _Party:
 
 
 class Led(_Party):
-    """The follower role in `totemctl cluster adopt`, taken by each node where the code from the first node is
-    entered."""
+    """The follower role in `totemctl cluster adopt`, taken by each node where the first node's code is entered."""
 
     def run(self) -> None:
         """Stage the configuration that the leader sends, and return when it orders the switch to the managed cluster.
@@ -142,7 +141,10 @@ class Led(_Party):
                 raise CommandError(f"{name} cancelled the adoption; nothing was changed")
 
     def _meet(self, deadline: float) -> tuple[NodeId, bytes]:
-        """Wait for the leader's announcement and reply. Return its node id and its configuration's digest."""
+        """Wait for the node that leads the adoption to announce itself, and send it this node's name and identity.
+
+        Return the leader's node id and the digest of its configuration.
+        """
         while (event := self.group.next_event(max(0.0, deadline - time.monotonic()))) is not None:
             if not isinstance(event, Delivered):
                 continue
@@ -205,8 +207,7 @@ class Leading(_Party):
             pass
 
     def _begin(self) -> None:
-        """Ask the administrator to confirm, then order all nodes to switch to the managed cluster if all are still
-        ready."""
+        """Ask for confirmation, then order all nodes to switch to the managed cluster if all are still ready."""
         self._ask()
         while (event := self.group.next_event(SETTLE_S)) is not None:
             self._take(event)
@@ -292,7 +293,7 @@ class Leading(_Party):
         say(self.arguments, text, code=code, nodes=others)
 
     def _ask(self) -> None:
-        """Print a summary and ask for confirmation. Raise CommandError if the administrator declines."""
+        """Print what the switch to a managed cluster will change, and raise CommandError unless the user confirms."""
         configuration, transport = self.machine.configuration, self._transport
         lines = [f"All {counted(len(self.machine.names), 'node')} are ready."]
         if transport is not configuration.transport.kind:

@@ -118,7 +118,7 @@ def _check_nodes(client: BlockingClient, *, prepared: bool) -> None:
 
 
 def _check_quorum(status: Status, votes: int, quorum: QuorumSettings) -> None:
-    """Raise CommandError if the quorum settings could give both the old and the new ring quorum."""
+    """Raise CommandError if the quorum settings could cause a split brain during the switch to a managed cluster."""
     if quorum.provider is None:
         raise CommandError("no quorum provider is configured: set provider: corosync_votequorum in the quorum section")
     unsafe = {

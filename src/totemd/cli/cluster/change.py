@@ -216,7 +216,7 @@ def _run_editor(copy: Path) -> None:
 
 
 def _change(arguments: Namespace, propose: Propose, warnings: Sequence[str] = ()) -> int:
-    """Propose a change, report its progress, and return the exit status."""
+    """Propose a configuration change to the cluster, print its progress, and return the command's exit status."""
     with telling_what_goes_on(arguments):
         return running.run(_Change(arguments, propose, warnings).run)
 

@@ -102,7 +102,7 @@ def history(arguments: Namespace) -> int:
 
 
 def history_text(entries: tuple[HistoryEntry, ...], now: ConfigurationVersion) -> str:
-    """Format one line per change, oldest first, with the reasons for any rejection."""
+    """Format the configuration history as one line per change, oldest first, with the reasons for any rejection."""
     lines = [f"{'Version':>7}  {'When':<19}  {'Kind':<10}  {'Outcome':<11}  What"]
     for entry in entries:
         when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(entry.when)) if entry.when else ""
@@ -179,7 +179,7 @@ def read_text(path: str) -> str:
 
 
 def new_warnings(client: BlockingClient, text: str, path: str) -> list[str]:
-    """Print and return the warnings that `text` has and the active configuration does not.
+    """Print and return the warnings that the proposed configuration `text` causes and the active one does not.
 
     Whether the text is valid is left for the nodes to decide.
     """

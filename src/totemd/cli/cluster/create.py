@@ -103,7 +103,10 @@ def _own_addresses(arguments: Namespace) -> list[str]:
 
 
 def _own_address(given: str | None) -> str:
-    """Return this host's ring address: `given`, or else the only candidate. Raise CommandError otherwise."""
+    """Return the address that this host will use in the new ring: `given`, or else its only suitable address.
+
+    Raise CommandError if `given` is unusable, or if there is no suitable address or more than one.
+    """
     from totemd.host.addresses import machine_addresses
 
     own = machine_addresses()

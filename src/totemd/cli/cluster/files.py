@@ -55,7 +55,7 @@ class NodeFiles:
     """The files that make this host a cluster node (configuration, key, identity and state), and operations on them."""
 
     def __init__(self, config: Path, state_dir: Path, keyfile: str | None) -> None:
-        """Set the paths. If `keyfile` is None, the key is at the default location."""
+        """Record the paths of the node's configuration, state directory and key. `keyfile` is None for the default."""
         self.config = config
         self.state_dir = state_dir
         self.keyfile_setting = keyfile
@@ -65,11 +65,10 @@ class NodeFiles:
         self.aside = state_dir / time.strftime("separated-%Y%m%d-%H%M%S")
         """The directory to which the files of a previous cluster are moved."""
         self._moved: list[Path] = []
-        """The original paths of the previous cluster's files that were moved to `aside`, so that they can be put
+        """The original paths of the previous cluster's files that were moved away, kept so that they can be put
         back."""
         self._joins = False
-        """Whether this command has begun to join a cluster, and must therefore remove the identity if it undoes the
-        join."""
+        """Whether this command has begun to join a cluster, so that undoing the join must remove the identity file."""
 
     @staticmethod
     def of(arguments: Namespace) -> "NodeFiles":
@@ -119,8 +118,7 @@ class NodeFiles:
             ) from error
 
     def check_text(self, text: str, node: str) -> Configuration:
-        """Parse the configuration `text` as the daemon of `node` would on this host. Raise ConfigError if it is
-        invalid."""
+        """Parse the configuration `text` as the daemon of `node` would here. Raise ConfigError if it is invalid."""
         from totemd.cli.machine_configuration import resolve
         from totemd.config import load
         from totemd.host.addresses import machine_addresses

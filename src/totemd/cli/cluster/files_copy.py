@@ -32,7 +32,7 @@ NAMED_MAX: Final = 20
 
 
 def start_hint(config: str | Path) -> str:
-    """Return the command that starts a replica for this configuration, or "" if the systemd service does it."""
+    """Return the command with which the user must start a replica of the shared files, or "" if systemd starts it."""
     # A configuration at another path belongs to a daemon that the service does not know about.
     is_served = str(config) == DEFAULT_FILE and has_systemd() and is_installed(FILES_UNIT)
     return "" if is_served else START

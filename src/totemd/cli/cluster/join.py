@@ -213,8 +213,7 @@ def _join_in_time(attempt: "_Attempt", deadline: float) -> Finish:
 
 
 class _Attempt:
-    """The first phase of a join: contact the inviting member, probe the network, and store the cluster's
-    configuration."""
+    """The first phase of a join: contact the inviting member, probe the network, and store the configuration."""
 
     def __init__(self, arguments: Namespace, ticket: Ticket, identity: Identity, name: str, files: NodeFiles) -> None:
         self._arguments = arguments
@@ -223,8 +222,7 @@ class _Attempt:
         self._name = name
         self.files = files
         self.reported = False
-        """Whether this host has told the inviting member that its probes succeeded, so that it may be in the
-        nodelist."""
+        """Whether the join has got far enough that the cluster may have added this host to its nodelist."""
         self._told = ""
         self._connecting: set[str] = set()
 

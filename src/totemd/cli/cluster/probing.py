@@ -13,7 +13,7 @@ from totemd.managed.join_messages import TEXT_MAX, TEXTS_MAX
 from totemd.managed.probe import PATIENCE_S, PERIOD_S, ProbeOrder, Prober, Proofs
 
 BATCH_MAX = 1000
-"""The maximum number of datagrams read in a row, because a busy ring sends many."""
+"""The most datagrams read from one socket before the deadline is checked again, since a busy ring sends many."""
 
 
 def probe(order: ProbeOrder, address: str) -> tuple[tuple[str, ...], Proofs]:

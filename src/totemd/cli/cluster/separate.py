@@ -81,7 +81,7 @@ def _read(path: Path) -> Section:
 
 
 def _check_stopped(where: str | None) -> None:
-    """Raise CommandError if a daemon is listening on the socket, because it would write its state again."""
+    """Raise CommandError if the daemon is running, because it would recreate the state files that are moved away."""
     path = socket_path(where)
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         try:

@@ -89,8 +89,7 @@ def status_text(status: Status, nodes: Iterable[Node], version: ConfigurationVer
 
 
 def change_lines(version: ConfigurationVersion | None, *, quorate: bool) -> Iterable[tuple[str, str]]:
-    """Yield status lines about the replicated configuration: pending or unconfirmed versions, rollbacks, manual
-    edits."""
+    """Yield status lines about pending or unconfirmed configuration versions, rollbacks and manual edits."""
     if version is None:
         return
     if version.pending is not None:
@@ -145,7 +144,7 @@ def quorum_lines(status: Status) -> Iterable[tuple[str, str]]:
 
 
 def detector_lines(status: Status) -> Iterable[tuple[str, str]]:
-    """Yield the failure timeout and the failover time."""
+    """Yield the lines of `totemctl cluster status` that show the failure timeout and the failover time."""
     for number, line in enumerate(timeout_lines(status.failure_timeout)):
         yield "" if number else "Detector", with_names(line, names_of(status.members))
 

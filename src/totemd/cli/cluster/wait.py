@@ -49,7 +49,10 @@ def wait_quorum(arguments: Namespace) -> int:
 
 
 def _wait(arguments: Namespace, deadline: float | None) -> bool:
-    """Wait for quorum and return False on timeout. Also wait for a missing daemon, which may be restarting."""
+    """Wait until this node has quorum and return True, or return False at the deadline.
+
+    Keep waiting if the daemon is not running, because it may be restarting.
+    """
     say = Reminder()
     while True:
         try:

@@ -16,7 +16,7 @@ from totemd.knet.cipher import KEY_SIZE_MAX, KEY_SIZE_MIN
 from totemd.record import record
 
 DATA_BYTES_SHOWN: Final = 32
-"""The length at which text output truncates data. JSON output is not truncated."""
+"""The number of bytes of a packet's binary field that text output shows. JSON output shows all of them."""
 
 _HEX_SEPARATORS: Final = str.maketrans("", "", " \t\r\n:-,")
 _MEANINGLESS_FIELDS: Final = frozenset(

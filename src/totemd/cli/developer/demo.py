@@ -55,8 +55,8 @@ class Teller:
                 daemon.start()
 
     def limit_s(self) -> float:
-        """Return the timeout for the demo's next step: STEP_LIMIT_S, or the time left for the whole demo if that is
-        less."""
+        """Return the timeout for the demo's next step: STEP_LIMIT_S, or the demo's remaining time if that is
+        shorter."""
         return max(0.0, min(STEP_LIMIT_S, self._deadline_s - time.monotonic()))
 
     def wait(self, what: str, done: Callable[[], bool]) -> float:
@@ -283,8 +283,7 @@ class Witness(Worker):
 
 
 class Singer(Worker):
-    """A demo client thread that multicasts messages, and hashes all delivered messages so that orders can be
-    compared."""
+    """A demo client thread that multicasts messages and hashes all deliveries, so that their order can be compared."""
 
     def __init__(self, daemon: Daemon, nodes: int, limit_s: float) -> None:
         super().__init__(daemon, limit_s)

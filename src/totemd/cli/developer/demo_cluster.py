@@ -41,7 +41,7 @@ class Daemon:
             (directory / name / part).mkdir(parents=True)
 
     def start(self) -> None:
-        """Start the process in its own session, so that Ctrl-C on the terminal reaches only the demo."""
+        """Start the daemon process, detached with setsid(2) so that Ctrl-C on the terminal reaches only the demo."""
         base = self._directory / self.name
         command = [sys.executable, "-m", "totemd.cli.daemon", "-f", "-c", str(self._directory / "corosync.conf")]
         command += ["--state-dir", str(base / "state"), "--run-dir", str(base / "run"), "--node", self.name]
@@ -182,7 +182,10 @@ system {{
 
 
 def _free_port(addresses: list[str]) -> int:
-    """Return a port such that it and the port below are free on all `addresses`, or raise DemoFailed."""
+    """Return a UDP port P for the demo's ring, such that P and P - 1 are free on all `addresses`.
+
+    Raise DemoFailed if none is found.
+    """
     for _ in range(100):
         port = random.choice(_PORTS) + 1
         if all(_is_free(address, number) for address in addresses for number in (port, port - 1)):

@@ -35,7 +35,7 @@ CHUNK: Final = 8
 """The number of seeds that a worker process takes at a time."""
 
 PROGRESS_S: Final = 1.0
-"""The interval between progress updates on a terminal. It is ten times as long elsewhere."""
+"""The interval between progress updates on a terminal. If standard error is not one, it is ten times as long."""
 
 
 @record
@@ -143,7 +143,7 @@ def _outcome_json(outcome: Outcome) -> dict[str, Any]:
 
 
 def _play_seeds(work: tuple[Job, range]) -> list[Verdict]:
-    """Run a range of seeds in a worker process."""
+    """Simulate one cluster for each seed in a range, and return the results. This runs in a worker process."""
     job, seeds = work
     faults = preset(job.faults)
     verdicts = []
@@ -292,7 +292,10 @@ def _summary_json(job: Job, progress: _Progress, failed: list[Verdict], interrup
 
 
 def _report(job: Job, schedule: Schedule, violations: list[Violation], arguments: Namespace, *, given: bool) -> None:
-    """Print the violations, the minimized schedule and the replay command. With --json, use standard error."""
+    """Report a failed simulation: the violated guarantees, the minimized fault schedule and the command to replay it.
+
+    With --json, the report goes to standard error.
+    """
     out = sys.stderr if arguments.json or arguments.trace == "-" else sys.stdout
     for violation in violations[:5]:
         print(f"VIOLATION {violation.property} [{violation.anchor}] at {violation.time:.3f} s", file=out)

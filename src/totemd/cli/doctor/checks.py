@@ -46,7 +46,7 @@ SEE_RULES: Final = (
 
 
 def trap(*, ipv6: bool) -> str:
-    """Describe the most common multicast failure, snooping without a querier.
+    """Return a warning text about the most common multicast failure: a switch with IGMP snooping but no querier.
 
     IPv6 uses MLD instead of IGMP, with the same timers (RFC 3810).
     """
@@ -173,7 +173,8 @@ def full_datagram_bytes(configuration: Configuration) -> int:
 
 
 def check_timeouts(configuration: Configuration, status: Status | None = None) -> Iterator[Finding]:
-    """Report the failure timeout and the failover time of the running ring, or else those of the file."""
+    """Report the failure timeout and the failover time that the daemon uses, or that corosync.conf gives without
+    one."""
     running = None if status is None else status.failure_timeout
     timeout = running or configured(configuration)
     text = "; ".join(timeout_lines(timeout))

@@ -79,8 +79,7 @@ def doctor(arguments: Namespace) -> int:
 def examine(
     arguments: Namespace, told: Told, networks: Mapping[int, Iterable[render.Way]], *, sends: bool = True
 ) -> Iterator[Finding]:
-    """Run all of the doctor's checks and yield their findings. Probe packets go to other nodes only if `sends` is
-    true."""
+    """Run the doctor's checks and yield their findings. Probes are sent to other nodes only if `sends` is true."""
     status = told.status
     try:
         configuration = read_configuration(arguments.config, arguments.node, keyfile=arguments.keyfile)
@@ -147,7 +146,10 @@ def _in_force(arguments: Namespace) -> Configuration | None:
 
 
 def probe_port(ring_port: int) -> int:
-    """Return the default probe port: PORT_DISTANCE above the ring's port, or below it if that is out of range."""
+    """Return the default UDP port for the doctor's probes.
+
+    It is PORT_DISTANCE above the ring's port, or that far below it if the result would exceed the highest port.
+    """
     above = ring_port + PORT_DISTANCE
     return above if above <= PORT_MAX else ring_port - PORT_DISTANCE
 
@@ -245,7 +247,8 @@ def _check_peer(peer: Peer, name: str, *, multicast: bool, port: int) -> Iterato
 
 
 def _check_size(found: Echo, name: str) -> Finding:
-    """Report the path MTU from ICMP echo results, for a node where no doctor is running."""
+    """Report whether full-size pings reach a node and return. This MTU check is for nodes that are not running
+    doctor."""
     if found.full:
         return ok("mtu", f"full packets pass to {name} and back")
     text = f"full packets to {name} or back are lost, small ones pass"

@@ -62,7 +62,10 @@ def _seen(status: Status, number: int) -> Status:
 
 
 def named(configuration: Configuration, number: int, findings: Iterable[Finding]) -> Iterator[Finding]:
-    """Prefix findings with the link number if there are several links. Keep clock findings only for link 0."""
+    """Yield the doctor's findings for one link, prefixed with the link number if the ring has several links.
+
+    Findings about clocks are kept only for link 0, because they would be the same on every link.
+    """
     for finding in findings:
         if len(configuration.local.links) < 2:
             yield finding

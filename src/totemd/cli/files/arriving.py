@@ -149,7 +149,7 @@ class _Arrival:
         return False
 
     def _staged(self, places: Mapping[str, str]) -> dict[str, Item]:
-        """Return the items keyed by their paths in the staging directories."""
+        """Return the entries to upload, keyed by their temporary paths inside the staging directories."""
         staged = {}
         for path, item in self._wanted.items():
             if path not in self._containers:

@@ -17,7 +17,7 @@ NAMED_MAX: Final = 20
 
 
 def listed(texts: Sequence[str], separator: str = ", ") -> str:
-    """Join the first NAMED_MAX texts, followed by a count of the rest."""
+    """Format `texts` as a list for a message. Only the first NAMED_MAX are shown, followed by "and N more"."""
     more = [f"and {len(texts) - NAMED_MAX} more"] if len(texts) > NAMED_MAX else []
     return separator.join([*map(printable, texts[:NAMED_MAX]), *more])
 
@@ -72,7 +72,7 @@ class Usage:
 
     @staticmethod
     def of(entries: Iterable[Item | FileEntry]) -> "Usage":
-        """Return the quota that these entries use."""
+        """Return the number and total size of `entries`, as they count against the limits of the shared files."""
         sizes = [entry.size for entry in entries]
         return Usage(len(sizes), sum(sizes))
 
@@ -83,13 +83,14 @@ class Usage:
         return Usage(self.entries - other.entries, self.size - other.size)
 
     def fits(self, status: Mapping[str, Any]) -> bool:
-        """Return whether this usage can be added without exceeding the limits."""
+        """Return whether the shared files have room for this many more entries and bytes, given the store's
+        `status`."""
         limits = status["limits"]
         has_entries = status["entries"] + self.entries <= limits["entries"]
         return bool(has_entries and status["bytes"] + self.size <= limits["total_bytes"])
 
     def check(self, status: Mapping[str, Any]) -> None:
-        """Raise CommandError if adding this usage would exceed the limits."""
+        """Raise CommandError unless the shared files have room for this many more entries and bytes."""
         if not self.fits(status):
             limits = status["limits"]
             raise CommandError(

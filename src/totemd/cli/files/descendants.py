@@ -95,7 +95,7 @@ def reap() -> dict[int, int]:
 
 
 def exit_status(wait_status: int) -> int:
-    """Return the exit status that a shell would give."""
+    """Convert a waitpid(2) status to a shell-style exit status: the exit code, or 128 plus the signal number."""
     code = os.waitstatus_to_exitcode(wait_status)
     return 128 - code if code < 0 else code
 

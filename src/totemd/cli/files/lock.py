@@ -94,8 +94,7 @@ def _command(arguments: Namespace) -> list[str]:
 
 
 def _watch(keeper: int) -> int:
-    """Wait for the child process that holds the lock, forwarding SIGTERM and SIGHUP to it, and return its exit
-    status."""
+    """Wait for the child process that holds the lock and return its exit status. Forward SIGTERM and SIGHUP to it."""
     for number in (signal.SIGINT, signal.SIGQUIT):
         signal.signal(number, signal.SIG_IGN)
     for number in PASSED_ON:
@@ -108,8 +107,7 @@ def _watch(keeper: int) -> int:
 
 
 def _kill_leftovers() -> None:
-    """Kill any processes of the locked command that are still running, for example because their supervisor was
-    killed."""
+    """Kill any remaining processes of the user's command, which can survive if their supervisor was killed."""
     descendants.kill_all()
     cgroups.destroy_abandoned()
 

@@ -54,7 +54,7 @@ class Past:
 
 
 class PastTree:
-    """The tree at and below `path` as it was at `time_ns`, and as it is now."""
+    """A subtree of the shared files in two states: as it was at `time_ns` (`then`), and as it is today (`now`)."""
 
     def __init__(self, files: Files, path: str, time_ns: int) -> None:
         self.then: Final[dict[str, Past]] = {}
@@ -97,8 +97,7 @@ class PastTree:
         return path == self._path or path.startswith(below(self._path, ""))
 
     def _walk(self, root: Image, children: Mapping[int, Mapping[str, Image]]) -> Iterator[tuple[str, Image]]:
-        """Yield the path and state of each entry at or below the path being restored, and of each directory above
-        it."""
+        """Yield the path and state of each entry at or below the path being restored, and of its ancestors."""
         waiting = [("/", root)]
         while waiting:
             path, image = waiting.pop()
@@ -129,8 +128,7 @@ class PastTree:
                 self.doubts[path] = gap
 
     def _doubt(self, image: Image) -> HistoryGap | None:
-        """Return the gap in this node's history that makes an entry's past state uncertain, or None if it is
-        certain."""
+        """Return the gap in this node's history that makes an entry's past state uncertain, or None."""
         for gap in self._gaps:
             if self._version < image.version <= gap.version:
                 return gap
@@ -148,7 +146,7 @@ class PastTree:
         return Past(image.kind, image.mode, image.owner, image.group, image.mtime_ns, read, content_in)
 
     def _old_content(self, entry: PastEntry) -> bytes:
-        """Read a file's content from the log, prefetching the contents that are likely to be read next."""
+        """Return a file's past content from the undo log, prefetching the contents that are likely to be read next."""
         if entry.number not in self._contents:
             place = self._places[entry.number]
             wanted = self._recorded[place : place + CONTENTS_MAX]

@@ -29,5 +29,5 @@ def below(directory: str, name: str) -> str:
 
 
 def add_path(parser: ArgumentParser, help_: str = "absolute path in the shared files") -> None:
-    """Add the positional argument PATH."""
+    """Add the positional argument PATH, an absolute path in the shared files, to `parser`."""
     parser.add_argument("path", metavar="PATH", type=place, help=help_)

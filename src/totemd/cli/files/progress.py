@@ -13,7 +13,10 @@ INTERVAL_S: Final = 1.0
 
 
 class Progress:
-    """A progress reporter that prints at most one count per second, so fast commands print none."""
+    """A printer of progress lines such as "written 10 of 50 entries".
+
+    It prints at most one such line per second, so a fast command prints none.
+    """
 
     def __init__(self, arguments: Namespace) -> None:
         self._arguments = arguments

@@ -27,7 +27,7 @@ from totemd.files.core.entry import DIRECTORY, split
 from totemd.record import record
 
 KEPT_S: Final = 14 * 86400
-"""The maximum retention time of older versions."""
+"""How long a node keeps older versions of the shared files at most, and so how far back a restore can go."""
 
 PRINTED_MAX: Final = 100
 """The maximum number of paths printed per problem. --json lists all."""

@@ -84,7 +84,7 @@ def _open_seekable(place: Path) -> Iterator[BinaryIO]:
 
 
 def read_directory(top: Path) -> Iterator[Item]:
-    """Yield an item for a local directory, then for everything in it. May raise OSError."""
+    """Yield the entries to upload for the local directory `top`: itself, then everything in it. May raise OSError."""
     yield _item_of(top.resolve(), ())
     for directory, subdirectories, names in os.walk(top, onerror=_raise):
         subdirectories.sort()
@@ -94,7 +94,7 @@ def read_directory(top: Path) -> Iterator[Item]:
 
 
 def _item_of(place: Path, names: tuple[str, ...]) -> Item:
-    """Return the item for a local file of any type. May raise OSError."""
+    """Describe the local file, link or directory at `place` as an entry to upload. May raise OSError."""
     found = place.lstat()
     kind = {stat.S_IFREG: FILE, stat.S_IFDIR: DIRECTORY, stat.S_IFLNK: LINK}.get(stat.S_IFMT(found.st_mode), OTHER)
     return Item(
@@ -123,7 +123,10 @@ def _unsupported(mode: int, *owners: tuple[int, str]) -> str:
 
 
 def _read_same_file(place: Path, scanned: os.stat_result) -> bytes:
-    """Read a file. Raise OSError if it was replaced since the scan, perhaps by a link to a secret."""
+    """Return the content of a local file, after checking that it is still the one found by the directory scan.
+
+    Raise OSError if it has been replaced since, perhaps by a link to a secret.
+    """
     with open(os.open(place, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
         if not os.path.samestat(os.fstat(file.fileno()), scanned):
             raise OSError(errno.ESTALE, "it was replaced while the directory was being read", str(place))
@@ -215,7 +218,7 @@ def _mtime_ns(member: tarfile.TarInfo) -> int:
 
 
 def _with_parents(items: list[Item]) -> list[Item]:
-    """Add the directories that a source implies but does not list."""
+    """Return the entries to import, extended by any parent directories that the archive or database does not list."""
     known = {item.names for item in items}
     for item in list(items):
         names = item.names[:-1]

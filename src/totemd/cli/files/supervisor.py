@@ -19,10 +19,10 @@ from typing import Final, TypedDict
 from totemd.cli.files import cgroups, descendants
 
 TERM_SHARE: Final = 0.25
-"""The command gets SIGTERM when this fraction of the lease is left."""
+"""The fraction of the lock's lease that is left when the command is sent SIGTERM, if no renewal has arrived."""
 
 KILL_SHARE: Final = 0.05
-"""The command gets SIGKILL when this fraction of the lease is left."""
+"""The fraction of the lock's lease that is left when the command is sent SIGKILL, if no renewal has arrived."""
 
 GRACE_S: Final = 5.0
 """How long the command and its leftover processes get to exit after SIGTERM while the lock is still held."""
@@ -52,7 +52,7 @@ class Job(TypedDict):
 
     command: list[str]
     environment: dict[str, str]
-    """Additional environment variables."""
+    """The variables to add to the command's environment."""
     blocked: list[int]
     """The command's signal mask."""
     lease_s: float
@@ -83,8 +83,7 @@ class Supervisor:
         self._init = 0
 
     def run(self) -> int:
-        """Read the command from the pipe, run it, kill any processes that it leaves behind, and return its exit
-        status."""
+        """Read the command from the pipe, run it, kill its leftover processes, and return its exit status."""
         descendants.adopt()
         while self._job is None and self._stop_by == inf:
             self._read()
@@ -121,7 +120,8 @@ class Supervisor:
                 self._until = order
 
     def _left_s(self, job: Job, share: float) -> float:
-        """Return the time until only the fraction `share` of the lease is left."""
+        """Return the seconds until only the fraction `share` of the lock's lease is left, after reading any
+        renewals."""
         self._read()
         return self._until - share * job["lease_s"] - _now()
 
@@ -178,8 +178,7 @@ class Supervisor:
         return 1
 
     def _terminate(self, job: Job) -> None:
-        """Send SIGTERM to all of the command's processes, and wait until they exit or the grace period or lease runs
-        out."""
+        """Send SIGTERM to the command's processes, and wait until they exit or the grace period or lease ends."""
         if self._stop_by == -inf:
             return
         if self._left_s(job, TERM_SHARE) > 0:

@@ -11,7 +11,10 @@ from totemd.files.core.entry import PRIVATE, split
 
 
 def local_mode(entry: FileEntry) -> int:
-    """Return the mode for a local copy. Secrets lose the protection of /private, so keep only the owner's bits."""
+    """Return the permission bits for a local copy of a shared file.
+
+    A file from /private keeps only its owner's bits, because the copy is no longer protected by that directory.
+    """
     return entry.mode & stat.S_IRWXU if split(entry.path)[:1] == (PRIVATE,) else entry.mode
 
 

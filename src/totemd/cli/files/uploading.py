@@ -61,7 +61,7 @@ class Uploader:
         remove: Iterable[str] = (),
         same_content: Collection[str] = (),
     ) -> None:
-        """Make each path in `wanted` match its item, and delete the trees in `remove`.
+        """Write the entries in `wanted` (keyed by path) to the shared files, and delete the trees in `remove`.
 
         `present` holds the existing entries. Steps that free space come first, so if the end result fits the limits, so
         does every intermediate state.
@@ -147,8 +147,7 @@ class Uploader:
 
 
 def _is_root(files: Files) -> bool:
-    """Return whether totemd-files grants this user root privileges. It grants them to root and to the user it runs
-    as."""
+    """Return whether totemd-files treats this user as root, as it does for root and for its own service user."""
     try:
         files.log()
     except Refused as error:

@@ -17,7 +17,7 @@ from totemd.files.mount.mountpoint import FILES, mounted_source
 RETRY_S: Final = 0.2
 
 ANSWER_MIN_S: Final = 1.0
-"""The minimum time that the store and the mount get to reply, even after the timeout has passed."""
+"""The minimum time that totemd-files and the mount get to reply to a check, even if --timeout has expired."""
 
 ANSWER_MAX_S: Final = 10.0
 

@@ -126,7 +126,10 @@ def _collect(changes: Watch, changed: _Changed, debounce_s: float) -> None:
 
 
 def _readable_version(files: Files) -> int | None:
-    """Return the replica's version, or None if it is empty or catching up, or if the connection was lost."""
+    """Return the current version of the local replica, or None if the shared files cannot be read reliably now.
+
+    That is the case if the replica is empty or catching up, or if the connection to it was lost.
+    """
     try:
         status = files.status()
     except (CannotConnect, ConnectionLost):

@@ -47,7 +47,7 @@ def history(arguments: Namespace) -> int:
 
 
 def _wanted(known: Iterable[Node], words: Iterable[str]) -> list[int]:
-    """Resolve node names and ids. Any numeric id is accepted, so that removed nodes can be selected."""
+    """Convert node names or ids to node ids. Any numeric id is accepted, so that removed nodes can be selected."""
     return [int(word) if word.isdecimal() else find_node(known, word).nodeid for word in words]
 
 

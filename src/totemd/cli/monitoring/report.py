@@ -36,7 +36,10 @@ _MACHINE: Final[Mapping[str, tuple[str, ...]]] = {
     "disks.txt": ("df", "-h"),
     "units.txt": ("systemctl", "status", "--no-pager", "-l"),
 }
-"""System commands whose output is included, if installed. journalctl and systemctl get totemd's units appended."""
+"""The system commands whose output goes into the diagnostic archive, keyed by file name.
+
+The names of totemd's systemd units are appended to the journalctl and systemctl commands.
+"""
 
 _FILES: Final = ("/proc/loadavg", "/proc/meminfo", "/proc/pressure/cpu", "/proc/pressure/memory", "/proc/pressure/io")
 

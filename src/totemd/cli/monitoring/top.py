@@ -16,7 +16,7 @@ from totemd.client.errors import CannotConnect, ConnectionLost
 from totemd.errors import printable
 
 COUNTED_S: Final = 1.0
-"""The sampling interval for rates when the page is shown only once."""
+"""The time between the two samples from which `totemctl top --once` computes its per-second rates."""
 
 END_KEYS: Final = (ord("q"), ord("Q"))
 
@@ -70,14 +70,15 @@ def _facts(now: Sample, before: Sample | None) -> dict[str, object]:
 
 
 class _Source:
-    """A source of samples that reconnects after the daemon restarts."""
+    """A reader of the daemon's status, nodes and counters for `totemctl top`, which reconnects after a daemon
+    restart."""
 
     def __init__(self, arguments: Namespace) -> None:
         self._arguments = arguments
         self._client: BlockingClient | None = connect(arguments)
 
     def take(self) -> Sample | str:
-        """Return a new sample, or an error message if the daemon is unreachable."""
+        """Return the daemon's current status, nodes and counters, or an error message if it is unreachable."""
         try:
             self._client = self._client or connect(self._arguments)
             return _sample(self._client)

@@ -18,7 +18,7 @@ WIDTH: Final = 80
 """The page width, which fits every terminal."""
 
 LOSS_PERCENT: Final = 1.0
-"""The packet loss at or above which the figure is highlighted."""
+"""The packet loss, in percent, at or above which `totemctl top` highlights a node's loss."""
 
 Line: TypeAlias = list[tuple[str, Colour]]
 """One line of the `totemctl top` page, as pieces of text with their colours."""
@@ -26,7 +26,7 @@ Line: TypeAlias = list[tuple[str, Colour]]
 
 @record
 class Sample:
-    """The daemon's replies at one point in time."""
+    """The daemon's status, node list and counters at one point in time."""
 
     time: float
     """Wall-clock time, for display."""
@@ -139,8 +139,8 @@ def _row(node: Node) -> Line:
 def figures(node: Node) -> tuple[float | None, float | None, float | None]:
     """Return the latency to a node, its packet loss in the worse direction, and the time since its last packet.
 
-    The values come from the failure detector's measurements between members if those are available, or else from the
-    link with the least loss.
+    The values come from the reports that members exchange if those are available, or else from the link with the least
+    loss.
     """
     if node.hearing is not None:
         losses = [lost for lost in (node.hearing.lost_from_percent, node.hearing.lost_to_percent) if lost is not None]

@@ -30,7 +30,10 @@ _WORDS: Final[dict[type, str]] = {
 
 
 def watch(arguments: Namespace) -> int:
-    """Print events until Ctrl-C. Fail if the daemon is unreachable at the start."""
+    """Run `totemctl watch`: print membership and quorum events until Ctrl-C.
+
+    Fail if the daemon is unreachable at the start, but reconnect if it is lost later.
+    """
     teller = _Teller(as_json=arguments.json)
     client = connect(arguments)
     while True:

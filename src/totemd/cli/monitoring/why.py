@@ -23,7 +23,7 @@ from totemd.ipc.native.events import history_map
 from totemd.limits import STATE_FILE_BYTES_MAX
 
 EVENTS: Final = 1000
-"""The number of recent history events searched for the cause."""
+"""The number of recent history events that `totemctl why` searches for the cause of a problem."""
 
 
 def why(arguments: Namespace) -> int:

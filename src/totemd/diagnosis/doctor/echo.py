@@ -28,7 +28,7 @@ _KEY_BYTES: Final = 16
 
 @record
 class Echo:
-    """The packet sizes to which a host has replied."""
+    """The result of pinging one host: whether it replied to small packets, and whether to full-size ones."""
 
     small: bool
     full: bool

@@ -27,7 +27,10 @@ _TIME_MAX: Final = 1e12
 
 @record
 class Offset:
-    """How far a peer's clock is ahead of ours, measured on the exchange with the shortest `round_trip_s`."""
+    """The estimated offset of another node's clock: how many seconds it is ahead of this node's clock.
+
+    The estimate comes from the probe exchange with the shortest round trip time, `round_trip_s`.
+    """
 
     ahead_s: float
     round_trip_s: float
@@ -75,7 +78,10 @@ class Exchange:
         self._turn = 0
 
     def probe(self, now: float, *, to_all: bool, full: bool) -> bytes:
-        """Build the next probe at wall-clock time `now`."""
+        """Build a probe packet stamped with the wall-clock time `now`, reporting the probes received from other nodes.
+
+        `to_all` marks it as multicast. It is padded to the full packet size if `full` is true.
+        """
         told = [peer for peer in self.peers.values() if peer.here]
         self._turn += HEARD_MAX
         first = self._turn % len(told) if told else 0
@@ -86,7 +92,10 @@ class Exchange:
         return (MAGIC + _LENGTH.pack(len(body)) + body).ljust(size, b"\0")
 
     def complete(self, *, multicast: bool) -> bool:
-        """Return whether every kind of probe has passed in both directions with every peer."""
+        """Return whether small and full-size probes have passed in both directions between this node and every other.
+
+        Unicast probes are always required, and multicast probes too if `multicast` is true.
+        """
         kinds = {(to_all, full) for to_all, full in _KINDS if multicast or not to_all}
         return all(
             peer.told is not None and kinds <= peer.heard.keys() and kinds <= peer.told.keys()
