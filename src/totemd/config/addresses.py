@@ -40,7 +40,7 @@ def numeric(text: str) -> Address | None:
 
 
 def without_zone(address: str) -> str:
-    """Return fe80::1 for fe80::1%eth0."""
+    """Return `address` without its IPv6 zone suffix: fe80::1 for fe80::1%eth0."""
     return address.partition("%")[0]
 
 

@@ -18,7 +18,11 @@ _DSCP_NAMES = {
     "ef": 46,
     **{f"0x{number:0{width}x}": number for number in range(64) for width in (1, 2)},
 }
-"""Class selectors (RFC 2474), assured forwarding (RFC 2597), expedited forwarding (RFC 3246), and hexadecimal."""
+"""DSCP values by the names that totem.ip_dscp accepts.
+
+The names are class selectors (RFC 2474), assured forwarding (RFC 2597), expedited forwarding (RFC 3246), and
+hexadecimal numbers.
+"""
 _UDP = ("udp",)
 _EFFECTIVE = Reload.EFFECTIVE
 _RESTART = Reload.RESTART
@@ -349,4 +353,4 @@ IGNORED_SECTIONS = {
     "service": "corosync 1 used it to start programs; start pacemaker with its own unit and remove this",
     "logging.logging_daemon": "totemd does not read it; use logging.logger_subsys",
 }
-"""Sections that are accepted with one warning for all their keys."""
+"""The sections that totemd ignores, each with the explanation for the single warning that covers all its keys."""

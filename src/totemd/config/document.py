@@ -25,7 +25,7 @@ class Value:
     entry: CmapEntry
     line: int
     octets: bytes | None = None
-    """The raw bytes, if they are not UTF-8. `entry` then holds an escaped version."""
+    """The value's raw bytes, if they are not valid UTF-8. `entry` then holds the value with those bytes escaped."""
 
 
 class Table:
@@ -76,7 +76,8 @@ class Document:
     def __init__(self, text: str, file: str, *, running: bool = False) -> None:
         """Parse `text`. Raise ConfigError for bad syntax, out-of-range values and refused directives.
 
-        `running` means that a running daemon is reloading the file; see `refuse_start`.
+        `running` means that a running daemon is reloading the file. Errors that would only prevent a start then become
+        warnings.
         """
         self.file = file
         self._running = running
@@ -93,7 +94,7 @@ class Document:
         self._read(root)
 
     def table(self, path: str) -> Table:
-        """Return the table of a singleton section, or an empty table if the section is absent."""
+        """Return the settings of a section that exists only once, such as totem, or an empty table if it is absent."""
         return self.tables.get(path) or Table(self.file, path)
 
     @property
@@ -102,14 +103,17 @@ class Document:
         return [*self.tables.values(), *self.nodes, *self.removed]
 
     def warn(self, warning: ConfigWarning) -> None:
-        """Record a warning, up to WARNINGS_MAX."""
+        """Record a warning about the file. After WARNINGS_MAX warnings, note once that further ones are omitted."""
         if len(self.warnings) < WARNINGS_MAX:
             self.warnings.append(warning)
         elif len(self.warnings) == WARNINGS_MAX:
             self.warnings.append(ConfigWarning(self.file, 0, warning.key, "further warnings are omitted"))
 
     def refuse_start(self, error: ConfigError) -> None:
-        """Raise `error` at startup. On reload, only warn and accept the rest of the file, as corosync does."""
+        """Report a configuration error that prevents a daemon from starting, but not from reloading.
+
+        At startup, raise `error`. On reload, record it as a warning and accept the rest of the file, as corosync does.
+        """
         if not self._running:
             raise error
         text = f"{error.text}. This daemon continues with compatible values, but cannot be restarted with this file"

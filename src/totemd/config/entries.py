@@ -10,7 +10,7 @@ from totemd.errors import ConfigError
 from totemd.limits import CMAP_KEY_MAX, CMAP_KEY_MIN, CMAP_KEYS_MAX
 
 FILE_KEYS_MAX = CMAP_KEYS_MAX // 10
-"""Maximum keys from one file. The cmap also has to hold clients' keys."""
+"""Maximum number of cmap keys from one configuration file. The cmap also has to hold clients' keys."""
 
 _RUNTIME_KEYS = (
     "cancel_token_hold_on_retransmit",
@@ -34,7 +34,8 @@ _RUNTIME_KEYS = (
 )
 
 _LINK_NUMBER = re.compile(r"totem\.interface\.\d+\.linknumber")
-"""Matches linknumber keys, which are omitted because the number is already part of the path."""
+"""The pattern of the keys totem.interface.N.linknumber, which are left out of the cmap because N already is that
+number."""
 
 
 def read_entries(

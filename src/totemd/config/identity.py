@@ -63,7 +63,7 @@ def read_cluster_id(document: Document) -> bytes | None:
 
 
 def read_removed(document: Document, nodes: Sequence[NodeEntry], override: str | None) -> tuple[RemovedNode, ...]:
-    """Return the tombstones, checked against the nodelist.
+    """Return the permanently removed nodes from the section `removed`, checked against the nodelist.
 
     Raise ConfigError if an id or uuid occurs twice, or if `override`, which names this node, matches a removed node.
     """
@@ -125,5 +125,5 @@ def _warn_of_nameless(document: Document, nodes: Sequence[NodeEntry]) -> None:
 
 
 def is_low_order(public_key: bytes) -> bool:
-    """Return whether the key is a low-order point, for which nothing can be encrypted."""
+    """Return whether an X25519 public key is a low-order point, which makes it unusable for encryption."""
     return public_key[:-1] + bytes([public_key[-1] & 0x7F]) in LOW_ORDER_POINTS

@@ -11,7 +11,10 @@ DEFAULT_PORT: Final = 5405
 """The default port of link 0. Each further link uses the next port."""
 
 _PING_MIN_MS: Final = 30
-"""Minimum ping interval, as for the ring's timeouts (`timing.TIMEOUT_MIN_MS`). At zero, a node would only ping."""
+"""Minimum interval between knet pings, equal to the minimum of the ring's timeouts (`timing.TIMEOUT_MIN_MS`).
+
+With an interval of zero, a node would do nothing but ping.
+"""
 _PONG_COUNT: Final = 2
 _PRECISION: Final = 2048
 _PMTUD_INTERVAL_S: Final = 30
@@ -78,7 +81,11 @@ def _link(document: Document, number: int, token_ms: int, *, ipv6: bool) -> Link
 
 
 def _ping_time(document: Document, section: Table, key: str, derived_ms: int, least_ms: int) -> float:
-    """Return a ping time in seconds. corosync accepts any value, so one that is too short is raised with a warning."""
+    """Return the knet ping interval or timeout `key` in seconds, with `derived_ms` as its default.
+
+    A value below `least_ms` is increased to that minimum with a warning instead of being rejected, because corosync
+    accepts any value.
+    """
     found = section.number(key) or derived_ms
     if found < least_ms:
         how = "" if section.number(key) else ", derived from token and knet_pong_count,"
@@ -87,7 +94,8 @@ def _ping_time(document: Document, section: Table, key: str, derived_ms: int, le
 
 
 def _protection(document: Document, totem: Table) -> tuple[str, str]:
-    """Return the names of the cipher and the hash."""
+    """Return the names of the cipher and the hash that protect knet's packets. Raise ConfigError if they are
+    unusable."""
     secure = totem.text("secauth") == "on"
     cipher = totem.text("crypto_cipher") or ("aes256" if secure else "none")
     hash_name = totem.text("crypto_hash") or ("sha256" if secure else "none")
@@ -110,7 +118,8 @@ def _protection(document: Document, totem: Table) -> tuple[str, str]:
 
 
 def _key(document: Document, cipher: str, hash_name: str) -> tuple[str | None, bytes]:
-    """Return either the path of the key file, or the key given in the configuration."""
+    """Return the source of knet's encryption key: (key file path, b""), (None, the inline key), or (None, b"") for no
+    key."""
     totem = document.table("totem")
     if hash_name == "none":
         for key in ("keyfile", "key"):

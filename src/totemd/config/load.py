@@ -105,7 +105,7 @@ def _nobody(name: str) -> int:
 
 
 def _count_nodes(document: Document) -> int:
-    """Return the node count for token_coefficient.
+    """Return the number of nodes used to scale the token timeout by token_coefficient.
 
     Like corosync, count the nodes on link 0, and count a node twice if its section has only an address.
     """

@@ -1,4 +1,4 @@
-"""The sections logging and system."""
+"""Reading and validation of the sections `logging` and `system` of corosync.conf."""
 
 from collections.abc import Mapping
 
@@ -83,7 +83,10 @@ def _places(table: Table, otherwise: LogPlaces) -> LogPlaces:
 
 
 def _levels(table: Table, general: Table) -> tuple[str, str]:
-    """Return a section's log level for syslog and stderr, and for the log file, with defaults from `general`."""
+    """Return two log levels from a logging section: one for syslog and stderr, and one for the log file.
+
+    Settings that `table` lacks are taken from `general`.
+    """
     if (table.text("debug") or general.text("debug")) in ("on", "trace"):
         return "debug", "debug"
     syslog, logfile = (

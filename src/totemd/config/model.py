@@ -78,8 +78,10 @@ class NodeEntry:
     links: tuple[tuple[int, str], ...] = ()
     """The node's link numbers in ascending order, each with its numeric address on that link."""
     zones: tuple[tuple[int, str], ...] = ()
-    """Link numbers with the zone that the file gives for a link-local address (fe80::1%eth0). A zone is meaningful only
-    on the node's own host, so `address` and `links` never include one."""
+    """The IPv6 zones of the node's link-local addresses (eth0 in fe80::1%eth0), as (link number, zone) pairs.
+
+    A zone is meaningful only on the node's own host, so `address` and `links` never include one.
+    """
 
     @property
     def bind_addresses(self) -> dict[int, str]:
@@ -103,12 +105,12 @@ class SealSettings:
     """The encryption settings of a udp or udpu ring."""
 
     suite: str
-    """aes128, aes192, aes256 or chacha20."""
+    """The cipher: aes128, aes192, aes256 or chacha20."""
     keyfile: str
 
 
 class TimeoutSource(Enum):
-    """The origin of the failure timeout. Clients see the values."""
+    """The setting or default that determined the failure timeout. The enum's values are reported to clients."""
 
     SILENCE = "silence"
     TOKEN = "token"
@@ -174,7 +176,7 @@ class LinkSettings:
     pong_count: int = 2
     precision: int = 2048
     mtu_bytes: int = 0
-    """`knet_mtu`; 0 enables path MTU discovery."""
+    """The link's MTU from `knet_mtu`; 0 enables path MTU discovery."""
     mtu_interval_s: float = 30.0
 
 
@@ -203,7 +205,10 @@ class TransportSettings:
     """This node's address, including the zone if the file gives one for a link-local address."""
     ipv6: bool
     port: int
-    """mcastport. All packets arrive here; they are sent from the port below (udp) or from this one (udpu's tokens)."""
+    """The UDP port on which all packets arrive (mcastport).
+
+    With udp, packets are sent from `port - 1`. With udpu, tokens are sent from `port` itself.
+    """
     mcast_address: str | None
     """The multicast or broadcast address; None unless the transport is udp."""
     broadcast: bool
@@ -212,13 +217,15 @@ class TransportSettings:
     dscp: int = 0
     """The DSCP value in the IP header, which tells routers and switches how to prioritize datagrams (RFC 2474)."""
     links: tuple[LinkSettings, ...] = ()
-    """All links of a managed ring that has more than one."""
+    """The settings of each link, if this is a managed cluster with more than one link; otherwise empty."""
     knet: KnetSettings | None = None
-    """The knet settings, if the transport is knet. The fields above then describe its first link."""
+    """The knet settings, or None for other transports. With knet, the other fields of this record describe the first
+    link."""
 
 
 class TieBreaker(Enum):
-    """`quorum.auto_tie_breaker_node`; NONE when the option is off."""
+    """The rule for which partition keeps quorum in an even split (`quorum.auto_tie_breaker_node`), or NONE if it is
+    off."""
 
     NONE = 0
     LOWEST = 1
@@ -228,12 +235,12 @@ class TieBreaker(Enum):
 
 @record
 class QuorumSettings:
-    """Section `quorum` after the consistency rules of votequorum(5)."""
+    """The effective quorum settings: the section `quorum` after applying the consistency rules of votequorum(5)."""
 
     provider: str | None = None
-    """Either "corosync_votequorum" or None."""
+    """The quorum provider: "corosync_votequorum", or None if none is configured."""
     expected_votes: int = 1
-    """The configured value, or by default the sum of the nodelist's votes."""
+    """The cluster's expected votes: quorum.expected_votes, or by default the sum of the nodelist's votes."""
     votes: int = 1
     """This node's own votes."""
     two_node: bool = False
@@ -243,7 +250,10 @@ class QuorumSettings:
     tie_breaker: TieBreaker = TieBreaker.NONE
     tie_breaker_nodes: tuple[NodeId, ...] = ()
     breaks_ties: bool = False
-    """Whether auto_tie_breaker is set, even if it has no effect: that depends on each node's view of the votes."""
+    """Whether the file sets auto_tie_breaker, even if the option is not in effect.
+
+    Whether it takes effect depends on each node's view of the votes.
+    """
     allow_downscale: bool = False
     expected_votes_tracking: bool = False
     device_model: str | None = None
@@ -277,11 +287,11 @@ class LoggingSettings:
     syslog_facility: str = "daemon"
     timestamp: bool = True
     subsystems: tuple[tuple[str, str, str], ...] = ()
-    """Uppercase subsystem names, each with its own `level` and `logfile_level`."""
+    """Log levels for individual subsystems, as (uppercase subsystem name, `level`, `logfile_level`)."""
     places: tuple[tuple[str, LogPlaces], ...] = ()
     """Uppercase names of the subsystems that have their own log destinations, with those destinations."""
     logfile_level: str = "info"
-    """The equivalent of `level` for the log file."""
+    """Name of the least urgent syslog priority that is written to the log file."""
     debug: bool = False
     """Whether debug lines are written regardless of `level` and `logfile_level`."""
 
@@ -292,7 +302,7 @@ class SystemSettings:
 
     state_dir: str | None = None
     qb_ipc: bool = True
-    """Whether corosync's client libraries are served."""
+    """Whether the daemon accepts connections from corosync's client libraries (libqb IPC)."""
     qb_ipc_type: str = "native"
     sched_rr: bool = True
     nice: int | None = None
@@ -303,13 +313,14 @@ class SystemSettings:
 
 @record
 class AccessSettings:
-    """Users and groups (numeric) besides root and the daemon's own that may use the sockets."""
+    """The ids of the users and groups that may use the daemon's client sockets, besides root and the daemon's own
+    user."""
 
     uids: tuple[int, ...] = ()
     gids: tuple[int, ...] = ()
     reader_uids: tuple[int, ...] = ()
     reader_gids: tuple[int, ...] = ()
-    """Read-only users and groups."""
+    """The ids of the users (`reader_uids`) and groups (`reader_gids`) that have read-only access to the daemon."""
     alerts_uid: int | None = None
     """The read-only user that runs the alert service, if that user exists on this host."""
 
@@ -347,7 +358,7 @@ class Configuration:
     """The cmap keys that the file yields, including computed ones (nodelist.local_node_pos ...)."""
     warnings: tuple[ConfigWarning, ...]
     lines: tuple[tuple[str, int], ...] = ()
-    """The line of `file` for each key of `entries`."""
+    """The line number in the configuration file at which each cmap key is set, as (key, line) pairs."""
     cluster_id: bytes | None = None
     """The 16-byte cluster id. None means an unmanaged cluster, whose files the administrator keeps in sync."""
     seal: SealSettings | None = None
@@ -360,10 +371,12 @@ class Configuration:
     join_port: int = JOIN_PORT_DEFAULT
     """The TCP port to which new nodes connect with a ticket."""
     token_node_count: int = 0
-    """The node count to which token_coefficient applies."""
+    """The number of nodes used to scale the token timeout by token_coefficient."""
     objections: tuple[str, ...] = ()
-    """This host's reasons to vote against the configuration in a managed cluster. If the other nodes have already
-    committed it, it applies anyway."""
+    """This host's reasons to vote against this configuration when it is proposed in a managed cluster.
+
+    If the other nodes have already committed the configuration, it applies in spite of them.
+    """
 
     def node(self, nodeid: NodeId) -> NodeEntry | None:
         """Return the nodelist entry for `nodeid`, or None."""

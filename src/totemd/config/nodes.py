@@ -261,9 +261,11 @@ def find_local(
     hostname: str,
     override: str | None,
 ) -> NodeEntry:
-    """Identify the local node by `override`, else by this host's addresses, and among several by its host name.
+    """Return the nodelist entry of the local node.
 
-    Raise ConfigError that lists what was compared, or AddressAway if the node is known but its address is missing.
+    `override` (--node) selects it if given. Otherwise it is the node that has one of this host's addresses; if several
+    or none have, the host name decides. Raise ConfigError that lists what was compared, or AddressAway if the node is
+    identified but this host lacks its address.
     """
     if override is not None:
         chosen = _overridden(document, nodes, override)

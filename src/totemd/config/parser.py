@@ -96,7 +96,11 @@ def remark(value: str) -> str:
 
 
 def _swallowed_brace(text: str, begin: int) -> str:
-    """Return a hint about the first } after line `begin` that was read as part of a value, or ""."""
+    """Return a hint for the error about an unclosed section, if a closing brace was read as part of a value; otherwise
+    "".
+
+    The hint names the first such line after line `begin`, where the section starts.
+    """
     for number, line in enumerate(text.split("\n")[begin:], begin + 1):
         line = line.strip(_BLANKS)
         if line.endswith("}") and ":" in line and "{" not in line and not line.startswith("#"):

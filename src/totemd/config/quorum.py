@@ -16,8 +16,8 @@ def read_quorum(
 ) -> QuorumSettings:
     """Return the effective quorum options. Raise ConfigError for combinations that corosync also rejects.
 
-    `has_device` means that the running daemon already uses a quorum device. If both a device and two_node are
-    configured, the device then wins; otherwise two_node does.
+    `has_device` means that the running daemon already uses a quorum device. If the file configures both a device and
+    two_node, such a daemon keeps the device and ignores two_node; any other ignores the device.
     """
     quorum = document.table("quorum")
     provider = quorum.text("provider")
@@ -168,7 +168,10 @@ def _last_man_standing(document: Document, nodes: Sequence[NodeEntry]) -> bool:
 def _odd_votes(
     document: Document, nodes: Sequence[NodeEntry], tie_breaker: TieBreaker, wait_for_all: bool
 ) -> TieBreaker:
-    """Disable the tie breaker if the votes are odd and wait_for_all is off: a minority could win a false tie."""
+    """Return the tie breaker to use: `tie_breaker`, or NONE if the total of votes is odd and wait_for_all is off.
+
+    In that case a minority could mistake the split for a tie and win it.
+    """
     if tie_breaker is TieBreaker.NONE or wait_for_all or sum(node.quorum_votes for node in nodes) % 2 == 0:
         return tie_breaker
     quorum = document.table("quorum")

@@ -36,7 +36,7 @@ KNET_PROTECTION = ("totem.crypto_cipher", "totem.crypto_hash", "totem.keyfile", 
 
 @record
 class Change:
-    """One key with its old and new value. None means that the key is absent."""
+    """One configuration key that a reload changes, with its old and new value. None means that the key is absent."""
 
     key: str
     old: CmapValue | None
@@ -55,7 +55,7 @@ class ReloadPlan:
     """The effects of a reload. If there are `errors`, none of it may be applied."""
 
     configuration: Configuration
-    """The resulting configuration: the new file, with the old values of the keys in `kept`."""
+    """The configuration in force after the reload: the new file, with the old values of keys that need a restart."""
     effective: tuple[Change, ...]
     kept: tuple[Change, ...]
     """Changes that are deferred until this daemon, or all daemons, restart."""
@@ -63,7 +63,7 @@ class ReloadPlan:
     removed: tuple[NodeEntry, ...]
     errors: tuple[ConfigError, ...]
     warnings: tuple[ConfigWarning, ...]
-    """Warnings about the reload itself, and those about the new file that did not apply to the old one."""
+    """Warnings about the reload itself, and warnings about the new file that the old file did not also cause."""
 
     @property
     def accepted(self) -> bool:
@@ -137,7 +137,11 @@ def _reload(key: str) -> Reload:
 
 
 def _knet_in_force(old: TransportSettings, new: TransportSettings) -> TransportSettings:
-    """Apply knet's new links and keys, and the settings taken from its first link. Existing links keep their ports."""
+    """Return the transport settings in force after a reload.
+
+    With knet, the new links and keys apply, as do the settings taken from the first link, but existing links keep their
+    ports. With other transports, the result is `old`.
+    """
     if old.knet is None or new.knet is None:
         return old
     ports = {link.number: link.port for link in old.knet.links}
@@ -147,7 +151,10 @@ def _knet_in_force(old: TransportSettings, new: TransportSettings) -> TransportS
 
 
 def _links_in_force(old: TransportSettings, new: TransportSettings) -> tuple[LinkSettings, ...]:
-    """Return a managed ring's new links, with ports derived from the base port that stays in effect."""
+    """Return the links of a managed cluster after a reload, with ports derived from the old base port.
+
+    A new base port takes effect only after a restart.
+    """
     return tuple(replace(link, port=link.port - new.port + old.port) for link in new.links)
 
 
@@ -231,7 +238,10 @@ def _moved(new: Configuration, earlier: NodeEntry, node: NodeEntry) -> Iterator[
 def _renumbered(
     old: Configuration, new: Configuration, members: Collection[NodeId] | None
 ) -> list[tuple[NodeEntry, NodeEntry]]:
-    """Return the running nodes that `new` lists under a different id. Applying that list would evict them."""
+    """Return (old entry, new entry) for each running node whose node id the `new` configuration changes.
+
+    Applying the new nodelist would evict those nodes.
+    """
     listed = {node.address: node for node in new.nodes} | {old.local.address: new.local}
     running = [node for node in old.nodes if members is None or node.nodeid in members or node == old.local]
     pairs = [(node, listed[node.address]) for node in running if node.address in listed]
@@ -245,10 +255,11 @@ def _error(new: Configuration, key: str, text: str) -> ConfigError:
 def judge_quorum(
     configuration: Configuration, entries: Mapping[str, CmapEntry], before: QuorumSettings
 ) -> tuple[QuorumSettings, list[ConfigWarning]]:
-    """Reapply the rules of votequorum(5) to the options in `entries`. `before` holds the settings currently in force.
+    """Return the quorum settings and warnings that result from applying the rules of votequorum(5) to the cmap
+    `entries`.
 
-    Raise ConfigError if the options are invalid. In a managed cluster, that includes options that would prevent a
-    daemon from starting.
+    `before` holds the settings currently in force. Raise ConfigError if the options are invalid. In a managed cluster,
+    that includes options that would prevent a daemon from starting.
     """
     document = Document("", configuration.file, running=configuration.cluster_id is None)
     lines = dict(configuration.lines)

@@ -37,27 +37,30 @@ class Directive:
     key: str
     type: CmapType
     default: str
-    """A description of the default, for people."""
+    """A human-readable description of the directive's default value."""
     minimum: int = 0
     maximum: int = 0
-    """Inclusive range of integers."""
+    """The lowest (`minimum`) and highest (`maximum`) value allowed for an integer directive, inclusive."""
     choices: tuple[str, ...] = ()
-    """All allowed words, or () for any text."""
+    """The values allowed for a string directive, or () if any text is allowed."""
     otherwise: str = ""
-    """The value that corosync, and so every member, assumes for any other word. If "", other words are rejected."""
+    """The value used in place of a word that is not in `choices`, as corosync does. If "", such a word is an error."""
     transports: tuple[str, ...] = ("udp", "udpu", "knet")
     status: Status = Status.OBEYED
     harmless: tuple[str, ...] = ()
-    """Values of an ignored or refused directive that only ask for what totemd does anyway."""
+    """Values that cause no warning or error although totemd ignores or refuses the directive.
+
+    They only ask for what totemd does anyway.
+    """
     note: str = ""
-    """For an ignored or refused directive, the reason and what to do."""
+    """The text that tells the operator why totemd ignores or refuses the directive, and what to do."""
     reload: Reload = Reload.RESTART
     by_commands: bool = False
-    """Whether only `totemctl cluster` writes this key, so that it is never suggested for a typo."""
+    """Whether only `totemctl cluster` writes this key. Such a key is never suggested as the correction of a typo."""
     aliases: tuple[tuple[str, str], ...] = ()
-    """Other valid spellings in lower case, each with the value that it stands for. They match in any case."""
+    """Alternative spellings of the directive's values, as (lowercase alias, value) pairs. Aliases match in any case."""
     aliases_text: str = ""
-    """The aliases for error messages and the manual, if they are worth naming."""
+    """A description of the value aliases for error messages and the manual, or "" if they are not worth mentioning."""
 
     def canonical(self, text: str) -> str:
         """Return the value that `text` is an alias of, or `text` itself."""
@@ -76,7 +79,10 @@ _USUAL_NAMES = {
 """Common wrong names for keys, by section. They are too different from the right ones for fuzzy matching."""
 
 _NEVER_SUGGESTED = ("key",)
-"""Keys that are never suggested: following the hint would turn a path or other value into the cluster's secret."""
+"""Keys that are never suggested as the correction of a misspelled key.
+
+Following such a hint would turn a path or other value into the cluster's secret.
+"""
 
 _NUMBERED_SECTIONS = ("nodelist.node", "removed.node", "totem.interface", "logging.logger_subsys")
 """Sections that can repeat, whose cmap path therefore ends in a number or a name."""
@@ -91,7 +97,8 @@ INTEGER_RANGES = {
 """The range of each integer type in the file. corosync parses every number as a signed 64-bit integer."""
 
 WORD_SIZE_MAX = 60
-"""Longer unknown words get no spelling suggestion: matching is slow, and they are not typos."""
+"""Maximum length of an unknown word that gets a spelling suggestion. Longer words are slow to match and are not
+typos."""
 
 _INTEGER = re.compile(r"[+-]?[0-9]{1,19}")
 

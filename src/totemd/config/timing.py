@@ -35,7 +35,10 @@ HOLD_MIN_MS = 14
 TIMEOUT_MAX_MS = 2**32 - 1
 
 MANAGED_FAILURE_TIMEOUT_S = {TimeoutSource.MANAGED: 1.0, TimeoutSource.MANAGED_GUEST: 5.0}
-"""Defaults in a managed cluster. A guest is paused while its hypervisor saves or migrates it."""
+"""The default failure timeouts in a managed cluster, on a physical host and in a virtual machine.
+
+The latter is longer, because a virtual machine is paused while its hypervisor saves or migrates it.
+"""
 FAILURE_TIMEOUT_MAX_S = 86400.0
 
 _WITH_MINIMUM = ("max_network_delay", "token", "token_retransmit", "join", "consensus", "merge", "downcheck")
@@ -43,9 +46,10 @@ _MESSAGES_BYTES_MAX = 256000
 
 
 def derive(raw: Mapping[str, int], node_count: int) -> dict[str, int]:
-    """Return all effective values by key, with token_coefficient applied to token. Ignore unknown keys in `raw`.
+    """Return the effective timeouts and constants of the ring by key, given the values `raw` from the section totem.
 
-    This never raises; use `problems` to validate the result.
+    Defaults are filled in, token_coefficient is applied to token, and unknown keys are ignored. This never raises; use
+    `problems` to validate the result.
     """
     values = {key: _given(raw, key) or (0 if key in ZERO_IS_ZERO and key in raw else DEFAULTS[key]) for key in DEFAULTS}
     if node_count > 2:
@@ -61,10 +65,10 @@ def derive(raw: Mapping[str, int], node_count: int) -> dict[str, int]:
 def failure_timeout(
     values: Mapping[str, int], raw: Mapping[str, int], default: TimeoutSource
 ) -> tuple[float, TimeoutSource]:
-    """Return the failure timeout in seconds, and its source, for a file without `silence`.
+    """Return the failure timeout in seconds, and its source, for a file that does not set totem.silence.
 
-    It is the effective token timeout, so that a file means the same as it does to corosync. Only a managed cluster has
-    its own `default`, which an explicit `token` overrides.
+    The timeout is the effective token timeout, so that a file means the same as it does to corosync. Only a managed
+    cluster has its own `default`, which an explicit `token` overrides.
     """
     if default in MANAGED_FAILURE_TIMEOUT_S and not _given(raw, "token"):
         return MANAGED_FAILURE_TIMEOUT_S[default], default
@@ -76,7 +80,7 @@ def _given(raw: Mapping[str, int], key: str) -> int:
 
 
 def problems(values: Mapping[str, int], raw: Mapping[str, int]) -> Iterator[tuple[str, str]]:
-    """Yield (key, text) for each error in the derived values."""
+    """Yield (key, error message) for each invalid value among the ring's effective timeouts and constants."""
     for key in _WITH_MINIMUM:
         if values[key] < TIMEOUT_MIN_MS:
             yield key, _too_small(key, values[key], TIMEOUT_MIN_MS, raw)
@@ -99,7 +103,7 @@ def _too_small(key: str, value: int, minimum: int, raw: Mapping[str, int]) -> st
 
 
 def warnings(values: Mapping[str, int], netmtu: int, node_count: int) -> Iterator[tuple[str, str]]:
-    """Yield (key, text) for each derived value that is allowed but unwise."""
+    """Yield (key, warning) for each of the ring's effective timeouts and constants that is allowed but unwise."""
     if node_count > 2 and values["consensus"] < values["token"]:
         text = (
             f"{values['consensus']} ms is less than token ({values['token']} ms with its coefficient), "

@@ -80,7 +80,10 @@ def _first_bind_address(local: NodeEntry) -> str:
 
 
 def link_port(port: int, number: int) -> int:
-    """Return the port of link `number` in a managed ring whose first link uses `port`. Each link takes two (udp)."""
+    """Return the UDP port of link `number` in a managed cluster whose link 0 uses `port`.
+
+    Links are two ports apart, because transport udp needs two ports per link.
+    """
     return port + PORTS_PER_LINK * number
 
 

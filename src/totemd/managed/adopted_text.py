@@ -36,9 +36,10 @@ def adopted_text(
     cluster_id: bytes,
     transport: TransportKind,
 ) -> tuple[str, list[str]]:
-    """Return the text of the next version and the keys that were removed. `configuration` is the parsed `text`.
+    """Convert a hand-written configuration into the first version for a managed cluster.
 
-    Raises OperatorError if a node cannot be written or has no address on link 0.
+    Return the new text, with config_version raised by one, and the keys that were removed from it. `configuration` is
+    the parsed `text`. Raises OperatorError if a node's entry cannot be written or a node has no address on link 0.
     """
     file = EditedText(text)
     left_out: dict[str, None] = {}
@@ -75,7 +76,10 @@ def adopted_text(
 
 
 def _drop_what_knet_has(file: EditedText, left_out: dict[str, None]) -> None:
-    """Remove the settings that only knet uses. Additional links derive their ports from the first."""
+    """Remove the settings that only knet uses from the configuration text, and record their keys in `left_out`.
+
+    The interface sections of links other than 0 are removed too, because those links derive their ports from link 0.
+    """
     for path in ("totem", "totem.interface"):
         keys = {entry.key for entry in SCHEMA.directives if entry.section == path and entry.status is Status.BY_KNET}
         for block in file.all(path):

@@ -37,14 +37,18 @@ _TEXT_MAX: Final = 1024
 
 @record
 class Here:
-    """The leader's announcement to each newcomer. `digest` is the semantic digest of its configuration."""
+    """The message by which the node leading an adoption announces itself to each node that joins the process group.
+
+    `digest` is a hash of the leader's configuration that ignores comments and formatting.
+    """
 
     digest: bytes
 
 
 @record
 class Card:
-    """A follower's identity, totemd version and configuration digest."""
+    """The message by which a node introduces itself for an adoption: its identity, totemd version and configuration
+    digest."""
 
     name: str
     uuid: bytes
@@ -55,7 +59,11 @@ class Card:
 
 @record
 class Offer:
-    """The leader's new configuration text, and the new key ring in a box from `public_key` for each node."""
+    """The adoption leader's proposal: the new configuration text and the new cluster keys.
+
+    `ident` is the offer's random id. `boxes` holds the keys, encrypted separately for each node by the owner of
+    `public_key`.
+    """
 
     ident: bytes
     public_key: bytes
@@ -65,14 +73,14 @@ class Offer:
 
 @record
 class Ready:
-    """A follower's confirmation that the whole offer is on its disk."""
+    """A node's confirmation to the adoption leader that it has stored the offered configuration and keys on disk."""
 
     ident: bytes
 
 
 @record
 class Unfit:
-    """A follower's rejection of an offer, with the reason."""
+    """A node's rejection of the configuration that the adoption leader offered, with the reason."""
 
     ident: bytes
     reason: str
@@ -80,7 +88,7 @@ class Unfit:
 
 @record
 class Go:
-    """The leader's signal that all nodes have the offer and must switch over."""
+    """The adoption leader's signal that all nodes have stored the new configuration and must now switch to it."""
 
     ident: bytes
 
@@ -89,7 +97,7 @@ Message: TypeAlias = Here | Card | Offer | Ready | Unfit | Go
 
 
 class WrongCode(OperatorError):
-    """The leader uses a different adoption code."""
+    """The node that leads the adoption uses a different adoption code (the shared secret) than this node."""
 
 
 def code_of(secret: bytes) -> str:
@@ -113,7 +121,7 @@ def parse_code(text: str) -> bytes:
 
 
 def encode(secret: bytes, sender: NodeId, message: Message) -> bytes:
-    """Encode and authenticate a message from node `sender`."""
+    """Encode an adoption message from node `sender`, with a MAC keyed by the adoption code's `secret`."""
     fields = {name: getattr(message, name) for name in message.__slots__}  # type: ignore[union-attr] # records have them
     body: bytes = msgpack.packb({"do": _WORDS[type(message)], **fields})
     return _mac(secret, sender, body) + body
@@ -205,7 +213,7 @@ _READERS: Final[dict[object, Callable[[dict[str, Any]], Message]]] = {
 
 
 def keys_in(offer: Offer, nodeid: NodeId, identity: Identity) -> bytes:
-    """Return the new key ring from this node's box. Raises BadPacket."""
+    """Decrypt and return the new cluster keys that `offer` carries for this node. Raise BadPacket if that fails."""
     return open_box(identity, offer.public_key, offer.boxes.get(nodeid, b""), _context(offer.ident))
 
 
@@ -214,9 +222,9 @@ def _context(ident: bytes) -> bytes:
 
 
 class Leader:
-    """The leader's view of all nodes, including its own.
+    """The state of the node that leads an adoption: which nodes take part, and which have accepted its offer.
 
-    `compose` builds the new text from all cards, or raises OperatorError.
+    `compose` builds the new configuration text from the identities (`Card`) of all nodes, or raises OperatorError.
     """
 
     def __init__(
@@ -243,16 +251,17 @@ class Leader:
 
     @property
     def missing(self) -> frozenset[NodeId]:
-        """The nodes on which the command is not running."""
+        """The nodes on which `totemctl cluster adopt` is not running."""
         return self._nodeids - self.cards.keys()
 
     @property
     def complete(self) -> bool:
-        """Whether all nodes have the offer on disk."""
+        """Whether all nodes have stored the offered configuration and keys on disk."""
         return self.offer is not None and self._ready == self._nodeids
 
     def receive(self, sender: NodeId, message: Message) -> None:
-        """Handle a message from `sender`."""
+        """Record the identity (`Card`) that node `sender` announces, or its acceptance or rejection of the current
+        offer."""
         match message:
             case Card() if sender in self._nodeids and self.cards.get(sender) != message:
                 self.cards[sender] = message
@@ -263,12 +272,15 @@ class Leader:
                 self.unfit[sender] = message.reason
 
     def gone(self, nodeid: NodeId) -> None:
-        """Handle the exit of a node's command, which invalidates the current offer."""
+        """Forget a node whose adopt command has exited, and discard the current offer."""
         self.cards.pop(nodeid, None)
         self._forget_offer()
 
     def next_offer(self) -> Offer | None:
-        """Return a new offer if all cards are present and no offer is outstanding, else None."""
+        """Build and return the offer of a new configuration and keys for all nodes.
+
+        Return None if some node has not announced its identity yet, or an offer is already outstanding.
+        """
         if self.missing or self.offer is not None:
             return None
         text = self._compose(self.cards)

@@ -22,7 +22,7 @@ BOX_VERSION: Final = 1
 TAG_SIZE: Final = 16
 BOX_OVERHEAD_BYTES: Final = 1 + KEY_SIZE + TAG_SIZE
 BOX_DATA_MAX: Final = 64 * 1024
-"""Maximum bytes in one box. A key ring with eight keys of the largest size needs less."""
+"""Maximum plaintext bytes in one box (a secret encrypted for one node). Eight keys of the largest size need less."""
 
 _NONCE: Final = bytes(12)
 
@@ -34,10 +34,10 @@ def seal_box(
     context: bytes,
     random_bytes: Callable[[int], bytes],
 ) -> bytes:
-    """Encrypt `data` for the owner of `recipient_public_key`.
+    """Encrypt `data` so that only the owner of `recipient_public_key` can read it, and return the ciphertext (the box).
 
-    `context` states the box's purpose, and must match when it is opened. Raises BadPacket if the public key is invalid,
-    and ValueError if `data` exceeds BOX_DATA_MAX.
+    `context` states the data's purpose, and must be the same for decryption. Raises BadPacket if the public key is
+    invalid, and ValueError if `data` exceeds BOX_DATA_MAX.
     """
     if len(data) > BOX_DATA_MAX:
         raise ValueError(f"{len(data)} bytes do not fit into a box: the maximum is {BOX_DATA_MAX}")
@@ -50,7 +50,10 @@ def seal_box(
 
 
 def open_box(identity: Identity, sender_public_key: bytes, box: bytes, context: bytes) -> bytes:
-    """Decrypt a box. Raise BadPacket if it is damaged or has a different recipient, sender or context."""
+    """Decrypt data that `seal_box` encrypted for this node, and return the plaintext.
+
+    Raise BadPacket if `box` is damaged or was made with a different recipient, sender or context.
+    """
     from cryptography.exceptions import InvalidTag
 
     if not BOX_OVERHEAD_BYTES <= len(box) <= BOX_DATA_MAX + BOX_OVERHEAD_BYTES or box[0] != BOX_VERSION:
@@ -71,7 +74,8 @@ def seal_boxes(
     context: bytes,
     random_bytes: Callable[[int], bytes],
 ) -> dict[NodeId, bytes]:
-    """Like `seal_box`, but return one box for each of `recipients`, which maps node ids to public keys."""
+    """Encrypt `data` separately for each of `recipients` (public keys by node id), and return the ciphertexts by node
+    id."""
     boxes = {}
     for nodeid, public_key in recipients.items():
         try:

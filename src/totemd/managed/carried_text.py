@@ -6,9 +6,10 @@ from itertools import accumulate
 
 
 def candidates(text: str, prefix: str) -> Iterator[str]:
-    """Yield what may be the body after the first `prefix`, shortest first.
+    """Yield the strings that may be the ticket or adoption code following the first `prefix` in `text`, shortest first.
 
-    The body may have been wrapped into lines, and prose may follow it, so only its parser can tell where it ends.
+    The ticket or code may have been wrapped into lines, and prose may follow it, so only its parser can tell where it
+    ends.
     """
     found = re.search(rf"{re.escape(prefix)}([A-Za-z0-9_\s-]*)", text)
     return accumulate(found[1].split() if found else ())

@@ -30,36 +30,41 @@ NOTHING: Final = 3
 
 NONCE_SIZE: Final = 16
 PIECE_SIZE: Final = 1100
-"""Bytes of the parcel in one message."""
+"""Bytes of the transferred configuration data that one PIECE message carries."""
 
 WINDOW_PIECES: Final = 8
-"""Pieces sent in reply to one FETCH."""
+"""Maximum number of PIECE messages sent in reply to one FETCH request."""
 
 ANSWER_S: Final = 0.3
-"""Timeout after which a FETCH is repeated."""
+"""How long to wait for the reply to a FETCH request before sending the request again."""
 
 TRIES_MAX: Final = 10
-"""Retries without progress before another member is asked."""
+"""How often a FETCH request is repeated without progress before another member is asked for the configuration."""
 
 FETCH_MAX_S: Final = 30.0
-"""How long a member may prolong a transfer by sending pieces slowly."""
+"""How long a member may prolong the transfer of the configuration by sending its pieces slowly."""
 
 PAUSE_S: Final = 2.0
-"""Delay before starting over when no member has supplied the configuration."""
+"""Delay before asking the members again when none of them has supplied the current configuration."""
 
 CANDIDATES_MAX: Final = 64
 SERVED_MAX: Final = 16
-"""Maximum number of nodes served at once."""
+"""Maximum number of nodes to which a member sends the configuration at the same time."""
 
 NEW_PARCEL_S: Final = 0.5
-"""Minimum interval between new parcels for one node, because building a parcel costs more than requesting it."""
+"""Minimum interval between building two encrypted copies of the configuration for the same node.
+
+Building a copy costs more than requesting it.
+"""
 
 PARCELS_PER_S: Final = 10
-"""Rate limit for new parcels across all nodes, after a burst of SERVED_MAX."""
+"""How many encrypted copies of the configuration a member builds per second for all nodes, after a burst of
+SERVED_MAX."""
 
 PIECES_PER_S: Final = 200.0
 BURST_PIECES: Final = 64
-"""Rate limit for pieces to one node, so that its requests cannot flood the network."""
+"""The sustained rate and the burst size of PIECE messages to one node, so that its requests cannot flood the
+network."""
 
 _HEAD: Final = Struct("<B16s")
 _FETCH: Final = Struct("<B16sQI")
@@ -69,35 +74,38 @@ _CONTEXT: Final = b"totemd catching up"
 
 
 class Environment(Protocol):
-    """The node services that the state machine needs."""
+    """The interface through which `CatchUp` sends messages, and reads and updates this node's configuration."""
 
     @property
     def version(self) -> int:
         """The version of the active configuration."""
 
     def send(self, nodeid: NodeId, body: bytes) -> None:
-        """Send `body` to a node, unreliably."""
+        """Send a catch-up message to a node. The message may be lost."""
 
     def public_key(self, nodeid: NodeId) -> bytes | None:
         """Return a node's public key from this node's configuration."""
 
     def handover(self) -> Handover | None:
-        """Return the data to hand over, or None if nothing is committed."""
+        """Return the committed configuration and the keys to send to an outdated node, or None if nothing is
+        committed."""
 
     def take(self, nodeid: NodeId, handed: Handover) -> int:
-        """Apply a member's handover, and return the version that will become active, or 0 if there is none.
+        """Apply the configuration and keys received from member `nodeid`.
 
-        Only the handover's origin has been verified.
+        Return the configuration version that will become active, or 0 if there is none. The caller has verified only
+        who sent the data, not its content.
         """
 
     def log(self, level: str, text: str) -> None: ...
 
 
 class CatchUp:
-    """The client and server sides of catch-up for one node.
+    """The state machine that fetches the current configuration when this node's is outdated, and serves it to other
+    nodes.
 
-    If `identity` is None, the cluster's nodes have no keys of their own. Senders are then authenticated only by the
-    ring's encryption, and no keys are handed over.
+    If `identity` is None, the cluster's nodes have no key pairs of their own. Senders are then authenticated only by
+    the ring's encryption, and the cluster keys are not transferred.
     """
 
     def __init__(
@@ -116,7 +124,7 @@ class CatchUp:
         self._random_bytes = random_bytes
         self._server = _Server(self)
         self._candidates: dict[NodeId, int] = {}
-        """The members that have shown a newer version than this node's, with that version."""
+        """The members known to have a newer configuration than this node, each with its configuration version."""
         self._asked: set[NodeId] = set()
         self._told: tuple[NodeId, int] | None = None
         self._fetch: _Fetch | None = None
@@ -124,7 +132,7 @@ class CatchUp:
 
     @property
     def fetching_from(self) -> NodeId | None:
-        """The member that is currently being asked, if any."""
+        """The member from which this node is currently fetching the configuration, or None."""
         return None if self._fetch is None else self._fetch.source
 
     def behind(self, nodeid: NodeId, version: int, now: float) -> None:
@@ -142,7 +150,8 @@ class CatchUp:
         return self._deadline
 
     def handle_timer(self, now: float) -> None:
-        """Send or repeat a FETCH, or move on to another member."""
+        """Send or repeat the request for the configuration when it is due, or ask another member after too many
+        retries."""
         if now < self._deadline:
             return
         fetch = self._fetch
@@ -173,7 +182,10 @@ class CatchUp:
     # Client side
 
     def _begin(self, now: float) -> None:
-        """Ask the next member with a newer version. When all have been asked, start over after a pause."""
+        """Request the configuration from the next member that has a newer version.
+
+        When all such members have been asked, start over after a pause.
+        """
         mine = self._around.version
         self._fetch = None
         self._candidates = {nodeid: version for nodeid, version in self._candidates.items() if version > mine}
@@ -193,7 +205,8 @@ class CatchUp:
         self._ask(self._fetch, now)
 
     def _can_trust(self, nodeid: NodeId) -> bool:
-        """Return whether a handover from this node could be authenticated, as far as the cluster supports that."""
+        """Return whether a configuration from node `nodeid` may be trusted: its public key is known, or nodes have no
+        keys."""
         return self._identity is None or self._around.public_key(nodeid) is not None
 
     def _ask(self, fetch: "_Fetch", now: float) -> None:
@@ -226,7 +239,10 @@ class CatchUp:
     # Server side
 
     def parcel(self, nodeid: NodeId, nonce: bytes, version: int) -> bytes | None:
-        """Return the parcel for a node that has `version`, or None if there is nothing to send."""
+        """Return the packed configuration and keys for node `nodeid`, which currently has configuration `version`.
+
+        Return None if there is nothing to send to that node.
+        """
         handed = self._around.handover()
         # A node that asks with the current version was still told that it is stale, so it lacks the keys.
         if handed is None or self._around.version < version:
@@ -245,12 +261,12 @@ class CatchUp:
         return _CONTEXT + self._cluster_id + nonce + asker.to_bytes(4, "little")
 
     def send(self, nodeid: NodeId, body: bytes) -> None:
-        """Send a reply on behalf of `_Server`."""
+        """Send a catch-up reply to node `nodeid`, on behalf of `_Server`."""
         self._around.send(nodeid, body)
 
 
 class _Fetch:
-    """A fetch from one member, with the pieces received so far."""
+    """One download of the configuration from one member, with the pieces received so far."""
 
     def __init__(self, source: NodeId, nonce: bytes, until: float) -> None:
         self.source = source
@@ -263,7 +279,8 @@ class _Fetch:
         self._asked_from = 0
 
     def take(self, total: int, offset: int, data: bytes) -> bool:
-        """Store a piece. Return False if it is a duplicate or does not belong to this parcel."""
+        """Store a received piece of the configuration. Return False if it is a duplicate or does not fit this
+        download."""
         if not 0 < total <= PARCEL_SIZE_MAX or (self._total and total != self._total):
             return False
         if offset % PIECE_SIZE or offset in self._pieces or len(data) != min(PIECE_SIZE, total - offset):
@@ -273,14 +290,15 @@ class _Fetch:
         return True
 
     def first_missing(self) -> int:
-        """Return the offset of the first missing piece, or the parcel's size if it is complete."""
+        """Return the byte offset of the first piece not yet received, or the total size if the download is complete."""
         offset = 0
         while offset in self._pieces:
             offset += len(self._pieces[offset])
         return offset
 
     def window_done(self) -> bool:
-        """Return whether all pieces of the last request have arrived, and if so advance the window."""
+        """Return whether all pieces asked for by the last FETCH have arrived. If so, start waiting for the next
+        batch."""
         if self.first_missing() < min(self._asked_from + WINDOW_PIECES * PIECE_SIZE, self._total):
             return False
         self._asked_from = self.first_missing()
@@ -291,7 +309,7 @@ class _Fetch:
 
 
 class _Served:
-    """The server's state for one requesting node."""
+    """A member's state for one node that is downloading the configuration: the data to send and the rate limit."""
 
     def __init__(self, nonce: bytes, parcel: bytes | None, now: float) -> None:
         self.nonce = nonce
@@ -302,7 +320,7 @@ class _Served:
 
 
 class _Server:
-    """The server side, which answers each node at a bounded rate."""
+    """The side of catch-up that sends the configuration to outdated nodes, at a bounded rate for each."""
 
     def __init__(self, catch_up: CatchUp) -> None:
         self._catch_up = catch_up
@@ -334,7 +352,7 @@ class _Server:
 
 
 def _spend(served: _Served, now: float) -> bool:
-    """Take one datagram from the node's rate limit. Return False if it is exhausted."""
+    """Charge one datagram to the requesting node's rate limit. Return False if the limit allows none now."""
     earned = (now - served.credit_at) * PIECES_PER_S
     served.credit = min(float(BURST_PIECES), served.credit + earned)
     served.credit_at = now

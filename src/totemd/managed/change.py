@@ -17,10 +17,10 @@ Kind: TypeAlias = Literal["create", "edit", "join", "count", "abort-join", "remo
 KINDS: Final[tuple[str, ...]] = get_args(Kind)
 
 TEXT_MAX_BYTES: Final = 256 * 1024
-"""Maximum size of a configuration text; 64 nodes need 10 KiB. A change with its boxes must fit into one message."""
+"""Maximum size of a configuration text; 64 nodes need 10 KiB. Text and encrypted keys must fit into one message."""
 
 BOXES_MAX_BYTES: Final = 256 * 1024
-"""Maximum total size of one change's boxes."""
+"""Maximum total size of the encrypted copies of the cluster keys (one per node) in a configuration change."""
 
 CHANGE_SIZE_MAX: Final = TEXT_MAX_BYTES + BOXES_MAX_BYTES + 16 * 1024
 """Maximum size of an encoded change in bytes."""
@@ -29,14 +29,14 @@ IDENT_SIZE: Final = 16
 WHO_MAX: Final = 256
 WHAT_MAX: Final = 1024
 REASON_MAX: Final = 1024
-"""Maximum sizes of the descriptive texts, in bytes of UTF-8."""
+"""Maximum sizes in bytes of UTF-8 for a change's author, its description, and a reason for rejecting it."""
 
 VERSION_MAX: Final = 2**63 - 1
 ROLLBACK_AFTER_DEFAULT_S: Final = 30
 ROLLBACK_AFTER_MAX_S: Final = 24 * 3600
 
 REASONS_MAX: Final = 384
-"""Maximum number of nodes whose reasons a history entry keeps."""
+"""Maximum number of nodes whose reasons for rejecting a change are kept in its history entry."""
 
 _FORMAT: Final = 1
 _NO_REASONS: Final[Mapping[NodeId, str]] = {}
@@ -92,10 +92,11 @@ class Change:
 
 @dataclass(frozen=True, slots=True)
 class HistoryEntry:
-    """The outcome of a change: committed, rejected, aborted, rolled-back, superseded or reverted.
+    """An entry in the configuration history: one change and its outcome.
 
-    `reasons` come from the nodes that rejected it. `text` is kept only for the latest changes. `why` is a reason that
-    belongs to no single node, and is kept on the node where the change was rejected.
+    The outcome is committed, rejected, aborted, rolled-back, superseded or reverted. `reasons` come from the nodes that
+    rejected the change. `text`, the configuration, is kept only for the latest changes. `why` is a reason that belongs
+    to no single node, and is kept on the node where the change was rejected.
     """
 
     ident: bytes
@@ -140,7 +141,10 @@ def entry_of(change: Change, outcome: str, reasons: Mapping[NodeId, str] = _NO_R
 
 
 def box_context(cluster_id: bytes, change: Change) -> bytes:
-    """Return the `boxes.seal_box` context for the boxes of `change`. It omits the version, which is assigned later."""
+    """Return the associated data that binds the encrypted keys in `change` to this cluster and this change.
+
+    This is the `context` for `boxes.seal_box`. It omits the change's version, which is assigned later.
+    """
     return b"totemd key ring" + cluster_id + change.ident
 
 

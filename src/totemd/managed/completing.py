@@ -33,7 +33,10 @@ from totemd.record import record
 
 RETRY_S: Final = 1.0
 RETRY_MAX_S: Final = 60.0
-"""Initial and maximum delay between proposals. The delay grows because each attempt leaves a history entry."""
+"""Initial and maximum delay between proposals to complete a join or departure.
+
+The delay grows because each attempt leaves an entry in the configuration history.
+"""
 
 
 class Overtaken(OperatorError):
@@ -42,16 +45,21 @@ class Overtaken(OperatorError):
 
 @record
 class Completion:
-    """A change to propose for one node."""
+    """A configuration change that advances one node's join or departure.
+
+    "count" gives a joining node a vote, "abort-join" drops a joining node that never appeared, and "leave" removes a
+    leaving node.
+    """
 
     kind: Literal["count", "abort-join", "leave"]
     nodeid: NodeId
     name: str
     votes: int = 0
     joins: bool = False
-    """For "count": the node's votes after the change, and whether it will get more."""
+    """For a change that gives a joining node a vote: its votes afterwards (`votes`), and whether more follow
+    (`joins`)."""
     ends_two_node: bool = False
-    """For "count": whether this is the third voting node, which ends two_node.
+    """Whether the change also removes the option two_node, because it gives a vote to a third node.
 
     Quorum goes from one of two to two of three in a single change, so that the nodes present have it before and after.
     """
@@ -100,11 +108,15 @@ class Completing:
         self._absent_since: dict[NodeId, float] = {}
         self._not_before = -inf
         self._stands: tuple[object, ...] = ()
-        """The cluster state when the backoff began. A change of state resets the backoff."""
+        """The configuration version, members and quorum state last seen. When they change, the retry delay is reset."""
         self._pause_s = RETRY_S
 
     def update(self, configuration: Configuration, members: Collection[NodeId], quorate: bool, now: float) -> None:
-        """Take the current cluster state. `members` are those of the synchronized ring."""
+        """Work out which joins and departures this node must complete, given the current configuration, members and
+        quorum.
+
+        `members` are those of the synchronized ring.
+        """
         stands = (configuration.config_version, frozenset(members), quorate)
         if stands != self._stands:
             self._stands, self._pause_s = stands, RETRY_S
@@ -131,7 +143,7 @@ class Completing:
         return max(self._due[0][0], self._not_before) if self._due else inf
 
     def decide(self, now: float) -> Completion | None:
-        """Return the next change to propose, if one is due."""
+        """Return the next configuration change that completes a join or departure, or None if none is due yet."""
         if now < self.next_deadline():
             return None
         self._not_before = now + self._pause_s

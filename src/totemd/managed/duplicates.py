@@ -11,7 +11,7 @@ from totemd.record import record
 
 @record
 class Candidate:
-    """A node that wants to be listed. If `nodeid` is None, it accepts any id."""
+    """A node that asks to be added to the nodelist. If `nodeid` is None, it accepts any node id."""
 
     name: str
     address: str
@@ -19,11 +19,11 @@ class Candidate:
     public_key: bytes
     nodeid: NodeId | None = None
     links: Links = ()
-    """The node's addresses on the additional links."""
+    """The node's addresses on the links other than link 0."""
 
 
 def free_nodeid(configuration: Configuration) -> NodeId:
-    """Return the lowest id that is not a node's id, a node's name or a removed node's id."""
+    """Return the lowest unused node id. Ids of removed nodes, and numbers that are a node's name, count as used."""
     taken = {node.nodeid for node in configuration.nodes} | {tomb.nodeid for tomb in configuration.removed}
     names = {node.name for node in configuration.nodes}
     nodeid = 1

@@ -15,7 +15,7 @@ _DROPPED: Final = "\0"
 
 
 class Block:
-    """One section: the line indexes of its braces, and its own settings with their line indexes."""
+    """One section of a corosync.conf text: the line indexes of its braces, and its settings with their line indexes."""
 
     def __init__(self, path: str, start: int) -> None:
         self.path = path
@@ -34,7 +34,7 @@ class Block:
 
 
 class EditedText:
-    """A text's lines and sections."""
+    """A corosync.conf text split into lines and sections, so that it can be edited without changing anything else."""
 
     def __init__(self, text: str) -> None:
         """Parse `text`. Raise ConfigError on a syntax error."""

@@ -1,8 +1,9 @@
-"""The catch-up payload for a node that was offline, in boxes that only sender and recipient can create and read.
+"""Packing and encryption of the configuration and keys that a member sends to a node that was offline.
 
-The committed record and the current key ring are packed, compressed and split into parts, each in its own box
-(`totemd.managed.boxes`). If the cluster's nodes have no keys of their own, there are no boxes and the key ring is not
-handed over (protocol/, chapter "Replicated configuration", section "Catching up").
+The committed configuration record and the current key ring are packed, compressed and split into parts. Each part is
+encrypted so that only sender and recipient can create and read it (`totemd.managed.boxes`). The result is called a
+parcel. If the cluster's nodes have no keys of their own, the parcel is not encrypted and omits the key ring (protocol/,
+chapter "Replicated configuration", section "Catching up").
 """
 
 import zlib
@@ -18,10 +19,11 @@ from totemd.managed.identity import Identity
 from totemd.record import record
 
 PARCEL_SIZE_MAX: Final = 1024 * 1024
-"""Maximum size of a parcel in bytes. A record with boxes for 384 nodes needs a fifth of it."""
+"""Maximum size in bytes of the packed configuration and keys. With encrypted keys for 384 nodes they need a fifth of
+it."""
 
 HANDOVER_SIZE_MAX: Final = 4 * 1024 * 1024
-"""Maximum decompressed size in bytes."""
+"""Maximum size in bytes of the received configuration and keys after decompression."""
 
 _PLAIN: Final = b"\0"
 _BOXED: Final = b"\1"
@@ -30,7 +32,10 @@ _LENGTH: Final = Struct("<I")
 
 @record
 class Handover:
-    """A record of the service "changes" and the key ring. `key_ring` is None if the keys do not change."""
+    """The data that brings an outdated node up to date: the committed configuration and the cluster keys.
+
+    `record` is the configuration as the service "changes" records it. `key_ring` is None if the keys do not change.
+    """
 
     record: bytes
     key_ring: bytes | None
@@ -43,7 +48,11 @@ def wrap(
     context: bytes,
     random_bytes: Callable[[int], bytes],
 ) -> bytes:
-    """Return the parcel for the recipient. Raise BadPacket if its key is invalid, ValueError if it is too large."""
+    """Pack the configuration and keys in `handed`, and encrypt them for the recipient.
+
+    Without node keys, only the configuration is packed, unencrypted. Raise BadPacket if the recipient's key is invalid,
+    and ValueError if the result is too large.
+    """
     if identity is None or recipient_public_key is None:
         return _bounded(_PLAIN + _pack(Handover(handed.record, None)))
     data = _pack(handed)
@@ -57,9 +66,10 @@ def wrap(
 
 
 def unwrap(parcel: bytes, identity: Identity | None, sender_public_key: bytes | None, context: bytes) -> Handover:
-    """Decode a parcel made by `wrap`.
+    """Decrypt and unpack the configuration and keys that a member packed with `wrap`.
 
-    Raises BadPacket if it is damaged, has a different sender or context, or is unboxed although this node has a key.
+    Raises BadPacket if the data is damaged, has a different sender or context, or is unencrypted although this node has
+    a key.
     """
     if identity is None:
         if parcel[:1] != _PLAIN:
@@ -80,7 +90,8 @@ def unwrap(parcel: bytes, identity: Identity | None, sender_public_key: bytes | 
 
 
 def _context(context: bytes, number: int, last: bool) -> bytes:
-    """Return the context for one part, which makes reordered or truncated parcels fail to open."""
+    """Return the associated data for encrypting part `number`, so that decryption fails if parts are reordered or
+    missing."""
     return context + number.to_bytes(4, "little") + bytes((last,))
 
 

@@ -18,7 +18,7 @@ KEY_SIZE: Final = 32
 """Bytes of an X25519 key, private or public."""
 
 IDENTITY_FILE: Final = "identity"
-"""The file name in the state directory. The file has mode 0600."""
+"""The name of the file in the state directory that holds the node's uuid and private key. It has mode 0600."""
 
 FILE_SIZE_MAX: Final = 4096
 

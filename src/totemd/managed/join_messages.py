@@ -34,7 +34,7 @@ from totemd.managed.ticket import CLUSTER_SIZE_MAX, SECRET_SIZE
 from totemd.record import record
 
 VERSION: Final = 1
-"""The format version of the hello, which every member can read."""
+"""The format version of `Hello`, the joining node's first message. Every member can read this format."""
 
 PROVES_IDENTITY: Final = 2
 KNOWS_LINKS: Final = 3
@@ -46,13 +46,13 @@ NEWEST: Final = 3
 PROOF_SIZE: Final = 32
 LENGTH_SIZE: Final = 4
 FROM_JOINER_MAX: Final = 64 * 1024
-"""Maximum size of a joiner's message in bytes. Only a report with many problems is large."""
+"""Maximum size in bytes of a message from a joining node. Only a probe report with many problems is large."""
 
 FIRST_MAX: Final = 2048
-"""Maximum size in bytes of the first message, whose sender is not authenticated yet."""
+"""Maximum size in bytes of the first message on a join connection, whose sender is not authenticated yet."""
 
 FROM_MEMBER_MAX: Final = CHANGE_SIZE_MAX + FROM_JOINER_MAX + 64 * 1024
-"""Maximum size of a member's message in bytes. A reservation carries the whole configuration."""
+"""Maximum size in bytes of a message to a joining node. The `Reservation` message carries the whole configuration."""
 
 KEYS_MAX: Final = 64 * 1024
 TEXT_MAX: Final = 1024
@@ -61,9 +61,9 @@ TEXTS_MAX: Final = 100
 
 @record
 class Hello:
-    """The joiner's identity and ticket secret.
+    """A joining node's first message, with its identity and the secret from its join ticket.
 
-    `nodeid` is None if any id will do. `newest` is the newest join protocol revision that the joiner supports.
+    `nodeid` is None if any id will do. `newest` is the newest join protocol revision that the joining node supports.
     """
 
     version: int
@@ -80,7 +80,7 @@ class Hello:
 
 @record
 class Refused:
-    """The member's rejection, with a machine-readable `code` and the reasons. After "busy", the joiner may retry."""
+    """A member's rejection of a join, with a machine-readable `code` and the reasons. Code "busy" permits a retry."""
 
     code: str
     reasons: tuple[str, ...]
@@ -88,9 +88,10 @@ class Refused:
 
 @record
 class Prove:
-    """The member's challenge to prove ownership of the private key.
+    """A member's request that the joining node prove that it owns the private key for the public key that it presented.
 
-    `box` is made with the member's ephemeral `public_key` for this connection (`totemd.managed.proving`).
+    `box` is a random value encrypted for the joining node, which must send it back decrypted. `public_key` is the
+    member's ephemeral key for this connection (`totemd.managed.proving`).
     """
 
     public_key: bytes
@@ -99,39 +100,42 @@ class Prove:
 
 @record
 class Proof:
-    """The joiner's response: the decrypted content of the challenge."""
+    """The joining node's proof that it owns its private key: the random value from the `Prove` message, decrypted."""
 
     value: bytes
 
 
 @record
 class Report:
-    """The joiner's probe results. If there are no `problems`, `proofs` shows that the probes succeeded."""
+    """The results of the joining node's connectivity test with the members.
+
+    If there are no `problems`, `proofs` holds the values from the members' replies, which show that the test succeeded.
+    """
 
     problems: tuple[str, ...]
     proofs: Proofs = ()
     links: Links = ()
-    """The joiner's addresses on the additional links."""
+    """The joining node's addresses on the links other than link 0."""
 
 
 @record
 class Reservation:
-    """The member's notice that the joiner is listed as `nodeid`, without votes yet.
+    """A member's notice to the joining node that it has been added to the nodelist as `nodeid`, without votes yet.
 
-    The joiner must store `record`, the committed change with the configuration text, and `keys`, the key ring. The keys
-    are in a box if the joiner was challenged.
+    The joining node must store `record`, the committed change with the configuration text, and `keys`, the key ring.
+    The keys are encrypted for the joining node if it was asked to prove its identity.
     """
 
     nodeid: NodeId
     record: bytes
     keys: bytes
     patience_s: int
-    """How long the reservation is kept if the node does not appear in the ring."""
+    """How long the joining node stays in the nodelist if it does not appear in the ring."""
 
 
 @record
 class Stored:
-    """The joiner's confirmation that everything is on disk."""
+    """The joining node's confirmation that it has stored the configuration and the keys on disk."""
 
 
 @record

@@ -42,45 +42,52 @@ from totemd.managed.ticket import Ticket
 from totemd.record import record
 
 PATIENCE_S: Final = 300
-"""How long a joining node's reservation is kept while the node is absent from the ring."""
+"""How long a joining node stays in the nodelist while it is absent from the ring."""
 
 
 @record
 class Send:
-    """Send the message."""
+    """An instruction to the caller to send `message` to the other side of the join connection."""
 
     message: Message
 
 
 @record
 class Close:
-    """Close the connection once everything has been sent."""
+    """An instruction to the caller to close the join connection once all messages have been sent."""
 
 
 @record
 class Propose:
-    """Propose the change from `Sponsor.compose`, then call `committed` or `rejected`."""
+    """An instruction to the caller to propose the configuration change that `Sponsor.compose` returns.
+
+    The caller reports the outcome by calling the sponsor's `committed` or `rejected`.
+    """
 
     kind: str
 
 
 @record
 class Probe:
-    """Run the probes in `order`, then call `probed`."""
+    """An instruction to the caller to test connectivity to the members in `order`, then call `Joiner.probed`."""
 
     order: ProbeOrder
 
 
 @record
 class Store:
-    """Durably write the keys, which are already decrypted, and then the configuration. Then call `stored`."""
+    """An instruction to the caller to write the cluster keys and then the configuration durably to disk.
+
+    The keys are already decrypted. The caller then calls `Joiner.stored`.
+    """
 
     reservation: Reservation
 
 
 @record
 class Finish:
-    """Start the daemon. The reservation is kept for `patience_s`."""
+    """An instruction to the caller to start the daemon, which must appear in the ring within `patience_s` to stay
+    listed."""
 
     nodeid: NodeId
     patience_s: int
@@ -88,7 +95,7 @@ class Finish:
 
 @record
 class Fail:
-    """The join failed. If `again` is set, a retry may succeed shortly."""
+    """A notice to the caller that the join has failed. If `again` is true, a retry may succeed shortly."""
 
     code: str
     reasons: tuple[str, ...]
@@ -100,7 +107,10 @@ JoinerAction: TypeAlias = Send | Probe | Store | Finish | Fail
 
 
 class Joiner:
-    """The new node's side of one connection. Each input returns actions, to be performed in order."""
+    """The joining node's state machine for one connection to a member.
+
+    Each method returns actions, which the caller must perform in order.
+    """
 
     def __init__(
         self, ticket: Ticket, identity: Identity, *, name: str, address: str, votes: int, nodeid: NodeId | None
@@ -122,7 +132,8 @@ class Joiner:
         self._reservation: Reservation | None = None
 
     def connected(self) -> list[JoinerAction]:
-        """Start the exchange. The connection must be up, and the peer's certificate must match the ticket."""
+        """Start the join by sending `Hello`. The connection must be up, and the peer's certificate must match the
+        ticket."""
         return [Send(self._hello)]
 
     def receive(self, message: Message) -> list[JoinerAction]:
@@ -138,7 +149,8 @@ class Joiner:
             return [Fail("protocol", (f"the member sent data that is not for this node: {error}",))]
 
     def _heed(self, message: Message) -> list[JoinerAction]:
-        """Handle an expected message. Raise BadPacket if a box cannot be opened."""
+        """Return the actions for a message expected from the member. Raise BadPacket if its content cannot be
+        decrypted."""
         if isinstance(message, Prove):
             proof = self._prover.answer(message)
             self._waiting_for = (ProbeOrder, Reservation)
@@ -153,9 +165,10 @@ class Joiner:
         return [Finish(self._reservation.nodeid, self._reservation.patience_s)]
 
     def probed(self, problems: tuple[str, ...], proofs: Proofs = (), links: Links = ()) -> list[JoinerAction]:
-        """Report the probe results: the `proofs` from the replies, and this host's addresses on the additional `links`.
+        """Send the results of the connectivity test to the member.
 
-        If there are `problems`, the join ends, and the member is told so that it can log them.
+        `proofs` are the values from the members' replies, and `links` are this host's addresses on the links other than
+        link 0. If there are `problems`, the join ends, and the member is told so that it can log them.
         """
         if problems:
             return [Send(Report(problems)), Fail("unreachable", problems)]

@@ -84,7 +84,7 @@ def _checked(configuration: Configuration, given: str, others: Mapping[NodeId, s
 
 
 def check_removable(configuration: Configuration, number: int) -> None:
-    """Raise OperatorError, with an alternative, if link `number` cannot be removed."""
+    """Check that link `number` can be removed. If not, raise OperatorError that says what to do instead."""
     numbers = [known for known, _ in configuration.local.links]
     if number not in numbers:
         raise OperatorError(f"there is no link {number}; existing links: {_listed(numbers)}")

@@ -13,12 +13,14 @@ from totemd.record import record
 
 PERIOD_S: Final = 0.1
 PATIENCE_S: Final = 3.0
-"""The send interval, and the timeout after which a member reports even if it has not heard all others."""
+"""The interval between test datagrams, and the time after which a member reports even if it has not heard all
+others."""
 
 
 @record
 class Trial:
-    """A link under test: its number and the members' addresses on it. `ident` is 16 random bytes."""
+    """A connectivity test of a new link: the test's random 16-byte id, the link's number and the members' addresses on
+    it."""
 
     ident: bytes
     number: int
@@ -27,7 +29,10 @@ class Trial:
 
 @record
 class Heard:
-    """The nodes that a member heard by unicast (`alone`) and multicast (`to_all`), or why it could not listen."""
+    """One member's result of a link test: the nodes that it heard by unicast (`alone`) and by multicast (`to_all`).
+
+    `problem` says why the member could not listen on the link, if it could not.
+    """
 
     alone: frozenset[NodeId] = frozenset()
     to_all: frozenset[NodeId] = frozenset()
@@ -44,7 +49,7 @@ class TriedLink:
 
 
 class Participant:
-    """One member's part in a trial."""
+    """One member's state in the test of a new link: the datagrams to send, and the members heard so far."""
 
     def __init__(
         self,
@@ -54,7 +59,8 @@ class Participant:
         cluster_id: bytes,
         secrets: Callable[[], Iterable[bytes]],
     ) -> None:
-        """`secrets` returns the currently valid cluster keys, the sending key first."""
+        """Prepare this member's part of the link test. `secrets` returns the valid cluster keys, the sending key
+        first."""
         self._me = me
         self._trial = trial
         self._network = network
@@ -71,7 +77,7 @@ class Participant:
 
     @property
     def heard(self) -> Heard:
-        """The members heard so far."""
+        """The members from which test datagrams have arrived so far, by unicast and by multicast."""
         return Heard(frozenset(self._heard[ASK_ALONE]), frozenset(self._heard[ASK_GROUP]))
 
     def due(self) -> list[tuple[str | None, bytes]]:
@@ -82,7 +88,7 @@ class Participant:
         return sends if self._network.group is None else [*sends, (None, self._datagram(ASK_GROUP))]
 
     def receive(self, data: bytes) -> None:
-        """Handle a datagram received on the link."""
+        """Record the sender of a datagram received on the link under test, if it is a valid test datagram."""
         found = parse_probe(data, self._keys)
         if found is not None and found[0].nodeid in self._others and found[0].kind in self._heard:
             self._heard[found[0].kind].add(found[0].nodeid)
@@ -101,7 +107,7 @@ class Participant:
 def trial_problems(
     trial: Trial, heard: Mapping[NodeId, Heard], network: TriedLink, names: Callable[[NodeId], str]
 ) -> list[str]:
-    """Return the failures, one sentence per pair of nodes, each with a hint."""
+    """Describe what failed in the test of a new link, in sentences that name the nodes and say what to check."""
     problems = [
         f"{names(nodeid)}: {heard[nodeid].problem}" if nodeid in heard else f"{names(nodeid)} has not answered"
         for nodeid in sorted(trial.addresses)
@@ -116,7 +122,8 @@ def trial_problems(
 
 
 def _lost(one: NodeId, other: NodeId, heard: Mapping[NodeId, Heard]) -> tuple[Collection[int], Collection[int]]:
-    """Return the probe kinds that were lost from `one` to `other`, and those lost in the reverse direction."""
+    """Return the kinds of test datagram (unicast, multicast) lost from `one` to `other`, and those lost the other
+    way."""
 
     def ways(sender: NodeId, receiver: NodeId) -> set[int]:
         found = heard[receiver]

@@ -20,7 +20,7 @@ CLUSTER_NAME_MAX: Final = 15
 NODE_NAME_MAX: Final = 63
 
 JOINING_VOTES: Final = "joining_votes"
-"""The key that marks a joining node, listed without votes until it has been a member. It holds its future votes."""
+"""The nodelist key that marks a joining node and holds the votes that it will get once it has been a ring member."""
 
 LEAVING: Final = "leaving"
 """The key that marks a node that has given up its votes and will be removed as soon as it is gone."""
@@ -50,7 +50,7 @@ class ListedNode:
     votes: int = 1
     joining_votes: int | None = None
     links: Links = ()
-    """The node's addresses on the additional links. `address` is the one on link 0."""
+    """The node's addresses on the links other than link 0. Its address on link 0 is in `address`."""
 
 
 def check_cluster_name(name: str) -> None:
@@ -162,9 +162,9 @@ def remove_node(text: str, nodeid: NodeId, version: int) -> str:
 
 
 def drop_node(text: str, nodeid: NodeId) -> str:
-    """Return `text` without the node and with no tombstone, for a node that never became a member.
+    """Return the configuration `text` without the node, leaving no record of it in the section `removed`.
 
-    Raises OperatorError if there is no such node.
+    This is for a node that never became a member. Raises OperatorError if there is no such node.
     """
     file = EditedText(text)
     block = file.node(nodeid)
@@ -173,9 +173,10 @@ def drop_node(text: str, nodeid: NodeId) -> str:
 
 
 def set_votes(text: str, nodeid: NodeId, votes: int, *, joins: bool = False) -> str:
-    """Return `text` with the node's votes set, and its joining marker removed unless it still `joins`.
+    """Return the configuration `text` with the node's quorum_votes set to `votes`.
 
-    Raises OperatorError if there is no such node.
+    The key joining_votes, which marks the node as still joining, is removed unless `joins` is true. Raises
+    OperatorError if there is no such node.
     """
     file = EditedText(text)
     block = file.node(nodeid)

@@ -12,7 +12,7 @@ _SHOWN_MAX: Final = 4
 
 
 def choose_links(order: ProbeOrder, given: Sequence[str], machine: Sequence[tuple[str, int]]) -> Links:
-    """Return this host's address on each additional link.
+    """Choose a joining host's address on each of the cluster's links other than link 0.
 
     The `given` addresses are assigned in link order. Each remaining link gets the host's only address in the members'
     subnet. `machine` lists the host's addresses with their prefix lengths.

@@ -38,15 +38,16 @@ ANSWERS_PER_S: Final = 500
 
 PERIOD_S: Final = 0.1
 PATIENCE_S: Final = 3.0
-"""The joiner's send interval and total timeout."""
+"""The interval at which a joining node repeats its probes, and the total time that it waits for replies."""
 
 MEMBERS_MAX: Final = 384
 
 Way: TypeAlias = tuple[NodeId, int]
-"""A path under test: a member and a probe kind."""
+"""A network path that a joining node tests: a member's node id and the kind of probe (unicast, multicast or echo)."""
 
 Proofs: TypeAlias = tuple[tuple[NodeId, int, bytes], ...]
-"""The proofs from the replies, as (member, probe kind, proof)."""
+"""The evidence that a joining node received the members' probe replies, as (member, probe kind, value from the
+reply)."""
 
 
 @record
@@ -79,7 +80,10 @@ class Target:
 
 @record
 class ProbeOrder:
-    """The sponsor's probing instructions for a joiner. `mcast_address` is None without multicast (udpu)."""
+    """The instructions that tell a joining node how to test its connectivity to the members on one link.
+
+    The member that admits the node sends them. `mcast_address` is None without multicast (udpu).
+    """
 
     probe_id: bytes
     key: bytes
@@ -90,7 +94,7 @@ class ProbeOrder:
     members: tuple[Target, ...]
     link: int = 0
     further: "tuple[ProbeOrder, ...]" = ()
-    """One order for each additional link."""
+    """The probing instructions for each link other than link 0."""
 
     @property
     def kinds(self) -> tuple[int, ...]:
@@ -99,14 +103,15 @@ class ProbeOrder:
 
 
 def probe_key(secret: bytes, cluster_id: bytes, probe_id: bytes) -> bytes:
-    """Derive the MAC key from the cluster's `secret`."""
+    """Derive the key that authenticates the probes with `probe_id` from the cluster's `secret`."""
     return hmac.digest(secret, b"totemd probe 1" + cluster_id + probe_id, "sha256")
 
 
 def answer_proof(secret: bytes, cluster_id: bytes, probe_id: bytes, way: Way, address: str) -> bytes:
-    """Return the proof for a member's reply to the joiner at `address`.
+    """Return the value that a member puts into its probe reply to the joining node at `address`.
 
-    It can be known only by having the cluster's `secret` or by receiving the reply.
+    The value can be known only by having the cluster's `secret` or by receiving the reply, so it proves that the reply
+    arrived.
     """
     nodeid, asked = way
     about = cluster_id + probe_id + nodeid.to_bytes(4, "big") + bytes((asked,)) + _packed(address)
@@ -131,10 +136,10 @@ def parse_probe(data: bytes, key_of: Callable[[bytes], Iterable[bytes]]) -> tupl
 
 
 class Responder:
-    """The member's side of probing."""
+    """The part of a member that answers the connectivity probes of joining nodes."""
 
     def __init__(self, nodeid: NodeId, cluster_id: bytes, secrets: Callable[[], Iterable[bytes]]) -> None:
-        """`secrets` returns the currently valid cluster keys."""
+        """Create the probe responder of member `nodeid`. `secrets` returns the currently valid cluster keys."""
         self._nodeid = nodeid
         self._cluster_id = cluster_id
         self._secrets = secrets
@@ -172,7 +177,11 @@ class Responder:
 
 
 class Prober:
-    """The joiner's side of probing. Send `due` until `complete` or the timeout, then read `problems`."""
+    """A joining node's test of its connectivity to all members on one link.
+
+    Send the datagrams from `due` repeatedly until `complete` is true or time is up, then call `problems` for the
+    result.
+    """
 
     def __init__(self, order: ProbeOrder, own_address: str) -> None:
         self._order = order
@@ -182,7 +191,7 @@ class Prober:
 
     @property
     def complete(self) -> bool:
-        """Whether every path has been confirmed."""
+        """Whether every member has answered every kind of probe."""
         return not self._missing
 
     def due(self) -> list[tuple[str | None, bytes]]:
@@ -197,7 +206,7 @@ class Prober:
         return sends
 
     def receive(self, data: bytes) -> None:
-        """Handle a datagram received on one of the ring's sockets."""
+        """Record a member's probe reply, received on one of the ring's sockets. Ignore any other datagram."""
         found = parse_probe(data, lambda probe_id: [self._order.key] if probe_id == self._order.probe_id else [])
         if found is None or found[0].kind != ANSWER or found[0].address != self._own:
             return
@@ -209,11 +218,12 @@ class Prober:
             self._proofs[way] = proof.ljust(ANSWER_PROOF_SIZE, b"\0")
 
     def proofs(self) -> Proofs:
-        """Return the proofs from the members' replies, to be presented to the sponsor."""
+        """Return the values from the members' replies, which prove to the admitting member that the probes were
+        answered."""
         return tuple((nodeid, asked, proof) for (nodeid, asked), proof in sorted(self._proofs.items()))
 
     def problems(self) -> list[str]:
-        """Return the failures, one sentence per member, each with a hint."""
+        """Return one sentence for each member that did not answer all probes, with a hint on what to check."""
         return [text for target in self._order.members if (text := self._problem(target))]
 
     def _problem(self, target: Target) -> str:
@@ -244,7 +254,7 @@ IGMP_ADVICE: Final = "the switch needs an IGMP querier, or IGMP snooping off; or
 
 
 def targets(nodes: Sequence[tuple[NodeId, str | None, str]]) -> tuple[Target, ...]:
-    """Convert (node id, name, address) tuples to targets."""
+    """Convert (node id, name, address) tuples to the `Target` records of the members to probe."""
     return tuple(Target(nodeid, name or str(nodeid), address) for nodeid, name, address in nodes)
 
 

@@ -1,9 +1,9 @@
-"""The challenge that proves a joiner's identity, and the boxed delivery of the cluster's keys (protocol/, chapter
-"Joining", section "The proof").
+"""Challenge-response authentication of a joining node, and encrypted delivery of the cluster's keys to it (protocol/,
+chapter "Joining", section "The proof").
 
 Everything that a node claims about itself is in a world-readable file, and others may see a ticket. So the member
-encrypts a random value to the claimed public key and continues only if the joiner returns it. The boxes use an
-ephemeral key for this connection and are bound to the member certificate named in the ticket, so an attacker cannot
+encrypts a random value to the claimed public key and continues only if the joining node returns it. The encryption uses
+an ephemeral key for this connection and is bound to the member certificate named in the ticket, so an attacker cannot
 relay a challenge to the real node.
 """
 
@@ -21,12 +21,15 @@ _KEYS: Final = b"totemd join keys"
 
 
 class Examiner:
-    """The member's side of one challenge."""
+    """A member's check that a joining node owns the private key for the public key that it presented."""
 
     def __init__(
         self, fingerprint: bytes, uuid: bytes, public_key: bytes, random_bytes: Callable[[int], bytes]
     ) -> None:
-        """`fingerprint` identifies the member's certificate. `uuid` and `public_key` are the joiner's claims."""
+        """Prepare to verify a joining node that claims `uuid` and `public_key`.
+
+        `fingerprint` identifies the member's certificate.
+        """
         self._about = fingerprint + uuid
         self._public_key = public_key
         self._random_bytes = random_bytes
@@ -34,15 +37,19 @@ class Examiner:
         self._value = random_bytes(PROOF_SIZE)
 
     def question(self) -> Prove:
-        """Return a challenge that needs the private key to answer. Raise BadPacket if the public key is invalid."""
+        """Return a message with a random value that only the owner of the joining node's private key can decrypt.
+
+        Raise BadPacket if the node's public key is invalid.
+        """
         return Prove(self._own.public_key, self._boxed(self._value, _QUESTION))
 
     def is_proven(self, proof: Proof) -> bool:
-        """Return whether `proof` answers the challenge."""
+        """Return whether `proof` contains the random value that `question` encrypted for the joining node."""
         return compare_digest(proof.value, self._value)
 
     def box_keys(self, keys: bytes) -> bytes:
-        """Return the cluster's keys in a box for the joiner; empty in an unencrypted cluster."""
+        """Return the cluster's `keys` encrypted for the joining node, or b"" in an unencrypted cluster, which has
+        none."""
         return self._boxed(keys, _KEYS) if keys else b""
 
     def _boxed(self, data: bytes, purpose: bytes) -> bytes:
@@ -50,16 +57,18 @@ class Examiner:
 
 
 class Prover:
-    """The joiner's side of one challenge."""
+    """The joining node's side of authentication: it proves that it owns its private key, and decrypts the cluster
+    keys."""
 
     def __init__(self, identity: Identity, fingerprint: bytes) -> None:
-        """`fingerprint` identifies the certificate that the member presented."""
+        """Prepare to prove `identity` to the member whose certificate has this `fingerprint`."""
         self._identity = identity
         self._about = fingerprint + identity.uuid
         self._member: bytes | None = None
 
     def answer(self, question: Prove) -> Proof:
-        """Answer a challenge. Raise BadPacket if it was not meant for this node."""
+        """Decrypt the member's random value and return it as proof of identity. Raise BadPacket if it is for another
+        node."""
         value = open_box(self._identity, question.public_key, question.box, _QUESTION + self._about)
         if len(value) != PROOF_SIZE:
             raise BadPacket("bad join message", f"a question of {len(value)} bytes")
@@ -67,7 +76,11 @@ class Prover:
         return Proof(value)
 
     def open_keys(self, keys: bytes) -> bytes:
-        """Return the cluster's keys. They arrive unboxed from an early-version member that sent no challenge."""
+        """Decrypt and return the cluster's keys received from the member.
+
+        A member with an early totemd version asks for no proof of identity and sends the keys without this encryption.
+        They are then returned unchanged.
+        """
         if self._member is None or not keys:
             return keys
         return open_box(self._identity, self._member, keys, _KEYS + self._about)

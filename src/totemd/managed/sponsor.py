@@ -1,4 +1,7 @@
-"""The sponsor: the side of a join run by the ticket's issuer, without IO (protocol/, chapter "Joining")."""
+"""The state machine of the sponsor: the member that issued a join ticket and admits the node that presents it.
+
+This module does no IO (protocol/, chapter "Joining").
+"""
 
 from collections.abc import Callable
 from enum import Enum
@@ -31,7 +34,8 @@ from totemd.managed.tickets import ABORTED_MAX, IssuedTicket, Tickets, TicketUse
 
 
 class ClusterView(Protocol):
-    """The node state that a sponsor needs."""
+    """The interface through which the member that admits a joining node reads the cluster's configuration, quorum and
+    keys."""
 
     @property
     def configuration(self) -> Configuration:
@@ -45,17 +49,21 @@ class ClusterView(Protocol):
     def quorate(self) -> bool: ...
 
     def record(self) -> bytes:
-        """Return the committed change, encoded."""
+        """Return the last committed configuration change, encoded for the joining node to store."""
 
     def key_ring(self) -> bytes:
         """Return the content of the joiner's key file."""
 
     def probe_order(self, address: str) -> tuple[ProbeOrder, Proofs]:
-        """Return a new order for the joiner at `address` to probe the online members, and the proofs that it must bring
-        back from the first link."""
+        """Return instructions for the joining node at `address` to test its connectivity to the online members.
+
+        Also return the values from the members' replies on the first link, which the node must present as proof of
+        success.
+        """
 
     def proofs(self, order: ProbeOrder, address: str) -> Proofs:
-        """Return the proofs required from a joiner with `address` on the link of `order`."""
+        """Return the probe reply values that a joining node at `address` must present for the link that `order`
+        tests."""
 
 
 class _SponsorState(Enum):
@@ -68,7 +76,10 @@ class _SponsorState(Enum):
 
 
 class Sponsor:
-    """The member's side of one connection. Each input returns actions, to be performed in order."""
+    """A member's state machine for admitting a joining node over one connection.
+
+    Each input method returns actions, which the caller must perform in order.
+    """
 
     def __init__(
         self,
@@ -79,7 +90,7 @@ class Sponsor:
         fingerprint: bytes,
         random_bytes: Callable[[int], bytes],
     ) -> None:
-        """`fingerprint` identifies the certificate that the joiner sees."""
+        """Prepare to admit one node. `fingerprint` identifies the certificate that this member presents to it."""
         self._cluster = cluster
         self._tickets = tickets
         self._unix_now = unix_now
@@ -87,20 +98,20 @@ class Sponsor:
         self._random_bytes = random_bytes
         self._state = _SponsorState.HELLO
         self._visitor: Hello | None = None
-        """The peer's hello, whether or not it is accepted."""
+        """The `Hello` message received on this connection, whether or not it was accepted."""
         self._asked: tuple[Hello, Examiner] | None = None
-        """The peer's hello and its challenge, once the challenge has been sent."""
+        """The peer's `Hello` message and the check of its identity, once it has been asked to prove that identity."""
         self._hello: Hello | None = None
         """The joiner's hello, once its identity is proven."""
         self._nodeid: NodeId = 0
         self._wanted: Proofs = ()
-        """The proofs that the joiner must bring back from its probes."""
+        """The values from the members' probe replies that the joining node must present to prove its connectivity."""
         self._further: tuple[ProbeOrder, ...] = ()
-        """The probe orders for the additional links."""
+        """The instructions for the joining node's connectivity test on the links other than link 0."""
         self._links: Links = ()
-        """The joiner's addresses on the additional links."""
+        """The joining node's addresses on the links other than link 0."""
         self._claimed = False
-        """Whether the joiner has claimed the ticket for a change that is still undecided."""
+        """Whether the ticket is marked as used while the configuration change that adds the node is still undecided."""
 
     @property
     def authenticated(self) -> bool:
@@ -136,7 +147,11 @@ class Sponsor:
         return self._refuse("protocol", f"unexpected {type(message).__name__} message")
 
     def compose(self) -> str:
-        """Return the change's text, based on the current configuration. Raise OperatorError if it no longer applies."""
+        """Return the configuration text to propose: the current one with the joining node added.
+
+        If the join was abandoned, the node is dropped from the text instead. Raise OperatorError if the change no
+        longer applies.
+        """
         if self._state is _SponsorState.DONE:
             return drop_node(self._cluster.text, self._nodeid)
         assert self._hello is not None
@@ -160,7 +175,11 @@ class Sponsor:
         return f"node {self._nodeid} ({self._hello.name}) {verb}, from {self._hello.address}"
 
     def committed(self) -> list[SponsorAction]:
-        """Handle the commit of the proposed change."""
+        """Continue after the proposed configuration change has been committed.
+
+        If it added the joining node, send that node the configuration and keys. If it aborted the join, release the
+        ticket.
+        """
         assert self._hello is not None
         self._claimed = False
         if self._state is _SponsorState.DONE:
@@ -171,7 +190,7 @@ class Sponsor:
         return self._reserve()
 
     def rejected(self, reasons: tuple[str, ...]) -> list[SponsorAction]:
-        """Handle the rejection of the proposed change. The configuration is unchanged."""
+        """Refuse the join and release its ticket, because the cluster rejected the proposed configuration change."""
         if self._claimed and self._hello is not None:
             self._tickets.release(self._hello.uuid)
             self._claimed = False
@@ -181,7 +200,11 @@ class Sponsor:
         return self._refuse("rejected", *reasons)
 
     def disconnected(self) -> list[SponsorAction]:
-        """Handle the loss of the connection. A reservation that the joiner has not confirmed as stored is aborted."""
+        """Clean up after the connection to the joining node is lost.
+
+        If the node is already in the nodelist but has not confirmed storing the configuration, propose to drop it
+        again.
+        """
         gave_up = self._state is _SponsorState.STORED and self._pending() is not None
         self._state = _SponsorState.DONE
         if gave_up:
@@ -190,12 +213,15 @@ class Sponsor:
         return []
 
     def forget(self) -> None:
-        """Release the joiner's key and ticket for another attempt, whatever the outcome of this one."""
+        """Stop treating this join as in progress, so that its ticket and public key may be used in another attempt."""
         if self._hello is not None:
             self._tickets.busy -= _claims(self._hello)
 
     def undecided(self, reason: str) -> list[SponsorAction]:
-        """Handle a change that may still commit: the joiner keeps its ticket and identity, and retries."""
+        """Tell the joining node to retry, because the outcome of the proposed configuration change is not known yet.
+
+        The change may still be committed, so the node keeps its ticket and identity.
+        """
         self._claimed = False
         if self._state is _SponsorState.DONE:
             self.forget()
@@ -203,7 +229,8 @@ class Sponsor:
         return self._refuse("busy", reason)
 
     def _claim(self) -> list[SponsorAction]:
-        """Claim the ticket before proposing the change, so that only one of several holders is admitted."""
+        """Mark the ticket as used and propose adding the joining node. Marking it first admits only one of several
+        holders."""
         assert self._hello is not None
         found = self._ticket_for(self._hello)
         if isinstance(found, Refused):
@@ -279,7 +306,11 @@ class Sponsor:
         return self._admit(hello)
 
     def _admit(self, hello: Hello) -> list[SponsorAction]:
-        """Send an authenticated joiner its existing reservation, or the probe order for a new one."""
+        """Continue the join of a node that has proven its identity, or refuse it.
+
+        A node that an earlier attempt already added to the nodelist gets the configuration and keys. A new node is told
+        to test its connectivity to the members.
+        """
         ticket = self._ticket_for(hello)
         if isinstance(ticket, Refused):
             return self._refuse(ticket.code, *ticket.reasons)
@@ -302,7 +333,10 @@ class Sponsor:
         return [Send(order)]
 
     def _weigh(self, report: Report) -> list[SponsorAction]:
-        """Check the joiner's probe report. A claim of success must come with the proofs."""
+        """Check the joining node's connectivity report, and propose adding the node if all is well.
+
+        A report of success is accepted only with the values from the members' probe replies.
+        """
         if report.problems:
             return self._refuse("unreachable", *report.problems)
         if [number for number, _ in report.links] != [order.link for order in self._further]:
@@ -354,7 +388,7 @@ class Sponsor:
         return [Send(Refused(code, reasons)), Close()]
 
     def _note(self, what: str, nodeid: NodeId = 0) -> None:
-        """Record this attempt and its result with the ticket."""
+        """Record this join attempt and its result `what` in the ticket's list of uses."""
         if self._visitor is not None:
             who = f"{self._visitor.name} ({self._visitor.address})"
             self._tickets.note(secret_digest(self._visitor.secret), TicketUse(self._unix_now(), who, what, nodeid))
@@ -365,5 +399,5 @@ def _candidate(hello: Hello, links: Links = ()) -> Candidate:
 
 
 def _claims(hello: Hello) -> set[bytes]:
-    """Return the identifiers that only one connection may use at a time."""
+    """Return the public key and the ticket digest from `hello`. Only one join at a time may use either."""
     return {hello.public_key, secret_digest(hello.secret)}

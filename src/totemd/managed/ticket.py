@@ -66,12 +66,12 @@ class Ticket:
 
     @property
     def digest(self) -> bytes:
-        """The hash by which the member recognizes the secret."""
+        """The hash of the ticket's secret, by which the issuing member recognizes the ticket."""
         return secret_digest(self.secret)
 
     @property
     def ident(self) -> str:
-        """The short id shown to users."""
+        """The ticket's short id, which is shown to users."""
         return ticket_ident(self.digest)
 
 

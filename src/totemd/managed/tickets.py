@@ -23,7 +23,8 @@ KEPT_S: Final = 86400
 """How long an expired ticket is remembered, so that its holder gets a precise error."""
 
 ABORTED_MAX: Final = 5
-"""Aborted joins after which a ticket becomes void, because each adds two history entries."""
+"""The number of aborted joins after which a ticket is no longer accepted. Each adds two configuration history
+entries."""
 
 
 USES_MAX: Final = 3
@@ -71,7 +72,7 @@ class IssuedTicket:
 
     @property
     def ident(self) -> str:
-        """The short id shown to users."""
+        """The ticket's short id, which is shown to users."""
         return ticket_ident(self.digest)
 
     def state(self, now: int) -> str:
@@ -127,8 +128,11 @@ class Tickets:
                 self._tickets[ticket.digest] = replace(ticket, used_by=None, aborted=ticket.aborted + aborted)
 
     def note(self, digest: bytes, use: TicketUse) -> None:
-        """Record an attempt to use a ticket. Repeats are merged, and beyond the limit the oldest rejection is
-        dropped."""
+        """Record an attempt to use a ticket.
+
+        An earlier record with the same peer and result is replaced. If USES_MAX attempts are recorded already, the
+        oldest rejected one is dropped, or else the oldest of all.
+        """
         known = self._tickets.get(digest)
         if known is None:
             return
@@ -139,7 +143,8 @@ class Tickets:
         self._tickets[digest] = replace(known, uses=(*uses, use))
 
     def revoke(self, ident: str, now: int) -> list[IssuedTicket]:
-        """Revoke the ticket `ident`, or with ALL every open ticket, and return the revoked tickets."""
+        """Revoke the ticket with the short id `ident`, or every usable ticket if `ident` is ALL. Return the revoked
+        tickets."""
         found = [
             ticket
             for ticket in self._tickets.values()
