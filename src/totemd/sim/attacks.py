@@ -20,10 +20,10 @@ from totemd.ids import NodeId
 from totemd.record import record
 
 ATTACKS: Final = ("replay", "old", "swap", "reflect", "flip", "truncate", "forge", "other")
-"""Kinds of attacks."""
+"""The kinds of forged datagram that the simulated attacker can send."""
 
 HEARD_MAX: Final = 3000
-"""The number of captured datagrams kept, plus as many again from incarnations that have ended."""
+"""The number of recent datagrams that the attacker keeps. It keeps up to as many more from daemons that have ended."""
 
 
 @record
@@ -37,10 +37,10 @@ class Heard:
 
 
 class Attacker:
-    """Captures and forges datagrams, deterministically by the run's seed."""
+    """A simulated attacker that captures and forges datagrams. The run's seed determines its choices."""
 
     def __init__(self, seed: int, other_cluster: bytes) -> None:
-        """`other_cluster` is a datagram that another cluster has encrypted."""
+        """Create the attacker. `other_cluster` is a datagram encrypted by another cluster, which it can inject."""
         self._random: Final = Random(f"{seed} attacker")
         self._other_cluster: Final = other_cluster
         self._heard: deque[Heard] = deque(maxlen=HEARD_MAX)
@@ -51,7 +51,8 @@ class Attacker:
         self._heard.append(Heard(source, target, life, data))
 
     def life_is_over(self, life: int) -> None:
-        """Keep the datagrams of an ended incarnation for the attack `old`."""
+        """Keep the captured datagrams of daemon incarnation `life`, which has ended, so that they can be replayed
+        later."""
         self._old.extend(heard for heard in self._heard if heard.life == life)
 
     def forge(self, kind: str, target: NodeId, nodes: int) -> tuple[bytes, NodeId] | None:

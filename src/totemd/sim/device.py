@@ -17,9 +17,12 @@ if TYPE_CHECKING:
 
 NAME: Final = b"simulated"
 POLL_S: Final = 0.02
-"""The client's polling interval. A real client polls less often, but is notified of each new ring."""
+"""The interval at which the quorum device's client polls the daemon.
+
+A real client polls less often, but is notified of each new ring.
+"""
 TIMES_MS: Final = (1000, 2000)
-"""The daemon's timeouts for the device's client: the normal one, and the one for a new ring."""
+"""The values of quorum.device.timeout and quorum.device.sync_timeout in simulated clusters."""
 
 
 def device_lines(votes: int) -> str:
@@ -37,7 +40,7 @@ def configured_votes(schedule: Schedule) -> int:
 
 
 class Arbiter:
-    """Decides which ring gets the device's vote."""
+    """The simulated quorum device's server, which decides which ring gets the device's vote."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
@@ -45,7 +48,7 @@ class Arbiter:
         self._size = 0
 
     def start(self, life: "Life") -> None:
-        """Start the device's client beside a daemon that has just started."""
+        """Start the quorum device's client on the host of a daemon that has just started."""
         self._world.at(self._world.now + POLL_S * life.host.random.random(), self._poll, life)
 
     def _poll(self, life: "Life") -> None:
@@ -70,7 +73,7 @@ class Arbiter:
             return
 
     def _votes_for(self, life: "Life", ring: RingId) -> bool:
-        """Return whether this node's daemon may count the vote in `ring`."""
+        """Decide whether the quorum device gives its vote to `ring`, on behalf of the daemon `life`."""
         assert life.node.votequorum is not None
         if ring == self._ring:
             return True

@@ -17,32 +17,36 @@ if TYPE_CHECKING:
     from totemd.sim.world import World
 
 GRACE_TIMEOUTS: Final = 15
-"""Progress is due this many failure timeouts after the onset of a fault."""
+"""The grace period after a fault begins, in failure timeouts. After it, a healthy majority must deliver messages in
+time."""
 
 CLOCK_RATES: Final = (0.99, 1.01)
-"""Leases tolerate clock rates in this range."""
+"""The range of clock speeds, relative to true time, that the quorum lease tolerates."""
 
 LONG_TURN_S: Final = 0.002
-"""The holder of a lease gives it up more than this long before its grantor does."""
+"""The longest event loop iteration that cannot make a node overstay its quorum lease.
+
+The holder of a lease gives it up more than this long before its grantor considers it expired.
+"""
 
 _NO_ONSET: Final = frozenset({"start", "heal", "mend", "cure", "stay", "watch", "attack"})
 
 
 class HealthLog:
-    """Samples the world after every fault and at regular intervals."""
+    """A record of which simulated nodes were healthy when. It is updated after every fault and at regular intervals."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
         self._timeouts = timeouts_of(world.schedule)
         self.changes: list[Health] = []
         self.refusals: list[tuple[float, NodeId]] = []
-        """The multicasts that a daemon has rejected."""
+        """The time and node of each multicast that a daemon has rejected."""
         self._exemptions: list[Exemption] = []
         self._stalled_since: dict[NodeId, float] = {}
         self._stopping_since: dict[NodeId, float] = {}
         self._clock_resumes_at: dict[NodeId, float] = {}
         self._drifting: dict[NodeId, tuple[float, bool]] = {}
-        """Since when each drifting clock has been wrong, and whether it is fast."""
+        """For each node with a drifting clock: since when the clock has been wrong, and whether it is fast."""
         self._healthy_from: dict[NodeId, float] = {}
         self._announced_until = 0.0
         self._progress_from = 0.0
@@ -52,11 +56,12 @@ class HealthLog:
     # Events
 
     def started(self, nodeid: NodeId) -> None:
-        """Record that a daemon has started. It may withhold its vote for one lease."""
+        """Record that a daemon has started. It counts as unhealthy for one quorum lease, in which it may withhold its
+        vote."""
         self._suspend(nodeid, self._timeouts.lease_s)
 
     def fault(self, action: Action) -> None:
-        """Record a schedule action other than workload."""
+        """Record the effect of a scheduled fault or repair on the health of the nodes."""
         now, wait_s = self._world.now, 0.0
         if action.verb == "announce":
             wait_s = float(action.arguments[0])
@@ -91,12 +96,15 @@ class HealthLog:
         self.sample()
 
     def ran(self, nodeid: NodeId) -> None:
-        """Record that a daemon has finished an event loop iteration."""
+        """Record that a daemon has finished an event loop iteration, which ends any stall that it was in."""
         if nodeid in self._stalled_since:
             self._exemptions.append(Exemption(nodeid, self._stalled_since.pop(nodeid), self._world.now))
 
     def busy(self, nodeid: NodeId, until: float) -> None:
-        """Record a long iteration on a slowed host. Like a stalled daemon, it cannot tell that its lease has lapsed."""
+        """Excuse a slowed daemon's quorum claim during an event loop iteration that lasts `until`, if that is long.
+
+        Like a stalled daemon, it cannot tell meanwhile that its quorum lease has expired.
+        """
         if until - self._world.now > LONG_TURN_S:
             self._exemptions.append(Exemption(nodeid, self._world.now, until))
 
@@ -105,25 +113,29 @@ class HealthLog:
         self._stopping_since.setdefault(nodeid, self._world.now)
 
     def ended(self, nodeid: NodeId) -> None:
-        """Record that a daemon has ended. This is a new fault even if it was unhealthy: it may have been a member."""
+        """Record that a daemon has ended.
+
+        This counts as a new fault even if the node was already unhealthy, because it may still have been a ring member.
+        """
         self._onset(0.0)
         self.sample()
         if nodeid in self._stopping_since:
             self._exemptions.append(Exemption(nodeid, self._stopping_since.pop(nodeid), self._world.now))
 
     def calm(self) -> None:
-        """Record that all clocks run at the right rate again."""
+        """Record that the faults have ended, so that no node's clock drifts any longer."""
         for nodeid in list(self._drifting):
             self._end_drift(nodeid)
 
     def close(self) -> None:
-        """Stop judging health: the run has settled or is over."""
+        """Stop recording which nodes are healthy, because the simulation has settled or is over."""
         self.changes.append(Health(self._world.now, frozenset(), inf))
         self._closed = True
 
     @property
     def exemptions(self) -> tuple[Exemption, ...]:
-        """All exemptions, including those that have not ended."""
+        """The intervals in which a node's quorum claim may overlap with another's without a violation, including
+        ongoing ones."""
         ongoing = (*self._stalled_since.items(), *self._stopping_since.items())
         return (*self._exemptions, *(Exemption(nodeid, since, inf) for nodeid, since in ongoing))
 

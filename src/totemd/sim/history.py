@@ -80,7 +80,8 @@ class Synchronized:
 
 @record
 class Accepted:
-    """The daemon accepted a message for multicast to the group. `digest` is the hash of its bytes, if known."""
+    """An event: the daemon accepted a message for multicast to the group. `digest` is the hash of its bytes, if
+    known."""
 
     time: float
     node: NodeId
@@ -105,16 +106,17 @@ class Delivered:
 
 @record
 class GroupChanged:
-    """The group's view changed, at this point among the deliveries."""
+    """An event: the membership of the process group changed. Its position among the message deliveries is
+    significant."""
 
     time: float
     node: NodeId
     life: LifeId
     members: tuple[Process, ...]
     joined: tuple[tuple[NodeId, int, str], ...]
-    """Each joined process with its reason: join or nodeup."""
+    """The processes that joined the group, as (node id, pid, reason). The reason is join or nodeup."""
     left: tuple[tuple[NodeId, int, str], ...]
-    """Each departed process with its reason: leave, nodedown or procdown."""
+    """The processes that left the group, as (node id, pid, reason). The reason is leave, nodedown or procdown."""
 
 
 @record
@@ -149,7 +151,8 @@ class VersionInForce:
 
 @record
 class ChangeAnswered:
-    """The client that proposed a change was told its outcome: accepted, refused or undecided."""
+    """An event: the client that proposed a configuration change was told the outcome (accepted, refused or
+    undecided)."""
 
     time: float
     node: NodeId
@@ -161,7 +164,7 @@ class ChangeAnswered:
 
 @record
 class Calm:
-    """The end of all faults. Liveness is measured from this moment, for these nodes."""
+    """An event that marks the end of all faults. From then on, `nodes` must form a ring and deliver their messages."""
 
     time: float
     nodes: tuple[NodeId, ...]
@@ -169,9 +172,9 @@ class Calm:
 
 @record
 class Stopping:
-    """These nodes were told to stop almost simultaneously, in the absence of faults.
+    """An event: `nodes` were told to stop almost simultaneously, in the absence of faults.
 
-    The others must be in one synchronized ring without them `within_s` later.
+    The remaining nodes must be in one synchronized ring without them `within_s` later.
     """
 
     time: float
@@ -181,9 +184,10 @@ class Stopping:
 
 @record
 class LinksStay:
-    """Nothing changes up to `until`: these nodes run, and each (sender, receiver) pair in `cuts` is blocked.
+    """An event that announces a period in which the same links stay cut and no other fault occurs.
 
-    The ring must have adapted after `within_s`.
+    Up to `until`, `nodes` keep running and each (sender, receiver) pair in `cuts` is blocked. The ring must have
+    adapted to the cuts after `within_s`.
     """
 
     time: float
@@ -207,10 +211,11 @@ class LinksChanged:
 
 @record
 class Watched:
-    """A period, up to `until`, in which it is known which nodes must be excluded and which must stay.
+    """An event that starts a period, up to `until`, in which the failure detector's decisions are checked.
 
-    No running node is unresponsive for longer than a healthy node may be, and nodes end only by crashing. The ring has
-    production timeouts, also afterwards.
+    In this period nodes end only by crashing, and no running node is unresponsive for longer than a healthy node may
+    be. So it is known which nodes must be excluded and which must stay. The ring has production timeouts, also
+    afterwards.
     """
 
     time: float
@@ -256,7 +261,7 @@ class Violation:
     """A guarantee that a history violates."""
 
     property: str
-    """The checker's name."""
+    """The name of the violated guarantee, which is also the name of its checker."""
     anchor: str
     """The rule's tag in the specification, for example "ORD-20"."""
     text: str
@@ -265,13 +270,19 @@ class Violation:
 
 @record
 class Exemption:
-    """An interval in which a node's claim of quorum may overlap: its daemon did not run, or its clock was wrong."""
+    """An interval in which a node is excused for claiming quorum at the same time as another partition.
+
+    The reason is that its daemon did not run, or its clock was wrong.
+    """
 
     node: NodeId
     time: float
     until: float
     as_grantor: bool = False
-    """Whether the clock ran fast, so that the node's grants expired early. This excuses any quorum that includes it."""
+    """Whether the node's clock ran fast, so that the quorum leases that it granted expired early.
+
+    If so, any quorum that includes the node is excused.
+    """
 
 
 @record
@@ -281,7 +292,8 @@ class Health:
     time: float
     nodes: frozenset[NodeId]
     progress_from: float
-    """The end of the grace period after the latest fault."""
+    """The time from which the healthy nodes must deliver messages promptly: the end of the latest fault's grace
+    period."""
 
 
 @record
@@ -295,20 +307,21 @@ class Limits:
     majority_decides: bool = False
     """Whether no quorum option is set, so that quorum means exactly more than half of all votes."""
     settle_s: float = 60.0
-    """The time after `Calm` within which one ring must form and deliver all messages."""
+    """The time after the last fault within which the nodes must form one ring and deliver all messages."""
     apart: frozenset[NodeId] = frozenset()
     """Nodes whose configuration permanently differs from the others'. They may or may not be in the final ring."""
     leases: bool = False
-    """Whether all nodes use the quorum lease and event times are exact, so that quorum must never overlap.
+    """Whether to check that partitions never claim quorum at the same instant.
 
-    If False (mixed rings, a quorum device, `silence 0`, recordings of real clients), only the weaker property "one
-    quorate" is checked.
+    This requires that all nodes use the quorum lease and that event times are exact. If False (mixed rings, a quorum
+    device, `silence 0`, recordings of real clients), only the weaker property "one quorate" is checked.
     """
     exemptions: tuple[Exemption, ...] = ()
     quorum_wait_s: float = 0.0
-    """A synchronized ring with enough votes is quorate within this time."""
+    """The time within which a synchronized ring with enough votes must become quorate."""
     health: tuple[Health, ...] = ()
-    """The changes of the healthy set, in time order. If empty, the healthy majority is not checked."""
+    """The changes in the set of healthy nodes, in time order. If empty, the guarantees of a healthy majority are not
+    checked."""
     delivery_s: float = 0.0
     """The time within which the messages of a healthy majority must arrive."""
     refusals: tuple[tuple[float, NodeId], ...] = ()

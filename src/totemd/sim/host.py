@@ -14,20 +14,20 @@ LOOK_AGAIN_S: Final = 0.05
 
 
 class Host:
-    """The current state of a node's environment."""
+    """A simulated host: the state and faults of its clock, CPU, disk and network interface."""
 
     def __init__(self, nodeid: NodeId, seed: int) -> None:
         self.nodeid = nodeid
         self.random: Final = Random(f"{seed} host {nodeid}")
         self.busy_until = 0.0
-        """The world time until which the daemon cannot run, because it is still busy or is not scheduled."""
+        """The simulation time until which the daemon cannot run, because it is still busy or is not scheduled."""
         self.slowness = 1.0
         """The factor by which an event loop iteration is slower than usual."""
         # The disk: durable state.
         self.ring_seq: int | None = None
         self.files: dict[str, bytes] = {}
         self.changes: dict[str, bytes] = {}
-        """The state of the replicated configuration."""
+        """The files of the replicated configuration on this host's disk, by name."""
         self.disk_delay_s = 0.0
         """The extra latency of the disk."""
         self.disk_hesitates = True
@@ -35,9 +35,10 @@ class Host:
         self.disk_refuses = False
         """Whether the next write of a ring sequence number fails."""
         self.full_until = 0.0
-        """The time until which the replicated configuration cannot be stored."""
+        """The time until which the disk is full, so that the replicated configuration cannot be stored."""
         self.in_flight_survives = True
-        """Whether a write in progress survives a crash. Files are replaced by renaming, so they are never torn."""
+        """Whether a disk write in progress survives a crash. Files are replaced by renaming, so they are never half
+        written."""
         self.dislikes_until = 0.0
         """The time until which this host rejects every new configuration."""
         self.is_on = True
@@ -54,14 +55,14 @@ class Host:
         self._stands_until = 0.0
 
     def clock(self, now: float) -> float:
-        """Return the reading of this host's monotonic clock at world time `now`."""
+        """Return the reading of this host's monotonic clock at simulation time `now`."""
         shown = now * self._rate + self._offset
         if shown > self._shown:
             self._shown = shown
         return self._shown
 
     def moment(self, clock: float) -> float:
-        """Return the world time at which the host's clock will read `clock`; inf for never."""
+        """Return the simulation time at which the host's clock will read `clock`; inf for never."""
         if self._rate == 1.0 and self._offset == 0.0:
             return clock
         return (clock - self._offset) / self._rate if clock not in (inf, -inf) else clock
@@ -83,7 +84,7 @@ class Host:
         self.busy_until = max(self.busy_until, self._stands_until)
 
     def answers(self, now: float) -> bool:
-        """Return whether the host's kernel replies to probes."""
+        """Return whether the host's kernel replies when another node probes whether the host is up."""
         return self.is_on and self.link_up and now >= self._stands_until
 
     def is_degraded(self, now: float) -> bool:
@@ -93,7 +94,10 @@ class Host:
         return now < max(self.choke_until, self.full_until, self.dislikes_until)
 
     def free_at(self, now: float) -> float:
-        """Return when to check again whether the daemon can run. A pause may end sooner than planned."""
+        """Return the time at which to check whether the busy or paused daemon can run.
+
+        This is at most LOOK_AGAIN_S after `now`, because a pause may end sooner than planned.
+        """
         return min(self.busy_until, now + LOOK_AGAIN_S)
 
     def chokes(self, now: float) -> bool:
@@ -101,7 +105,7 @@ class Host:
         return now < self.choke_until and self.random.random() < self.choke_share
 
     def disk_answers_after(self) -> float:
-        """Draw the duration of a disk write, in seconds."""
+        """Return a random duration for one disk write, in seconds."""
         random = self.random.random
         usual = 0.02 + 0.18 * random() if random() < 0.02 and self.disk_hesitates else 0.0001 + 0.003 * random()
         return usual + self.disk_delay_s

@@ -1,6 +1,7 @@
-"""Network faults of single nodes: loss, delay, flapping, MTU black holes, stolen addresses and rejecting firewalls.
+"""Simulated network faults of one node: loss, delay, flapping, MTU black holes, stolen addresses and firewalls.
 
-They apply on top of the network's own behaviour, on all links of the node, and last until `cure` or the calm.
+They apply on top of the network's own behaviour, on all links of the node. They last until the schedule's action
+`cure`, or until all faults end.
 """
 
 from collections.abc import Callable
@@ -19,14 +20,15 @@ class Direction:
     loss: float = 0.0
     delay_s: float = 0.0
     jitter_s: float = 0.0
-    """Each packet is delayed by up to this much more."""
+    """The maximum random delay that is added to `delay_s` for each packet."""
     mtu_bytes: float = inf
     filtered: bool = False
-    """A firewall blocks the ring's port."""
+    """Whether a firewall blocks the ring's port in this direction."""
 
 
 class Impairment:
-    """The faults of one node. The methods are the schedule's verbs."""
+    """The simulated network faults of one node. Each method that starts a fault implements the schedule action of its
+    name."""
 
     def __init__(self) -> None:
         self.inbound = Direction()
@@ -36,7 +38,7 @@ class Impairment:
         self._flapping: tuple[float, float, float] | None = None
 
     def drop(self, now: float, inbound: float, outbound: float) -> None:
-        """Lose these shares of the packets."""
+        """Drop the fraction `inbound` of the packets to the node, and the fraction `outbound` of those from it."""
         self.inbound.loss, self.outbound.loss = inbound, outbound
 
     def delay(self, now: float, inbound_s: float, outbound_s: float, jitter_s: float) -> None:
@@ -45,11 +47,12 @@ class Impairment:
         self.inbound.jitter_s = self.outbound.jitter_s = jitter_s
 
     def flap(self, now: float, down_s: float, up_s: float) -> None:
-        """Alternate between losing everything and working. The node sees no interface change."""
+        """Make the node's network lose all packets for `down_s` and work for `up_s`, in turn. Its interface appears to
+        stay up."""
         self._flapping = (now, down_s, up_s) if down_s else None
 
     def blackhole(self, now: float, inbound_bytes: float, outbound_bytes: float) -> None:
-        """Silently drop larger IP packets; 0 means no limit."""
+        """Silently drop IP packets to and from the node that exceed the given sizes; 0 means no limit."""
         self.inbound.mtu_bytes, self.outbound.mtu_bytes = inbound_bytes or inf, outbound_bytes or inf
 
     def steal(self, now: float, thief_answers: float) -> None:
@@ -81,7 +84,10 @@ _SOUND: Final = Impairment()
 
 
 class Impairments:
-    """The impaired nodes of one run. They have their own random numbers, so other traffic is unaffected."""
+    """The network faults of all nodes in one simulation.
+
+    They use a separate random number generator, so that they do not affect other traffic.
+    """
 
     def __init__(self, seed: int) -> None:
         self.nodes: dict[NodeId, Impairment] = {}
@@ -90,7 +96,8 @@ class Impairments:
         self._random = Random(f"{seed} impairments").random
 
     def apply(self, verb: str, nodeid: NodeId, now: float, *arguments: float) -> None:
-        """Play `cure` or a verb of IMPAIRMENT_ACTIONS."""
+        """Start the network fault named `verb` (a key of IMPAIRMENT_ACTIONS) on a node, or with "cure" end all its
+        faults."""
         if verb == "cure":
             self.nodes.pop(nodeid, None)
         else:

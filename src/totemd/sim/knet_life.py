@@ -106,7 +106,7 @@ class KnetLife(Life):
             self.links.cannot_send(number, address, hindrance)
 
     def say_will(self, data: bytes) -> None:
-        """Send this incarnation's last will on all links."""
+        """Send `data`, the last will that announces this daemon's crash, to the other nodes on all links."""
         self._networks.said(self.nodeid, 0, data)
         knet = self.links.knet
         for number in range(len(self._networks.networks)):

@@ -48,7 +48,8 @@ if TYPE_CHECKING:
 BATCH_MAX: Final = 256
 DATA_BUFFER_BYTES: Final = 1024 * 1024
 TOKEN_BUFFER_PACKETS: Final = 1000
-"""The capacities of the two socket buffers. Further packets are dropped."""
+"""The capacities of a simulated daemon's receive buffers, for messages and for tokens. Packets beyond them are
+dropped."""
 
 WILLS_MAX: Final = 4
 
@@ -65,7 +66,7 @@ _PLAIN: Final = Plain()
 
 
 class Life:
-    """One incarnation: a daemon from its start to its end. `number` is unique in the world."""
+    """One incarnation of a simulated daemon, from its start to its end. `number` is unique in the simulation."""
 
     def __init__(self, world: "World", host: Host, number: int, knet: KnetMaker | None = None) -> None:
         self.world = world
@@ -75,9 +76,11 @@ class Life:
         self.alive = True
         self.leaving = False
         self.dies_in: tuple[str, int] | None = None
-        """The phase in which this incarnation crashes, and after how many effects in that phase."""
+        """A planned crash: the phase of ring formation in which the daemon crashes, and after how many effects in that
+        phase."""
         self.wills: deque[tuple[bytes, bool]] = deque([(b"", False)], maxlen=WILLS_MAX)
-        """The registered last wills, newest last: the datagram, and whether it is repeated."""
+        """The last wills (datagrams to be sent if the daemon crashes), newest last, each with whether it is sent
+        repeatedly."""
         self._tokens: deque[tuple[bytes, str]] = deque()
         self._inbox: deque[tuple[bytes, str]] = deque()
         self._inbox_bytes = 0
@@ -117,7 +120,7 @@ class Life:
         self.store = SimulatedStore(self, world.witness) if world.witness is not None else None
 
     def start(self) -> None:
-        """Start the node, its group process and its store."""
+        """Start the node, its client in the process group and, if there is one, its shared file store."""
         if self.replicated is not None:
             self.replicated.notice()
         self.call(lambda: self.node.start(self.host.clock(self.world.now)))
@@ -126,7 +129,8 @@ class Life:
             self.store.start()
 
     def restart_store(self, is_old: bool) -> None:
-        """Start another store after the last one was killed."""
+        """Start a new shared file store process after the previous one was killed. With `is_old` it acts as an old
+        version."""
         if self.alive and self.store is not None and self.world.witness is not None:
             self.store = SimulatedStore(self, self.world.witness, self.store.restarts + 1, is_old=is_old)
             self.store.start()
@@ -147,7 +151,7 @@ class Life:
 
     @property
     def expects_by_force(self) -> bool:
-        """Whether the node's expected votes are forced."""
+        """Whether an operator's temporary override of the expected votes is in effect on this node."""
         votequorum = self.node.votequorum
         return votequorum is not None and votequorum.forced.now is not None
 
@@ -162,18 +166,23 @@ class Life:
 
     @property
     def writes(self) -> bool:
-        """Whether a ring sequence number is being written. The disk may have been slow when the write began."""
+        """Whether a ring sequence number is being written to disk. A write begun on a slow disk may outlast that
+        fault."""
         return self._ring_seq_in_flight is not None
 
     @property
     def held_effects(self) -> int:
-        """The number of effects that wait for the disk."""
+        """The number of the node's outputs (packets and other effects) that are held back until a disk write
+        completes."""
         return len(self._held)
 
     # Inputs
 
     def call(self, action: Callable[[], object]) -> None:
-        """Run `action` on the node now. A ServiceError goes to the caller; any other exception is a violation."""
+        """Run `action`, a call into the node, now.
+
+        A ServiceError is passed on to the caller. Any other exception is reported as a violation and ends the daemon.
+        """
         if not self.alive:
             return
         self.node.now = self.host.clock(self.world.now)
@@ -211,7 +220,7 @@ class Life:
             self._plan(self.host.busy_until)
 
     def hear_of_machine(self, nodeid: NodeId, has_daemon: bool) -> None:
-        """Deliver another host's reply to a probe."""
+        """Tell this daemon that the host of node `nodeid` has answered a probe, and whether a daemon listens there."""
         host, world = self.host, self.world
         if self.alive and host.busy_until > world.now:
             world.at(host.free_at(world.now), self.hear_of_machine, nodeid, has_daemon)
@@ -219,7 +228,10 @@ class Life:
         self.call(lambda: self.node.machine_answered(nodeid, host.clock(world.now), has_daemon=has_daemon))
 
     def _plan(self, at: float) -> None:
-        """Schedule a turn at world time `at`, unless one comes sooner. A turn that is too early schedules the next."""
+        """Schedule an event loop iteration at simulation time `at`, unless an earlier one is scheduled.
+
+        An iteration that comes too early schedules the next one.
+        """
         if at < self._turn_at:
             self._turn_at = at
             self.world.at(at, self._planned, at)
@@ -267,7 +279,11 @@ class Life:
         self._wake()
 
     def _receive(self) -> tuple[list[Datagram], bool]:
-        """Read one token, and the buffered messages too unless the token can be handled without them."""
+        """Read datagrams from the socket buffers: one token, and the messages unless the token can be handled without
+        them.
+
+        Return the datagrams, and whether the message buffer was read until empty.
+        """
         datagrams: list[Datagram] = []
         while self._tokens and not datagrams:
             self._open(*self._tokens.popleft(), datagrams)
@@ -292,7 +308,7 @@ class Life:
             into.append(opened)
 
     def _wake(self) -> None:
-        """Schedule the next turn."""
+        """Schedule the daemon's next event loop iteration, for waiting datagrams or its next timer."""
         if not self.alive:
             return
         if self.node.stopping:
@@ -425,7 +441,7 @@ class Life:
             self.dies_in = phase, effects - 1
 
     def end(self, how: End, reason: str) -> None:
-        """End this incarnation."""
+        """End this daemon, record how and why, and complete or drop its unfinished disk writes."""
         if self.alive:
             self.note(Ended(self.world.now, self.nodeid, self.number, how, reason))
             self.alive = False

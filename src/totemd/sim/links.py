@@ -33,11 +33,11 @@ PROTECTIONS: Final = (
     {"secauth": "off", "crypto_cipher": "aes128", "crypto_hash": "sha1", "keyfile": "/second"},
     {"secauth": "off", "crypto_cipher": "aes128", "crypto_hash": "sha256", "keyfile": "/first"},
 )
-"""The encryption options that `rekey` writes to the configuration files, indexed by its argument."""
+"""The sets of knet encryption options that the schedule action `rekey` chooses from by index."""
 
 INTERFACE_MTU: Final = 1500
 LOSS_MAX: Final = 0.02
-"""A link with a higher loss rate counts as not working."""
+"""The highest packet loss rate at which a link still counts as working."""
 
 USED_S: Final = 2.0
 """The time within which both ends must use a working link again."""
@@ -52,10 +52,13 @@ def link_address(nodeid: NodeId, number: int) -> str:
 
 
 class Links:
-    """The links of one run."""
+    """The knet links of one simulation: their networks and faults, and the checks of how the nodes use them."""
 
     def __init__(self, world: "World", first: Network, *, alone: bool) -> None:
-        """`alone` means that only links and whole nodes fail in this run."""
+        """Create one network per link, with `first` as link 0.
+
+        `alone` means that the schedule's only faults are link faults and node crashes, which permits stricter checks.
+        """
         schedule = world.schedule
         self._world = world
         self._alone = alone
@@ -88,7 +91,7 @@ class Links:
         return replace(configuration, transport=replace(transport, knet=replace(transport.knet, key=key)))
 
     def maker(self, life: int) -> KnetMaker:
-        """Return the knet factory for an incarnation, like the one that the real daemon provides."""
+        """Return a function that creates the `Knet` object for daemon incarnation `life`, as the real daemon does."""
 
         def make(nodeid: NodeId, changed: Callable[[Link], None]) -> Knet:
             settings = self._world.configuration(nodeid).transport.knet
@@ -195,7 +198,8 @@ class Links:
         self._sent[sender, target, _digest(packet)] += 1
 
     def given(self, life: "KnetLife", packet: bytes, sender: NodeId) -> None:
-        """Check a packet that knet passes to an incarnation's ring against the packets sent."""
+        """Report a violation if knet passes a packet to the ring that was never sent, or more often than it was
+        sent."""
         digest = _digest(packet)
         sent = self._sent[sender, 0, digest] + self._sent[sender, life.nodeid, digest]
         if self._given[life.number, sender, digest] < sent:
@@ -216,7 +220,8 @@ class Links:
         return self._alone and any(self._is_known(one, other, number) for number in range(len(self.networks)))
 
     def _is_known(self, one: NodeId, other: NodeId, number: int) -> bool:
-        """Return whether a link has worked, with both nodes running, for so long that they must use it."""
+        """Return whether link `number` between two running nodes has worked for over USED_S, so that both must know it
+        is up."""
         lives = self._world.knet_life(one), self._world.knet_life(other)
         begins = [self._works_since.get((min(one, other), max(one, other), number), inf)]
         begins += [inf if life is None else life.began_at for life in lives]
@@ -246,7 +251,8 @@ class Links:
 
 
 def _rank(link: Link) -> tuple[int, int]:
-    """Return a link's sort key. In passive mode only the first link is used."""
+    """Return a sort key that orders links by descending priority, then number. Passive mode uses only the first
+    link."""
     return -link.settings.priority, link.number
 
 

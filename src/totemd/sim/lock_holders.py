@@ -16,17 +16,24 @@ if TYPE_CHECKING:
     from totemd.sim.world import World
 
 NAME: Final = "held"
-"""The lock that all holders compete for."""
+"""The name of the lock that all simulated lock clients compete for."""
 
 LOOK_S: Final = 0.1
 """How often a client without the lock checks whether it is free."""
 
 CLOCK_FAULTS: Final = frozenset({"stall", "jump", "drift"})
-"""Verbs that break the assumptions of the quorum lease. Nothing is extended in a run with one of them."""
+"""The schedule actions that disturb clocks and so break the assumptions of the quorum lease.
+
+In a simulation with one of them, stores never extend a lock's lease on their own.
+"""
 
 
 class SimulatedPresence:
-    """A store's presence confirmation, for the lifetime of one connection to its daemon."""
+    """A simulated file store's check-ins with its daemon, which let it extend its clients' locks without a replicated
+    write.
+
+    An instance lasts for one connection to the daemon.
+    """
 
     def __init__(self, world: "World", store: "SimulatedStore") -> None:
         self._world = world
@@ -59,7 +66,10 @@ class SimulatedPresence:
         store.confirm(extensions.timeout_s, answered)
 
     def hold(self, operation: Acquire | Renew, lease_s: float, granted: Callable[[int], None]) -> None:
-        """Acquire or renew a lock. `granted` gets its token, at most once; a failure is not reported."""
+        """Acquire or renew a lock for a client, and call `granted` with the fencing token at most once.
+
+        A failure is not reported.
+        """
         world, store, extensions, asked_at = self._world, self._store, self._extensions, self._world.now
         done = False
 
@@ -93,9 +103,10 @@ class SimulatedPresence:
 
 
 class Holder:
-    """A client that acquires the lock whenever it is free and renews it, until it is killed at `killed_at`.
+    """A simulated client that acquires the test lock whenever it is free and renews it, until it is killed at
+    `killed_at`.
 
-    It must not lose the lock before `survives_until`.
+    Losing the lock before `survives_until` is reported as a violation.
     """
 
     def __init__(
@@ -109,7 +120,7 @@ class Holder:
         self._token = 0
         self._until = 0.0
         self._next_at = 0.0
-        """When the next request is sent."""
+        """The time at which the client next asks to acquire or renew the lock."""
         self._session = 1000
         self._look()
 
@@ -161,7 +172,8 @@ def expect_failover(world: "World", seconds: float) -> None:
     """Check that the lock is taken from its current holder, which has failed, within `seconds`."""
 
     def tokens() -> list[tuple[int, int]]:
-        """Return each replica's version, and the lock's token on that replica."""
+        """Return (version, fencing token of the test lock) for each running replica. The token is 0 if the lock is
+        free."""
         states = [life.store.replica.state for life in world.living if life.store is not None]
         return [(state.version, lock.token if (lock := state.locks.get(NAME)) else 0) for state in states]
 

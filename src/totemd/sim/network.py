@@ -17,14 +17,14 @@ _HEADERS_MIN_S: Final = 0.00005
 
 
 class Network:
-    """Decides the fate of each packet.
+    """A simulated network, which decides for each packet whether it is lost or duplicated, and when it arrives.
 
     Each sender has its own random stream, so a change in one node's traffic does not affect the others' packets. That
-    makes schedules shrink better.
+    makes failing schedules easier to minimize.
     """
 
     def __init__(self, seed: int, nodes: int, path: NetworkPath, name: str = "") -> None:
-        """`name` distinguishes the random streams of several networks."""
+        """Create a network with the quality `path`. Networks with different `name`s get independent random numbers."""
         self.path = path
         self._usual = path
         self.blocked: frozenset[tuple[NodeId, NodeId]] = frozenset()
@@ -35,7 +35,8 @@ class Network:
         self._last: dict[tuple[NodeId, NodeId], float] = {}
 
     def arrivals(self, source: NodeId, target: NodeId, now: float) -> tuple[float, ...]:
-        """Return the arrival times of a packet that is sent now: none, one or two."""
+        """Return the arrival times of a packet that is sent now: none if it is lost, two if it is duplicated, otherwise
+        one."""
         path = self.path
         random = self._random[source].random
         if (source, target) in self.blocked or (path.loss and random() < path.loss):
@@ -80,13 +81,14 @@ class Network:
         self.path = self._usual = replace(self.path, delay_s=QUICK_S, jitter=0.9)
 
     def split(self, parts: str) -> None:
-        """Partition the network, as in `1,2|3`. A node that is in no part is isolated."""
+        """Partition the network into `parts`, written as `1,2|3`. A node that is in no part is isolated."""
         side = {nodeid: index for index, part in enumerate(_parts(parts)) for nodeid in part}
         nodes = range(1, len(self._random))
         self.blocked = frozenset((a, b) for a in nodes for b in nodes if a != b and side.get(a, -a) != side.get(b, -b))
 
     def bridge(self, parts: str) -> None:
-        """Block only the traffic between the first and the last part, as in `1|2|3`."""
+        """Block the traffic between the first and the last of `parts`, written as `1|2|3`. The nodes between still
+        reach both."""
         first, *_, last = [*_parts(parts), []] if "|" not in parts else _parts(parts)
         self.blocked = frozenset(pair for a in first for b in last if a != b for pair in ((a, b), (b, a)))
 

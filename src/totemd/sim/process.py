@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 GROUP: Final = b"simulation"
 RETRY_S: Final = 0.05
-"""The retry interval for a rejected join."""
+"""The delay before retrying a request to join or leave the process group that the daemon was too busy for."""
 
 _HEAD: Final = Struct("<HIB")
 _NOISE: Final = Random("what messages are made of").randbytes(65_521)
@@ -34,9 +34,9 @@ _WORDS: Final = {
 
 
 class Process:
-    """A client of the node, whose pid is the incarnation's number.
+    """A simulated client that joins the process group, multicasts test messages and records what it receives.
 
-    Each message begins with its id, so the shortest has seven bytes.
+    Its pid is the number of its daemon's incarnation. Each message begins with its id, so the shortest has seven bytes.
     """
 
     def __init__(self, life: "Life") -> None:
@@ -54,7 +54,7 @@ class Process:
 
     @property
     def joined(self) -> bool:
-        """Whether the process has completed its join."""
+        """Whether the client is a member of the process group, with its join completed."""
         return self._life.node.cpg.state(self) is EndpointState.JOIN_COMPLETED
 
     @property
@@ -94,7 +94,8 @@ class Process:
         self._pursue()
 
     def send(self, count: int, size: int, safe: bool) -> None:
-        """Multicast `count` messages, or fewer if the node rejects one."""
+        """Multicast `count` messages of `size` bytes to the group, stopping at the first one that the daemon
+        rejects."""
         life = self._life
         for _ in range(count):
             data = self._message(self.accepted, size, safe)
@@ -107,7 +108,7 @@ class Process:
             self._note_accepted(data, safe)
 
     def send_all(self, count: int, size: int) -> None:
-        """Submit agreed messages in one batch, like client requests that arrive together."""
+        """Multicast `count` messages with agreed delivery in one batch, like client requests that arrive together."""
         life = self._life
         data = [self._message(self.accepted + index, size, safe=False) for index in range(count)]
         taken: list[int] = []
@@ -133,7 +134,7 @@ class Process:
         life.note(Accepted(life.world.now, life.nodeid, life.number, message, safe, _digest(data)))
 
     def push_run(self, run: CpgRun) -> None:
-        """Handle a batch of delivered messages."""
+        """Record each message of a delivered batch in the history."""
         for head, body in zip(run.heads, run.bodies, strict=True):
             self.push(CpgDelivered(head.group, run.nodeid, head.pid, body[MCAST_OVERHEAD:]))
 
@@ -164,10 +165,11 @@ class Process:
 
 
 class Guest:
-    """A short-lived client in the same group. It sends nothing, and appears only in other processes' views."""
+    """A short-lived simulated client in the process group. It sends nothing, and appears only in the group's
+    membership."""
 
     def push(self, event: object) -> None:
-        """Ignore the event."""
+        """Discard an event from the daemon, because this client records nothing."""
 
 
 def _digest(data: bytes) -> bytes:

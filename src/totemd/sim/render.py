@@ -110,7 +110,7 @@ def datagram_line(data: bytes) -> str:
 
 
 def effect_line(effect: NodeEffect) -> str:
-    """Format one of a node's effects."""
+    """Format an effect (a node's request to send, store, log or exit) as one line of a trace."""
     if isinstance(effect, Broadcast):
         return f"to all: {datagram_line(effect.data)}"
     if isinstance(effect, Unicast):

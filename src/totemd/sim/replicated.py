@@ -27,7 +27,8 @@ if TYPE_CHECKING:
 
 CHECK_S: Final = 0.002
 CHANGE_S: Final = 30.0
-"""The time within which a change must be decided and the cluster must settle again, in the absence of faults."""
+"""The time within which a configuration change must be decided and the cluster must settle, in the absence of
+faults."""
 CHANGE_AGAIN_S: Final = 1.0
 
 FIRST_VERSION: Final = 1
@@ -37,7 +38,8 @@ CONFIGURATION_EFFECTS: Final = (CheckConfiguration, StoreChange, WriteConfigurat
 
 
 def stored_on(host: Host, first_text: str) -> dict[str, bytes]:
-    """Return the host's configuration state, creating the cluster's initial version at the first start."""
+    """Return the files of the replicated configuration on a host's disk. At the first start, create them from
+    `first_text`."""
     if COMMITTED_FILE not in host.changes:
         first = Change(digest(first_text), "create", FIRST_VERSION, FIRST_VERSION, first_text)
         host.changes[COMMITTED_FILE] = first.encode()
@@ -45,7 +47,7 @@ def stored_on(host: Host, first_text: str) -> dict[str, bytes]:
 
 
 class Replicated:
-    """The configuration disk and clients of one incarnation."""
+    """The simulated storage of one daemon's replicated configuration, and the clients that propose changes to it."""
 
     def __init__(self, life: "Life") -> None:
         self._life = life
@@ -53,14 +55,14 @@ class Replicated:
         self._order = WriteOrder()
         self._asked = 0
         self.unanswered: set[bytes] = set()
-        """The changes whose clients still wait for a reply."""
+        """The ids of the proposed configuration changes whose clients still wait for a reply."""
         self.last_answer: Outcome | None = None
         self._shown = b""
 
     # Effects
 
     def notice(self) -> None:
-        """Record the version in force in the history, if it has changed."""
+        """Record the daemon's active configuration version in the history, if it has changed."""
         changes = self._life.node.changes
         assert changes is not None
         active, current = changes.active(), changes.current()
@@ -74,7 +76,8 @@ class Replicated:
             )
 
     def perform(self, effect: ConfigurationEffect) -> None:
-        """Carry out an effect as the real daemon does."""
+        """Simulate the validation or disk write of a configuration that the node has requested, and report back after a
+        delay."""
         world, host = self._life.world, self._life.host
         if isinstance(effect, CheckConfiguration):
             world.at(world.now + CHECK_S * (1 + host.random.random()), self._checked, effect)
@@ -127,7 +130,7 @@ class Replicated:
     # Clients
 
     def edit(self, token_ms: int, rollback_after_s: int) -> None:
-        """Propose another token timeout for all nodes."""
+        """Propose a configuration change that sets the token timeout to `token_ms` on all nodes."""
         changes = self._life.node.changes
         assert changes is not None
         lines = [line for line in changes.current().text.split("\n") if not line.startswith(" token: ")]
@@ -136,7 +139,7 @@ class Replicated:
         self._propose("\n".join(lines), rollback_after_s)
 
     def revote(self, nodeid: NodeId, votes: int) -> None:
-        """Propose another number of votes for a node."""
+        """Propose a configuration change that sets the votes of node `nodeid` to `votes`."""
         changes = self._life.node.changes
         assert changes is not None
         try:
@@ -175,7 +178,8 @@ class Replicated:
 
 
 def try_change(world: "World") -> None:
-    """Check that a settled cluster accepts a valid change, and that no earlier change is still unanswered."""
+    """Check that a settled cluster accepts a valid configuration change, and that all earlier proposals were
+    answered."""
     life = world.living[0]
     changes, replicated = life.node.changes, life.replicated
     if changes is None or replicated is None or changes.obstacle():
@@ -205,7 +209,7 @@ def _stuck(world: "World", text: str) -> None:
 
 
 def taken_out(lives: list["Life"]) -> list["Life"]:
-    """Return the running incarnations that the latest committed version no longer lists."""
+    """Return those of the running daemons whose nodes the latest committed configuration no longer lists."""
     committed = [life.node.changes.current() for life in lives if life.node.changes is not None]
     if not committed:
         return []
@@ -214,7 +218,8 @@ def taken_out(lives: list["Life"]) -> list["Life"]:
 
 
 def has_settled(life: "Life", others: list["Life"]) -> bool:
-    """Return whether no change is undecided, and all nodes have the same version."""
+    """Return whether a daemon has the same committed configuration as `others` and, if it has quorum, no undecided
+    change."""
     changes = life.node.changes
     if changes is None:
         return True

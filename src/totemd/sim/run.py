@@ -1,4 +1,4 @@
-"""Runs one seed and checks its history."""
+"""Execution of one simulation from a random seed, followed by checks of the protocol's guarantees on its history."""
 
 from typing import Final
 
@@ -16,37 +16,41 @@ from totemd.sim.trace import Trace
 from totemd.sim.world import World
 
 SETTLE_TOKENS: Final = 30
-"""The time to settle after the calm, in multiples of the run's longest token timeout.
+"""The time that a cluster gets to recover after the last fault, in multiples of the simulation's longest token timeout.
 
 By then all running nodes must be in one synchronized ring, and every message must be delivered.
 """
 
 SETTLE_CHANGES_S: Final = 60.0
-"""Extra time to settle in managed clusters, for proposals in doubt and for committing a rollback as a version."""
+"""Extra time that a managed cluster gets to recover after the last fault.
+
+It is needed to resolve undecided configuration changes and to commit a rollback as a new version.
+"""
 
 SETTLE_QUARANTINE_S: Final = 330.0
-"""Extra time to settle in long runs and after impairments: the longest quarantine and its probation."""
+"""Extra recovery time in long simulations and after a node's network faults: the longest quarantine plus its
+probation."""
 
 SETTLE_PER_NODE_S: Final = 0.5
-"""Extra time to settle per node, because the nodes may be declared failed one after another."""
+"""Extra recovery time per node after the last fault, because the nodes may be declared failed one after another."""
 
 
 @record
 class Outcome:
-    """The result of a run."""
+    """The result of one simulation: its schedule, its history, the violations found, and statistics."""
 
     seed: int
     schedule: Schedule
     history: History
     violations: list[Violation]
     trace_digest: str
-    """The digest of the trace; empty if the run was not traced."""
+    """The SHA-256 digest of the simulation's trace; empty if it was not traced."""
     steps: int
     """The number of event loop iterations of all nodes."""
     packets: int
     virtual_s: float
     settled_s: float | None
-    """How long after the calm the cluster settled; None if it never did."""
+    """How long after the end of all faults the cluster was in one ring and idle; None if that never happened."""
 
 
 def run_seed(
@@ -57,10 +61,11 @@ def run_seed(
     schedule: Schedule | None = None,
     trace: Trace | None = None,
 ) -> Outcome:
-    """Play the schedule of `seed`, or `schedule` instead of it, and check its history.
+    """Run one simulation and check its history for violations.
 
-    Raise ConfigError if the schedule's configuration is invalid. Nothing else is raised: errors of the nodes, including
-    exceptions, are reported as violations.
+    The faults and workload are generated from `seed`, unless `schedule` gives them. Raise ConfigError if the schedule's
+    configuration is invalid. Nothing else is raised: errors of the nodes, including exceptions, are reported as
+    violations.
     """
     if schedule is None:
         schedule = generate(seed, nodes, faults)
@@ -82,7 +87,7 @@ def run_seed(
 
 
 def limits_of(world: World) -> Limits:
-    """Return what the checkers may expect of a finished run."""
+    """Return the time limits, votes and exemptions against which the history of a finished simulation is checked."""
     schedule = world.schedule
     timeouts = timeouts_of(schedule)
     detects = timeouts.failure_s > 0
@@ -108,7 +113,10 @@ def limits_of(world: World) -> Limits:
 
 
 def _own_checks(world: World) -> list[Violation]:
-    """Return the violations that the history does not show."""
+    """Return the violations found in the simulation's final state instead of by the history checkers.
+
+    These are a cluster that did not settle or stay settled, wrong expected votes, and a daemon that exited unasked.
+    """
     found = []
     if world.settled_s is None:
         text = f"not all is well {world.now - world.schedule.calm_s:.1f} s after the calm: {world.unfinished()}"
@@ -126,7 +134,10 @@ def _own_checks(world: World) -> list[Violation]:
 
 
 def _expects_other_votes(world: World) -> list[Violation]:
-    """Check that all configured votes are expected again after a force ends, unless other actions changed them."""
+    """Check that the expected votes return to the configured total after a temporary override (`force`) has ended.
+
+    Nothing is checked if other actions or options may have changed the votes.
+    """
     schedule = world.schedule
     verbs = {action.verb for action in schedule.actions}
     if "force" not in verbs or verbs & {"expect", "vote"} or schedule.quorum or world.apart:
@@ -143,7 +154,7 @@ def _expects_other_votes(world: World) -> list[Violation]:
 
 
 def settle_bound_s(schedule: Schedule) -> float:
-    """Return how many seconds after the calm the cluster must have settled."""
+    """Return the number of seconds after the last fault within which the cluster must be in one ring and idle."""
     token_s = timeouts_of(schedule).token_s
     long_run = schedule.calm_s >= LONG_RUN_S or any(action.verb in IMPAIRMENT_ACTIONS for action in schedule.actions)
     forced_s = max((float(action.arguments[1]) for action in schedule.actions if action.verb == "force"), default=0.0)

@@ -26,7 +26,7 @@ ATTACK_INTERVAL_S: Final = 0.001
 
 
 class Seals:
-    """The encryption state of one run."""
+    """The encryption of one simulated ring: its keys, an attacker, and the checks of which packets the nodes accept."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
@@ -35,14 +35,14 @@ class Seals:
         self._sealed: dict[bytes, tuple[NodeId, int, bytes]] = {}
         """The sender, its incarnation and the plaintext digest of each encrypted packet, by authentication tag."""
         self._opened: dict[int, set[bytes]] = {}
-        """The authentication tags that each incarnation has accepted."""
+        """The authentication tags of the packets that each daemon incarnation has accepted, for detecting replays."""
         self._met: dict[tuple[int, NodeId], int] = {}
-        """The last sender incarnation accepted, by (receiving incarnation, sending node)."""
+        """The sender's incarnation in the last packet accepted, by (receiving incarnation, sending node)."""
         stranger = self._make(1, bytes(16), "stranger", _nobody, lambda shown: ADMITTED, lambda level, text: None)
         self._attacker = Attacker(seed, stranger.seal(b"\x00" * 90))
 
     def maker(self, life: "Life") -> "Maker":
-        """Return the `Seal` factory for an incarnation."""
+        """Return the factory with which a simulated daemon creates its `Seal`, the object that encrypts its packets."""
         return Maker(self, life)
 
     def make(
@@ -53,7 +53,7 @@ class Seals:
         judge: Callable[[Credentials], Verdict],
         log: Callable[[str, str], None],
     ) -> Seal:
-        """Create an incarnation's `Seal`."""
+        """Create the `Seal` that encrypts and decrypts the packets of the simulated daemon `life`."""
         return self._make(life.nodeid, cluster_id, f"life {life.number}", credentials, judge, log)
 
     def _make(
@@ -108,7 +108,8 @@ class Seals:
         self._sealed[_tag(data)] = life.nodeid, life.number, _digest(plain)
 
     def opened(self, life: "Life", data: bytes, opened: Datagram) -> None:
-        """Check a datagram that an incarnation has decrypted and accepted."""
+        """Report a violation if a packet that a daemon has decrypted and accepted is forged, replayed or from an old
+        incarnation."""
         plain, opened_of = opened
         known = self._sealed.get(_tag(data))
         if known is None or known[2] != _digest(plain):
@@ -133,7 +134,7 @@ class Seals:
 
 
 class Maker:
-    """The `Seal` factory of one incarnation, like the one that the real daemon provides."""
+    """The factory with which one simulated daemon creates its packet encryption (`Seal`), as the real daemon does."""
 
     def __init__(self, seals: Seals, life: "Life") -> None:
         self._seals = seals

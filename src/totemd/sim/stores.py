@@ -37,13 +37,14 @@ if TYPE_CHECKING:
     from totemd.sim.world import World
 
 PID: Final = 2_000_000
-"""The base of the stores' pids. It is above the incarnation numbers, which the other processes use as pids."""
+"""The first pid of the simulated file stores. It is above the incarnation numbers, which other clients use as pids."""
 
 HEARS_S: Final = 0.00005, 0.0005
 """The range of the latency between a daemon and its store."""
 
 STANDS: Final = 0.002
-"""The probability that a store stalls before it handles an event. STANDS_S is the range of the duration."""
+"""The probability that a simulated file store stalls before it handles an event. STANDS_S is the range of the
+duration."""
 
 STANDS_S: Final = 0.01, 2.5
 RETRY_S: Final = 0.02
@@ -60,7 +61,7 @@ _SIZES: Final = (*(0, 10, 10, 10, 100, 100, 3000) * 10, 300_000)
 
 
 class Disk:
-    """The contents of a node's database. A batch is written atomically."""
+    """The simulated on-disk database of one node's shared files. A batch of writes is atomic."""
 
     def __init__(self, copy: bytes) -> None:
         self.copy = copy
@@ -71,7 +72,7 @@ class Disk:
         self.items: dict[str, bytes] = {}
 
     def write(self, batch: list[Store | Promise]) -> None:
-        """Apply a batch."""
+        """Write a batch of file changes and promised epochs to the simulated database."""
         for effect in batch:
             if isinstance(effect, Promise):
                 self.promised, self.store = effect.epoch, effect.store
@@ -87,7 +88,7 @@ class Disk:
                     self.items[name] = value
 
     def state(self) -> State:
-        """Load the state as a store does at startup."""
+        """Load the state of the shared files from the simulated database, as a store does at startup."""
         buckets: dict[int, list[Entry]] = {}
         for data in self.entries.values():
             entry = entry_from(unpack(data))
@@ -99,25 +100,26 @@ class Disk:
 
 
 class Witness:
-    """Observes all stores and checks their guarantees."""
+    """An observer of all simulated file stores, which checks the guarantees of the shared files and locks."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
         self.disks: dict[int, Disk] = {}
         self._applied: dict[int, tuple[bytes, int]] = {}
-        """The id of the operation that produced each version."""
+        """The id of the operation that produced each version of the shared files."""
         self._answered: dict[tuple[bytes, int], int] = {}
         self._refused: set[tuple[bytes, int]] = set()
         self._held: dict[str, tuple[int, float]] = {}
-        """Each lock's last token, and the time until which its client believes that it holds the lock."""
+        """For each lock: its last fencing token, and the time until which that token's client believes that it holds
+        the lock."""
         self.aside = 0
         """The number of files saved as conflict copies."""
         self.caught_up = 0
-        """The number of completed state transfers."""
+        """The number of times that an outdated replica has caught up by a state transfer."""
         self.answers = 0
 
     def disk(self, host: "Host") -> Disk:
-        """Return a host's disk."""
+        """Return the simulated database of shared files on `host`, creating it on first use."""
         return self.disks.setdefault(host.nodeid, Disk(host.nodeid.to_bytes(16, "big")))
 
     def applied(self, version: int, life: bytes, number: int) -> None:
@@ -126,7 +128,11 @@ class Witness:
             self._world.violated("one order of files", "FIL-1", f"version {version} is another operation elsewhere")
 
     def answered(self, store: "SimulatedStore", number: int, version: int, code: str) -> None:
-        """Check an outcome that was reported to a client."""
+        """Record the result of a file operation that was reported to a client.
+
+        If the operation got a `version`, check that all synchronized replicas have applied it and that a majority have
+        it on disk.
+        """
         self.answers += 1
         name = store.identity.life, number
         if code in ("busy", "no_quorum") and not version:
@@ -144,7 +150,11 @@ class Witness:
                 self._world.violated("what was answered stays", "FIL-3", text)
 
     def holds(self, name: str, token: int, until: float) -> None:
-        """Check mutual exclusion, given that a client believes that it holds a lock up to `until`."""
+        """Record that a client believes that it holds lock `name` with `token` up to `until`.
+
+        Report a violation if a newer token has already been used, or an older token's client still believes that it
+        holds the lock.
+        """
         if until <= self._world.now:
             return
         last, last_until = self._held.get(name, (0, 0.0))
@@ -159,11 +169,12 @@ class Witness:
             self._held[name] = token, 0.0
 
     def put_aside(self, effect: PutAside) -> None:
-        """Count the files that a replica has saved as conflict copies."""
+        """Add the files that a replica has just saved as conflict copies to the total in `aside`."""
         self.aside += len(effect.files)
 
     def check(self) -> None:
-        """Check in the settled cluster that acknowledged operations are applied, and rejected ones are not."""
+        """Check at the end of a simulation that the replicas agree, and contain all acknowledged operations and no
+        rejected ones."""
         stores = [
             life.store for life in self._world.living if life.store is not None and life.store.replica.reason == ""
         ]
@@ -205,14 +216,15 @@ class _LocksEndpoint:
 
 
 _DISCONNECTED: Final = object()
-"""The last event of a connection that the daemon has closed."""
+"""The marker event that tells a simulated store that the daemon has closed its connection."""
 
 
 class SimulatedStore:
-    """A store beside one incarnation of a daemon, which has had `restarts` stores before.
+    """A simulated store: the process beside a daemon that holds the node's replica of the shared files and locks.
 
-    With `is_old` it treats locks as versions up to commit 7ea02d0 do: it extends none, counts every lease itself, and
-    restarts the countdowns in each round.
+    `restarts` is the number of stores that this daemon incarnation has had before. With `is_old` it treats locks as
+    versions up to commit 7ea02d0 do: it extends none, counts every lease itself, and restarts the countdowns whenever
+    the replicas resynchronize.
     """
 
     def __init__(self, life: "Life", witness: Witness, restarts: int = 0, *, is_old: bool = False) -> None:
@@ -238,9 +250,9 @@ class SimulatedStore:
         self._writing: list[Store | Promise] = []
         self._retrying = False
         self._locks: dict[str, int] = {}
-        """The tokens of the locks that this node's clients hold, by name."""
+        """The fencing tokens of the locks that this node's clients hold, by lock name."""
         self._known_tokens: set[int] = set()
-        """All tokens that this node's clients have ever held."""
+        """The fencing tokens of all locks that this node's clients have ever held."""
         self.replica = Replica(
             self.identity,
             self._disk.state(),
@@ -255,12 +267,12 @@ class SimulatedStore:
         self._wanted: dict[int, tuple[float, Operation]] = {}
         """The pending client operations with their submission times, by number."""
         self._granted: dict[int, Callable[[int], None]] = {}
-        """The callbacks of holders that wait for an operation's token, by number."""
+        """The callbacks of the clients that wait for a lock's fencing token, by operation number."""
         self._timer_at = inf
 
     @property
     def alive(self) -> bool:
-        """Whether the process exists."""
+        """Whether the store's process is running: it has not been killed, and its daemon has not ended."""
         return self._life.alive and not self._is_killed
 
     def start(self) -> None:
@@ -326,7 +338,7 @@ class SimulatedStore:
         self._world.at(time, run)
 
     def confirm(self, timeout_s: float, answered: Callable[[tuple[int, tuple[int, ...]]], None]) -> None:
-        """Ask the daemon to confirm this store's presence."""
+        """Send the daemon this store's periodic sign of life, and pass the daemon's reply to `answered`."""
         life, world = self._life, self._world
 
         def handle() -> None:
@@ -497,7 +509,8 @@ class SimulatedStore:
         self._plan()
 
     def ended(self, *, survives: bool) -> None:
-        """Handle the end of the process. With `survives`, the write in progress completes."""
+        """Finish the disk write in progress if `survives` is true, or else lose it, because the store's process has
+        ended."""
         if survives and not self._is_killed:
             self._disk.write(self._writing)
 
@@ -522,7 +535,7 @@ class SimulatedStore:
     # Clients
 
     def work(self, count: int) -> None:
-        """Submit `count` random operations at once."""
+        """Submit `count` random operations on the shared files and locks at once."""
         if not self.alive:
             return
         for _ in range(count):
@@ -535,7 +548,8 @@ class SimulatedStore:
         self._plan()
 
     def submit(self, operation: Operation, granted: Callable[[int], None] | None = None) -> None:
-        """Submit an operation. `granted` gets the token, if it results in one."""
+        """Submit a client's file or lock operation to the replica. If it yields a fencing token, call `granted` with
+        it."""
         if isinstance(operation, Release):
             self._witness.gives_back(operation.name, operation.token)
         try:
@@ -575,7 +589,7 @@ class SimulatedStore:
                 return SetRights(path, mode=random.choice((0o600, 0o644)))
 
     def _some_path(self) -> str:
-        """Draw a path, usually in an existing directory."""
+        """Return a random path in the shared files, usually in an existing directory."""
         random, tree = self._random, self.replica.state.tree
         directory = random.choice(_DIRECTORIES)
         if tree.find(directory) is None and random.random() < 0.8:
@@ -598,14 +612,18 @@ class SimulatedStore:
     # Queries for the simulator
 
     def companions(self) -> list["SimulatedStore"]:
-        """Return the stores that must have applied what this one acknowledges: synced members that are not slow."""
+        """Return the stores that must have applied an operation before this store acknowledges it.
+
+        These are the synchronized members that are not considered slow.
+        """
         return [
             life.store for life in self._world.living if life.store is not None and self.replica.awaits(life.store._me)
         ]
 
     @property
     def settled(self) -> bool:
-        """Whether nothing is in progress, and no lock has yet to expire."""
+        """Whether the store is idle: no operation, message or disk write is in progress, and no lock has yet to
+        expire."""
         replica = self.replica
         idle = not (self._wanted or self._outbox or self._writing or self._unwritten or self._heard)
         if not idle or not self._is_connected or replica.behind or replica.reason in ("comparing", "apart"):

@@ -31,11 +31,12 @@ from totemd.sim.history import (
 from totemd.sim.render import effect_line, nodes_text, ring_text
 
 NETWORK: Final = 0
-"""The node id of lines that concern no particular node."""
+"""The node id used in trace lines that concern no particular node."""
 
 
 class Trace:
-    """Passes each line, with its newline, to `write`, and keeps a digest of all lines."""
+    """The text log of a simulation. It passes each line, with its newline, to `write`, and keeps a digest of all
+    lines."""
 
     def __init__(self, write: Callable[[str], object] | None = None) -> None:
         self._write = write
@@ -56,7 +57,7 @@ class Trace:
             self._write(line)
 
     def effect(self, time: float, node: NodeId, effect: NodeEffect) -> None:
-        """Add a line for a node's effect."""
+        """Add a trace line for an effect: a node's request to send, store, log or exit."""
         self.line(time, node, effect_line(effect))
 
     def event(self, event: Event) -> None:

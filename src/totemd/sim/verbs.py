@@ -1,4 +1,4 @@
-"""The implementation of each schedule verb, on the network, a host, or the daemon that runs on it."""
+"""The implementation of the actions in a simulation's schedule, which affect the network, a host or its daemon."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
@@ -20,7 +20,8 @@ if TYPE_CHECKING:
     from totemd.sim.world import World
 
 GUEST_PID: Final = 1_000_000
-"""The base of the guests' pids. It is above the incarnation numbers, which the other processes use as pids."""
+"""The first pid of short-lived simulated clients. It is above the incarnation numbers, which other clients use as
+pids."""
 
 DOWNCHECK_S: Final = 0.1
 """The longest delay before a node notices a change of its interface."""
@@ -39,7 +40,10 @@ def off(world: "World", life: "Life", survives: float) -> None:
 
 
 def will(world: "World", life: "Life", survives: float, late_s: float, older: float) -> None:
-    """Crash the daemon, and send its last will after `late_s`. `older` selects an outdated will."""
+    """Crash the daemon, and after `late_s` send its last will, the datagram that tells the other nodes of the crash.
+
+    If `older` is not 0, send the will that was registered that many updates earlier.
+    """
     crash(world, life, survives)
     say(world, life, late_s, int(older))
 
@@ -107,7 +111,7 @@ def expect(world: "World", life: "Life", votes: float) -> None:
 
 
 def force(world: "World", life: "Life", votes: float, seconds: float, yes: float) -> None:
-    """Force the expected votes of the present nodes for `seconds`."""
+    """Override the expected votes of the nodes in the ring for `seconds`. `yes` is the operator's confirmation."""
     if life.node.votequorum is not None:
         votequorum = life.node.votequorum
         life.call(lambda: votequorum.force_expected(int(votes), int(seconds), yes=bool(yes)))
@@ -221,7 +225,8 @@ def _choke(world: "World", host: Host, share: float, seconds: float) -> None:
 
 
 def _announce(world: "World", life: "Life", seconds: float, stands_s: float) -> None:
-    """Announce a pause of `seconds`, and stall the host for `stands_s` once all members know of it."""
+    """Make the daemon announce a pause of `seconds` to the ring, and stall its host for `stands_s` once all members
+    know."""
     host = life.host
     life.call(
         lambda: life.node.pauses.announce(int(seconds), lambda: world.at(world.now, _stall, world, host, stands_s))
@@ -317,13 +322,13 @@ LINK_ACTIONS: Final[dict[str, Callable[..., None]]] = {
     "lag": lambda network, seconds: network.delay(float(seconds)),
     "narrow": lambda network, mtu_bytes: network.narrow(int(float(mtu_bytes))),
 }
-"""The verbs that act on the network of one link."""
+"""The schedule actions that affect the network of a single knet link, by name."""
 FILE_ACTIONS: Final[dict[str, Callable[..., None]]] = {
     "list": write_nodelist,
     "renumber": renumber,
     "device": write_device,
 }
-"""The verbs that edit a node's configuration file, which is then reloaded if the daemon is running."""
+"""The schedule actions that edit a node's configuration file, by name. A running daemon then reloads the file."""
 HOST_ACTIONS: Final[dict[str, Callable[..., None]]] = {
     "pause": _pause,
     "stall": _stall,

@@ -1,4 +1,4 @@
-"""Simulated last wills: sending them after a daemon has crashed, and checking their effect.
+"""Simulated last wills, the datagrams that announce a daemon's crash: sending them, and checking their effect.
 
 A real crash notifier sends a will only while no other daemon has the port. Here copies arrive at any time, as if the
 network had delayed them.
@@ -15,16 +15,19 @@ if TYPE_CHECKING:
     from totemd.sim.world import World
 
 SAID_S: Final = (0.0005, 0.01, 0.05)
-"""When the crash notifier sends the will, in seconds after the daemon's end."""
+"""The times at which a crashed daemon's last will is sent to the other nodes, in seconds after the crash."""
 
 COPY_S: Final = 0.001
-"""The interval at which stale copies of a will are sent while its node restarts."""
+"""The interval at which stale copies of a crashed daemon's last will are sent while its node restarts."""
 
 PROPERTY: Final = "last wills"
 
 
 def say(world: "World", life: Life, late_s: float = 0.0, older: int = 0) -> None:
-    """Send the last will of an ended incarnation, or with `older` one that it had registered earlier."""
+    """Send the last will (crash notice) of a daemon that has ended to the other nodes, after a delay of `late_s`.
+
+    If `older` is not 0, send the will that was registered that many updates earlier.
+    """
     data, repeat = life.wills[max(0, len(life.wills) - 1 - older)]
     for after_s in SAID_S if repeat else SAID_S[:1]:
         world.at(world.now + late_s + after_s, _say, world, life, data)
@@ -45,10 +48,10 @@ def _say(world: "World", life: Life, data: bytes) -> None:
 
 
 def kill_each(world: "World") -> None:
-    """Kill each node in turn, in the absence of other faults.
+    """Test last wills (crash notices) by killing and restarting each node in turn, in the absence of other faults.
 
-    Check that its last will spares the others the timeouts, and that it rejoins as fast as usual although stale copies
-    of the will keep arriving.
+    Check that the will lets the other nodes form a new ring without waiting for a timeout, and that the node rejoins as
+    fast as usual although stale copies of the will keep arriving.
     """
     living = world.living
     if len(living) < 2:

@@ -61,31 +61,36 @@ from totemd.sim.wills import kill_each
 from totemd.totem.core import RING_SEQ_MARGIN, State
 
 LOOK_S: Final = 0.05
-"""How often the bounds and the stop condition are checked."""
+"""The interval, in virtual time, at which the simulator checks queue sizes and whether it may stop."""
 
 STEPS_MAX: Final = 5_000_000
 """Maximum number of event loop iterations in one run. A run that needs more is in a livelock."""
 
 MARGINS: Final = 0, 8, RING_SEQ_MARGIN
-"""How far ahead ring sequence numbers are stored. With less than the usual margin, new rings wait for the disk."""
+"""The choices for how far beyond the current ring's sequence number the number on disk is set.
+
+With less than the production value, RING_SEQ_MARGIN, new rings have to wait for a disk write.
+"""
 
 LINGER_S: Final = 0.3
-"""How long a settled cluster is watched to see that it stays settled."""
+"""How long the simulation continues after the cluster has recovered, to check that it stays in one idle ring."""
 
 LINGER_APART_S: Final = 4.0
-"""If a configuration differs permanently: the time allowed for rings to form, and then for watching them."""
+"""The time that rings get to form when some nodelists differ permanently. They must then stay stable for as long
+again."""
 
 HISTORY_S: Final = 10.0
 """The time within which all nodes must have exchanged their event histories."""
 
 CLEAR_S: Final = 0.05
-"""Packets sent before the calm arrive within this time after it, or never."""
+"""The time after the end of all faults within which packets sent earlier must arrive. Later ones are dropped."""
 
 NOTICED_TOKENS: Final = 4.0
-"""The token timeouts within which a ring must adapt to a cut link, even if it detects the cut twice."""
+"""The time, in token timeouts, within which a ring must adapt to a cut link, even if it detects the cut twice."""
 
 STOP_TOKENS: Final = 0.5
-"""The token timeouts within which the remaining nodes must form a ring without those that were told to stop."""
+"""The time, in token timeouts, within which the remaining nodes must form a ring without those that were told to
+stop."""
 
 WORKLOAD: Final = frozenset(
     [
@@ -110,7 +115,7 @@ WORKLOAD: Final = frozenset(
         "work",
     ]
 )
-"""The verbs that are not faults, and so may come after the calm."""
+"""The schedule actions that are workload and not faults, and so may still happen after all faults have ended."""
 
 
 def address(nodeid: NodeId) -> str:
@@ -126,10 +131,10 @@ def configuration_text(
     renumbered: tuple[NodeId, NodeId] = (0, 0),
     links: int = 0,
 ) -> str:
-    """Return the text of a configuration file.
+    """Return the text of a corosync.conf for a simulated cluster with one node for each entry of `votes`.
 
-    If given, only the `listed` nodes appear, and the `renumbered` node gets another id. With `links` the ring runs on
-    knet.
+    If `listed` is given, only those nodes appear. `renumbered` is (node id, the id to write instead). If `links` is not
+    0, the ring runs on knet with that many links.
     """
     ids = {renumbered[0]: renumbered[1]}
     nodes = "".join(
@@ -162,7 +167,8 @@ def configuration(text: str, nodeid: NodeId) -> Configuration:
 
 
 class World:
-    """Plays one schedule."""
+    """A simulated cluster, with its hosts, networks and virtual clock, that executes one schedule of faults and
+    workload."""
 
     def __init__(self, schedule: Schedule, trace: Trace | None = None) -> None:
         self.schedule = schedule
@@ -173,9 +179,10 @@ class World:
         self.history: History = []
         self.violations: list[Violation] = []
         self.settled_s: float | None = None
-        """How long after the calm the cluster settled; None if it never did."""
+        """How long after the end of all faults the cluster was in one ring and idle; None if that never happened."""
         self.unwell: str | None = None
-        """A description of the cluster's state if it did not stay settled."""
+        """A description of the nodes' states if the cluster recovered from the faults but did not stay stable;
+        otherwise None."""
         self.hosts = {nodeid: Host(nodeid, schedule.seed) for nodeid in range(1, schedule.nodes + 1)}
         self.lives: dict[NodeId, Life] = {}
         self.peaks: dict[str, int] = {}
@@ -184,7 +191,8 @@ class World:
         self._device_votes: dict[NodeId, str] = {}
         self.arbiter = Arbiter(self) if configured_votes(schedule) else None
         self._listed: dict[NodeId, tuple[NodeId, ...]] = {}
-        """The nodelist of each configuration file that may not list all nodes."""
+        """The node ids in each node's nodelist, if the schedule has edited it. The other nodes' files list all
+        nodes."""
         self._renumbered: dict[NodeId, tuple[NodeId, NodeId]] = {}
         self.network = Network(schedule.seed, schedule.nodes, schedule.path)
         self.health = HealthLog(self)
@@ -200,7 +208,7 @@ class World:
         self.witness = Witness(self) if any(action.verb in ("work", "hold") for action in schedule.actions) else None
         """The checker of the shared files; None if the schedule does not use them."""
         self.guests = 0
-        """The number of guest clients so far."""
+        """The number of short-lived clients that have been started so far, used to give each its own pid."""
         self._calm = False
         self._has_kills = any(action.verb == "kill" for action in schedule.actions)
         self._random = Random(f"{schedule.seed} farewells").random
@@ -208,7 +216,7 @@ class World:
         self._farewells: set[tuple[NodeId, NodeId]] = set()
         """The (sender, receiver) pairs for which the first leave message is lost."""
         self.seals = Seals(self) if self.load(self.text(1), 1).seal else None
-        """The encryption state; None if the ring is unencrypted."""
+        """The simulated ring's keys, attacker and encryption checks; None if the ring is unencrypted or uses knet."""
         if self.links is not None:
             self.links.changed()
         for action in schedule.actions:
@@ -271,7 +279,11 @@ class World:
         heapq.heappush(self._events, (time, self._event_count, action, arguments))
 
     def play(self, settle_s: float) -> None:
-        """Play the schedule, wait up to `settle_s` after the calm for the cluster to settle, then run final checks."""
+        """Run the whole simulation.
+
+        Execute the schedule, wait up to `settle_s` after the last fault for the cluster to be in one ring and idle, and
+        then run the final checks.
+        """
         self.run_until(
             max([self.schedule.calm_s, *(action.at_s for action in self.schedule.actions)]) + 2 * LOOK_AGAIN_S
         )
@@ -388,7 +400,7 @@ class World:
     # Traffic between nodes
 
     def transmit(self, host: Host, target: NodeId, data: bytes, *, unicast: bool) -> None:
-        """Send a packet from `host`, unless a fault drops it."""
+        """Send a packet from `host` to node `target` over the simulated network, unless a fault drops it."""
         if not host.link_up or host.chokes(self.now):
             return
         if self.loses_farewell(host, target):
@@ -411,14 +423,19 @@ class World:
         return () if delay_s is None else tuple(arrival + delay_s for arrival in arrivals)
 
     def loses_farewell(self, host: Host, target: NodeId) -> bool:
-        """Return whether this packet is a leave message that `target` is meant to miss."""
+        """Return whether to drop this packet because the schedule wants `target` to miss the sender's first leave
+        message."""
         if self._farewells and (host.nodeid, target) in self._farewells and self.lives[host.nodeid].node.ended:
             self._farewells.remove((host.nodeid, target))
             return True
         return False
 
     def ask_machine(self, asker: Life, target: NodeId, *, wants_daemon: bool) -> None:
-        """Probe a host. Its kernel answers if probe and reply get past cuts and the impairments of both nodes."""
+        """Simulate the probe with which daemon `asker` tests whether the host of node `target` is up.
+
+        The host's kernel answers if the probe and the reply get past the network cuts and the network faults of both
+        nodes.
+        """
         host, life = self.hosts[target], self.lives.get(target)
         pairs = {(asker.nodeid, target), (target, asker.nodeid)}
         # On knet, hosts are probed on all links.
@@ -453,22 +470,25 @@ class World:
             life.arrive(data, self._addresses[source], unicast=unicast)
 
     def arrive(self, source: NodeId, target: NodeId, data: bytes, sent: float, unicast: bool) -> None:
-        """Deliver a datagram that was sent at time `sent`."""
+        """Deliver a datagram from `source` to the daemon of `target`, unless it is a late one from before the faults
+        ended."""
         life = self.lives.get(target)
         if life is not None and not self.is_too_late(sent):
             life.arrive(data, self._addresses[source], unicast=unicast)
 
     def is_too_late(self, sent: float) -> bool:
-        """Return whether a datagram from before the calm is now too late to be delivered.
+        """Return whether a datagram that was sent before the faults ended must be dropped because it arrives too long
+        after.
 
-        A ring that receives a packet from an old ring rightly looks for that ring, which would disturb the calm.
+        A ring that receives a packet from an old ring rightly looks for that ring, which would disturb the fault-free
+        period.
         """
         return self._calm and sent < self.schedule.calm_s and self.now > self.schedule.calm_s + CLEAR_S
 
     # Recording
 
     def note(self, event: Event) -> None:
-        """Append to the history."""
+        """Append `event` to the simulation's history, and to its trace if there is one."""
         self.history.append(event)
         if self.trace is not None:
             self.trace.event(event)
@@ -483,7 +503,10 @@ class World:
         life.end(End.CRASH, "an exception escaped")
 
     def violated(self, promise: str, anchor: str, text: str) -> None:
-        """Report a violation that the history does not show. Only the first per property is kept."""
+        """Record a violation of the guarantee `promise` that the simulator found itself, not by checking the history.
+
+        `anchor` is the rule's tag in the specification. Only the first violation of each guarantee is kept.
+        """
         if not any(known.property == promise for known in self.violations):
             self.violations.append(Violation(promise, anchor, text, self.now))
             if self.trace is not None:
@@ -615,7 +638,8 @@ class World:
         self.note(Calm(self.now, tuple(stay)))
 
     def _switch_off(self) -> None:
-        """Stop the nodes that were removed without learning of it. They would look for their ring forever."""
+        """Stop the daemons that were removed from the cluster without learning of it. They would look for their ring
+        forever."""
         for life in taken_out(self.living):
             life.end(End.LEAVE, f"switched off: it {TAKEN_OUT}")
 
@@ -677,10 +701,10 @@ class World:
         )
 
     def settled(self) -> bool:
-        """Return whether the cluster is `whole` and idle.
+        """Return whether all running nodes are in one synchronized ring and idle.
 
-        All processes must have completed their joins and leaves and received their own messages, and no expected votes
-        may be forced.
+        All processes must have completed their joins and leaves and received their own messages, and no override of the
+        expected votes may be in effect.
         """
         apart = self.apart
         living = [life for life in self.living if life.nodeid not in apart]

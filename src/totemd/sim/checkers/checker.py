@@ -1,4 +1,4 @@
-"""The type of a checker."""
+"""The `Checker` type, which describes one protocol guarantee and how to find its violations in a recorded history."""
 
 from collections.abc import Callable, Iterator
 from typing import TypeAlias
@@ -13,7 +13,8 @@ Finding: TypeAlias = tuple[str, float]
 
 @record
 class Checker:
-    """One property: its name, its rule tag in the specification, and the function that finds its violations."""
+    """A check of one protocol guarantee: its name, its rule tag in the specification, and the function that finds
+    violations."""
 
     name: str
     anchor: str

@@ -43,65 +43,68 @@ class Piece:
     """The deliveries to a process during one uninterrupted period of group membership within a span."""
 
     from_start: bool
-    """Whether the process was in the group when the span began."""
+    """Whether the process was already in the group when its daemon installed the ring."""
     to_end: bool = True
-    """Whether the process was still in the group when the span, or the history, ended."""
+    """Whether the process was still in the group when its daemon installed the next ring, or the history ended."""
     regular: list[Delivered] = field(default_factory=list)
     transitional: list[Delivered] = field(default_factory=list)
     process: Process | None = None
     ordinal: int = 0
-    """Which of the process's joins in this ring began the piece, counted from 1."""
+    """Which of the process's group joins in this ring began this period of membership, counted from 1."""
     joins: dict[tuple[Process, int], int] = field(default_factory=dict)
-    """The number of deliveries before each observed join, keyed by process and join count."""
+    """How many messages this process had received when it saw each group join, by (joining process, its join count)."""
     parted: set[Process] = field(default_factory=set)
     """The processes that left the group in this ring."""
 
     def heard_from(self, other: "Piece") -> int | None:
-        """Return the index of the delivery at which `other` began, or None if this piece did not observe that join.
+        """Return how many messages this process had received when it saw the group join that began the period `other`.
 
-        A piece that has not observed the ring from its start cannot tell one join of a process from the next.
+        Return None if it did not see that join, or cannot identify it: a process that has not observed the ring from
+        its start cannot tell one join of another process from the next.
         """
         if other.process is None or other.from_start or (not self.from_start and other.process in self.parted):
             return None
         return self.joins.get((other.process, other.ordinal))
 
     def all(self) -> list[Delivered]:
-        """Return the regular and then the transitional deliveries."""
+        """Return the messages delivered in the regular configuration, followed by those of the transitional one."""
         return self.regular + self.transitional
 
 
 @dataclass(slots=True, eq=False)
 class Span:
-    """The events of one incarnation from one regular configuration to the next."""
+    """The events that one daemon incarnation saw in one ring, from that ring's regular configuration to the next."""
 
     story: "Story"
     index: int
-    """The span's position in its story."""
+    """The index of this record in `story.spans`, the list of rings that the daemon went through."""
     configured: Configured | None
-    """The regular configuration that began the span."""
+    """The event that installed this ring's regular configuration; None for the time before the first recorded one."""
     view: frozenset[Process] | None = None
-    """The group's view when the span began; None if unknown, or if the process was not in the group."""
+    """The process group's members when the ring was installed; None if unknown, or if the process was not in the
+    group."""
     seen_to_form: bool = False
-    """Whether the preceding transitional configuration was recorded too, so that the ring was seen from its start."""
+    """Whether the ring was recorded from its start, including the transitional configuration that preceded it."""
     events: list[Event] = field(default_factory=list)
-    """All following events, up to and including the next regular configuration."""
+    """The daemon's events after it installed this ring, up to and including the next regular configuration."""
     pieces: list[Piece] = field(default_factory=list)
     transition: Configured | None = None
     following: Configured | None = None
-    """The regular configuration that ended the span."""
+    """The next regular configuration, which ended this ring for the daemon; None if none followed."""
 
     @property
     def last_piece(self) -> Piece | None:
-        """The piece that reaches the span's end, if the process was in the group then."""
+        """The process's last period of group membership in this ring, or None if it was not in the group at the ring's
+        end."""
         return self.pieces[-1] if self.pieces and self.pieces[-1].to_end else None
 
     @property
     def ring(self) -> RingId | None:
-        """The span's ring; None before the first known configuration."""
+        """The id of the ring; None for the time before the daemon's first recorded configuration."""
         return None if self.configured is None else self.configured.ring
 
     def delivered(self) -> Iterator[Delivered]:
-        """Yield all deliveries in order."""
+        """Yield the messages delivered to the process in this ring, in order."""
         for piece in self.pieces:
             yield from piece.regular
             yield from piece.transitional
@@ -109,7 +112,10 @@ class Span:
 
 @dataclass(slots=True, eq=False)
 class Story:
-    """The events of one incarnation. `process` is its group member, once that has joined."""
+    """The events of one daemon incarnation, from its start to its end.
+
+    `process` is the daemon's client in the process group, once that has joined.
+    """
 
     life: LifeId
     node: NodeId
@@ -119,40 +125,46 @@ class Story:
     process: Process | None = None
     hears: bool = False
     view: frozenset[Process] | None = None
-    """The group's last view; None if the process is not in the group."""
+    """The group members that this daemon's client saw last; None if the client is not in the group."""
     spans: list[Span] = field(default_factory=list)
     events: list[Event] = field(default_factory=list)
     accepted: list[Accepted] = field(default_factory=list)
 
     @property
     def last(self) -> Span:
-        """The incarnation's last span."""
+        """The events since the daemon installed its last ring."""
         return self.spans[-1]
 
     def delivered(self) -> Iterator[Delivered]:
-        """Yield all deliveries in order."""
+        """Yield all messages delivered to this daemon's client, in order."""
         for span in self.spans:
             yield from span.delivered()
 
 
 @dataclass(slots=True, eq=False)
 class Chronicle:
-    """A whole history, indexed. `by_node` lists each node's incarnations in the order in which they started."""
+    """A cluster's recorded history, indexed by daemon incarnation, node and ring for the checkers.
+
+    `by_node` lists each node's incarnations in the order in which they started.
+    """
 
     history: History
     stories: dict[LifeId, Story]
     by_node: dict[NodeId, list[Story]]
     by_ring: dict[RingId, list[Span]]
-    """The spans of each ring, in the order in which they began."""
+    """For each ring, the events that each of its daemons saw in it, in the order in which the daemons first appear."""
     calm: Calm | None
-    """The last `Calm` event."""
+    """The last `Calm` event, which marks the end of all faults; None if there is none."""
     stops: list[Stopping]
     stays: list[LinksStay]
     watches: list[Watched]
 
 
 def common_begin(one: Piece, two: Piece) -> tuple[int, int] | None:
-    """Return, for each piece, how many deliveries precede the other process's join; None if that is unknown."""
+    """Return the index in each of two processes' deliveries from which both were in the group; None if that is unknown.
+
+    From those indexes on, the two sequences of messages can be compared.
+    """
     if one is two or (one.from_start and two.from_start):
         return 0, 0
     if one.process == two.process:
@@ -165,7 +177,7 @@ def common_begin(one: Piece, two: Piece) -> tuple[int, int] | None:
 
 
 def read(history: History) -> Chronicle:
-    """Index a history."""
+    """Index the events of `history` by daemon incarnation, node and ring, for the checkers."""
     stories: dict[LifeId, Story] = {}
     calm: Calm | None = None
     stops: list[Stopping] = []

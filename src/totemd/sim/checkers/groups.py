@@ -53,7 +53,7 @@ def _follow(story: Story) -> Iterator[Finding]:
 
 
 def reasons(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """Check the reason given for each join and leave.
+    """Check that each join or leave of a process group is reported with the correct reason.
 
     During synchronization, a process leaves with "nodedown" if its node was missing from a transitional configuration
     since the groups were last synchronized, and otherwise with "procdown"; new processes join with "nodeup". At all
@@ -80,7 +80,10 @@ def reasons(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def _wrong_reasons(story: Story, event: GroupChanged, stayed: set[NodeId] | None) -> Iterator[Finding]:
-    """Yield wrong reasons. `stayed` holds the nodes that stayed during synchronization, and is None at other times."""
+    """Yield a finding for each process in the group change `event` that joins or leaves with the wrong reason.
+
+    During synchronization, `stayed` holds the nodes that stayed in the ring. At other times it is None.
+    """
     where = f"life {story.life} of node {story.node}"
     for nodeid, pid, word in event.left:
         lost = stayed is not None and nodeid not in stayed
@@ -112,17 +115,18 @@ def same_views(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 class _SameViews:
-    """The views seen so far in one ring."""
+    """A comparison of the process group memberships that the members of one ring saw."""
 
     def __init__(self, ring: RingId, *, whole: bool) -> None:
         self.ring = ring
         self.whole = whole
-        """Whether to compare up to the next ring, or only during the regular configuration."""
+        """Whether group memberships are compared up to the next ring, or only during the regular configuration."""
         self.at: dict[_Point, tuple[View, Story]] = {}
         self.between: dict[tuple[_Point, _Point], tuple[list[GroupChanged], Story]] = {}
 
     def check(self, span: Span) -> Iterator[Finding]:
-        """Compare another member's span with the spans checked before."""
+        """Yield a finding wherever one member's group views in this ring differ from those of the members checked
+        before."""
         story = span.story
         view = span.view
         previous: _Point | None = None

@@ -22,7 +22,7 @@ from totemd.sim.history import (
 from totemd.totem.api import MembershipKind
 
 MEMBERSHIPS_MAX: Final = 2
-"""The ring changes allowed per cut: one for the cut itself, and one for a ring that noticed it too late."""
+"""The number of ring changes allowed while links stay cut: one for the cut, and one if a ring noticed it too late."""
 
 SHARE_MIN: Final = 0.95
 
@@ -30,10 +30,10 @@ SLOW_S: Final = 0.3
 """A ring counts as not working while a process has waited longer than this for its own message."""
 
 KNOWN_S: Final = 2.0
-"""Both ends use a link once it has worked for this long."""
+"""The time after which both ends of a working link are assumed to use it."""
 
 PAST_S: Final = 8.0
-"""Events older than this no longer affect the ring."""
+"""The time after which a link fault, or a node's start or exit, is assumed to cause no more ring changes."""
 
 
 def rest_under_a_cut(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
@@ -65,10 +65,11 @@ def rest_under_a_cut(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def largest_ring(nodes: Collection[NodeId], cuts: Collection[tuple[NodeId, NodeId]]) -> int:
-    """Return the size of the largest ring that the nodes can form despite the cuts.
+    """Return the size of the largest ring that `nodes` can form while the (sender, receiver) pairs in `cuts` are
+    blocked.
 
     In node id order, each member must receive from its predecessor, for the token. The first member must receive from
-    all others, for their joins.
+    all others, for their join messages.
     """
     for size in range(len(nodes), 1, -1):
         for ring in combinations(sorted(nodes), size):
@@ -114,7 +115,7 @@ def _covered(before: float, after: float, spans: Collection[tuple[float, float]]
 
 
 def links_carry(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """Check that link faults end no ring while every pair of nodes has a working link."""
+    """Check that link faults cause no ring change as long as every pair of nodes has a working link."""
     for event, _, cables in _rings(chronicle):
         if cables.connect(cables.running, event.time):
             text = f"node {event.node} is in the new ring {event.ring} of {event.members}"
@@ -135,7 +136,8 @@ def all_links_cut(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def _rings(chronicle: Chronicle) -> Iterator[tuple[Configured, tuple[NodeId, ...], "_Cables"]]:
-    """Yield each ring change that only links can have caused, with the previous members and the link state."""
+    """Yield each ring change that no recent start or exit of a node explains, with the previous members and the link
+    state."""
     cables: _Cables | None = None
     members: dict[LifeId, tuple[NodeId, ...]] = {}
     for event in chronicle.history:
@@ -164,7 +166,8 @@ class _Cables:
         self._works_since: dict[tuple[NodeId, NodeId, int], float] = {}
         """When each link that was ever cut began to work again; inf while it is cut."""
         self._connected_since: dict[tuple[NodeId, NodeId], float] = {}
-        """Since when each pair was connected, as of just before the last change."""
+        """The time since which each pair of nodes had been connected, as of just before the last change of the
+        links."""
 
     def nodes_changed(self, event: Started | Ended) -> None:
         """Record that a node has started or ended."""
@@ -172,7 +175,7 @@ class _Cables:
         self._nodes_changed_at = event.time
 
     def are_alone(self, time: float) -> bool:
-        """Return whether no node has started or ended recently."""
+        """Return whether only links can explain a ring change at `time`: no node has started or ended within PAST_S."""
         return time - self._nodes_changed_at > PAST_S
 
     def change(self, event: LinksChanged) -> None:

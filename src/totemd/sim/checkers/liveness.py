@@ -13,7 +13,7 @@ from totemd.sim.history import Calm, End, Limits, Measured, Synchronized
 
 
 def one_ring(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """Check that the nodes form one synchronized ring within `limits.settle_s` after `Calm`, and stay in it."""
+    """Check that the nodes form one synchronized ring within `limits.settle_s` after the last fault, and stay in it."""
     calm = chronicle.calm
     if calm is None:
         return
@@ -43,7 +43,10 @@ def one_ring(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def leaves_at_once(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """Check that nodes that stop cleanly, together or in quick succession, cause no timeout and no other exclusion."""
+    """Check that when nodes stop cleanly, the remaining nodes form a new ring without waiting for a timeout.
+
+    The nodes may stop together or in quick succession. No other node may be excluded meanwhile.
+    """
     for stop in chronicle.stops:
         due = stop.time + stop.within_s
         others = [
@@ -69,14 +72,15 @@ def leaves_at_once(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def _synchronized(span: Span, members: tuple[NodeId, ...]) -> float | None:
-    """Return when the span's ring was synchronized, if it has exactly these members."""
+    """Return when a daemon finished synchronizing the ring of `span`; None if it never did, or the ring has other
+    members."""
     if span.configured is None or span.configured.members != members:
         return None
     return next((event.time for event in span.events if isinstance(event, Synchronized)), None)
 
 
 def all_delivered(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """Check that after `Calm` every accepted message is delivered to its surviving sender within `limits.settle_s`.
+    """Check that once all faults have ended, each surviving sender receives all its messages within `limits.settle_s`.
 
     All processes in the group must also have delivered the same messages in the last ring, and have the same view.
     """

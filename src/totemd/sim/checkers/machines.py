@@ -13,7 +13,7 @@ GONE_S: Final = 2.0
 
 
 def gone_in_time(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """Check that when a node ends, the other members soon form a synchronized ring without it."""
+    """Check that within GONE_S after a daemon ends, the other members are in a synchronized ring without it."""
     for watch in chronicle.watches:
         for gone in chronicle.stories.values():
             ended = gone.ended

@@ -1,4 +1,5 @@
-"""A connected healthy majority keeps quorum and makes progress, whatever happens to the other nodes."""
+"""Checks that a majority of healthy, connected nodes keeps quorum and delivers messages, whatever happens to the
+rest."""
 
 from collections import defaultdict
 from collections.abc import Iterator
@@ -68,10 +69,10 @@ def _makes_progress(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 def _with_majority(
     chronicle: Chronicle, limits: Limits
 ) -> Iterator[tuple[Health | Ended | Configured | QuorumChanged, frozenset[NodeId]]]:
-    """Yield each event with the protected majority at that moment, which is empty if there is none.
+    """Yield each event with the healthy majority that must keep quorum at that moment, which is empty if there is none.
 
-    A majority is protected from when its nodes are healthy and quorate in one ring. It shrinks as nodes become faulty,
-    and dissolves when too few votes are left.
+    A majority gets this guarantee once its nodes are healthy and quorate in one ring. It shrinks as nodes become
+    faulty, and loses the guarantee when too few votes are left.
     """
     if not limits.health or not limits.votes:
         return
@@ -101,7 +102,7 @@ def _with_majority(
 
 
 def _windows(chronicle: Chronicle, limits: Limits) -> Iterator[tuple[frozenset[NodeId], float, float]]:
-    """Yield each protected majority with the intervals in which it must make progress.
+    """Yield (nodes, begin, end) for each interval in which a healthy majority must deliver its messages in time.
 
     A majority cannot notice an MTU black hole before it drops a packet, so the first such drop starts a grace period.
     """

@@ -50,7 +50,7 @@ def _word(safe: bool) -> str:
 def self_delivery(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
     """Check that a process gets its own messages in the order accepted, without gaps, and before its own leave.
 
-    `liveness` checks that the last ones arrive at all.
+    Whether its last messages arrive at all is checked in the module `liveness`.
     """
     for story in chronicle.stories.values():
         yield from _own_messages(story)
@@ -75,7 +75,8 @@ def _own_messages(story: Story) -> Iterator[Finding]:
 
 
 def _before(story: Story, accepted: Accepted, left: GroupChanged) -> bool:
-    """Return whether the message was accepted strictly before the leave was delivered.
+    """Return whether the daemon accepted a process's message strictly before it reported that the process left the
+    group.
 
     A message that is accepted at the same instant may be the first after the process has rejoined.
     """

@@ -38,7 +38,10 @@ def agreed_order(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def _circle(after: dict[MessageId, dict[MessageId, Delivered]], left: set[MessageId]) -> Finding:
-    """Describe a cycle among the messages that the topological sort could not place."""
+    """Describe a cycle of messages that were delivered in contradictory orders.
+
+    `left` holds the messages that the topological sort could not place.
+    """
     before = {later: message for message in left for later in after.get(message, ()) if later in left}
     path: dict[MessageId, None] = {}
     message = min(left)

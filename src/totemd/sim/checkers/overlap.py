@@ -1,4 +1,4 @@
-"""Quorum never overlaps: a node stops claiming quorum before others claim it without that node."""
+"""Checks that a node stops claiming quorum before other nodes claim it for a membership without that node."""
 
 from collections.abc import Iterator
 from math import inf
@@ -29,12 +29,14 @@ def no_overlap(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def _supersedes(claim: QuorumChanged, other: QuorumChanged) -> bool:
-    """Return whether `claim` excludes the other claimant and is not from an older ring."""
+    """Return whether quorum `claim` replaces `other`: it excludes the node that made `other`, and its ring is not
+    older."""
     return other.node not in claim.members and claim.ring.seq >= other.ring.seq
 
 
 def _simultaneous_claims(chronicle: Chronicle) -> Iterator[tuple[QuorumChanged, QuorumChanged, float]]:
-    """Yield the pairs of claims that were in force together, with the time at which the first of them ended."""
+    """Yield each pair of quorum claims that were in force at the same time, with the time at which the first one
+    ended."""
     claims: dict[LifeId, QuorumChanged] = {}
     for event in chronicle.history:
         if isinstance(event, QuorumChanged | Ended):

@@ -39,7 +39,7 @@ def one_quorate(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 class _Ancestry:
-    """The ancestor relation between rings."""
+    """A record of which rings descend from which. A ring descends from those that its members installed before it."""
 
     def __init__(self, chronicle: Chronicle) -> None:
         self._next: defaultdict[RingId, set[RingId]] = defaultdict(set)
@@ -123,7 +123,11 @@ def verdict_by_votes(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def _quorum_due(chronicle: Chronicle, span: Span, limits: Limits) -> float | None:
-    """Return when the ring must be quorate; None if it ended earlier for any member, or a member stalled meanwhile."""
+    """Return the time by which the ring of `span` must have quorum.
+
+    Return None if there is no such deadline: the ring was never synchronized, it ended earlier for some member, or a
+    member stalled meanwhile.
+    """
     begin = next((event.time for event in span.events if isinstance(event, Synchronized)), None)
     if begin is None or span.configured is None:
         return None

@@ -85,7 +85,10 @@ def _never_installed(chronicle: Chronicle, ring: RingId, spans: list[Span], sure
 
 
 def _passed_by(story: Story, configured: Configured) -> Configured | None:
-    """Return the first ring that the incarnation installed after `configured`, if it was already being recorded."""
+    """Return the first ring after `configured` that a daemon installed, as evidence that it skipped `configured`.
+
+    Return None if there is no later ring, or the daemon's recording began too late to tell.
+    """
     before = [span.configured for span in story.spans if span.configured is not None]
     if not before or (story.started is None and before[0].ring.seq > configured.ring.seq):
         return None

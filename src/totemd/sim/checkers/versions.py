@@ -49,7 +49,7 @@ def one_history(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def one_version(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """Check that the members of a synchronized ring activate the same versions at the same points in the order.
+    """Check that the members of a synchronized ring activate the same configuration versions between the same messages.
 
     This must hold whatever any of them is doing in the meantime.
     """
@@ -62,7 +62,8 @@ def one_version(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 class _Path:
-    """The versions in force during a span, each with the last group message delivered before it."""
+    """The configuration versions that one daemon activated in one ring, each with the last group message delivered
+    before."""
 
     def __init__(self, span: Span) -> None:
         self.story: Story = span.story
@@ -72,7 +73,10 @@ class _Path:
 
 
 def _path(span: Span) -> _Path | None:
-    """Return a span's versions, or None if it was never synchronized or no version is known."""
+    """Return the configuration versions that a daemon had in force in one ring.
+
+    Return None if the ring was never synchronized or no version is known.
+    """
     before = _before(span)
     path = _Path(span)
     last: tuple[int, int] | None = None
@@ -121,7 +125,8 @@ def _compare(ring: RingId, one: _Path, two: _Path) -> Iterator[Finding]:
 
 
 def answers_hold(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """Check that a "refused" change is never in force anywhere, and that an "accepted" one is.
+    """Check that a configuration change reported as "accepted" comes into force, and one reported as "refused" never
+    does.
 
     At the end, every quorate node must have each accepted change or a later version.
     """

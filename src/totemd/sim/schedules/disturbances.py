@@ -14,20 +14,26 @@ from totemd.record import record
 from totemd.sim.schedules.schedule import Action, NetworkPath, Schedule
 
 SILENCE_S: Final = 1.0
-"""The failure timeout (`totem.silence`) of these runs."""
+"""The failure timeout (`totem.silence`) in simulations that disturb healthy nodes."""
 
 FORMED_S: Final = 10.0
 LASTS_S: Final = 300.0
-"""When a simulated ring has formed, and for how long it is then disturbed."""
+"""The time at which the disturbances begin, once the ring has formed (FORMED_S), and how long they go on (LASTS_S)."""
 
 HEALTHY: Final = 0.9
-"""The longest disturbance, as a fraction of the timeout. The margin covers delays in stopping and waking the node."""
+"""The longest disturbance, as a fraction of the timeout after which the node would be excluded.
+
+The margin covers delays in stopping and waking the node.
+"""
 
 CONSENSUS: Final = 1.2
 """The default consensus timeout, as a multiple of the token timeout."""
 
 TOKEN_REST_S: Final = 0.1
-"""The age of an idle token, per node in the ring. That much of the token timeout has already elapsed."""
+"""The time that an idle token may already have rested when a disturbance begins, per node in the ring.
+
+That much of the token timeout has then already elapsed.
+"""
 
 LOSS_PERCENT: Final = 1
 """The constant packet loss at every node."""
@@ -35,7 +41,8 @@ LOSS_PERCENT: Final = 1
 LONG_S: Final = 0.6
 LONG_ONES_MAX: Final = 2
 FLAPPING_S: Final = 16.0
-"""A node with more than LONG_ONES_MAX long disturbances within this time is flapping, and may be quarantined."""
+"""The time window in which a node with more than LONG_ONES_MAX long disturbances is flapping, and may be
+quarantined."""
 
 REST_S: Final = (1.0, 4.0)
 """The range of the pause between two disturbances."""
@@ -61,7 +68,7 @@ def _log_normal(median: float, p99: float, chance: Random) -> float:
 
 
 def draw(chance: Random, *, silence_s: float, token_timeout_s: float, nodes: int) -> Disturbance:
-    """Draw a common disturbance that is too short to get the node excluded.
+    """Return a random everyday disturbance that is too short to get the node excluded from the ring.
 
     The limit is `totem.silence` for a host, and the token plus consensus timeout for a daemon whose host replies.
     """

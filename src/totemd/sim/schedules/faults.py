@@ -59,7 +59,10 @@ PHASES: Final = ("gather", "commit", "recovery", "sync")
 
 @record
 class Faults:
-    """A fault set. Rates are fractions of all packets, weights are relative to each other, and times are in seconds."""
+    """A fault set: which faults and workloads a simulation may contain, and how often.
+
+    Rates are fractions of all packets, weights are relative to each other, and times are in seconds.
+    """
 
     loss_max: float = 0.0
     """The highest constant packet loss rate."""
@@ -67,13 +70,16 @@ class Faults:
     late_max: float = 0.0
     """The highest fraction of packets that are delayed, with a long-tailed distribution."""
     late_s: float = 0.01
-    """The median extra delay. A tenth of the delayed packets are ten times as late."""
+    """The median extra delay of a delayed packet. A tenth of the delayed packets are ten times as late."""
     reordering: bool = True
     """Whether a packet may overtake another one on the same path."""
     counts: tuple[int, int] = (0, 0)
     """The minimum and maximum number of faults in a schedule."""
     partitions: int = 0
-    """The weight of full, one-way and bridge partitions, and of merges. The following integers are weights too."""
+    """The relative frequency of full, one-way and bridge partitions and of merges, among all faults.
+
+    The integer fields that follow are the relative frequencies of the other kinds of fault.
+    """
     crashes: int = 0
     leaves: int = 0
     pauses: int = 0
@@ -100,40 +106,50 @@ class Faults:
     knet: bool = False
     """Whether the ring runs on knet, with one to three links per node."""
     links: int = 0
-    """The weight of faults on single links."""
+    """The relative frequency of faults on a single knet link, among all faults."""
     keys: bool = False
-    """Whether the ring occasionally switches to another key, cipher or hash."""
+    """Whether the knet ring occasionally switches to another key, cipher or hash."""
     everyday: bool = False
-    """Whether the ring has production timeouts."""
+    """Whether the ring uses production timeouts instead of the simulator's short ones."""
     nodelists: bool = False
     """Whether the nodes' nodelists disagree about one node, temporarily or, in one file, permanently."""
     device: bool = False
     """Whether there is a quorum device, which is added to and removed from the configuration files one by one."""
     programs: bool = False
-    """Whether clients send bursts, other clients join and are killed, and some clients kill nodes."""
+    """Whether the workload includes bursts of messages, short-lived group members, and clients that kill nodes."""
     files: bool = False
     """Whether clients change the shared files."""
     locks: bool = False
-    """Whether every run comes from `lock_runs.py`. With `files` alone, every fourth run does."""
+    """Whether every simulation tests lock leases (`lock_runs.py`). With the fault set `files` alone, every fourth
+    does."""
     history: bool = False
     """Whether the nodes keep an event history."""
     lies: bool = False
     """Whether failure detectors give false positives: nodes repeatedly declare others failed for no reason."""
     long_run: bool = False
-    """Whether the run lasts minutes and has production timeouts (`long_runs.py`). The following fields need this."""
+    """Whether the simulation lasts minutes and has production timeouts (`long_runs.py`).
+
+    The fields after this one take effect only in such simulations.
+    """
     sick: bool = False
-    """Whether one node is impaired for about a minute and then cured, with `silence 1000`."""
+    """Whether one node has a network fault for about a minute and then recovers, with a failure timeout of 1 s."""
     drops: int = 0
-    """The weight of the impairment `drop`. The next five fields are the weights of the other impairments."""
+    """The relative frequency of packet loss at a single node, among all faults.
+
+    The next five fields are the relative frequencies of the other network faults of a single node.
+    """
     delays: int = 0
     flaps: int = 0
     blackholes: int = 0
     thefts: int = 0
     firewalls: int = 0
     restarts: int = 0
-    """Weight of restarts on the other side of a partition."""
+    """The relative frequency, among all faults, of nodes that restart on the other side of a partition."""
     announcements: int = 0
-    """Weight of announced pauses, with or without a change of sides."""
+    """The relative frequency, among all faults, of pauses that a node announces in advance.
+
+    The node may move to the other side of a partition during the pause.
+    """
     transport: str = ""
     """The transport: udp, udpu or knet. If empty, the seed decides."""
     encrypted: bool = False
@@ -247,7 +263,7 @@ def preset(names: str) -> Faults:
 
 
 def _conflict(union: Faults, chosen: dict[str, Faults]) -> str:
-    """Return why part of the union would not be played; empty if all of it would."""
+    """Return why the `chosen` fault sets cannot be combined into `union`, or "" if they can."""
     transports = {"knet" if faults.knet else faults.transport for faults in chosen.values()} - {""}
     short = [name for name, faults in chosen.items() if faults.nodelists or faults.device or faults.keys or faults.lies]
     if union.disturbed and union != PRESETS["disturbed"]:

@@ -1,4 +1,4 @@
-"""The schedule of a seed: picks the generator that fits the fault set."""
+"""Generation of a simulation's schedule from a random seed, by the generator that fits the chosen fault set."""
 
 from totemd.sim.schedules.disturbances import disturbed
 from totemd.sim.schedules.faults import PRESETS, Faults
@@ -9,7 +9,7 @@ from totemd.sim.schedules.schedule import Schedule
 
 
 def generate(seed: int, nodes: tuple[int, int], faults: Faults) -> Schedule:
-    """Return the schedule of `seed` for a cluster of `nodes[0]` to `nodes[1]` nodes."""
+    """Generate the faults and workload of a simulation from `seed`, for a cluster of `nodes[0]` to `nodes[1]` nodes."""
     if faults.long_run:
         return LongRunGenerator(seed, nodes, faults).schedule()
     generator = Generator(seed, nodes, faults)

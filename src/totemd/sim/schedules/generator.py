@@ -45,7 +45,7 @@ _SIZE_WEIGHTS: Final = (4, 4, 2, 1)
 
 
 class Generator:
-    """Draws a run of a few seconds, usually with short timeouts."""
+    """A generator of the random faults and workload for a simulation of a few seconds, usually with short timeouts."""
 
     def __init__(self, seed: int, nodes: tuple[int, int], faults: Faults) -> None:
         least, most = nodes
@@ -76,7 +76,8 @@ class Generator:
         return votes if any(votes) else [1] * self.count
 
     def schedule(self) -> Schedule:
-        """Draw the schedule."""
+        """Generate a random schedule: the cluster's configuration, the network's quality, the faults and the
+        workload."""
         random = self.random
         path = self._path()
         totem = [("token", str(self.token_ms)), ("token_coefficient", "0"), ("downcheck", "100")]
@@ -156,7 +157,8 @@ class Generator:
 
     @property
     def _unit_s(self) -> float:
-        """The time unit of faults, which scales with the token timeout: 1 s for the usual one."""
+        """The number of seconds by which fault times and durations are scaled: 1 with a token timeout of TOKEN_MS, more
+        with longer ones."""
         return self.token_ms / TOKEN_MS
 
     def _time(self, at_s: float) -> float:
@@ -185,7 +187,7 @@ class Generator:
         )
 
     def _boot(self) -> None:
-        """Start the nodes: all at once, in quick succession, or spread out."""
+        """Schedule the start of all nodes: at once, in quick succession, or spread out."""
         spread = self.random.choice((0.0, 0.05, 0.5))
         for nodeid in range(1, self.count + 1):
             at_s = self.random.uniform(0.0, spread)
@@ -246,7 +248,8 @@ class Generator:
             self._add(at_s, "split", 0, parts_text(nodes[:cut], nodes[cut:]))
 
     def _cuts(self) -> float:
-        """Cut links of a formed ring and leave them cut. Return the end time.
+        """Schedule link cuts that begin after the ring has formed and last a long time. Return the time when that
+        period ends.
 
         Sometimes a node leaves meanwhile, because some cuts matter only then.
         """
@@ -278,7 +281,7 @@ class Generator:
         return at_s
 
     def _machines(self) -> float:
-        """Give one host of a formed ring after another a fault. Return the end time."""
+        """Schedule host faults, one at a time, after the ring has formed. Return the time at which they are over."""
         random = Random(f"machines {self.seed}")
         announced = Random(f"announced {self.seed}")
         begin_s = at_s = 1.5 * self._unit_s
@@ -420,7 +423,7 @@ class Generator:
                     at_s += lasts_s * random.random()
 
     def _knet_options(self) -> list[tuple[str, str]]:
-        """Draw the link mode and the encryption options."""
+        """Return random totem options for knet's link mode and encryption, or none if the transport is not knet."""
         if not self.links:
             return []
         random = Random(f"knet {self.seed}")
@@ -432,14 +435,16 @@ class Generator:
         return options
 
     def _rekey(self, begin_s: float, calm_s: float) -> None:
-        """Add key changes. A separate random stream keeps the rest of the schedule unchanged."""
+        """Schedule changes of knet's key, cipher or hash. A separate random stream keeps the rest of the schedule
+        unchanged."""
         random = Random(f"rekey {self.seed}")
         for _ in range(random.choice((1, 1, 2))):
             which = random.randrange(len(PROTECTIONS))
             self._add(random.uniform(begin_s, calm_s + 0.1), "rekey", random.randint(1, self.count), which)
 
     def _programs(self, begin_s: float, calm_s: float) -> None:
-        """Add bursts, short-lived clients and node kills, from a separate random stream."""
+        """Schedule bursts of messages, short-lived group members and requests to kill nodes, from a separate random
+        stream."""
         random = Random(f"programs {self.seed}")
         for _ in range(random.randint(2, 12)):
             at_s, nodeid = random.uniform(begin_s, calm_s + 0.2), random.randint(1, self.count)
@@ -456,7 +461,7 @@ class Generator:
                     self._add(at_s + random.choice((0.1, 0.5, 1.5)), "start", other)
 
     def _files(self, begin_s: float, calm_s: float) -> None:
-        """Add file changes and lock holders, from a separate random stream."""
+        """Schedule changes to the shared files and clients that compete for a lock, from a separate random stream."""
         random = Random(f"files {self.seed}")
         at_s, pace_s = begin_s, random.choice((0.03, 0.1, 0.3)) * self._unit_s
         while at_s < calm_s + 0.2:
@@ -483,7 +488,8 @@ class Generator:
     # Workload
 
     def _workload(self, begin_s: float, calm_s: float) -> None:
-        """Add a steady stream of messages, some after the calm, and occasional other requests."""
+        """Schedule a steady stream of messages, continuing briefly after the faults end, and occasional other
+        requests."""
         random = self.random
         sizes = random.choices(_SIZES, _SIZE_WEIGHTS)[0] if not self.faults.cuts else _SIZES[0]
         pace_s = random.choice((0.02, 0.05, 0.15) if sizes[-1] < 20_000 else (0.15, 0.3)) * self._unit_s
@@ -547,7 +553,8 @@ class Generator:
                 self._interrupt(at_s, calm_s)
 
     def _interrupt(self, at_s: float, calm_s: float) -> None:
-        """Add a fault while a change is being decided, which takes a few token rotations."""
+        """Schedule a fault while a configuration change proposed at `at_s` is being decided, which takes a few token
+        rotations."""
         random = self.random
         kind = random.choice(("nothing", "split", "split", "crash", "crash", "all crash", "pause"))
         at_s += random.uniform(0.0, 0.12) * self._unit_s
@@ -568,10 +575,10 @@ class Generator:
                 self._add(at_s, "pause", nodes[0], random.choice((0.2, 0.6, 1.5)) * self._unit_s)
 
     def _fill(self, begin_s: float, calm_s: float) -> None:
-        """Fill disks while the configuration is being changed, from a separate random stream.
+        """Schedule full disks while the configuration is being changed, from a separate random stream.
 
-        Sometimes only one node can store a change; then all crash and the others restart first. They must not decide
-        that version again.
+        Sometimes only one node can store a change; then all crash and the others restart first. They must not commit a
+        different change under the same version number.
         """
         random = Random(f"full {self.seed}")
         times = [action.at_s for action in self.actions if action.verb in ("edit", "revote", "unlist")]
@@ -630,7 +637,11 @@ class Generator:
             write(calm_s + random.uniform(0.0, 0.3), nodeid, without if nodeid == odd else everybody)
 
     def _part_by_device(self, at_s: float) -> float:
-        """Partition the nodes that have removed the quorum device from the others. Return the end time."""
+        """Sometimes schedule a partition between nodes that have dropped the quorum device from their configuration and
+        the rest.
+
+        Return the time at which the partition heals, or `at_s` if there is none.
+        """
         random = Random(f"parted {self.seed}")
         nodes = random.sample(range(1, self.count + 1), self.count)
         cut = random.randint(1, self.count)
@@ -644,7 +655,8 @@ class Generator:
         return at_s
 
     def _device(self, begin_s: float, calm_s: float) -> tuple[tuple[str, str], ...]:
-        """Remove the quorum device and add it back, node by node. Return the options of the `quorum` section."""
+        """Schedule the removal and return of the quorum device, node by node. Return the initial options of the
+        `quorum` section."""
         random = Random(f"device {self.seed}")
         self.votes = (1,) * self.count
         self.actions = [action for action in self.actions if action.verb not in ("expect", "vote")]
@@ -670,10 +682,10 @@ class Generator:
                 self._add(random.uniform(at_s + 0.1, calm_s + 0.1), "renumber", nodeid, other, 0)
 
     def _force(self, begin_s: float, calm_s: float) -> None:
-        """Force the expected votes for a while, with or without confirmation, from a separate random stream.
+        """Schedule temporary overrides of the expected votes, with or without the operator's confirmation.
 
-        Managed runs, which also change votes, do this more often and never confirm: a confirmed force leaves no
-        guarantee to check.
+        Managed clusters, whose votes also change, get more overrides, and never confirmed ones: a confirmed override
+        leaves no quorum guarantee to check. A separate random stream is used.
         """
         random = Random(f"force {self.seed}")
         total = sum(self.votes)
@@ -695,7 +707,8 @@ class Generator:
             left = left[count:]
 
     def _extensions(self, calm_s: float) -> None:
-        """Enable the direct token on all nodes, on none, on some, or on some for a while."""
+        """Schedule which nodes use token loans (totem.direct_token): all, none, some, or a set that changes over
+        time."""
         random = self.random
         kind = random.choice(("all", "all", "all", "none", "some", "changing", "changing"))
         for nodeid in range(1, self.count + 1):
@@ -705,7 +718,7 @@ class Generator:
             self._add(random.uniform(0.0, calm_s + 0.2), "direct", self._victim(), random.randint(0, 1))
 
     def _quick(self, path: NetworkPath) -> NetworkPath:
-        """Return a network so fast that an idle token is held, and lent back and forth."""
+        """Return `path` with a latency so low that an idle token is held, and lent back and forth between senders."""
         random = self.random
         return replace(path, delay_s=random.choice((0.0003, 0.001)), jitter=0.1, reordering=int(random.random() < 0.2))
 

@@ -16,14 +16,18 @@ LEASES_S: Final = (1.0, 1.0, 2.0, 4.0)
 TOKENS_MS: Final = (400, 1000, 2000)
 
 SLACK_S: Final = 1.0
-"""The time allowed for a countdown's grace period, a round and the expiry operation."""
+"""The time that a failed holder's lock may outlast its lease.
+
+It covers the grace period of the lease countdown, a resynchronization of the replicas, and the operation that expires
+the lock.
+"""
 
 TURN_S: Final = 1.0
-"""Each further store submits an expiry this much later."""
+"""The delay between successive stores' attempts to expire a lock whose lease has run out."""
 
 
 class LockRun:
-    """Generates the schedule of one seed."""
+    """A generator of the schedule for one simulation that tests lock leases under faults."""
 
     def __init__(self, seed: int, nodes: int) -> None:
         random = self._random = Random(f"locks {seed}")
@@ -44,7 +48,8 @@ class LockRun:
         self._actions.append(Action(round(self._now + after_s, 6), verb, nodeid, words))
 
     def schedule(self) -> Schedule:
-        """Return the whole run."""
+        """Generate the schedule: faults that the lock holder must survive, followed by a failure of the holder
+        itself."""
         random = self._random
         for nodeid in self._nodes:
             self._add("start", nodeid)
@@ -77,7 +82,8 @@ class LockRun:
         )
 
     def _disturb(self, nodeid: NodeId) -> None:
-        """Give a node other than the holder one fault, and wait until it has recovered."""
+        """Schedule one fault on a node that does not hold the lock, and advance the schedule's time past its
+        recovery."""
         random = self._random
         seconds = random.uniform(0.5, 2.0) * self._lease_s
         self._add("work", random.choice(self._nodes), random.choice((1, 10)), after_s=random.uniform(0.0, 0.2))
@@ -111,7 +117,7 @@ class LockRun:
         self._add("heal", 0, after_s=seconds)
 
     def _fail(self) -> bool:
-        """Make the holder fail, permanently or briefly. Return whether the client itself is killed."""
+        """Schedule a permanent or brief failure of the lock holder. Return whether its client process is killed."""
         random, holder, lease_s = self._random, self._holder, self._lease_s
         how = random.choice(("killed", "off", "off", "freeze", "cut", "pause", "respawn"))
         if self._kind == "no lease" and random.random() < 0.5:
@@ -147,7 +153,8 @@ class LockRun:
         return how != "freeze"
 
     def _keep_restarting(self, seconds: float) -> None:
-        """Restart the store of one bystander, or of all in turn, more often than once per lease."""
+        """Schedule restarts of the file stores on one or all nodes that do not hold the lock, more than once per
+        lease."""
         random = self._random
         victims = self._bystanders if random.random() < 0.5 else [random.choice(self._bystanders)]
         after_s, turn = random.uniform(0.0, 0.5), 0

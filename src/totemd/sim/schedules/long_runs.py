@@ -1,6 +1,7 @@
-"""Schedules that last minutes, with production timeouts.
+"""Generation of schedules for simulations that last minutes and use production timeouts.
 
-They contain impaired nodes, nodes that switch sides of a partition, and every fault of the short runs.
+They contain network faults of single nodes, nodes that switch sides of a partition, and every fault of the short
+simulations.
 """
 
 from collections.abc import Callable
@@ -15,16 +16,16 @@ from totemd.sim.schedules.schedule import LONG_RUN_S, NetworkPath, Schedule
 from totemd.sim.schedules.timeouts import timeouts_of
 
 SICK_NODES: Final = (3, 7)
-"""The cluster sizes of the set `sick`, as far as `--nodes` allows."""
+"""The smallest and largest cluster size for the fault set `sick` (one node with a bad network), if `--nodes` allows."""
 
 SICK_S: Final = (45.0, 75.0)
-"""The range of how long the node of the set `sick` is impaired."""
+"""The shortest and longest duration of the one node's network fault in the fault set `sick`."""
 
 SEND_EVERY_S: Final = 0.4
 """The mean interval between messages."""
 
 UNIT_MAX_S: Final = 10.0
-"""Caps the time unit of short-run faults, so that long timeouts do not stretch a run to hours."""
+"""The cap on the factor by which fault durations grow with the timeouts, so that a simulation does not last hours."""
 
 _REPAIRS: Final = {
     "split": ("heal",),
@@ -37,7 +38,11 @@ _REPAIRS: Final = {
 
 
 class LongRunGenerator(Generator):
-    """Draws the kind of ring and the timeouts unless the fault set fixes them, then episodes that may overlap."""
+    """A generator of the random schedule for a simulation that lasts minutes.
+
+    It chooses the transport, encryption and timeouts unless the fault set fixes them, and then periods of faults that
+    may overlap.
+    """
 
     def __init__(self, seed: int, nodes: tuple[int, int], faults: Faults) -> None:
         if faults.sick and max(nodes[0], SICK_NODES[0]) <= min(nodes[1], SICK_NODES[1]):
@@ -70,7 +75,7 @@ class LongRunGenerator(Generator):
         self._nodes = list(range(1, self.count + 1))
 
     def schedule(self) -> Schedule:
-        """Draw the schedule."""
+        """Generate a random schedule that lasts minutes: node starts, periods of faults, and a steady workload."""
         faults, random = self.faults, self.random
         for nodeid in self._nodes:
             self._add(random.uniform(0.0, 0.5), "start", nodeid)
@@ -143,12 +148,19 @@ class LongRunGenerator(Generator):
         return end_s
 
     def _lasts_s(self) -> float:
-        """Draw a duration: below the failure timeout, a few timeouts, or long enough for progress to be due."""
+        """Return a random duration for a fault.
+
+        It is below the failure timeout, a few failure timeouts, or so long that the healthy nodes must make progress
+        meanwhile.
+        """
         timeouts = self.random.choice((self.random.uniform(0.1, 0.9), self.random.uniform(1.0, 6.0), 30.0))
         return min(60.0, timeouts * self._failure_s)
 
     def _then_repaired(self, fault: Callable[[float], None]) -> Callable[[float], float]:
-        """Follow a short-run fault with its repair. Otherwise it could leave no healthy majority for minutes."""
+        """Wrap `fault` in a function that schedules both the fault and its repair, and returns the time of the repair.
+
+        Without a repair, the fault could leave the cluster without a healthy majority for minutes.
+        """
 
         def episode(at_s: float) -> float:
             known = len(self.actions)
@@ -231,7 +243,8 @@ class LongRunGenerator(Generator):
         return until_s
 
     def _sides(self) -> tuple[list[NodeId], list[NodeId], list[NodeId]]:
-        """Draw two minorities, and the remaining nodes, which turn either of them into a majority."""
+        """Split the nodes at random into two equal minorities and the rest, which makes either minority a majority by
+        joining it."""
         nodes = self.random.sample(self._nodes, self.count)
         size = (self.count - 1) // 2
         return nodes[:size], nodes[size : 2 * size], nodes[2 * size :]
@@ -241,7 +254,11 @@ class LongRunGenerator(Generator):
             self._add(at_s, "split", 0, parts_text(one, other))
 
     def _restart_on_other_side(self, at_s: float) -> float:
-        """Restart the deciding nodes on the minority's side, or a whole majority right after a split."""
+        """Schedule a partition in which nodes of the majority restart, and return the time at which it heals.
+
+        Either the nodes that decide the majority come back on the minority's side, or the whole majority restarts right
+        after the split.
+        """
         random = self.random
         left, right, movers = self._sides()
         if random.random() < 0.3:
@@ -265,7 +282,11 @@ class LongRunGenerator(Generator):
         return until_s
 
     def _announced_pause(self, at_s: float) -> float:
-        """Let a node announce a pause and stall for part of it or not at all, often switching sides meanwhile."""
+        """Schedule a pause that nodes announce in advance, and return the time at which it is over.
+
+        The nodes stall for part of the announced time or not at all, and often move to the other side of a partition
+        meanwhile.
+        """
         random = self.random
         left, right, movers = self._sides()
         seconds, changes_sides = random.choice((5, 15, 30)), random.random() < 0.7

@@ -62,7 +62,7 @@ NODES_MAX: Final = 64
 LINKS_MAX: Final = 8
 
 LONG_RUN_S: Final = 60.0
-"""A run whose faults last this long is a long run."""
+"""The duration of faults from which a simulation counts as long, and so gets extra time to recover."""
 
 TEXT_MAX: Final = 4 * 1024 * 1024
 """Maximum number of characters in a schedule file."""
@@ -84,7 +84,7 @@ class NetworkPath:
 
 @record
 class Action:
-    """A timed action by or on `node`, or on the network if `node` is 0."""
+    """One timed step of a simulation: a fault, repair or client request on `node`, or on the network if `node` is 0."""
 
     at_s: float
     verb: str
@@ -98,15 +98,16 @@ class Action:
 
 @record
 class Stop:
-    """A group of nodes that are told to stop, in this order, once the cluster has settled."""
+    """A group of nodes that a simulation stops cleanly, in the given order, once the cluster has recovered from all
+    faults."""
 
     nodes: tuple[NodeId, ...]
     spread_s: float
     """The time from the first stop request to the last."""
     lost: float
-    """The fraction of the other nodes that miss the first leave message."""
+    """The fraction of the other nodes that miss the first leave message of a stopping node."""
     messages: int
-    """The number of messages that every node multicasts just before."""
+    """The number of messages that every node multicasts just before the nodes are told to stop."""
 
     def __str__(self) -> str:
         return f"{','.join(map(str, self.nodes))} {self.spread_s!r} {self.lost!r} {self.messages}"
@@ -114,7 +115,10 @@ class Stop:
 
 @record
 class Schedule:
-    """A whole run. `totem` and `quorum` are lines of those sections of every node's configuration file."""
+    """The complete description of one simulation: the cluster, the network, and the timed faults and workload.
+
+    `totem` and `quorum` are the settings in those sections of every node's configuration file.
+    """
 
     seed: int
     nodes: int
@@ -128,17 +132,18 @@ class Schedule:
     one_socket: int = 0
     """Whether tokens and messages share one socket and are read in order of arrival, as with transport udpu."""
     stops: tuple[Stop, ...] = ()
-    """The stops after the calm. Each waits until the cluster has settled again."""
+    """The groups of nodes to stop after all faults have ended. Each group is stopped once the ring has formed anew."""
     links: int = 0
     """The number of knet links per node; 0 if the transport is udp."""
     history: int = 0
     """Whether the nodes keep an event history."""
     locks: int = 0
-    """Whether the timing of locks is checked: stores then freeze only when the schedule says so."""
+    """Whether the simulation checks the timing of locks. If so, file stores stall only when scheduled, never at
+    random."""
 
     @property
     def token_ms(self) -> int:
-        """The effective token timeout at the start."""
+        """The effective token timeout at the start of the simulation, including token_coefficient."""
         return int(dict(self.totem).get("token", DEFAULTS["token"])) + self.token_growth_ms
 
     @property
@@ -148,7 +153,7 @@ class Schedule:
 
     @property
     def managed(self) -> bool:
-        """Whether the configuration is replicated."""
+        """Whether the simulated cluster is managed, so that its configuration is replicated."""
         return any(key == "cluster_id" for key, _ in self.totem)
 
 
@@ -217,10 +222,10 @@ ARGUMENTS: Final[dict[str, tuple[bool, int]]] = {
     "reject": (True, 1),
     "cure": (True, 0),
 }
-"""For each verb: whether it names a node, and how many arguments follow."""
+"""The syntax of each schedule action by name: whether it takes a node id, and how many further arguments follow."""
 
 LINK_VERBS: Final = ("cut", "mend", "lose", "lag", "narrow", "unplug")
-"""The verbs whose first argument is a link number."""
+"""The names of the schedule actions that affect one knet link. Their first argument is the link number."""
 
 _LINK_FIELDS: Final = tuple(field.name for field in fields(NetworkPath))
 

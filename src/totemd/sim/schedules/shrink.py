@@ -11,14 +11,15 @@ from typing import TypeAlias
 from totemd.sim.schedules.schedule import LINK_VERBS, Action, NetworkPath, Schedule
 
 Fails: TypeAlias = Callable[[Schedule], bool]
-"""A predicate that says whether a schedule still violates the property."""
+"""A function that runs a schedule and returns whether it still causes the violation being investigated."""
 
 RUNS_MAX = 400
-"""Maximum number of runs spent on shrinking one schedule."""
+"""Maximum number of simulations spent on minimizing one failing schedule."""
 
 
 def shrink(schedule: Schedule, fails: Fails, runs: int = RUNS_MAX) -> tuple[Schedule, int]:
-    """Return the smallest failing schedule found, and the number of runs used. `schedule` itself must fail."""
+    """Minimize a failing `schedule`. Return the smallest one found that still fails, and the number of simulations
+    used."""
     shrinker = _Shrinker(schedule, fails, runs)
     shrinker.work()
     return shrinker.best, runs - shrinker.runs_left
@@ -31,7 +32,8 @@ class _Shrinker:
         self._fails = fails
 
     def work(self) -> None:
-        """Shrink until nothing more can be removed, or the runs are used up."""
+        """Keep removing parts of the failing schedule until nothing more can go, or the budget of simulations is used
+        up."""
         while self.runs_left > 0:
             before = self.best
             self._fewer_nodes()

@@ -9,19 +9,19 @@ MANAGED_FAILURE_S: Final = 1.0
 """The failure timeout of a managed cluster that sets neither `silence` nor `token`."""
 
 LEASE_MARGIN_S: Final = 0.6
-"""A quorum lease outlasts the failure timeout by at most this much."""
+"""The maximum time by which a quorum lease outlasts the failure timeout."""
 
 CONSENSUS_TOKENS: Final = 1.2
 
 SLOW_ROTATION_MARGIN_S: Final = 0.75
-"""A slow node stays in the ring while a token rotation is this much shorter than the failure timeout."""
+"""The margin by which a token rotation must be shorter than the failure timeout for a slow node to stay in the ring."""
 
 SAFE_ROTATIONS: Final = 3
 
 
 @record
 class Timeouts:
-    """The longest values that are configured at any time in a run."""
+    """The longest token timeout and failure timeout that are configured at any time in a simulation."""
 
     token_s: float
     failure_s: float
@@ -39,7 +39,8 @@ class Timeouts:
 
     @property
     def stalled_s(self) -> float:
-        """How long a stalled daemon is waited for while its host answers: token plus consensus timeout."""
+        """How long the ring waits for a stalled daemon whose host still answers probes: the token plus the consensus
+        timeout."""
         return (1 + CONSENSUS_TOKENS) * self.token_s
 
 
