@@ -34,8 +34,8 @@ _RUNTIME_KEYS = (
 )
 
 _LINK_NUMBER = re.compile(r"totem\.interface\.\d+\.linknumber")
-"""The pattern of the keys totem.interface.N.linknumber, which are left out of the cmap because N already is that
-number."""
+"""The pattern of the keys totem.interface.N.linknumber, which are left out of the cmap because N
+already is that number."""
 
 
 def read_entries(

@@ -94,8 +94,8 @@ def _ping_time(document: Document, section: Table, key: str, derived_ms: int, le
 
 
 def _protection(document: Document, totem: Table) -> tuple[str, str]:
-    """Return the names of the cipher and the hash that protect knet's packets. Raise ConfigError if they are
-    unusable."""
+    """Return the names of the cipher and the hash that protect knet's packets. Raise ConfigError if
+    they are unusable."""
     secure = totem.text("secauth") == "on"
     cipher = totem.text("crypto_cipher") or ("aes256" if secure else "none")
     hash_name = totem.text("crypto_hash") or ("sha256" if secure else "none")
@@ -118,8 +118,8 @@ def _protection(document: Document, totem: Table) -> tuple[str, str]:
 
 
 def _key(document: Document, cipher: str, hash_name: str) -> tuple[str | None, bytes]:
-    """Return the source of knet's encryption key: (key file path, b""), (None, the inline key), or (None, b"") for no
-    key."""
+    """Return the source of knet's encryption key: (key file path, b""), (None, the inline key), or
+    (None, b"") for no key."""
     totem = document.table("totem")
     if hash_name == "none":
         for key in ("keyfile", "key"):

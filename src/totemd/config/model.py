@@ -219,13 +219,13 @@ class TransportSettings:
     links: tuple[LinkSettings, ...] = ()
     """The settings of each link, if this is a managed cluster with more than one link; otherwise empty."""
     knet: KnetSettings | None = None
-    """The knet settings, or None for other transports. With knet, the other fields of this record describe the first
-    link."""
+    """The knet settings, or None for other transports. With knet, the other fields of this record
+    describe the first link."""
 
 
 class TieBreaker(Enum):
-    """The rule for which partition keeps quorum in an even split (`quorum.auto_tie_breaker_node`), or NONE if it is
-    off."""
+    """The rule for which partition keeps quorum in an even split (`quorum.auto_tie_breaker_node`),
+    or NONE if it is off."""
 
     NONE = 0
     LOWEST = 1
@@ -313,8 +313,8 @@ class SystemSettings:
 
 @record
 class AccessSettings:
-    """The ids of the users and groups that may use the daemon's client sockets, besides root and the daemon's own
-    user."""
+    """The ids of the users and groups that may use the daemon's client sockets, besides root and
+    the daemon's own user."""
 
     uids: tuple[int, ...] = ()
     gids: tuple[int, ...] = ()

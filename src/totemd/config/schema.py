@@ -97,8 +97,8 @@ INTEGER_RANGES = {
 """The range of each integer type in the file. corosync parses every number as a signed 64-bit integer."""
 
 WORD_SIZE_MAX = 60
-"""Maximum length of an unknown word that gets a spelling suggestion. Longer words are slow to match and are not
-typos."""
+"""Maximum length of an unknown word that gets a spelling suggestion. Longer words are slow to match
+and are not typos."""
 
 _INTEGER = re.compile(r"[+-]?[0-9]{1,19}")
 

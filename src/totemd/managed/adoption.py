@@ -47,8 +47,8 @@ class Here:
 
 @record
 class Card:
-    """The message by which a node introduces itself for an adoption: its identity, totemd version and configuration
-    digest."""
+    """The message by which a node introduces itself for an adoption: its identity, totemd version
+    and configuration digest."""
 
     name: str
     uuid: bytes
@@ -260,8 +260,8 @@ class Leader:
         return self.offer is not None and self._ready == self._nodeids
 
     def receive(self, sender: NodeId, message: Message) -> None:
-        """Record the identity (`Card`) that node `sender` announces, or its acceptance or rejection of the current
-        offer."""
+        """Record the identity (`Card`) that node `sender` announces, or its acceptance or rejection
+        of the current offer."""
         match message:
             case Card() if sender in self._nodeids and self.cards.get(sender) != message:
                 self.cards[sender] = message

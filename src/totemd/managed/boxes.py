@@ -74,8 +74,8 @@ def seal_boxes(
     context: bytes,
     random_bytes: Callable[[int], bytes],
 ) -> dict[NodeId, bytes]:
-    """Encrypt `data` separately for each of `recipients` (public keys by node id), and return the ciphertexts by node
-    id."""
+    """Encrypt `data` separately for each of `recipients` (public keys by node id), and return the
+    ciphertexts by node id."""
     boxes = {}
     for nodeid, public_key in recipients.items():
         try:

@@ -58,13 +58,13 @@ Building a copy costs more than requesting it.
 """
 
 PARCELS_PER_S: Final = 10
-"""How many encrypted copies of the configuration a member builds per second for all nodes, after a burst of
-SERVED_MAX."""
+"""How many encrypted copies of the configuration a member builds per second for all nodes, after a
+burst of SERVED_MAX."""
 
 PIECES_PER_S: Final = 200.0
 BURST_PIECES: Final = 64
-"""The sustained rate and the burst size of PIECE messages to one node, so that its requests cannot flood the
-network."""
+"""The sustained rate and the burst size of PIECE messages to one node, so that its requests cannot
+flood the network."""
 
 _HEAD: Final = Struct("<B16s")
 _FETCH: Final = Struct("<B16sQI")
@@ -150,8 +150,8 @@ class CatchUp:
         return self._deadline
 
     def handle_timer(self, now: float) -> None:
-        """Send or repeat the request for the configuration when it is due, or ask another member after too many
-        retries."""
+        """Send or repeat the request for the configuration when it is due, or ask another member
+        after too many retries."""
         if now < self._deadline:
             return
         fetch = self._fetch
@@ -205,8 +205,8 @@ class CatchUp:
         self._ask(self._fetch, now)
 
     def _can_trust(self, nodeid: NodeId) -> bool:
-        """Return whether a configuration from node `nodeid` may be trusted: its public key is known, or nodes have no
-        keys."""
+        """Return whether a configuration from node `nodeid` may be trusted: its public key is
+        known, or nodes have no keys."""
         return self._identity is None or self._around.public_key(nodeid) is not None
 
     def _ask(self, fetch: "_Fetch", now: float) -> None:
@@ -297,8 +297,8 @@ class _Fetch:
         return offset
 
     def window_done(self) -> bool:
-        """Return whether all pieces asked for by the last FETCH have arrived. If so, start waiting for the next
-        batch."""
+        """Return whether all pieces asked for by the last FETCH have arrived. If so, start waiting
+        for the next batch."""
         if self.first_missing() < min(self._asked_from + WINDOW_PIECES * PIECE_SIZE, self._total):
             return False
         self._asked_from = self.first_missing()

@@ -56,8 +56,8 @@ class Completion:
     name: str
     votes: int = 0
     joins: bool = False
-    """For a change that gives a joining node a vote: its votes afterwards (`votes`), and whether more follow
-    (`joins`)."""
+    """For a change that gives a joining node a vote: its votes afterwards (`votes`), and whether
+    more follow (`joins`)."""
     ends_two_node: bool = False
     """Whether the change also removes the option two_node, because it gives a vote to a third node.
 

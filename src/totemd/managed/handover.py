@@ -19,8 +19,8 @@ from totemd.managed.identity import Identity
 from totemd.record import record
 
 PARCEL_SIZE_MAX: Final = 1024 * 1024
-"""Maximum size in bytes of the packed configuration and keys. With encrypted keys for 384 nodes they need a fifth of
-it."""
+"""Maximum size in bytes of the packed configuration and keys. With encrypted keys for 384 nodes
+they need a fifth of it."""
 
 HANDOVER_SIZE_MAX: Final = 4 * 1024 * 1024
 """Maximum size in bytes of the received configuration and keys after decompression."""
@@ -90,8 +90,8 @@ def unwrap(parcel: bytes, identity: Identity | None, sender_public_key: bytes | 
 
 
 def _context(context: bytes, number: int, last: bool) -> bytes:
-    """Return the associated data for encrypting part `number`, so that decryption fails if parts are reordered or
-    missing."""
+    """Return the associated data for encrypting part `number`, so that decryption fails if parts
+    are reordered or missing."""
     return context + number.to_bytes(4, "little") + bytes((last,))
 
 

@@ -86,8 +86,8 @@ class Store:
 
 @record
 class Finish:
-    """An instruction to the caller to start the daemon, which must appear in the ring within `patience_s` to stay
-    listed."""
+    """An instruction to the caller to start the daemon, which must appear in the ring within
+    `patience_s` to stay listed."""
 
     nodeid: NodeId
     patience_s: int
@@ -132,8 +132,8 @@ class Joiner:
         self._reservation: Reservation | None = None
 
     def connected(self) -> list[JoinerAction]:
-        """Start the join by sending `Hello`. The connection must be up, and the peer's certificate must match the
-        ticket."""
+        """Start the join by sending `Hello`. The connection must be up, and the peer's certificate
+        must match the ticket."""
         return [Send(self._hello)]
 
     def receive(self, message: Message) -> list[JoinerAction]:

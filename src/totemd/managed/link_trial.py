@@ -13,14 +13,14 @@ from totemd.record import record
 
 PERIOD_S: Final = 0.1
 PATIENCE_S: Final = 3.0
-"""The interval between test datagrams, and the time after which a member reports even if it has not heard all
-others."""
+"""The interval between test datagrams, and the time after which a member reports even if it has not
+heard all others."""
 
 
 @record
 class Trial:
-    """A connectivity test of a new link: the test's random 16-byte id, the link's number and the members' addresses on
-    it."""
+    """A connectivity test of a new link: the test's random 16-byte id, the link's number and the
+    members' addresses on it."""
 
     ident: bytes
     number: int
@@ -59,8 +59,8 @@ class Participant:
         cluster_id: bytes,
         secrets: Callable[[], Iterable[bytes]],
     ) -> None:
-        """Prepare this member's part of the link test. `secrets` returns the valid cluster keys, the sending key
-        first."""
+        """Prepare this member's part of the link test. `secrets` returns the valid cluster keys,
+        the sending key first."""
         self._me = me
         self._trial = trial
         self._network = network
@@ -122,8 +122,8 @@ def trial_problems(
 
 
 def _lost(one: NodeId, other: NodeId, heard: Mapping[NodeId, Heard]) -> tuple[Collection[int], Collection[int]]:
-    """Return the kinds of test datagram (unicast, multicast) lost from `one` to `other`, and those lost the other
-    way."""
+    """Return the kinds of test datagram (unicast, multicast) lost from `one` to `other`, and those
+    lost the other way."""
 
     def ways(sender: NodeId, receiver: NodeId) -> set[int]:
         found = heard[receiver]

@@ -46,8 +46,8 @@ Way: TypeAlias = tuple[NodeId, int]
 """A network path that a joining node tests: a member's node id and the kind of probe (unicast, multicast or echo)."""
 
 Proofs: TypeAlias = tuple[tuple[NodeId, int, bytes], ...]
-"""The evidence that a joining node received the members' probe replies, as (member, probe kind, value from the
-reply)."""
+"""The evidence that a joining node received the members' probe replies, as (member, probe kind,
+value from the reply)."""
 
 
 @record
@@ -218,8 +218,8 @@ class Prober:
             self._proofs[way] = proof.ljust(ANSWER_PROOF_SIZE, b"\0")
 
     def proofs(self) -> Proofs:
-        """Return the values from the members' replies, which prove to the admitting member that the probes were
-        answered."""
+        """Return the values from the members' replies, which prove to the admitting member that the
+        probes were answered."""
         return tuple((nodeid, asked, proof) for (nodeid, asked), proof in sorted(self._proofs.items()))
 
     def problems(self) -> list[str]:

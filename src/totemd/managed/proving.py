@@ -48,8 +48,8 @@ class Examiner:
         return compare_digest(proof.value, self._value)
 
     def box_keys(self, keys: bytes) -> bytes:
-        """Return the cluster's `keys` encrypted for the joining node, or b"" in an unencrypted cluster, which has
-        none."""
+        """Return the cluster's `keys` encrypted for the joining node, or b"" in an unencrypted
+        cluster, which has none."""
         return self._boxed(keys, _KEYS) if keys else b""
 
     def _boxed(self, data: bytes, purpose: bytes) -> bytes:
@@ -57,8 +57,8 @@ class Examiner:
 
 
 class Prover:
-    """The joining node's side of authentication: it proves that it owns its private key, and decrypts the cluster
-    keys."""
+    """The joining node's side of authentication: it proves that it owns its private key, and
+    decrypts the cluster keys."""
 
     def __init__(self, identity: Identity, fingerprint: bytes) -> None:
         """Prepare to prove `identity` to the member whose certificate has this `fingerprint`."""
@@ -67,8 +67,8 @@ class Prover:
         self._member: bytes | None = None
 
     def answer(self, question: Prove) -> Proof:
-        """Decrypt the member's random value and return it as proof of identity. Raise BadPacket if it is for another
-        node."""
+        """Decrypt the member's random value and return it as proof of identity. Raise BadPacket if
+        it is for another node."""
         value = open_box(self._identity, question.public_key, question.box, _QUESTION + self._about)
         if len(value) != PROOF_SIZE:
             raise BadPacket("bad join message", f"a question of {len(value)} bytes")

@@ -34,8 +34,8 @@ from totemd.managed.tickets import ABORTED_MAX, IssuedTicket, Tickets, TicketUse
 
 
 class ClusterView(Protocol):
-    """The interface through which the member that admits a joining node reads the cluster's configuration, quorum and
-    keys."""
+    """The interface through which the member that admits a joining node reads the cluster's
+    configuration, quorum and keys."""
 
     @property
     def configuration(self) -> Configuration:
@@ -62,8 +62,8 @@ class ClusterView(Protocol):
         """
 
     def proofs(self, order: ProbeOrder, address: str) -> Proofs:
-        """Return the probe reply values that a joining node at `address` must present for the link that `order`
-        tests."""
+        """Return the probe reply values that a joining node at `address` must present for the link
+        that `order` tests."""
 
 
 class _SponsorState(Enum):
@@ -229,8 +229,8 @@ class Sponsor:
         return self._refuse("busy", reason)
 
     def _claim(self) -> list[SponsorAction]:
-        """Mark the ticket as used and propose adding the joining node. Marking it first admits only one of several
-        holders."""
+        """Mark the ticket as used and propose adding the joining node. Marking it first admits only
+        one of several holders."""
         assert self._hello is not None
         found = self._ticket_for(self._hello)
         if isinstance(found, Refused):

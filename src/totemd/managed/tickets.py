@@ -23,8 +23,8 @@ KEPT_S: Final = 86400
 """How long an expired ticket is remembered, so that its holder gets a precise error."""
 
 ABORTED_MAX: Final = 5
-"""The number of aborted joins after which a ticket is no longer accepted. Each adds two configuration history
-entries."""
+"""The number of aborted joins after which a ticket is no longer accepted. Each adds two
+configuration history entries."""
 
 
 USES_MAX: Final = 3
@@ -143,8 +143,8 @@ class Tickets:
         self._tickets[digest] = replace(known, uses=(*uses, use))
 
     def revoke(self, ident: str, now: int) -> list[IssuedTicket]:
-        """Revoke the ticket with the short id `ident`, or every usable ticket if `ident` is ALL. Return the revoked
-        tickets."""
+        """Revoke the ticket with the short id `ident`, or every usable ticket if `ident` is ALL.
+        Return the revoked tickets."""
         found = [
             ticket
             for ticket in self._tickets.values()

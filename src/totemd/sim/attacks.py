@@ -51,8 +51,8 @@ class Attacker:
         self._heard.append(Heard(source, target, life, data))
 
     def life_is_over(self, life: int) -> None:
-        """Keep the captured datagrams of daemon incarnation `life`, which has ended, so that they can be replayed
-        later."""
+        """Keep the captured datagrams of daemon incarnation `life`, which has ended, so that they
+        can be replayed later."""
         self._old.extend(heard for heard in self._heard if heard.life == life)
 
     def forge(self, kind: str, target: NodeId, nodes: int) -> tuple[bytes, NodeId] | None:

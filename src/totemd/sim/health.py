@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from totemd.sim.world import World
 
 GRACE_TIMEOUTS: Final = 15
-"""The grace period after a fault begins, in failure timeouts. After it, a healthy majority must deliver messages in
-time."""
+"""The grace period after a fault begins, in failure timeouts. After it, a healthy majority must
+deliver messages in time."""
 
 CLOCK_RATES: Final = (0.99, 1.01)
 """The range of clock speeds, relative to true time, that the quorum lease tolerates."""
@@ -56,8 +56,8 @@ class HealthLog:
     # Events
 
     def started(self, nodeid: NodeId) -> None:
-        """Record that a daemon has started. It counts as unhealthy for one quorum lease, in which it may withhold its
-        vote."""
+        """Record that a daemon has started. It counts as unhealthy for one quorum lease, in which
+        it may withhold its vote."""
         self._suspend(nodeid, self._timeouts.lease_s)
 
     def fault(self, action: Action) -> None:

@@ -80,8 +80,8 @@ class Synchronized:
 
 @record
 class Accepted:
-    """An event: the daemon accepted a message for multicast to the group. `digest` is the hash of its bytes, if
-    known."""
+    """An event: the daemon accepted a message for multicast to the group. `digest` is the hash of
+    its bytes, if known."""
 
     time: float
     node: NodeId
@@ -151,8 +151,8 @@ class VersionInForce:
 
 @record
 class ChangeAnswered:
-    """An event: the client that proposed a configuration change was told the outcome (accepted, refused or
-    undecided)."""
+    """An event: the client that proposed a configuration change was told the outcome (accepted,
+    refused or undecided)."""
 
     time: float
     node: NodeId
@@ -292,8 +292,8 @@ class Health:
     time: float
     nodes: frozenset[NodeId]
     progress_from: float
-    """The time from which the healthy nodes must deliver messages promptly: the end of the latest fault's grace
-    period."""
+    """The time from which the healthy nodes must deliver messages promptly: the end of the latest
+    fault's grace period."""
 
 
 @record
@@ -320,8 +320,8 @@ class Limits:
     quorum_wait_s: float = 0.0
     """The time within which a synchronized ring with enough votes must become quorate."""
     health: tuple[Health, ...] = ()
-    """The changes in the set of healthy nodes, in time order. If empty, the guarantees of a healthy majority are not
-    checked."""
+    """The changes in the set of healthy nodes, in time order. If empty, the guarantees of a healthy
+    majority are not checked."""
     delivery_s: float = 0.0
     """The time within which the messages of a healthy majority must arrive."""
     refusals: tuple[tuple[float, NodeId], ...] = ()

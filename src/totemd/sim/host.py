@@ -37,8 +37,8 @@ class Host:
         self.full_until = 0.0
         """The time until which the disk is full, so that the replicated configuration cannot be stored."""
         self.in_flight_survives = True
-        """Whether a disk write in progress survives a crash. Files are replaced by renaming, so they are never half
-        written."""
+        """Whether a disk write in progress survives a crash. Files are replaced by renaming, so
+        they are never half written."""
         self.dislikes_until = 0.0
         """The time until which this host rejects every new configuration."""
         self.is_on = True

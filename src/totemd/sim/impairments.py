@@ -27,8 +27,8 @@ class Direction:
 
 
 class Impairment:
-    """The simulated network faults of one node. Each method that starts a fault implements the schedule action of its
-    name."""
+    """The simulated network faults of one node. Each method that starts a fault implements the
+    schedule action of its name."""
 
     def __init__(self) -> None:
         self.inbound = Direction()
@@ -96,8 +96,8 @@ class Impairments:
         self._random = Random(f"{seed} impairments").random
 
     def apply(self, verb: str, nodeid: NodeId, now: float, *arguments: float) -> None:
-        """Start the network fault named `verb` (a key of IMPAIRMENT_ACTIONS) on a node, or with "cure" end all its
-        faults."""
+        """Start the network fault named `verb` (a key of IMPAIRMENT_ACTIONS) on a node, or with
+        "cure" end all its faults."""
         if verb == "cure":
             self.nodes.pop(nodeid, None)
         else:

@@ -48,8 +48,8 @@ if TYPE_CHECKING:
 BATCH_MAX: Final = 256
 DATA_BUFFER_BYTES: Final = 1024 * 1024
 TOKEN_BUFFER_PACKETS: Final = 1000
-"""The capacities of a simulated daemon's receive buffers, for messages and for tokens. Packets beyond them are
-dropped."""
+"""The capacities of a simulated daemon's receive buffers, for messages and for tokens. Packets
+beyond them are dropped."""
 
 WILLS_MAX: Final = 4
 
@@ -76,11 +76,11 @@ class Life:
         self.alive = True
         self.leaving = False
         self.dies_in: tuple[str, int] | None = None
-        """A planned crash: the phase of ring formation in which the daemon crashes, and after how many effects in that
-        phase."""
+        """A planned crash: the phase of ring formation in which the daemon crashes, and after how
+        many effects in that phase."""
         self.wills: deque[tuple[bytes, bool]] = deque([(b"", False)], maxlen=WILLS_MAX)
-        """The last wills (datagrams to be sent if the daemon crashes), newest last, each with whether it is sent
-        repeatedly."""
+        """The last wills (datagrams to be sent if the daemon crashes), newest last, each with
+        whether it is sent repeatedly."""
         self._tokens: deque[tuple[bytes, str]] = deque()
         self._inbox: deque[tuple[bytes, str]] = deque()
         self._inbox_bytes = 0
@@ -129,8 +129,8 @@ class Life:
             self.store.start()
 
     def restart_store(self, is_old: bool) -> None:
-        """Start a new shared file store process after the previous one was killed. With `is_old` it acts as an old
-        version."""
+        """Start a new shared file store process after the previous one was killed. With `is_old` it
+        acts as an old version."""
         if self.alive and self.store is not None and self.world.witness is not None:
             self.store = SimulatedStore(self, self.world.witness, self.store.restarts + 1, is_old=is_old)
             self.store.start()
@@ -166,8 +166,8 @@ class Life:
 
     @property
     def writes(self) -> bool:
-        """Whether a ring sequence number is being written to disk. A write begun on a slow disk may outlast that
-        fault."""
+        """Whether a ring sequence number is being written to disk. A write begun on a slow disk may
+        outlast that fault."""
         return self._ring_seq_in_flight is not None
 
     @property

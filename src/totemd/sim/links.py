@@ -198,8 +198,8 @@ class Links:
         self._sent[sender, target, _digest(packet)] += 1
 
     def given(self, life: "KnetLife", packet: bytes, sender: NodeId) -> None:
-        """Report a violation if knet passes a packet to the ring that was never sent, or more often than it was
-        sent."""
+        """Report a violation if knet passes a packet to the ring that was never sent, or more often
+        than it was sent."""
         digest = _digest(packet)
         sent = self._sent[sender, 0, digest] + self._sent[sender, life.nodeid, digest]
         if self._given[life.number, sender, digest] < sent:
@@ -251,8 +251,8 @@ class Links:
 
 
 def _rank(link: Link) -> tuple[int, int]:
-    """Return a sort key that orders links by descending priority, then number. Passive mode uses only the first
-    link."""
+    """Return a sort key that orders links by descending priority, then number. Passive mode uses
+    only the first link."""
     return -link.settings.priority, link.number
 
 

@@ -172,8 +172,8 @@ def expect_failover(world: "World", seconds: float) -> None:
     """Check that the lock is taken from its current holder, which has failed, within `seconds`."""
 
     def tokens() -> list[tuple[int, int]]:
-        """Return (version, fencing token of the test lock) for each running replica. The token is 0 if the lock is
-        free."""
+        """Return (version, fencing token of the test lock) for each running replica. The token is 0
+        if the lock is free."""
         states = [life.store.replica.state for life in world.living if life.store is not None]
         return [(state.version, lock.token if (lock := state.locks.get(NAME)) else 0) for state in states]
 

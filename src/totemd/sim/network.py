@@ -35,8 +35,8 @@ class Network:
         self._last: dict[tuple[NodeId, NodeId], float] = {}
 
     def arrivals(self, source: NodeId, target: NodeId, now: float) -> tuple[float, ...]:
-        """Return the arrival times of a packet that is sent now: none if it is lost, two if it is duplicated, otherwise
-        one."""
+        """Return the arrival times of a packet that is sent now: none if it is lost, two if it is
+        duplicated, otherwise one."""
         path = self.path
         random = self._random[source].random
         if (source, target) in self.blocked or (path.loss and random() < path.loss):

@@ -165,8 +165,8 @@ class Process:
 
 
 class Guest:
-    """A short-lived simulated client in the process group. It sends nothing, and appears only in the group's
-    membership."""
+    """A short-lived simulated client in the process group. It sends nothing, and appears only in
+    the group's membership."""
 
     def push(self, event: object) -> None:
         """Discard an event from the daemon, because this client records nothing."""

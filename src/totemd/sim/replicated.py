@@ -27,8 +27,8 @@ if TYPE_CHECKING:
 
 CHECK_S: Final = 0.002
 CHANGE_S: Final = 30.0
-"""The time within which a configuration change must be decided and the cluster must settle, in the absence of
-faults."""
+"""The time within which a configuration change must be decided and the cluster must settle, in the
+absence of faults."""
 CHANGE_AGAIN_S: Final = 1.0
 
 FIRST_VERSION: Final = 1
@@ -38,8 +38,8 @@ CONFIGURATION_EFFECTS: Final = (CheckConfiguration, StoreChange, WriteConfigurat
 
 
 def stored_on(host: Host, first_text: str) -> dict[str, bytes]:
-    """Return the files of the replicated configuration on a host's disk. At the first start, create them from
-    `first_text`."""
+    """Return the files of the replicated configuration on a host's disk. At the first start, create
+    them from `first_text`."""
     if COMMITTED_FILE not in host.changes:
         first = Change(digest(first_text), "create", FIRST_VERSION, FIRST_VERSION, first_text)
         host.changes[COMMITTED_FILE] = first.encode()
@@ -76,8 +76,8 @@ class Replicated:
             )
 
     def perform(self, effect: ConfigurationEffect) -> None:
-        """Simulate the validation or disk write of a configuration that the node has requested, and report back after a
-        delay."""
+        """Simulate the validation or disk write of a configuration that the node has requested, and
+        report back after a delay."""
         world, host = self._life.world, self._life.host
         if isinstance(effect, CheckConfiguration):
             world.at(world.now + CHECK_S * (1 + host.random.random()), self._checked, effect)
@@ -178,8 +178,8 @@ class Replicated:
 
 
 def try_change(world: "World") -> None:
-    """Check that a settled cluster accepts a valid configuration change, and that all earlier proposals were
-    answered."""
+    """Check that a settled cluster accepts a valid configuration change, and that all earlier
+    proposals were answered."""
     life = world.living[0]
     changes, replicated = life.node.changes, life.replicated
     if changes is None or replicated is None or changes.obstacle():
@@ -218,8 +218,8 @@ def taken_out(lives: list["Life"]) -> list["Life"]:
 
 
 def has_settled(life: "Life", others: list["Life"]) -> bool:
-    """Return whether a daemon has the same committed configuration as `others` and, if it has quorum, no undecided
-    change."""
+    """Return whether a daemon has the same committed configuration as `others` and, if it has
+    quorum, no undecided change."""
     changes = life.node.changes
     if changes is None:
         return True

@@ -28,8 +28,8 @@ It is needed to resolve undecided configuration changes and to commit a rollback
 """
 
 SETTLE_QUARANTINE_S: Final = 330.0
-"""Extra recovery time in long simulations and after a node's network faults: the longest quarantine plus its
-probation."""
+"""Extra recovery time in long simulations and after a node's network faults: the longest quarantine
+plus its probation."""
 
 SETTLE_PER_NODE_S: Final = 0.5
 """Extra recovery time per node after the last fault, because the nodes may be declared failed one after another."""

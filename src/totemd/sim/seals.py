@@ -108,8 +108,8 @@ class Seals:
         self._sealed[_tag(data)] = life.nodeid, life.number, _digest(plain)
 
     def opened(self, life: "Life", data: bytes, opened: Datagram) -> None:
-        """Report a violation if a packet that a daemon has decrypted and accepted is forged, replayed or from an old
-        incarnation."""
+        """Report a violation if a packet that a daemon has decrypted and accepted is forged,
+        replayed or from an old incarnation."""
         plain, opened_of = opened
         known = self._sealed.get(_tag(data))
         if known is None or known[2] != _digest(plain):

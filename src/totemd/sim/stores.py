@@ -43,8 +43,8 @@ HEARS_S: Final = 0.00005, 0.0005
 """The range of the latency between a daemon and its store."""
 
 STANDS: Final = 0.002
-"""The probability that a simulated file store stalls before it handles an event. STANDS_S is the range of the
-duration."""
+"""The probability that a simulated file store stalls before it handles an event. STANDS_S is the
+range of the duration."""
 
 STANDS_S: Final = 0.01, 2.5
 RETRY_S: Final = 0.02
@@ -509,8 +509,8 @@ class SimulatedStore:
         self._plan()
 
     def ended(self, *, survives: bool) -> None:
-        """Finish the disk write in progress if `survives` is true, or else lose it, because the store's process has
-        ended."""
+        """Finish the disk write in progress if `survives` is true, or else lose it, because the
+        store's process has ended."""
         if survives and not self._is_killed:
             self._disk.write(self._writing)
 
@@ -548,8 +548,8 @@ class SimulatedStore:
         self._plan()
 
     def submit(self, operation: Operation, granted: Callable[[int], None] | None = None) -> None:
-        """Submit a client's file or lock operation to the replica. If it yields a fencing token, call `granted` with
-        it."""
+        """Submit a client's file or lock operation to the replica. If it yields a fencing token,
+        call `granted` with it."""
         if isinstance(operation, Release):
             self._witness.gives_back(operation.name, operation.token)
         try:
@@ -622,8 +622,8 @@ class SimulatedStore:
 
     @property
     def settled(self) -> bool:
-        """Whether the store is idle: no operation, message or disk write is in progress, and no lock has yet to
-        expire."""
+        """Whether the store is idle: no operation, message or disk write is in progress, and no
+        lock has yet to expire."""
         replica = self.replica
         idle = not (self._wanted or self._outbox or self._writing or self._unwritten or self._heard)
         if not idle or not self._is_connected or replica.behind or replica.reason in ("comparing", "apart"):

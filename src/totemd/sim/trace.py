@@ -35,8 +35,8 @@ NETWORK: Final = 0
 
 
 class Trace:
-    """The text log of a simulation. It passes each line, with its newline, to `write`, and keeps a digest of all
-    lines."""
+    """The text log of a simulation. It passes each line, with its newline, to `write`, and keeps a
+    digest of all lines."""
 
     def __init__(self, write: Callable[[str], object] | None = None) -> None:
         self._write = write

@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from totemd.sim.world import World
 
 GUEST_PID: Final = 1_000_000
-"""The first pid of short-lived simulated clients. It is above the incarnation numbers, which other clients use as
-pids."""
+"""The first pid of short-lived simulated clients. It is above the incarnation numbers, which other
+clients use as pids."""
 
 DOWNCHECK_S: Final = 0.1
 """The longest delay before a node notices a change of its interface."""
@@ -225,8 +225,8 @@ def _choke(world: "World", host: Host, share: float, seconds: float) -> None:
 
 
 def _announce(world: "World", life: "Life", seconds: float, stands_s: float) -> None:
-    """Make the daemon announce a pause of `seconds` to the ring, and stall its host for `stands_s` once all members
-    know."""
+    """Make the daemon announce a pause of `seconds` to the ring, and stall its host for `stands_s`
+    once all members know."""
     host = life.host
     life.call(
         lambda: life.node.pauses.announce(int(seconds), lambda: world.at(world.now, _stall, world, host, stands_s))

@@ -76,8 +76,8 @@ LINGER_S: Final = 0.3
 """How long the simulation continues after the cluster has recovered, to check that it stays in one idle ring."""
 
 LINGER_APART_S: Final = 4.0
-"""The time that rings get to form when some nodelists differ permanently. They must then stay stable for as long
-again."""
+"""The time that rings get to form when some nodelists differ permanently. They must then stay
+stable for as long again."""
 
 HISTORY_S: Final = 10.0
 """The time within which all nodes must have exchanged their event histories."""
@@ -89,8 +89,8 @@ NOTICED_TOKENS: Final = 4.0
 """The time, in token timeouts, within which a ring must adapt to a cut link, even if it detects the cut twice."""
 
 STOP_TOKENS: Final = 0.5
-"""The time, in token timeouts, within which the remaining nodes must form a ring without those that were told to
-stop."""
+"""The time, in token timeouts, within which the remaining nodes must form a ring without those that
+were told to stop."""
 
 WORKLOAD: Final = frozenset(
     [
@@ -167,8 +167,8 @@ def configuration(text: str, nodeid: NodeId) -> Configuration:
 
 
 class World:
-    """A simulated cluster, with its hosts, networks and virtual clock, that executes one schedule of faults and
-    workload."""
+    """A simulated cluster, with its hosts, networks and virtual clock, that executes one schedule
+    of faults and workload."""
 
     def __init__(self, schedule: Schedule, trace: Trace | None = None) -> None:
         self.schedule = schedule
@@ -191,8 +191,8 @@ class World:
         self._device_votes: dict[NodeId, str] = {}
         self.arbiter = Arbiter(self) if configured_votes(schedule) else None
         self._listed: dict[NodeId, tuple[NodeId, ...]] = {}
-        """The node ids in each node's nodelist, if the schedule has edited it. The other nodes' files list all
-        nodes."""
+        """The node ids in each node's nodelist, if the schedule has edited it. The other nodes'
+        files list all nodes."""
         self._renumbered: dict[NodeId, tuple[NodeId, NodeId]] = {}
         self.network = Network(schedule.seed, schedule.nodes, schedule.path)
         self.health = HealthLog(self)
@@ -423,8 +423,8 @@ class World:
         return () if delay_s is None else tuple(arrival + delay_s for arrival in arrivals)
 
     def loses_farewell(self, host: Host, target: NodeId) -> bool:
-        """Return whether to drop this packet because the schedule wants `target` to miss the sender's first leave
-        message."""
+        """Return whether to drop this packet because the schedule wants `target` to miss the
+        sender's first leave message."""
         if self._farewells and (host.nodeid, target) in self._farewells and self.lives[host.nodeid].node.ended:
             self._farewells.remove((host.nodeid, target))
             return True
@@ -470,8 +470,8 @@ class World:
             life.arrive(data, self._addresses[source], unicast=unicast)
 
     def arrive(self, source: NodeId, target: NodeId, data: bytes, sent: float, unicast: bool) -> None:
-        """Deliver a datagram from `source` to the daemon of `target`, unless it is a late one from before the faults
-        ended."""
+        """Deliver a datagram from `source` to the daemon of `target`, unless it is a late one from
+        before the faults ended."""
         life = self.lives.get(target)
         if life is not None and not self.is_too_late(sent):
             life.arrive(data, self._addresses[source], unicast=unicast)
@@ -638,8 +638,8 @@ class World:
         self.note(Calm(self.now, tuple(stay)))
 
     def _switch_off(self) -> None:
-        """Stop the daemons that were removed from the cluster without learning of it. They would look for their ring
-        forever."""
+        """Stop the daemons that were removed from the cluster without learning of it. They would
+        look for their ring forever."""
         for life in taken_out(self.living):
             life.end(End.LEAVE, f"switched off: it {TAKEN_OUT}")
 

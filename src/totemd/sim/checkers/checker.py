@@ -13,8 +13,8 @@ Finding: TypeAlias = tuple[str, float]
 
 @record
 class Checker:
-    """A check of one protocol guarantee: its name, its rule tag in the specification, and the function that finds
-    violations."""
+    """A check of one protocol guarantee: its name, its rule tag in the specification, and the
+    function that finds violations."""
 
     name: str
     anchor: str

@@ -81,8 +81,8 @@ class Span:
     configured: Configured | None
     """The event that installed this ring's regular configuration; None for the time before the first recorded one."""
     view: frozenset[Process] | None = None
-    """The process group's members when the ring was installed; None if unknown, or if the process was not in the
-    group."""
+    """The process group's members when the ring was installed; None if unknown, or if the process
+    was not in the group."""
     seen_to_form: bool = False
     """Whether the ring was recorded from its start, including the transitional configuration that preceded it."""
     events: list[Event] = field(default_factory=list)
@@ -94,8 +94,8 @@ class Span:
 
     @property
     def last_piece(self) -> Piece | None:
-        """The process's last period of group membership in this ring, or None if it was not in the group at the ring's
-        end."""
+        """The process's last period of group membership in this ring, or None if it was not in the
+        group at the ring's end."""
         return self.pieces[-1] if self.pieces and self.pieces[-1].to_end else None
 
     @property

@@ -125,8 +125,8 @@ class _SameViews:
         self.between: dict[tuple[_Point, _Point], tuple[list[GroupChanged], Story]] = {}
 
     def check(self, span: Span) -> Iterator[Finding]:
-        """Yield a finding wherever one member's group views in this ring differ from those of the members checked
-        before."""
+        """Yield a finding wherever one member's group views in this ring differ from those of the
+        members checked before."""
         story = span.story
         view = span.view
         previous: _Point | None = None

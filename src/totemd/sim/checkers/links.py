@@ -136,8 +136,8 @@ def all_links_cut(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def _rings(chronicle: Chronicle) -> Iterator[tuple[Configured, tuple[NodeId, ...], "_Cables"]]:
-    """Yield each ring change that no recent start or exit of a node explains, with the previous members and the link
-    state."""
+    """Yield each ring change that no recent start or exit of a node explains, with the previous
+    members and the link state."""
     cables: _Cables | None = None
     members: dict[LifeId, tuple[NodeId, ...]] = {}
     for event in chronicle.history:
@@ -166,8 +166,8 @@ class _Cables:
         self._works_since: dict[tuple[NodeId, NodeId, int], float] = {}
         """When each link that was ever cut began to work again; inf while it is cut."""
         self._connected_since: dict[tuple[NodeId, NodeId], float] = {}
-        """The time since which each pair of nodes had been connected, as of just before the last change of the
-        links."""
+        """The time since which each pair of nodes had been connected, as of just before the last
+        change of the links."""
 
     def nodes_changed(self, event: Started | Ended) -> None:
         """Record that a node has started or ended."""

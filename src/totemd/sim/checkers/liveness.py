@@ -72,8 +72,8 @@ def leaves_at_once(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def _synchronized(span: Span, members: tuple[NodeId, ...]) -> float | None:
-    """Return when a daemon finished synchronizing the ring of `span`; None if it never did, or the ring has other
-    members."""
+    """Return when a daemon finished synchronizing the ring of `span`; None if it never did, or the
+    ring has other members."""
     if span.configured is None or span.configured.members != members:
         return None
     return next((event.time for event in span.events if isinstance(event, Synchronized)), None)

@@ -1,5 +1,5 @@
-"""Checks that a majority of healthy, connected nodes keeps quorum and delivers messages, whatever happens to the
-rest."""
+"""Checks that a majority of healthy, connected nodes keeps quorum and delivers messages, whatever
+happens to the rest."""
 
 from collections import defaultdict
 from collections.abc import Iterator

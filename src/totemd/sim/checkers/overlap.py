@@ -29,14 +29,14 @@ def no_overlap(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 def _supersedes(claim: QuorumChanged, other: QuorumChanged) -> bool:
-    """Return whether quorum `claim` replaces `other`: it excludes the node that made `other`, and its ring is not
-    older."""
+    """Return whether quorum `claim` replaces `other`: it excludes the node that made `other`, and
+    its ring is not older."""
     return other.node not in claim.members and claim.ring.seq >= other.ring.seq
 
 
 def _simultaneous_claims(chronicle: Chronicle) -> Iterator[tuple[QuorumChanged, QuorumChanged, float]]:
-    """Yield each pair of quorum claims that were in force at the same time, with the time at which the first one
-    ended."""
+    """Yield each pair of quorum claims that were in force at the same time, with the time at which
+    the first one ended."""
     claims: dict[LifeId, QuorumChanged] = {}
     for event in chronicle.history:
         if isinstance(event, QuorumChanged | Ended):

@@ -62,8 +62,8 @@ def one_version(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 
 
 class _Path:
-    """The configuration versions that one daemon activated in one ring, each with the last group message delivered
-    before."""
+    """The configuration versions that one daemon activated in one ring, each with the last group
+    message delivered before."""
 
     def __init__(self, span: Span) -> None:
         self.story: Story = span.story

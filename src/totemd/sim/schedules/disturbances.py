@@ -41,8 +41,8 @@ LOSS_PERCENT: Final = 1
 LONG_S: Final = 0.6
 LONG_ONES_MAX: Final = 2
 FLAPPING_S: Final = 16.0
-"""The time window in which a node with more than LONG_ONES_MAX long disturbances is flapping, and may be
-quarantined."""
+"""The time window in which a node with more than LONG_ONES_MAX long disturbances is flapping, and
+may be quarantined."""
 
 REST_S: Final = (1.0, 4.0)
 """The range of the pause between two disturbances."""

@@ -120,8 +120,8 @@ class Faults:
     files: bool = False
     """Whether clients change the shared files."""
     locks: bool = False
-    """Whether every simulation tests lock leases (`lock_runs.py`). With the fault set `files` alone, every fourth
-    does."""
+    """Whether every simulation tests lock leases (`lock_runs.py`). With the fault set `files`
+    alone, every fourth does."""
     history: bool = False
     """Whether the nodes keep an event history."""
     lies: bool = False

@@ -435,16 +435,16 @@ class Generator:
         return options
 
     def _rekey(self, begin_s: float, calm_s: float) -> None:
-        """Schedule changes of knet's key, cipher or hash. A separate random stream keeps the rest of the schedule
-        unchanged."""
+        """Schedule changes of knet's key, cipher or hash. A separate random stream keeps the rest
+        of the schedule unchanged."""
         random = Random(f"rekey {self.seed}")
         for _ in range(random.choice((1, 1, 2))):
             which = random.randrange(len(PROTECTIONS))
             self._add(random.uniform(begin_s, calm_s + 0.1), "rekey", random.randint(1, self.count), which)
 
     def _programs(self, begin_s: float, calm_s: float) -> None:
-        """Schedule bursts of messages, short-lived group members and requests to kill nodes, from a separate random
-        stream."""
+        """Schedule bursts of messages, short-lived group members and requests to kill nodes, from a
+        separate random stream."""
         random = Random(f"programs {self.seed}")
         for _ in range(random.randint(2, 12)):
             at_s, nodeid = random.uniform(begin_s, calm_s + 0.2), random.randint(1, self.count)
@@ -553,8 +553,8 @@ class Generator:
                 self._interrupt(at_s, calm_s)
 
     def _interrupt(self, at_s: float, calm_s: float) -> None:
-        """Schedule a fault while a configuration change proposed at `at_s` is being decided, which takes a few token
-        rotations."""
+        """Schedule a fault while a configuration change proposed at `at_s` is being decided, which
+        takes a few token rotations."""
         random = self.random
         kind = random.choice(("nothing", "split", "split", "crash", "crash", "all crash", "pause"))
         at_s += random.uniform(0.0, 0.12) * self._unit_s
@@ -707,8 +707,8 @@ class Generator:
             left = left[count:]
 
     def _extensions(self, calm_s: float) -> None:
-        """Schedule which nodes use token loans (totem.direct_token): all, none, some, or a set that changes over
-        time."""
+        """Schedule which nodes use token loans (totem.direct_token): all, none, some, or a set that
+        changes over time."""
         random = self.random
         kind = random.choice(("all", "all", "all", "none", "some", "changing", "changing"))
         for nodeid in range(1, self.count + 1):

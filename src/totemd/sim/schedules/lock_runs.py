@@ -48,8 +48,8 @@ class LockRun:
         self._actions.append(Action(round(self._now + after_s, 6), verb, nodeid, words))
 
     def schedule(self) -> Schedule:
-        """Generate the schedule: faults that the lock holder must survive, followed by a failure of the holder
-        itself."""
+        """Generate the schedule: faults that the lock holder must survive, followed by a failure of
+        the holder itself."""
         random = self._random
         for nodeid in self._nodes:
             self._add("start", nodeid)
@@ -153,8 +153,8 @@ class LockRun:
         return how != "freeze"
 
     def _keep_restarting(self, seconds: float) -> None:
-        """Schedule restarts of the file stores on one or all nodes that do not hold the lock, more than once per
-        lease."""
+        """Schedule restarts of the file stores on one or all nodes that do not hold the lock, more
+        than once per lease."""
         random = self._random
         victims = self._bystanders if random.random() < 0.5 else [random.choice(self._bystanders)]
         after_s, turn = random.uniform(0.0, 0.5), 0

@@ -98,8 +98,8 @@ class Action:
 
 @record
 class Stop:
-    """A group of nodes that a simulation stops cleanly, in the given order, once the cluster has recovered from all
-    faults."""
+    """A group of nodes that a simulation stops cleanly, in the given order, once the cluster has
+    recovered from all faults."""
 
     nodes: tuple[NodeId, ...]
     spread_s: float
@@ -138,8 +138,8 @@ class Schedule:
     history: int = 0
     """Whether the nodes keep an event history."""
     locks: int = 0
-    """Whether the simulation checks the timing of locks. If so, file stores stall only when scheduled, never at
-    random."""
+    """Whether the simulation checks the timing of locks. If so, file stores stall only when
+    scheduled, never at random."""
 
     @property
     def token_ms(self) -> int:

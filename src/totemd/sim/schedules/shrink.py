@@ -18,8 +18,8 @@ RUNS_MAX = 400
 
 
 def shrink(schedule: Schedule, fails: Fails, runs: int = RUNS_MAX) -> tuple[Schedule, int]:
-    """Minimize a failing `schedule`. Return the smallest one found that still fails, and the number of simulations
-    used."""
+    """Minimize a failing `schedule`. Return the smallest one found that still fails, and the number
+    of simulations used."""
     shrinker = _Shrinker(schedule, fails, runs)
     shrinker.work()
     return shrinker.best, runs - shrinker.runs_left
@@ -32,8 +32,8 @@ class _Shrinker:
         self._fails = fails
 
     def work(self) -> None:
-        """Keep removing parts of the failing schedule until nothing more can go, or the budget of simulations is used
-        up."""
+        """Keep removing parts of the failing schedule until nothing more can go, or the budget of
+        simulations is used up."""
         while self.runs_left > 0:
             before = self.best
             self._fewer_nodes()

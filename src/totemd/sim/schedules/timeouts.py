@@ -39,8 +39,8 @@ class Timeouts:
 
     @property
     def stalled_s(self) -> float:
-        """How long the ring waits for a stalled daemon whose host still answers probes: the token plus the consensus
-        timeout."""
+        """How long the ring waits for a stalled daemon whose host still answers probes: the token
+        plus the consensus timeout."""
         return (1 + CONSENSUS_TOKENS) * self.token_s
 
 
