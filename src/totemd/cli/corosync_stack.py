@@ -29,7 +29,7 @@ class Votes:
 
     @property
     def spares_this_node(self) -> bool:
-        """Whether the other nodes keep quorum without this node."""
+        """Whether the other nodes would keep quorum if this node were stopped."""
         others = self.total - self.own
         # A lone node has no peer to keep quorum, and with two_node it regains quorum only with its peer.
         return others > 0 and (self.survives_alone or others >= self.quorum)
@@ -44,7 +44,7 @@ class Resources:
     maintenance: bool
     """Whether maintenance mode is on, so that resources keep running when pacemaker stops."""
     here: int
-    """The number of resources running on this node."""
+    """The number of pacemaker resources running on this node."""
 
     def check_left_alone(self) -> None:
         """Raise CommandError if stopping pacemaker on this node would stop resources."""

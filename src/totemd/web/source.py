@@ -20,7 +20,7 @@ EVENTS_MAX: Final = 1000
 """The number of recent history events kept. The daemon returns no more than this per request."""
 
 KEPT_S: Final = 2.0
-"""How long a reply is cached."""
+"""How long the web server caches the daemon's replies about status, nodes and metrics."""
 
 PATIENCE_S: Final = 5.0
 """The timeout for one reply from the daemon."""
@@ -31,7 +31,7 @@ AGAIN_S: Final = 2.0
 
 @record
 class Seen:
-    """A snapshot of the cluster."""
+    """A snapshot of the cluster for the web UI: the daemon's status, its nodes, the history and the diagnosis."""
 
     time: float
     """The wall-clock time of the snapshot."""
@@ -44,7 +44,7 @@ class Seen:
 
 
 class Shared(Generic[T]):
-    """A briefly cached result or error, shared by all callers that ask at about the same time."""
+    """A cache that keeps the result or error of one query for a short time, so that concurrent callers share it."""
 
     def __init__(self, ask: Callable[[], Awaitable[T]], kept_s: float) -> None:
         self._ask = ask
@@ -56,7 +56,10 @@ class Shared(Generic[T]):
         self._old_at = -inf
 
     async def get(self) -> T:
-        """Return the result, refreshing it if it is stale. Raise TotemdClientError if the query failed."""
+        """Return the cached query result, repeating the query first if the cache has expired.
+
+        Raise TotemdClientError if the query failed.
+        """
         async with self._asking:
             if trio.current_time() >= self._old_at:
                 self._failure = None
@@ -84,7 +87,7 @@ class Source:
         """The last snapshot that was fetched successfully."""
 
     async def run(self) -> None:
-        """Stay connected and follow the history until cancelled."""
+        """Keep a connection to the daemon open and collect its history events, until cancelled."""
         while True:
             try:
                 async with (
@@ -109,7 +112,10 @@ class Source:
             self._events = {(event.node, event.number): event for event in self._latest()}
 
     def _latest(self) -> tuple[HistoryEvent, ...]:
-        """Return the latest events, sorted by time because a returning node contributes older ones."""
+        """Return the latest EVENTS_MAX history events, oldest first.
+
+        They need sorting because a node that rejoins delivers older events late.
+        """
         return tuple(
             sorted(self._events.values(), key=lambda event: (event.time, event.node, event.number))[-EVENTS_MAX:]
         )

@@ -20,7 +20,7 @@ from totemd.managed.identity import new_identity
 from totemd.managed.nodelist_text import ListedNode, check_cluster_name, new_cluster
 
 LISTEN_S: Final = 1.0
-"""How long to listen on the multicast address. A live ring sends there several times a second."""
+"""How long to listen for another cluster on the chosen multicast address. A live ring sends several times a second."""
 
 
 def create(arguments: Namespace) -> int:
@@ -103,7 +103,10 @@ def _own_addresses(arguments: Namespace) -> list[str]:
 
 
 def _own_address(given: str | None) -> str:
-    """Return this host's ring address: `given`, or else the only candidate. Raise CommandError otherwise."""
+    """Return the address that this host will use in the new ring: `given`, or else its only suitable address.
+
+    Raise CommandError if `given` is unusable, or if there is no suitable address or more than one.
+    """
     from totemd.host.addresses import machine_addresses
 
     own = machine_addresses()

@@ -13,11 +13,14 @@ from totemd.managed.join_messages import TEXT_MAX, TEXTS_MAX
 from totemd.managed.probe import PATIENCE_S, PERIOD_S, ProbeOrder, Prober, Proofs
 
 BATCH_MAX = 1000
-"""The maximum number of datagrams read in a row, because a busy ring sends many."""
+"""The most datagrams read from one socket before the deadline is checked again, since a busy ring sends many."""
 
 
 def probe(order: ProbeOrder, address: str) -> tuple[tuple[str, ...], Proofs]:
-    """Probe the members. Return the problems found (empty if all is well) and the proofs of connectivity."""
+    """Exchange test packets with the cluster's members from this host's `address`, before this host joins.
+
+    Return the problems found (empty if all is well) and the proofs of connectivity to send to the inviting member.
+    """
     settings = TransportSettings(
         kind=TransportKind.UDPU if order.mcast_address is None else TransportKind.UDP,
         local_address=address,

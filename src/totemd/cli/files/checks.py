@@ -17,13 +17,13 @@ NAMED_MAX: Final = 20
 
 
 def listed(texts: Sequence[str], separator: str = ", ") -> str:
-    """Join the first NAMED_MAX texts, followed by a count of the rest."""
+    """Format `texts` as a list for a message. Only the first NAMED_MAX are shown, followed by "and N more"."""
     more = [f"and {len(texts) - NAMED_MAX} more"] if len(texts) > NAMED_MAX else []
     return separator.join([*map(printable, texts[:NAMED_MAX]), *more])
 
 
 def check_items(items: Sequence[Item], path: str, status: Mapping[str, Any]) -> None:
-    """Raise CommandError unless each item can exist below `path`."""
+    """Raise CommandError if an item to upload below `path` has an invalid name, type, size, owner or link target."""
     found = list(_problems(items, path, status["limits"]["file_bytes"]))
     if found:
         raise CommandError(f"nothing was changed because some entries are invalid: {listed(found, '; ')}")
@@ -65,14 +65,14 @@ def _is_text(text: str) -> bool:
 
 @record
 class Usage:
-    """A number of entries and bytes, as counted against the limits."""
+    """An amount of storage in the shared files: a number of entries and of bytes, as counted against the limits."""
 
     entries: int
     size: int = 0
 
     @staticmethod
     def of(entries: Iterable[Item | FileEntry]) -> "Usage":
-        """Return the quota that these entries use."""
+        """Return the number and total size of `entries`, as they count against the limits of the shared files."""
         sizes = [entry.size for entry in entries]
         return Usage(len(sizes), sum(sizes))
 
@@ -83,13 +83,14 @@ class Usage:
         return Usage(self.entries - other.entries, self.size - other.size)
 
     def fits(self, status: Mapping[str, Any]) -> bool:
-        """Return whether this usage can be added without exceeding the limits."""
+        """Return whether the shared files have room for this many more entries and bytes, given the store's
+        `status`."""
         limits = status["limits"]
         has_entries = status["entries"] + self.entries <= limits["entries"]
         return bool(has_entries and status["bytes"] + self.size <= limits["total_bytes"])
 
     def check(self, status: Mapping[str, Any]) -> None:
-        """Raise CommandError if adding this usage would exceed the limits."""
+        """Raise CommandError unless the shared files have room for this many more entries and bytes."""
         if not self.fits(status):
             limits = status["limits"]
             raise CommandError(

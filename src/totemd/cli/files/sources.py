@@ -30,7 +30,10 @@ OTHER: Final = 0
 
 @record
 class Item:
-    """An entry to upload. `names` is its path relative to the target directory; empty for that directory."""
+    """A file, link or directory to upload into the shared files.
+
+    `names` holds the components of its path relative to the target directory. It is empty for that directory itself.
+    """
 
     names: tuple[str, ...]
     kind: int
@@ -48,7 +51,10 @@ class Item:
 
 @contextmanager
 def open_source(place: Path) -> Iterator[list[Item]]:
-    """Open a source and yield its items, which are readable until the block ends. Raise CommandError or OSError."""
+    """Open a directory, tar archive or pmxcfs database for import, and yield the list of its entries.
+
+    Their contents can be read until the `with` block ends. Raise CommandError or OSError if the source is unusable.
+    """
     if place.is_dir():
         yield list(read_directory(place))
         return
@@ -63,7 +69,10 @@ def open_source(place: Path) -> Iterator[list[Item]]:
 
 @contextmanager
 def _open_seekable(place: Path) -> Iterator[BinaryIO]:
-    """Open a file. A pipe is copied into memory, because an archive is read twice and may hold secrets."""
+    """Open a file for reading with support for seeking, which is needed because an archive is read twice.
+
+    A pipe is copied into memory rather than to disk, because it may hold secrets.
+    """
     with place.open("rb") as file:
         if file.seekable():
             yield file
@@ -75,7 +84,7 @@ def _open_seekable(place: Path) -> Iterator[BinaryIO]:
 
 
 def read_directory(top: Path) -> Iterator[Item]:
-    """Yield an item for a local directory, then for everything in it. May raise OSError."""
+    """Yield the entries to upload for the local directory `top`: itself, then everything in it. May raise OSError."""
     yield _item_of(top.resolve(), ())
     for directory, subdirectories, names in os.walk(top, onerror=_raise):
         subdirectories.sort()
@@ -85,7 +94,7 @@ def read_directory(top: Path) -> Iterator[Item]:
 
 
 def _item_of(place: Path, names: tuple[str, ...]) -> Item:
-    """Return the item for a local file of any type. May raise OSError."""
+    """Describe the local file, link or directory at `place` as an entry to upload. May raise OSError."""
     found = place.lstat()
     kind = {stat.S_IFREG: FILE, stat.S_IFDIR: DIRECTORY, stat.S_IFLNK: LINK}.get(stat.S_IFMT(found.st_mode), OTHER)
     return Item(
@@ -102,7 +111,10 @@ def _item_of(place: Path, names: tuple[str, ...]) -> Item:
 
 
 def _unsupported(mode: int, *owners: tuple[int, str]) -> str:
-    """Return `Item.unsupported` for a mode, and for the user and the group, each as its number and the name it gets."""
+    """Return why the shared files cannot keep a source file's mode or owner, or "" if they can.
+
+    `owners` are the file's user and group, each as its numeric id and the name that it would be stored under.
+    """
     if stat.S_IMODE(mode) > MODE_MAX:
         return "the setuid, setgid and sticky bits are not supported"
     if any(number and name == "root" for number, name in owners):
@@ -111,7 +123,10 @@ def _unsupported(mode: int, *owners: tuple[int, str]) -> str:
 
 
 def _read_same_file(place: Path, scanned: os.stat_result) -> bytes:
-    """Read a file. Raise OSError if it was replaced since the scan, perhaps by a link to a secret."""
+    """Return the content of a local file, after checking that it is still the one found by the directory scan.
+
+    Raise OSError if it has been replaced since, perhaps by a link to a secret.
+    """
     with open(os.open(place, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
         if not os.path.samestat(os.fstat(file.fileno()), scanned):
             raise OSError(errno.ESTALE, "it was replaced while the directory was being read", str(place))
@@ -203,7 +218,7 @@ def _mtime_ns(member: tarfile.TarInfo) -> int:
 
 
 def _with_parents(items: list[Item]) -> list[Item]:
-    """Add the directories that a source implies but does not list."""
+    """Return the entries to import, extended by any parent directories that the archive or database does not list."""
     known = {item.names for item in items}
     for item in list(items):
         names = item.names[:-1]
@@ -271,7 +286,7 @@ def _open_database(place: Path) -> sqlite3.Connection:
 
 
 def constant(content: bytes) -> Callable[[], bytes]:
-    """Return an `Item.read` function for content that is in memory."""
+    """Return a function that returns `content`, for use as the `read` field of an item to upload."""
     return lambda: content
 
 

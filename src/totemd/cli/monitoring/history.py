@@ -20,7 +20,7 @@ _LISTS: Final = re.compile(r"(?<=: )[0-9]+(?:, [0-9]+)*(?=;|$)")
 _TOLD_TWICE: Final = re.compile(
     r"^(node ([0-9]+) (?:joins|left|crashed)\b[^;]*); (?:joined|left with a goodbye|crashed): \2(?=;|$)"
 )
-"""Matches a reason whose first list merely repeats the node that the reason begins with."""
+"""The pattern for a membership change reason that names the same node twice, as in "node 2 joins; joined: 2"."""
 
 
 def history(arguments: Namespace) -> int:
@@ -47,7 +47,7 @@ def history(arguments: Namespace) -> int:
 
 
 def _wanted(known: Iterable[Node], words: Iterable[str]) -> list[int]:
-    """Resolve node names and ids. Any numeric id is accepted, so that removed nodes can be selected."""
+    """Convert node names or ids to node ids. Any numeric id is accepted, so that removed nodes can be selected."""
     return [int(word) if word.isdecimal() else find_node(known, word).nodeid for word in words]
 
 

@@ -36,7 +36,10 @@ _MACHINE: Final[Mapping[str, tuple[str, ...]]] = {
     "disks.txt": ("df", "-h"),
     "units.txt": ("systemctl", "status", "--no-pager", "-l"),
 }
-"""System commands whose output is included, if installed. journalctl and systemctl get totemd's units appended."""
+"""The system commands whose output goes into the diagnostic archive, keyed by file name.
+
+The names of totemd's systemd units are appended to the journalctl and systemctl commands.
+"""
 
 _FILES: Final = ("/proc/loadavg", "/proc/meminfo", "/proc/pressure/cpu", "/proc/pressure/memory", "/proc/pressure/io")
 
@@ -70,7 +73,10 @@ def _about() -> str:
 
 
 def _told(client: BlockingClient) -> dict[str, str]:
-    """Query the daemon for its state. An older daemon may reject some of the requests."""
+    """Return the daemon's status, nodes, counters, token activity, history and cmap as JSON texts, by file name.
+
+    If an older daemon rejects a request, that file holds the error instead.
+    """
     asked: Mapping[str, Callable[[], object]] = {
         "status.json": client.status,
         "nodes.json": client.nodes,

@@ -30,7 +30,10 @@ _WORDS: Final[dict[type, str]] = {
 
 
 def watch(arguments: Namespace) -> int:
-    """Print events until Ctrl-C. Fail if the daemon is unreachable at the start."""
+    """Run `totemctl watch`: print membership and quorum events until Ctrl-C.
+
+    Fail if the daemon is unreachable at the start, but reconnect if it is lost later.
+    """
     teller = _Teller(as_json=arguments.json)
     client = connect(arguments)
     while True:
@@ -90,7 +93,7 @@ class _Teller:
             self._line("daemon", f"lost: {reason}; reconnecting", Colour.BAD)
 
     def back(self, *, restarted: bool) -> None:
-        """Report that the connection is back. Events with the current state follow."""
+        """Print that the connection to the daemon is restored, and whether the daemon was restarted in the meantime."""
         if self._as_json:
             print_json({"time": time.time(), "event": "daemon_back", "restarted": restarted})
         else:
