@@ -210,5 +210,5 @@ def _check_expected(document: Document, quorum: Table, expected: int, listed: in
         text = f"{expected} expected votes, but the nodelist has {listed}; leave it out to count the nodelist's"
         document.warn(quorum.warning("expected_votes", text))
     if expected > PEER_EXPECTED_VOTES_MAX:
-        text = f"{expected} expected votes: corosync 3.1 stores the quorum in 8 bits and fails with larger values"
+        text = f"{expected} expected votes: corosync 3.1 stores the quorum in 8 bits and fails with values above"
         document.warn(quorum.warning("expected_votes", f"{text} {PEER_EXPECTED_VOTES_MAX}"))

@@ -154,7 +154,7 @@ class QbSession:
             self._handle = self._handle_reader
             self._handle_batch = None
 
-    # -- the shell's side --------------------------------------------------------------------------------------------
+    # -- the daemon's side -------------------------------------------------------------------------------------------
 
     @property
     def accepts(self) -> bool:

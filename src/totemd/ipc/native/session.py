@@ -92,7 +92,7 @@ class Session:
         elif self.reads_only:
             services.readers[self] = None
 
-    # -- the shell's side --------------------------------------------------------------------------------------------
+    # -- the daemon's side -------------------------------------------------------------------------------------------
 
     @property
     def has_pending_input(self) -> bool:
@@ -189,7 +189,7 @@ class Session:
             self.event(0, "ready", {})
         if self._held:
             self.services.resumable[self] = None
-            # Wake the shell, so that it checks `resumable`.
+            # Wake the daemon, so that it checks `resumable`.
             self.services.with_output[self] = None
 
     # -- the handlers' and subscriptions' side -----------------------------------------------------------------------
