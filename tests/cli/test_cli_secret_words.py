@@ -57,7 +57,7 @@ def test_binary_input_is_rejected(tmp_path: Path, words: tuple[str, ...]) -> Non
     command = [sys.executable, "-m", "totemd.cli.ctl", "cluster", *words, *files]
     strict = {**os.environ, "PYTHONIOENCODING": "utf-8:strict"}
     done = subprocess.run(command, input=b"\xff\xfe", capture_output=True, env=strict, check=False)
-    assert (done.returncode, done.stderr[:20]) == (1, b"totemctl: this is no")
+    assert (done.returncode, done.stderr[:18]) == (1, b"totemctl: invalid ")
 
 
 def test_a_terminal_prompts_without_echo() -> None:

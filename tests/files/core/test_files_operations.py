@@ -191,7 +191,7 @@ def test_common_prefix_of_diverged_replicas_is_found():
 
 SAME = """
 import hashlib
-from file_steps import facts, new_state
+from worlds.file_steps import facts, new_state
 from totemd.files.core.operations import Acquire, Admit, Change
 from totemd.files.core.steps import MakeDirectory, Put
 state = new_state()
