@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from probes import cpg_habits
 from totemd_lab.configuration import RingSettings
 from totemd_lab.nodes import Node
 from totemd_lab.places import Process, run
@@ -44,7 +43,7 @@ def lone_node(make_lab: LabMaker, rest: str = "") -> Node:
 @contextmanager
 def programs(node: Node, directory: Path, count: int, *arguments: object) -> Iterator[list[tuple[Process, Path]]]:
     """So many programs beside the node, and what each writes."""
-    argv = [sys.executable, str(Path(cpg_habits.__file__)), *map(str, arguments)]
+    argv = [sys.executable, str(Path(__file__).parents[2] / "lab" / "probes" / "cpg_habits.py"), *map(str, arguments)]
     outputs = [directory / f"{number}" for number in range(count)]
     started = [(Process(node.place, argv, output), output) for output in outputs]
     try:
