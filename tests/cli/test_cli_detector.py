@@ -179,7 +179,7 @@ def test_the_majority_names_the_node_the_evidence_and_the_next_attempt(run, loss
 def test_the_excluded_node_names_the_nodes_that_exclude_it(run, lossy, line):
     text = "".join(run(line, node_of(lossy, 3))[1:])
     assert "n3 (3) is quarantined by n" in text
-    assert "is quarantined" not in text
+    assert text.count("is quarantined") == text.count("n3 (3) is quarantined by n"), "it blames no other node"
 
 
 def test_causes_top_summary_and_gauge_of_a_quarantine(lossy, healthy):
