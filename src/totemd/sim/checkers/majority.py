@@ -17,12 +17,37 @@ LATE_SHARE_MAX: Final = 0.05
 
 
 def healthy_majority(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
-    """Check that a connected healthy majority keeps quorum and makes progress.
+    """Check that a connected healthy majority gains quorum, keeps it and makes progress.
 
     Needs `limits.health` and `limits.votes`.
     """
+    yield from _gains_quorum(chronicle, limits)
     yield from _keeps_quorum(chronicle, limits)
     yield from _makes_progress(chronicle, limits)
+
+
+def _gains_quorum(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+    """Check that healthy nodes with a majority of the votes are not all without quorum for a whole grace period."""
+    if not limits.majority_decides:
+        return
+    health, since = Health(0.0, frozenset(), 0.0), inf
+    quorate: set[NodeId] = set()
+    for event, _ in _with_majority(chronicle, limits):
+        if event.time > (due := max(since + limits.grace_s, health.progress_from)):
+            yield f"the healthy majority {tuple(sorted(health.nodes))} has had no quorum since {since:.1f} s", due
+            return
+        if isinstance(event, Health):
+            health = event
+        elif isinstance(event, QuorumChanged) and event.quorate:
+            quorate.add(event.node)
+        elif not isinstance(event, Configured):
+            quorate.discard(event.node)
+        waits = _is_majority(health.nodes, limits) and quorate.isdisjoint(health.nodes)
+        since = min(since, event.time) if waits else inf
+
+
+def _is_majority(nodes: frozenset[NodeId], limits: Limits) -> bool:
+    return 2 * sum(limits.votes[nodeid - 1] for nodeid in nodes) > sum(limits.votes)
 
 
 def _keeps_quorum(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
@@ -78,7 +103,7 @@ def _with_majority(
         return
 
     def if_majority(nodes: frozenset[NodeId]) -> frozenset[NodeId]:
-        return nodes if 2 * sum(limits.votes[nodeid - 1] for nodeid in nodes) > sum(limits.votes) else frozenset()
+        return nodes if _is_majority(nodes, limits) else frozenset()
 
     healthy = majority = frozenset[NodeId]()
     quorate_in: dict[NodeId, RingId] = {}

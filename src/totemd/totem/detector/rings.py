@@ -13,11 +13,17 @@ from totemd.totem.detector.timing import Timing
 from totemd.totem.effects import AskMachines
 
 
+def node_starts(core: Core) -> None:
+    """Use this node's own failure timeout until its first ring is installed."""
+    detector = core.detector
+    detector.timing = Timing(detector.timing.timeout_s, 1, len(detector.voting.votes()))
+
+
 def gather_begins(core: Core) -> None:
     """Schedule the failure detector when this node enters GATHER, so that it notices if forming the new ring stalls."""
     detector = core.detector
-    if detector.lease.members and not detector.guards and core.membership.state is State.OPERATIONAL:
-        # A single-node ring has no token to show progress.
+    if detector.enabled and not detector.guards and core.membership.state is State.OPERATIONAL:
+        # A node that is alone has no token to show progress.
         detector.progress_at = core.now
         detector.deadline = min(detector.deadline, core.now + detector.timing.late_s)
 
@@ -38,7 +44,7 @@ def exclude_failed(core: Core) -> dict[NodeId, Departure]:
     said_goodbye = membership.leavers | membership.crashed | detector.gone
     # A member that was dropped without a stall has done no harm, and may return immediately. A refused outside node
     # needs a case here too, or its next packet would start another gather.
-    stalled = bool(detector.lease.members) and now - detector.progress_at > detector.timing.stall_s
+    stalled = detector.enabled and now - detector.progress_at > detector.timing.stall_s
     accused = [
         nodeid
         for nodeid in membership.failed
@@ -93,6 +99,7 @@ def ring_installed(core: Core) -> None:
     listed = detector.voting.votes()
     timeout_s = max(membership.tried_timeouts, default=core.parameters.silence_s)
     detector.timing = Timing(timeout_s, len(membership.memb), len(listed))
+    detector.enabled = bool(members)
     detector.guards = len(members) > 1
     detector.lease.install(members, membership.ring.seq, membership.trans, membership.tried_withheld)
     detector.pauses = {nodeid: until for nodeid, until in detector.pauses.items() if nodeid in members and until > now}

@@ -74,6 +74,8 @@ class Detector:
         self.timeouts: dict[NodeId, float] = {}
         """The failure timeout that each member requests; empty in a ring without a lease."""
         self.timing = Timing(timeout_s, 1)
+        self.enabled = timeout_s > 0
+        """Whether the detector reaches verdicts: in a ring with a lease, and while this node forms its first ring."""
         self.guards = False
         """Whether the ring is guarded by the failure detector: it uses the quorum lease and has more than one
         member."""

@@ -1,10 +1,11 @@
 """The failure detector's decisions to give up nodes (protocol/, chapters "Failure detection" and "Quarantine").
 
-There are three verdicts, in any state of the ring:
+There are four verdicts, in any state of the ring:
 
     isolated  this node's lease has expired, so it continues with the nodes that still respond
     down      no member has heard a node for the length of a lease
     sick      link measurements show that a node has caused several stalls
+    disputed  a candidate from another ring has declared other candidates failed, so the gather cannot reach consensus
 """
 
 from collections.abc import Collection
@@ -13,13 +14,14 @@ from typing import Final
 
 from totemd.ids import NodeId
 from totemd.totem.causes import Cause, CauseKind
-from totemd.totem.core import Core
+from totemd.totem.core import Core, State
 from totemd.totem.detector import blame, evidence
 from totemd.totem.detector.lease import DRIFT
 from totemd.totem.detector.quarantine import Reason
 from totemd.totem.membership import gather
 from totemd.wire import heartbeat as wire
 from totemd.wire.heartbeat import Condition
+from totemd.wire.packets import JOIN_UNILATERAL
 
 MARKS: Final = 3
 """Number of times a node must be blamed for a ring stall before it is evicted as sick.
@@ -76,6 +78,8 @@ def judge(core: Core, peers: list[NodeId], *, late: bool) -> float:
         core.log("warning", f"node {_listed(down)} is down: not heard for {now - detector.progress_at:.1f} s")
         give_up(core, Cause(CauseKind.SILENT, tuple(down)))
         return now
+    if core.membership.state is State.GATHER and _settle_dispute(core, peers, answering):
+        return now
     if silent:
         detector.suspects = silent
     timing = detector.timing
@@ -94,7 +98,7 @@ def give_up(core: Core, cause: Cause) -> None:
     them."""
     rest = [nodeid for nodeid in evidence.peers(core) if nodeid not in cause.nodes]
     backed = core.detector.is_majority([core.me, *evidence.responsive(core, rest)])
-    gather.give_up(core, cause, unilateral=bool(core.detector.lease.members) and not backed)
+    gather.give_up(core, cause, unilateral=core.detector.enabled and not backed)
 
 
 def _down_at(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> float:
@@ -110,6 +114,32 @@ def _down_at(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> float
     if hinted or evidence.gets_patience(core, nodeid):
         at = max(at, max(heard_at, detector.visited_at) + _stalled_daemon_s(core))
     return at
+
+
+def _settle_dispute(core: Core, peers: list[NodeId], answering: list[NodeId]) -> bool:
+    """Give up one side if a candidate from another ring has declared other candidates failed. Return whether it has.
+
+    Totem ignores a non-member's failed list, and that list never shrinks during a gather, so only the consensus timeout
+    would end it. No member of this node's ring is given up here.
+    """
+    membership = core.membership
+    for accuser, join in membership.latest_joins.items():
+        if accuser in membership.memb or accuser not in peers:
+            continue
+        accused = [nodeid for nodeid in peers if nodeid in join.failed_list]
+        outsiders = tuple([nodeid for nodeid in accused if nodeid not in membership.memb])
+        defended = [nodeid for nodeid in accused if nodeid in membership.memb or join.flags & JOIN_UNILATERAL]
+        if not set(answering).isdisjoint(defended):
+            cause = Cause(CauseKind.NO_ANSWER, (accuser,))
+        elif outsiders:
+            cause = Cause(CauseKind.MEMBER_LOST_NODES, outsiders, (accuser,))
+        else:
+            continue
+        text = f"node {accuser} has declared node {_listed(accused)} failed"
+        core.log("notice", f"{text}; forming a ring without node {_listed(cause.nodes)}")
+        gather.give_up(core, cause, unilateral=False)
+        return True
+    return False
 
 
 def _stalled_daemon_s(core: Core) -> float:
@@ -178,7 +208,7 @@ def _mark(core: Core, nodeid: NodeId, *, is_silent: bool) -> int:
 def postpones(core: Core) -> bool:
     """Return whether to postpone the token and consensus timers, because the detector is handling the stall."""
     detector = core.detector
-    if not detector.lease.members:
+    if not detector.enabled:
         return False
     is_early = core.now < detector.progress_at + detector.timing.lease_s or core.now < detector.judge_after
     waits = core.membership.waiting or core.now - core.membership.waited_at < detector.timing.lease_s

@@ -31,7 +31,7 @@ def run(core: Core) -> None:
     detector.active = True
     detector.deadline = inf
     grants.report(core)
-    late = bool(detector.lease.members) and _is_late(core)
+    late = detector.enabled and _is_late(core)
     cases = detector.quarantine.cases
     tested = [nodeid for nodeid, case in cases.items() if admission.is_on_probation(core, nodeid, case)]
     asks = late or bool(tested) or detector.counted is not None or now < detector.measure_until or _lease_is_old(core)
@@ -54,7 +54,7 @@ def run(core: Core) -> None:
         admission.judge_probations(core, probed)
         _send(core, peers, probed, asks=asks, late=late)
     again = detector.send_at
-    if detector.lease.members and measuring:
+    if detector.enabled and measuring:
         again = min(
             again, verdicts.judge(core, peers, late=late) if now >= detector.judge_after else detector.judge_after
         )
@@ -85,7 +85,7 @@ def _sleep(core: Core) -> None:
     detector = core.detector
     detector.active = False
     detector.send_at = -inf
-    forming = bool(detector.lease.members) and core.membership.state is not State.OPERATIONAL
+    forming = detector.enabled and core.membership.state is not State.OPERATIONAL
     detector.deadline = detector.progress_at + detector.timing.late_s if detector.guards or forming else inf
     detector.lease_deadline = detector.deadline
 
@@ -123,7 +123,7 @@ def handle_heartbeat(core: Core, heartbeat: Heartbeat) -> None:
     refused = said is not None and said.flags & wire.REFUSES and heartbeat.flags & wire.OPERATIONAL
     # A refusal may cross an invitation in flight, so give a join attempt some time first.
     joining = core.membership.state is not State.OPERATIONAL
-    if refused and detector.lease.members and sender not in core.membership.memb and (not joining or _is_late(core)):
+    if refused and detector.enabled and sender not in core.membership.memb and (not joining or _is_late(core)):
         if sender not in detector.quarantine.cases:
             detector.quarantine.exclude(sender, Reason.CUT, core.now)
             admission.note_present(core, sender)

@@ -30,6 +30,7 @@ def start(core: Core) -> None:
     """Begin a new incarnation by looking for other nodes."""
     core.membership.look_around_until = core.now + core.parameters.join_timeout_s
     stored_number.begin(core)
+    rings.node_starts(core)
     enter_gather(core, Cause(CauseKind.STARTED))
 
 
@@ -59,6 +60,7 @@ def enter_gather(core: Core, cause: Cause) -> None:
     lending.suspend()
     membership.proc.setdefault(core.me)
     membership.consensus = {core.me}
+    membership.latest_joins = {}
     membership.merge_deadline = inf
     membership.consensus_deadline = core.now + core.parameters.consensus_timeout_s
     # The votes of failed nodes stop counting before the join releases their grants.
@@ -128,7 +130,7 @@ def give_up(core: Core, cause: Cause, *, unilateral: bool) -> None:
         return
     membership.failed.update(dict.fromkeys(cause.nodes))
     membership.unilateral = membership.unilateral or unilateral
-    if membership.state is State.GATHER and core.detector.lease.members:
+    if membership.state is State.GATHER and core.detector.enabled:
         _overtake_proposal(core)
     enter_gather(core, cause)
 
@@ -225,6 +227,8 @@ def handle_join(core: Core, join: Join) -> None:
     # A sender whose view now equals ours has agreed, even if its own join is what made the views equal.
     if join.is_leave or join.clipped:
         return
+    if sender in membership.proc:
+        membership.latest_joins[sender] = join
     if join.flags & JOIN_WAITS and sender != core.me:
         membership.waited_at = core.now
         membership.consensus.discard(sender)

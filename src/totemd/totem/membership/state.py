@@ -10,7 +10,7 @@ from totemd.ids import NO_RING, NodeId, RingId
 from totemd.limits import PROCESSOR_COUNT_MAX
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.effects import LastWill
-from totemd.wire.packets import Mcast
+from totemd.wire.packets import Join, Mcast
 
 RING_SEQ_USUAL: Final = 1 << 48
 """A ring number that no cluster reaches in practice, since a membership change uses four numbers."""
@@ -68,6 +68,8 @@ class Membership:
         self.proc: dict[NodeId, None] = {}
         self.failed: dict[NodeId, None] = {}
         self.consensus: set[NodeId] = set()
+        self.latest_joins: dict[NodeId, Join] = {}
+        """The last join of each node in `proc` since this node last entered GATHER."""
         self.leavers: set[NodeId] = set()
         self.crashed: set[NodeId] = set()
         """Nodes whose last will was heard since the last installation."""
