@@ -394,6 +394,16 @@ def test_import_names_the_entries_whose_mode_or_owner_is_not_kept(store):
     assert totemctl(socket, "import", archive)[1]["metadata_refused"] == ["/a", "/b"]
 
 
+def test_import_names_the_entries_whose_time_is_out_of_range(store):
+    socket, _, archive = store
+    with tarfile.open(archive, "w") as out:
+        for name, mtime in (("before", -1), ("first", 0), ("last", 2**63 // 10**9), ("after", 2**63 // 10**9 + 1)):
+            member = tarfile.TarInfo(name)
+            member.mtime = mtime
+            out.addfile(member)
+    assert totemctl(socket, "import", archive)[1]["metadata_refused"] == ["/after", "/before"]
+
+
 def test_a_backup_is_imported_from_a_pipe(store):
     socket, files, archive = store
     reset(files, tree := {**EMPTY, "/a": FILE})

@@ -30,11 +30,11 @@ def path_of(directory: str, names: Sequence[str]) -> str:
 
 
 def report_refused(arguments: Namespace, uploader: Uploader, directory: str) -> list[str]:
-    """Warn about the entries whose mode or owner could not be set, and return their paths."""
+    """Warn about the entries whose mode, time or owner could not be set, and return their paths."""
     paths = sorted(path_of(directory, names) for names in uploader.refused)
     if paths and not arguments.json:
         reason = printable("; ".join(dict.fromkeys(uploader.refused.values())))
-        print(f"totemctl: cannot set the mode or owner of {listed(paths)}: {reason}", file=sys.stderr)
+        print(f"totemctl: cannot set the mode, time or owner of {listed(paths)}: {reason}", file=sys.stderr)
     return paths
 
 

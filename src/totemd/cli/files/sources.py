@@ -106,12 +106,14 @@ def _item_of(place: Path, names: tuple[str, ...]) -> Item:
         max(0, min(found.st_mtime_ns, NUMBER_MAX)),
         found.st_size if kind in (FILE, LINK) else 0,
         (lambda: os.fsencode(os.readlink(place))) if kind == LINK else partial(_read_same_file, place, found),
-        _unsupported(found.st_mode, (found.st_uid, _user(found.st_uid)), (found.st_gid, _group(found.st_gid))),
+        _unsupported(
+            found.st_mode, found.st_mtime, (found.st_uid, _user(found.st_uid)), (found.st_gid, _group(found.st_gid))
+        ),
     )
 
 
-def _unsupported(mode: int, *owners: tuple[int, str]) -> str:
-    """Return why the shared files cannot keep a source file's mode or owner, or "" if they can.
+def _unsupported(mode: int, mtime_s: float, *owners: tuple[int, str]) -> str:
+    """Return why the shared files cannot keep a source file's mode, time or owner, or "" if they can.
 
     `owners` are the file's user and group, each as its numeric id and the name that it would be stored under.
     """
@@ -119,6 +121,8 @@ def _unsupported(mode: int, *owners: tuple[int, str]) -> str:
         return "the setuid, setgid and sticky bits are not supported"
     if any(number and name == "root" for number, name in owners):
         return "users and groups without a name are not kept"
+    if not 0 <= mtime_s <= NUMBER_MAX / 10**9:
+        return "modification times before 1970 or after 2262 are not supported"
     return ""
 
 
@@ -200,7 +204,7 @@ def _read_archive(archive: tarfile.TarFile) -> Iterator[Item]:
         unnamed = [
             (number, "root") for number, name in ((member.uid, member.uname), (member.gid, member.gname)) if not name
         ]
-        unsupported = _unsupported(member.mode & 0o7777, *unnamed)
+        unsupported = _unsupported(member.mode & 0o7777, member.mtime, *unnamed)
         yield Item(names, kind, *rights, _mtime_ns(member), size, _reader(archive, member), unsupported)
 
 
