@@ -20,10 +20,8 @@ from totemd.client.errors import Refused
 from totemd.client.files import HistoryGap, PastEntry
 from totemd.files.core.entry import ROOT
 from totemd.files.core.operations import NUMBER_MAX
+from totemd.files.core.retention import AWAY, UNRECORDED
 from totemd.record import record
-
-AWAY: Final = "away"
-UNRECORDED: Final = "unrecorded"
 
 CONTENTS_MAX: Final = 500
 """The maximum number of file contents fetched in one request."""

@@ -24,10 +24,8 @@ from totemd.client.errors import Refused
 from totemd.client.files import HistoryGap
 from totemd.errors import printable
 from totemd.files.core.entry import DIRECTORY, split
+from totemd.files.core.retention import RETENTION_S
 from totemd.record import record
-
-KEPT_S: Final = 14 * 86400
-"""How long a node keeps older versions of the shared files at most, and so how far back a restore can go."""
 
 PRINTED_MAX: Final = 100
 """The maximum number of paths printed per problem. --json lists all."""
@@ -60,8 +58,8 @@ def restore(arguments: Namespace) -> int:
     """Run `totemctl files restore`."""
     path, time_ns = "/" + "/".join(split(arguments.path)), arguments.at
     at = moment(time_ns)
-    if time_ns < time.time_ns() - KEPT_S * 10**9:
-        raise CommandError(f"older versions are kept for {KEPT_S // 86400} days, and {at} is before that")
+    if time_ns < time.time_ns() - RETENTION_S * 10**9:
+        raise CommandError(f"older versions are kept for {RETENTION_S // 86400} days, and {at} is before that")
     with connected(arguments) as files:
         files.barrier(timeout_s=TIMEOUT_S)
         plan = _Plan(files, PastTree(files, path, time_ns), Progress(arguments))

@@ -18,6 +18,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from totemd.errors import BadPacket, MachineError
 from totemd.files.core.entry import Entry, entry_from
 from totemd.files.core.operations import COPY_BYTES
+from totemd.files.core.retention import RETENTION_S
 from totemd.files.core.state import State
 from totemd.files.core.tree import LARGE_BYTES, bucket_of
 from totemd.files.store.change_times import ChangeTimes
@@ -32,8 +33,7 @@ FORMAT_BEFORE: Final = 2
 _DAMAGE: Final = sqlite3.Error, ValueError, TypeError, OverflowError
 """The exceptions that a corrupt database can cause."""
 
-OLD_S: Final = 14 * 86400
-"""How long older versions of files are kept, in seconds."""
+OLD_S: Final = RETENTION_S
 
 OLD_BYTES_MAX: Final = 512 * 1024 * 1024
 """Size limit for older versions: their contents plus OLD_COST_BYTES each."""

@@ -13,18 +13,10 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Final
 
+from totemd.files.core.retention import AWAY, PRUNED, UNRECORDED
 from totemd.files.store.change_times import ChangeTimes
 from totemd.files.store.unwritten import Unwritten
 from totemd.record import record
-
-AWAY: Final = "away"
-"""A reason for a gap in the undo log: the replica missed the changes, and has recorded only their net effect."""
-
-UNRECORDED: Final = "unrecorded"
-"""A reason for a gap in the undo log: an earlier release was running, which kept only replaced contents."""
-
-PRUNED: Final = "pruned"
-"""A reason for a gap in the undo log: the records were dropped for their age, or for lack of space."""
 
 CLOCK: Final = "clock"
 """A reason for a gap in the undo log: the clock was set back, so the requested time is ambiguous."""
