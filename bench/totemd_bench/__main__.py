@@ -64,8 +64,8 @@ examples:
   ... --work fail-off --python .venv/bin/python --engine before=@47938df
                                                          an earlier commit beside the present one
   ... --work files                                       the cluster's files beside etcd (not part of all)
-  ... --json run.json --plots pictures --markdown docs/performance.md
-  ... --report run.json --markdown docs/performance.md   show an earlier run; nothing is measured
+  ... --json run.json --plots pictures --markdown report.md
+  ... --report run.json --markdown report.md   show an earlier run; nothing is measured
 
 Failures are noticed when every survivor lists just the survivors. The last node, the representative and its successor
 fail in turns, while one survivor sends 20 messages a second; each failure is a round. A p99 is told from a hundred on.

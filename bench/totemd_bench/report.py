@@ -258,7 +258,7 @@ def number(value: float | None) -> str:
 
 
 def entry_text(row: Row, entry: Entry) -> str:
-    """A table's field: ours : theirs = ratio, with a mark where a target is missed."""
+    """A table's field: ours : theirs = ratio."""
     show: Callable[[float | None], str] = number
     if row.figure == FORMED:
 
@@ -275,7 +275,7 @@ def entry_text(row: Row, entry: Entry) -> str:
         text += f" = {entry.ratio:.2f}"
     if entry.failed and entry.ours is not None and row.figure != FORMED:
         text += f" ({entry.failed} of {entry.rounds} failed)"
-    return f"{text} (!)" if entry.met is False else text
+    return text
 
 
 def table(chosen: Sequence[Row]) -> str:
@@ -310,8 +310,8 @@ def failures(results: Results) -> list[str]:
 def how_to_read(results: Results) -> str:
     """What the fields of the tables mean."""
     return (
-        f'Fields are "daemon : {baseline_of(results)} = ratio", medians of the rounds; (!) marks a target that is '
-        'missed. "At the farthest" is the latest delivery of a message on any node. A p99 needs a hundred failures.\n'
+        f'Fields are "daemon : {baseline_of(results)} = ratio", medians of the rounds. '
+        '"At the farthest" is the latest delivery of a message on any node. A p99 needs a hundred failures.\n'
     )
 
 

@@ -32,7 +32,7 @@ def test_a_relative_target_is_judged_by_the_ratio_of_medians() -> None:
     found = row(run, "rate-64", "rate")
     assert [entry.met for entry in found.entries] == [True, False]
     assert found.verdict == "missed at 3"
-    assert "179 : 120 = 1.49 (!)" in report.table([found])
+    assert "179 : 120 = 1.49 " in report.table([found])
 
 
 def test_writes_through_the_mount_are_compared_with_etcd() -> None:
@@ -57,7 +57,8 @@ def test_a_contestant_that_fails_misses_its_target_and_is_shown() -> None:
     run = results(rates(2, ["no ring"], [{"rate": 1.0}]))
     assert row(run, "rate-64", "rate").verdict == "missed at 2"
     shown = report.text(run, ["about"])
-    assert "failed : 1 (!)" in shown
+    assert "failed : 1 " in shown
+    assert "missed at 2" in shown
     assert "64 B, one sends, N = 2, totemd (libcpg client), 1 of 1 rounds: no ring" in shown
 
 
