@@ -1,11 +1,13 @@
-"""The table of former import paths, and the import hook that keeps them working.
+"""The tables of former import paths and names, and the import hook that keeps them working.
 
-A former path yields the same module object as the current one. Add a line here whenever a module moves.
+A former path yields the same module object as the current one. Add a line here whenever a released module moves or a
+released name changes.
 """
 
 import sys
+from collections.abc import Sequence
 from importlib import import_module
-from importlib.machinery import ModuleSpec
+from importlib.machinery import ExtensionFileLoader, ModuleSpec, PathFinder
 from types import ModuleType
 
 FORMER_PACKAGES = frozenset({"cli.alerts", "cli.web", "cluster", "filestore", "qb", "shell"})
@@ -321,7 +323,53 @@ MOVED_MODULES = {
 }
 """Former and current module names, relative to `totemd`."""
 
+RENAMED: dict[str, dict[str, str]] = {}
+"""Former and current names, by current module. "Class.former" is a member of the class with that current name."""
+
 _PREFIX = "totemd."
+
+
+def _add_alias(module: ModuleType, former: str, current: str) -> None:
+    """Define the name `former`. Raise AttributeError if the module has not defined the current name yet."""
+    class_name, _, former = former.rpartition(".")
+    if class_name:
+        cls = getattr(module, class_name)
+        forward = property(lambda self: getattr(self, current), lambda self, value: setattr(self, current, value))
+        setattr(cls, former, vars(cls).get(current, forward))
+        return
+    setattr(module, former, getattr(module, current))
+    if current in getattr(module, "__all__", ()) and former not in module.__all__:
+        module.__all__.append(former)
+
+
+class _NameAliaser:
+    """Finder that adds the former names to modules once they are loaded."""
+
+    def __init__(self) -> None:
+        self._pending = {_PREFIX + module: names for module, names in RENAMED.items()}
+
+    def find_spec(self, name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
+        spec = PathFinder.find_spec(name, path) if name.startswith(_PREFIX) else None
+        # Compiled modules import each other without asking any finder, so each of them may load a pending module.
+        if spec and spec.loader and (name in self._pending or isinstance(spec.loader, ExtensionFileLoader)):
+            execute = spec.loader.exec_module
+
+            def exec_module(module: ModuleType) -> None:
+                execute(module)
+                self._add_aliases()
+
+            spec.loader.exec_module = exec_module  # type: ignore[method-assign]
+        return spec
+
+    def _add_aliases(self) -> None:
+        for name in self._pending.keys() & sys.modules.keys():
+            try:
+                for former, current in self._pending.get(name, {}).items():
+                    _add_alias(sys.modules[name], former, current)
+            except AttributeError:
+                # The module is still being imported.
+                continue
+            self._pending.pop(name, None)
 
 
 class _AliasImporter:
@@ -345,5 +393,6 @@ class _AliasImporter:
 
 
 def install() -> None:
-    """Make the former paths importable. The hook goes first, so that leftovers of an older installation are ignored."""
+    """Make the former paths and names work. The paths go first, so that files of an older installation are ignored."""
     sys.meta_path.insert(0, _AliasImporter())
+    sys.meta_path.insert(sys.meta_path.index(PathFinder), _NameAliaser())
