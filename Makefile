@@ -12,11 +12,12 @@ SEED ?=
 CHAOS_ARGS ?=
 BENCH_ARGS ?=
 
-.PHONY: help demo test test-bytecode quick lint compiled bench fuzz chaos man pages docs install deb image image-test clean FORCE
+.PHONY: help demo test test-system test-bytecode quick lint compiled bench fuzz chaos man pages docs install deb image image-test clean FORCE
 
 help:
 	@echo "make demo    run three local daemons: ordered messages, a crash, quorum lost and regained (no root)"
-	@echo "make test    run lint and all tests; tests with network namespaces or real corosync need root (see README.md)"
+	@echo "make test    run lint and the basic tests of every package, with real daemons on loopback (no root, 5 minutes)"
+	@echo "make test-system  run all other tests: booted hosts, packages, real corosync, chaos, long simulations (root)"
 	@echo "make quick   run lint and the fast tests that start no daemon (about a minute)"
 	@echo "make lint    run ruff, mypy and import-linter"
 	@echo "make fuzz    fuzz all parsers of external input, guided by coverage; SECONDS=60 is the total for all targets"
@@ -50,13 +51,16 @@ lint: $(VENV)/installed
 quick: lint
 	$(BIN)/pytest -n 2 --quick -q $(PYTEST_ARGS)
 
-# Writes the tests' bytecode once, while the C compiler runs. Otherwise all workers would compile the same files.
+# Writes the tests' bytecode once. Otherwise all workers would compile the same files.
 test-bytecode: $(VENV)/installed
 	$(BIN)/pytest --collect-only -qq >/dev/null || true
 
-# Tests start daemons from the installed build; everything else is tested from source.
-test: .venv-compiled/installed lint test-bytecode
-	TOTEMD_LAB_PYTHON=$(CURDIR)/.venv-compiled/bin/python $(BIN)/pytest -n $(WORKERS) $(PYTEST_ARGS)
+test: lint test-bytecode
+	$(BIN)/pytest -n $(WORKERS) --suite basic $(PYTEST_ARGS)
+
+# These tests start daemons from the compiled build; everything else is tested from source.
+test-system: .venv-compiled/installed test-bytecode
+	TOTEMD_LAB_PYTHON=$(CURDIR)/.venv-compiled/bin/python $(BIN)/pytest -n $(WORKERS) --suite system $(PYTEST_ARGS)
 
 $(VENV)/fuzz-installed: $(VENV)/installed
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable ".[fuzz]"

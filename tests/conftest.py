@@ -10,6 +10,7 @@ from hypothesis import settings
 
 import inherited
 import lanes
+import suites
 from totemd_lab import copies
 
 # How long an example takes is the machine's affair (bench/ measures); a busy one must not fail a test.
@@ -38,6 +39,7 @@ def _ordinary_process() -> None:
 def pytest_addoption(parser: pytest.Parser) -> None:
     """`pytest tests/scenarios --rewrite`; look at the difference before you keep it."""
     parser.addoption("--rewrite", action="store_true", help="write what happens into tests/scenarios/*.txt")
+    parser.addoption("--suite", choices=suites.NAMES, help="run only this suite (tests/lab/suites.py)")
     parser.addoption("--quick", action="store_true", help="a part: no daemons, nothing slow, few examples")
 
 
@@ -52,8 +54,11 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> Any:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if config.getoption("--quick"):
-        left_out = [item for item in items if lanes.takes_long(item)]
+    quick, suite = config.getoption("--quick"), config.getoption("--suite")
+    left_out = [
+        item for item in items if (quick and lanes.takes_long(item)) or suite not in (None, suites.suite_of(item))
+    ]
+    if left_out:
         config.hook.pytest_deselected(items=left_out)
         gone = set(left_out)
         items[:] = [item for item in items if item not in gone]

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 import lanes
+import suites
 
 ROOT = Path(__file__).parents[1]
 
@@ -40,3 +41,11 @@ def test_unlisted_daemon_tests_are_rejected(needs: dict[str, Any]) -> None:
 def test_every_listed_path_exists() -> None:
     assert [name for name in lanes.DAEMONS if not (ROOT / name).exists()] == []
     assert [name for name in lanes.LONG if not (ROOT / name).exists()] == []
+    assert [name for name in (*suites.SYSTEM_PATHS, *suites.BASIC_PATHS) if not (ROOT / name).exists()] == []
+
+
+def test_the_basic_suite_has_loopback_daemons_and_needs_no_root() -> None:
+    assert suites.suite_of(item("tests/integration/test_loopback.py::a")) == "basic"
+    assert suites.suite_of(item("tests/integration/test_loopback.py::a", root=True)) == "system"
+    assert suites.suite_of(item("tests/integration/systemd/a.py::a")) == "system"
+    assert suites.suite_of(item("tests/wire/a.py::a")) == "basic"

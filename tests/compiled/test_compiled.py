@@ -127,7 +127,7 @@ def test_plain_python_build_can_be_requested(tmp_path: Path) -> None:
 
 
 def unwatched(wheel: Path) -> list[Path]:
-    """List the files of an unpacked wheel whose change would not make `make test` rebuild it."""
+    """List the files of an unpacked wheel whose change would not make `make test-system` rebuild it."""
     ask = ["make", "--silent", "--no-print-directory", "--eval", "list: ; @find $(SHIPPED) -type f", "list"]
     names = subprocess.run(ask, cwd=ROOT, capture_output=True, text=True, check=True).stdout.splitlines()
     watched = {(ROOT / name).read_bytes() for name in names if "__pycache__" not in name}
@@ -138,7 +138,7 @@ def unwatched(wheel: Path) -> list[Path]:
 def require_compiled() -> None:
     installed = subprocess.run([PYTHON, "-m", "totemd.cli.ctl", "--version"], capture_output=True, text=True).stdout
     if installed != f"totemctl {__version__} (compiled)\n":
-        refuse(f"`make test` with a C compiler installs the compiled form; here is {installed.strip()}")
+        refuse(f"`make test-system` with a C compiler installs the compiled form; here is {installed.strip()}")
 
 
 def play(python: str) -> list[str]:

@@ -1,4 +1,4 @@
-"""`make test` installs the compiled daemon again exactly when a shipped file has changed."""
+"""`make test-system` installs the compiled daemon again exactly when a shipped file has changed."""
 
 import os
 import shutil

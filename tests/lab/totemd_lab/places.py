@@ -24,8 +24,7 @@ SLOWNESS = float(os.environ.get("TOTEMD_LAB_SLOWNESS", "3"))
 with two processors much time, and this is for one that is busy."""
 
 PYTHON = os.environ.get("TOTEMD_LAB_PYTHON") or sys.executable
-"""The interpreter of the environment whose totemd the laboratory's daemons are. `make test` names one in which it is
-installed as people install it: compiled, where there is a C compiler."""
+"""The interpreter that runs the daemons. `make test-system` sets it to that of the compiled build."""
 
 HOLD = "ip link set lo up && {mounts} echo ready && exec sleep infinity"
 

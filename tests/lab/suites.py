@@ -1,0 +1,36 @@
+"""The split of the tests into two suites: `make test` runs "basic", and `make test-system` runs "system".
+
+The basic suite needs neither root nor system packages, and ends within five minutes on two CPUs. Mark a test `slow` if
+it takes more than about two seconds and another test covers the same code in the basic suite.
+"""
+
+from typing import Final
+
+import pytest
+
+NAMES: Final = ("basic", "system")
+
+SYSTEM_MARKERS: Final = ("root", "corosync", "qdevice", "systemd", "slow")
+
+SYSTEM_PATHS: Final = (
+    "tests/chaos/test_chaos.py",
+    "tests/compiled/",
+    "tests/files/mount/test_mount.py",
+    "tests/files/mount/test_mountpoint.py",
+    "tests/integration/",
+    "tests/knet/test_knet_beside_libknet.py",
+    "tests/management/",
+    "tests/packaging/",
+    "tests/promise/",
+    "tests/protocol/test_lease_model.py",
+)
+"""Tests that mount, build packages, install earlier releases, need other programs, or run whole clusters."""
+
+BASIC_PATHS: Final = ("tests/integration/test_loopback.py",)
+"""Exceptions to SYSTEM_PATHS: real daemons on the loopback interface."""
+
+
+def suite_of(item: pytest.Item) -> str:
+    """Return the name of the one suite that runs a test."""
+    listed = item.nodeid.startswith(SYSTEM_PATHS) and not item.nodeid.startswith(BASIC_PATHS)
+    return "system" if listed or any(item.get_closest_marker(name) for name in SYSTEM_MARKERS) else "basic"
