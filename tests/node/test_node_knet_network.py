@@ -129,7 +129,7 @@ def test_an_address_returning_at_startup_does_not_start_the_ring():
         node.interface_changed(up=up, now=pair.now)
     pair.run(0.1)
     assert node.membership is None
-    assert node.links.waits_to_begin
+    assert node.envelope.delays_ring_start()
     pair.run(3)
     assert node.membership.members == (1,)
 

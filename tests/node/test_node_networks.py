@@ -6,8 +6,10 @@ import pytest
 
 from totemd.config.model import LinkSettings
 from totemd.knet.link import NO_ANSWER
+from totemd.node.context import NodeContext
 from totemd.node.links.networks import PING, PONG, Networks
 from totemd.seal.messages import Body
+from totemd.totem.effects import Log
 
 ANSWER_S = 0.0001
 
@@ -46,19 +48,14 @@ class Ring:
         transport = SimpleNamespace(links=links, mcast_address=group)
         self.logged = []
         self.refusal = None
-        node = SimpleNamespace(
-            configuration=SimpleNamespace(transport=transport, nodes=nodes, local=nodes[0]),
-            nodeid=1,
-            now=self.now,
-            reporter=None,
-            emit=self._send,
-            log=lambda level, subsystem, text: self.logged.append(text),
-        )
+        configuration = SimpleNamespace(transport=transport, nodes=nodes, local=nodes[0])
         self.seal = Answering()
-        self.networks = Networks(node, self.seal)
+        self.networks = Networks(NodeContext(configuration, self._send, self.now), lambda link, links: None, self.seal)
 
     def _send(self, effect):
-        if self.refusal is not None:
+        if isinstance(effect, Log):
+            self.logged.append(effect.text)
+        elif self.refusal is not None:
             self.networks.cannot_send(effect.link, effect.address or "239.1.1.1", self.refusal)
 
     def run(self, seconds, *, answers=True):
@@ -98,3 +95,13 @@ def test_the_reason_is_that_of_the_last_ping(group):
     ring.refusal = None
     ring.run(1, answers=False)
     assert {link["reason"] for nodeid in (2, 3, 4) for link in ring.networks.report(nodeid)} == {NO_ANSWER}
+
+
+def test_a_node_is_reached_only_over_links_that_exist_and_are_up():
+    ring = Ring(None)
+    ring.run(10)
+    assert ring.networks.reaches(2, {1, 5})
+    assert not ring.networks.reaches(2, {5})
+    ring.run(3, answers=False)
+    assert not ring.networks.reaches(2, {0, 1})
+    assert ring.networks.reaches(1, {0})

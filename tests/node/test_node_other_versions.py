@@ -4,7 +4,6 @@ from random import Random
 
 from totemd import __version__
 from totemd.services.base import ServiceId
-from totemd.services.versions import Versions
 from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 
 
@@ -22,7 +21,7 @@ def restart(world, nodeid, change):
 
 def test_versions_follow_an_upgrade_and_a_downgrade(formed_world):
     def upgraded(node):
-        node.versions = Versions(node.versions._host, "9.1.0")
+        node.versions.__init__(node.service_host("MAIN"), "9.1.0")
 
     def downgraded(node):
         node.versions.retry_pending = lambda: None

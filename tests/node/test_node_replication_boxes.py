@@ -6,14 +6,16 @@ from typing import Any
 import pytest
 
 from totemd.errors import BadPacket
+from totemd.node.links.cluster_keys import EncryptionKeys
+from totemd.node.links.envelope import Envelope
 from totemd.node.replication import Replication
 from totemd.seal.keys import Key, KeyRing, new_key
 
 
 def opened(key_ring: bytes) -> bytes | None:
     replication = object.__new__(Replication)
-    node: Any = SimpleNamespace(nodeid=1, log=lambda *words: None)
-    replication._node = node
+    context: Any = SimpleNamespace(nodeid=1, log=lambda *words: None)
+    replication._context = context
     replication._open_box = lambda change: key_ring
     change: Any = SimpleNamespace(boxes={1: b"box"})
     return replication.open_box(change)
@@ -24,9 +26,9 @@ def test_only_the_new_key_is_taken_from_a_received_key_ring() -> None:
     keys = [Key.of(bytes([number]) * 32) for number in range(5)]
     taken: list[KeyRing] = []
     replication = object.__new__(Replication)
-    seal = SimpleNamespace(keys=KeyRing(keys[0], retired=(keys[1],)), set_keys=taken.append)
-    node: Any = SimpleNamespace(sealing=SimpleNamespace(seal=seal), log=lambda *words: None)
-    replication._node = node
+    seal: Any = SimpleNamespace(keys=KeyRing(keys[0], retired=(keys[1],)), set_keys=taken.append)
+    replication._envelope = Envelope()
+    replication._envelope.keys = EncryptionKeys(seal)
     replication._overlap = lambda: None  # type: ignore[method-assign]
     replication.switch_keys(KeyRing(keys[2], accepted=(keys[0], keys[3]), retired=(keys[4],)).to_bytes())
     assert taken == [KeyRing(keys[2], accepted=(keys[0],), retired=(keys[1],))]

@@ -13,7 +13,6 @@ from totemd.ipc.native.frames import encode_frame
 from totemd.ipc.native.ports import Credentials
 from totemd.node import Node
 from totemd.node.effects import Exit, NodeEffect, PersistFile, ReadConfiguration
-from totemd.node.host import ServiceHost
 from totemd.node.reporting.status import summary
 from totemd.services.votequorum.electorate import VoterState
 from totemd.services.votequorum.events import NodeStanding
@@ -119,7 +118,7 @@ def test_answers_fit_into_frames(formed: Lone) -> None:
 
 
 def test_host_logs_and_persists_in_the_services_name(lone: Lone) -> None:
-    host = ServiceHost(lone.node, "TEST")
+    host = lone.node.service_host("TEST")
     host.log("info", "hello")
     host.persist("file", b"data")
     assert Log("info", "TEST", "hello") in lone.effects
@@ -130,7 +129,7 @@ def test_host_logs_and_persists_in_the_services_name(lone: Lone) -> None:
 
 def test_timers_of_different_services_do_not_collide(formed: Lone) -> None:
     ran: list[str] = []
-    one, two = ServiceHost(formed.node, "ONE"), ServiceHost(formed.node, "TWO")
+    one, two = formed.node.service_host("ONE"), formed.node.service_host("TWO")
     one.set_timer("t", 1.0, lambda: ran.append("one"))
     two.set_timer("t", 2.0, lambda: ran.append("two"))
     one.cancel_timer("t")
@@ -140,7 +139,7 @@ def test_timers_of_different_services_do_not_collide(formed: Lone) -> None:
 
 def test_a_reload_requested_during_a_read_gets_the_next_read(formed: Lone) -> None:
     """Names may take their time; the file may be corrected meanwhile."""
-    host = ServiceHost(formed.node, "TEST")
+    host = formed.node.service_host("TEST")
     answers: list[str | None] = []
 
     def readings() -> int:
@@ -167,7 +166,7 @@ def test_a_rejected_file_is_logged_once(formed: Lone) -> None:
 
 @pytest.mark.parametrize(("at_once", "status"), [(True, 7), (False, 0)])
 def test_shut_down_ends_once(formed: Lone, at_once: bool, status: int) -> None:
-    host = ServiceHost(formed.node, "TEST")
+    host = formed.node.service_host("TEST")
     for _ in range(2):
         host.shut_down("enough", status=status, at_once=at_once)
     assert [effect for effect in formed.effects if isinstance(effect, Exit)] == [Exit(status, "enough")]

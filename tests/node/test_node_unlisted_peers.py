@@ -1,25 +1,23 @@
 """Who is heard and does not belong here: told of once, then once in an hour, and in status while it lasts."""
 
 from types import SimpleNamespace
-from typing import cast
 
 import pytest
 
-from totemd.node import Node
 from totemd.node.links.gate import UNLISTED_SOURCE
 from totemd.node.links.unlisted_peers import KNOWN_MAX, OTHER_KEY, OTHER_PROTECTION, UnlistedPeers
 from worlds.small_configuration import small_configuration
 
 
 class Here:
-    """What a node is to it."""
+    """A fake NodeContext that collects log lines."""
 
     def __init__(self):
         self.now = 1000.0
         self.configuration = small_configuration("10.0.0.1", "10.0.0.2")
         self.lines = []
-        self.sealing = SimpleNamespace(refusals={})
-        self.unlisted_peers = UnlistedPeers(cast("Node", self))
+        self.rejected_by = set()
+        self.unlisted_peers = UnlistedPeers(self, self.rejected_by.__contains__)
 
     def log(self, level, subsystem, text):
         assert (level, subsystem) == ("warning", "TOTEM")
@@ -62,7 +60,7 @@ def test_no_warning_for_a_peer_that_explained_its_rejection(here):
     here.hear("10.0.0.2", seconds=1, reason=OTHER_PROTECTION)
     (warning,) = here.unlisted_peers.warnings()
     assert warning.nodes == (2,)
-    here.sealing.refusals[2] = "removed"
+    here.rejected_by.add(2)
     assert here.unlisted_peers.warnings() == []
 
 
@@ -75,7 +73,7 @@ def test_the_suggested_cause_depends_on_the_cluster_type(here):
     ):
         changed = SimpleNamespace(**{**vars_of(transport), "mcast_address": address})
         here.configuration = SimpleNamespace(cluster_name="sea", cluster_id=cluster_id, transport=changed, nodes=())
-        here.unlisted_peers = UnlistedPeers(here)
+        here.unlisted_peers = UnlistedPeers(here, lambda nodeid: False)
         here.hear("10.0.0.9", seconds=1, reason=OTHER_KEY)
         assert words in here.unlisted_peers.warnings()[0].text
         assert words in here.lines[-1]

@@ -5,37 +5,52 @@ passes it to `ReplicatedConfiguration.catch_up`.
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
 from totemd.managed.catchup import CatchUp
 from totemd.managed.handover import Handover
 from totemd.managed.identity import Identity
+from totemd.node.context import NodeContext
 from totemd.seal import Credentials, Reason, Verdict
 from totemd.services.changes.api import Outcome
 
 if TYPE_CHECKING:
-    from totemd.node.node import Node
+    from totemd.node.links.encryption import Sealing
+    from totemd.services.changes.service import ReplicatedConfiguration
 
 _TIMER: Final = "catching up"
+
+
+class ManagedNode(Protocol):
+    """The parts of a node that are needed to fetch a newer configuration from a member."""
+
+    @property
+    def context(self) -> NodeContext: ...
+
+    @property
+    def sealing(self) -> "Sealing | None": ...
+
+    @property
+    def changes(self) -> "ReplicatedConfiguration | None": ...
 
 
 class CatchingUp:
     """Gives the `CatchUp` state machine, which fetches a newer configuration from a member, access to this node. The
     node must be encrypted (`sealing`) and managed (`changes`)."""
 
-    def __init__(self, node: "Node", identity: Identity | None, random_bytes: Callable[[int], bytes]) -> None:
+    def __init__(self, node: ManagedNode, identity: Identity | None, random_bytes: Callable[[int], bytes]) -> None:
         sealing, changes = node.sealing, node.changes
         assert sealing is not None
         assert changes is not None
-        self._node = node
+        self._context = node.context
         self._sealing = sealing
         self._changes = changes
         self.machine = CatchUp(
             self,
             cluster_id=sealing.admission.cluster_id,
-            nodeid=node.nodeid,
+            nodeid=node.context.nodeid,
             identity=identity,
             random_bytes=random_bytes,
         )
@@ -51,7 +66,7 @@ class CatchingUp:
         if self._sealing.networks.hear(nodeid, body):
             return
         try:
-            self.machine.hear(nodeid, body, self._node.now)
+            self.machine.hear(nodeid, body, self._context.now)
         except BadPacket as problem:
             self._sealing.dropped[problem.reason] += 1
         self._wait()
@@ -60,38 +75,38 @@ class CatchingUp:
         self._refused(nodeid, verdict)
         if verdict.reason is Reason.STALE:
             # The peer will report its actual version itself.
-            self.machine.behind(nodeid, self.version + 1, self._node.now)
+            self.machine.behind(nodeid, self.version + 1, self._context.now)
             self._wait()
 
     def _has_judged(self, nodeid: NodeId, shown: Credentials, verdict: Verdict) -> None:
         self._judged(nodeid, shown, verdict)
         if verdict.reason is Reason.NEWER:
-            self.machine.behind(nodeid, shown.config_version, self._node.now)
+            self.machine.behind(nodeid, shown.config_version, self._context.now)
             self._wait()
 
     def _wait(self) -> None:
-        self._node.timers.set(_TIMER, self.machine.next_deadline(), self._due)
+        self._context.timers.set(_TIMER, self.machine.next_deadline(), self._due)
 
     def _due(self) -> None:
-        self.machine.handle_timer(self._node.now)
+        self.machine.handle_timer(self._context.now)
         self._wait()
 
-    # cluster.catchup.Environment
+    # managed.catchup.Environment
 
     @property
     def version(self) -> int:
         # Not the ledger's version: an adopted version is not announced until it is active.
-        return self._node.configuration.config_version
+        return self._context.configuration.config_version
 
     def send(self, nodeid: NodeId, body: bytes) -> None:
         self._sealing.send_control(nodeid, body)
 
     def public_key(self, nodeid: NodeId) -> bytes | None:
-        entry = self._node.configuration.node(nodeid)
+        entry = self._context.configuration.node(nodeid)
         return None if entry is None else entry.public_key
 
     def handover(self) -> Handover | None:
-        return Handover(self._changes.record_for(0), self._sealing.seal.keys.for_newcomer().to_bytes())
+        return Handover(self._changes.record_for(0), self._sealing.keys.file_for_joiner())
 
     def take(self, nodeid: NodeId, handed: Handover) -> int:
         def done(outcome: Outcome) -> None:
@@ -105,4 +120,4 @@ class CatchingUp:
             return 0
 
     def log(self, level: str, text: str) -> None:
-        self._node.log(level, "CHANGES", text)
+        self._context.log(level, "CHANGES", text)

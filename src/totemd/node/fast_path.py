@@ -11,14 +11,20 @@ several such messages.
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from totemd.groups.layer import Groups
 from totemd.ids import NodeId, RingId
 from totemd.limits import MCAST_HEADER_SIZE, PROCESSOR_COUNT_MAX
+from totemd.node.context import NodeContext
+from totemd.node.keys import Traffic
 from totemd.node.links.envelope import Sender
+from totemd.node.links.gate import Gate
 from totemd.services.base import ServiceId
+from totemd.services.cpg import Cpg
 from totemd.services.cpg.run import McastHead
 from totemd.totem.ordering.plain_messages import room_in_a_row, take_next
+from totemd.totem.ring import Ring
 from totemd.wire.cpg import MCAST_OVERHEAD, CpgFunction
 from totemd.wire.groups import (
     GROUP_PACKET_HEADER_SIZE,
@@ -29,9 +35,6 @@ from totemd.wire.groups import (
     whole_bodies,
 )
 from totemd.wire.packets import MCAST_NUMBERS_BEGIN, MCAST_NUMBERS_END
-
-if TYPE_CHECKING:
-    from totemd.node.node import Node
 
 _HEADER: Final = group_header(SERVICE_GROUP)
 _CPG: Final = int(ServiceId.CPG)
@@ -112,8 +115,15 @@ class Alike:
     """The receive fast path: caches a datagram per sender, and delivers later ones with the same headers without
     parsing them."""
 
-    def __init__(self, node: "Node") -> None:
-        self._node = node
+    def __init__(
+        self, context: NodeContext, gate: Gate, ring: Ring, groups: Groups, cpg: Cpg, traffic: Traffic
+    ) -> None:
+        self._context = context
+        self._gate = gate
+        self._ring = ring
+        self._groups = groups
+        self._cpg = cpg
+        self._traffic = traffic
         self._known: dict[Sender, Known] = {}
         """The cached datagram (template) for each datagram source."""
         self._last_length = b""
@@ -131,10 +141,10 @@ class Alike:
             or datagram[:MCAST_NUMBERS_BEGIN] != known.before
         ):
             return False
-        node, sender = self._node, known.sender
-        groups, core = node.groups, node.ring.core
+        sender = known.sender
+        groups, core = self._groups, self._ring.core
         if (
-            node.gate.node_of is not known.node_of
+            self._gate.node_of is not known.node_of
             or core.membership.ring is not known.ring
             or sender in groups.reassembly.current
             or not take_next(core, sender, datagram, now)
@@ -142,7 +152,7 @@ class Alike:
             return False
         self._last = known
         self._count(1, now, 1)
-        node.cpg.receive_known(sender, known.head, datagram[known.body_at :])
+        self._cpg.receive_known(sender, known.head, datagram[known.body_at :])
         return True
 
     def next_known(self) -> Known | None:
@@ -152,13 +162,13 @@ class Alike:
         The caller may deliver a matching datagram itself: it passes the payload to the group's receivers, and calls
         `were_taken` before giving the node any other input.
         """
-        known, node = self._last, self._node
+        known = self._last
         if (
             known is None
             or not self._holds(known)
-            or known.sender in node.groups.reassembly.current
-            or node.stale_joins
-            or not room_in_a_row(node.ring.core)
+            or known.sender in self._groups.reassembly.current
+            or self._context.stale_joins
+            or not room_in_a_row(self._ring.core)
         ):
             return None
         return known
@@ -166,8 +176,7 @@ class Alike:
     def _holds(self, known: Known) -> bool:
         """Return whether a cached datagram is still usable: it is from the current ring, and the mapping from sources
         to node ids has not changed."""
-        node = self._node
-        return node.gate.node_of is known.node_of and node.ring.core.membership.ring is known.ring
+        return self._gate.node_of is known.node_of and self._ring.core.membership.ring is known.ring
 
     def were_taken(self, known: Known, datagrams: list[bytes], now: float) -> None:
         """Update the ring state and the counters for datagrams that the caller delivered itself on the fast path.
@@ -175,18 +184,17 @@ class Alike:
         They must be next in sequence, contain only messages that match `known` (from `next_known`), and number at most
         `room_in_a_row`.
         """
-        core = self._node.ring.core
+        core = self._ring.core
         for datagram in datagrams:
             if not take_next(core, known.sender, datagram, now):
                 raise AssertionError("a message was delivered that is not the next")
         self._count(len(datagrams), now, sum([known.messages_in(datagram) for datagram in datagrams]))
 
     def _count(self, packets: int, now: float, messages: int) -> None:
-        node = self._node
-        node.now = now
-        node.groups.stats.packets_delivered += packets
-        node.groups.stats.messages_delivered += messages
-        node.traffic.received(_CPG, _MCAST, messages)
+        self._context.now = now
+        self._groups.stats.packets_delivered += packets
+        self._groups.stats.messages_delivered += messages
+        self._traffic.received(_CPG, _MCAST, messages)
 
     def is_expected(self, datagram: bytes, source: Sender) -> bool:
         """Return whether a datagram that was parsed normally has the source and headers that the fast path expects
@@ -204,12 +212,11 @@ class Alike:
         length, self._last_length = self._last_length, datagram[_LENGTHS_AT:_MESSAGES_AT]
         if length != self._last_length:
             return
-        node = self._node
-        core, node_of = node.ring.core, node.gate.node_of
+        core, node_of = self._ring.core, self._gate.node_of
         sender, bodies = node_of(source), whole_bodies(datagram[MCAST_HEADER_SIZE:], _HEADER)
         if sender is None or bodies is None:
             return
-        head = node.cpg.head_of(sender, bodies[0])
+        head = self._cpg.head_of(sender, bodies[0])
         if head is None:
             return
         if len(self._known) >= PROCESSOR_COUNT_MAX:

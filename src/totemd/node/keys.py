@@ -19,15 +19,17 @@ _TRAFFIC_PREFIX: Final = "runtime.services."
 class Traffic:
     """Counts of delivered and sent messages per service and function, since startup."""
 
-    def __init__(self, services: Iterable[Service]) -> None:
-        kinds = [
-            (service.service_id << 16 | function, f"{_TRAFFIC_PREFIX}{service.name}.{function}")
-            for service in services
-            for function in range(service.message_kinds)
-        ]
-        self._names = dict(kinds)
-        self._received = dict.fromkeys(self._names, 0)
-        self._sent = dict.fromkeys(self._names, 0)
+    def __init__(self) -> None:
+        self._names: dict[int, str] = {}
+        self._received: dict[int, int] = {}
+        self._sent: dict[int, int] = {}
+
+    def add(self, service: Service) -> None:
+        """Create the counters for each message type of a service."""
+        for function in range(service.message_kinds):
+            kind = service.service_id << 16 | function
+            self._names[kind] = f"{_TRAFFIC_PREFIX}{service.name}.{function}"
+            self._received[kind] = self._sent[kind] = 0
 
     def received(self, service: int, function: int, count: int = 1) -> None:
         """Add `count` to the number of delivered messages of this service and message type (`function`)."""

@@ -11,8 +11,8 @@ forwarded before its messages are delivered locally, or after the input has been
 performed, the driver calls `effects_performed`.
 """
 
-from collections.abc import Callable, Mapping
-from dataclasses import replace
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING
 
@@ -27,28 +27,29 @@ from totemd.ipc.native.access import AccessPolicy
 from totemd.ipc.native.ports import Credentials, Synchronized
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.session import Session
-from totemd.limits import SERVICE_ID_MAX
-from totemd.node.effects import NodeEffect, UseNodelist
+from totemd.node.context import NodeContext
+from totemd.node.effects import NodeEffect
 from totemd.node.fast_path import Alike
 from totemd.node.files import Files, Load
 from totemd.node.host import ServiceHost
-from totemd.node.keys import Traffic, publish_knet_defaults, publish_services
+from totemd.node.keys import publish_services
 from totemd.node.links.arrival import arrange
-from totemd.node.links.envelope import Datagram, Envelope, Plain, Sender
+from totemd.node.links.envelope import Datagram, Envelope, MonitoredLinks, Plain, Sender
 from totemd.node.links.gate import KEPT_OUT, Gate
 from totemd.node.links.mtu_exclusion import KeptOut
 from totemd.node.links.reachability import Beats
 from totemd.node.links.unlisted_peers import UnlistedPeers
 from totemd.node.nodelist.in_force import Nodelists
+from totemd.node.nodelist.service import NodelistService
 from totemd.node.presence import Presence
-from totemd.node.reload import ReloadDone, Reloads
+from totemd.node.registry import ServiceRegistry
+from totemd.node.reload import ReloadDone, Reloads, is_granted
 from totemd.node.reporting import metrics, status
 from totemd.node.reporting.cpu_report import Processor
 from totemd.node.reporting.statistics import add_sources
 from totemd.node.settings import LiveSettings
 from totemd.node.shutdown import Ending
 from totemd.node.sync_watchdog import SyncWatchdog
-from totemd.node.timers import Timers
 from totemd.node.unicast import Whispers
 from totemd.node.upcalls import Upcalls
 from totemd.node.voting import NodeVoting
@@ -63,24 +64,20 @@ from totemd.services.quorum import Quorum, QuorumView
 from totemd.services.readmissions import READMIT_FUNCTION, Readmissions
 from totemd.services.versions import Versions
 from totemd.services.votequorum.service import EV_TRACKING_FILE, VoteQuorum, encode_ev_tracking
-from totemd.sync.api import Synchronizable
-from totemd.sync.engine import SyncEngine
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import RING_SEQ_MARGIN, Random
-from totemd.totem.effects import Log
 from totemd.totem.ring import Ring
 from totemd.wire.cfg import TOLD_RELOAD
 from totemd.wire.cpg import CpgFunction
 from totemd.wire.groups import SERVICE_GROUP, SYNC_GROUP
-from totemd.wire.nodelists import STATEMENT_FUNCTION
 from totemd.wire.packets import FEATURE_AT_ONCE, FEATURE_GAPS, Join
 from totemd.wire.service import decode_service_header
 
 if TYPE_CHECKING:
+    from totemd.knet.link import Link
     from totemd.node.links.encryption import Sealing, SealMaker
     from totemd.node.links.knet_links import KnetLinks, KnetMaker
-    from totemd.node.links.networks import Networks
     from totemd.node.replication import OpenBox
     from totemd.node.reporting.reporter import Reporter
     from totemd.services.changes.service import ReplicatedConfiguration
@@ -137,150 +134,187 @@ class Node:
         - With `boot`, a string that changes on every host boot, the node takes part in the cluster history.
         - `tracked_expected_votes`, if given, replaces the stored value of expected_votes_tracking.
         """
-        self.configuration = configuration
-        self.nodeid: NodeId = configuration.local.nodeid
-        self.now = now
-        self.started_at = now
+        context = NodeContext(configuration, emit, now)
+        self.context = context
+        self.nodeid: NodeId = context.nodeid
+        self.timers = context.timers
         self.incarnation = incarnation
-        self.emit = emit
-        self.timers = Timers()
         self.files = Files(_with_tracked_votes(load_file, tracked_expected_votes), emit)
-        self.gate = Gate(self.nodeid, configuration)
-        self.unlisted_peers = UnlistedPeers(self)
-        self.synchronizing = True
-        self.served = False
-        """Whether clients are served: true from the first completed synchronization until shutdown."""
-        self.refused = False
-        """Whether a service has found the send queue full since the last retry."""
-        self.membership: RingMembership | None = None
-        self.together: tuple[NodeId, ...] = ()
-        """The members of the latest transitional or regular configuration, who deliver the same messages."""
         self.membership_at = now
         self._membership_listeners: list[Listener] = []
         self.sessions: dict[Session, None] = {}
-        self._ending = Ending(self)
         self._asked_for = inf
-        self.stale_joins = False
-        """Whether the socket may still hold join messages that arrived while this process was stalled. While true,
-        joins are ignored."""
-        self.alike = Alike(self)
-        self._sync_watchdog = SyncWatchdog(self)
-        self._reloads = Reloads(self)
-        self.kept_out = KeptOut(self)
         self.processor = Processor()
-        """Tracks CPU scheduling delay, as reported by the node's driver."""
+        """Tracks how long the daemon waits for a CPU, to warn of an overloaded host."""
         self.reporter: Reporter | None = None
         """Records this node's events in the cluster history."""
-
-        self._take_envelope(seal, knet)
-        upcalls = Upcalls()
-        parameters = self.ring_parameters(configuration.totem)
-        self.ring = Ring(self.nodeid, parameters, stored_ring_seq, upcalls, random, emit, ring_seq_margin)
-        self.presence = Presence(self)
-        self.voting = NodeVoting(self, restarted=stored_ring_seq > 0)
-        self.ring.use_voting(self.voting)
-        self.groups = Groups(self.ring, self, self.ring.payload_size)
-        upcalls.connect(self.groups)
-        self.beats = Beats(self)
-        self.whispers = Whispers(self)
-        self._make_services(stored_changes, open_box)
-        if boot is not None:
-            # Imported lazily, because most simulated clusters have no history.
-            from totemd.node.reporting import reporter
-
-            self.reporter = reporter.Reporter(self, boot)
-        self.sync = SyncEngine(
-            [service for service in self.services.values() if isinstance(service, Synchronizable)],
-            self.nodeid,
-            lambda body: self.groups.multicast(SYNC_GROUP, body),
-            self.ring.request_token,
-            self._synchronized,
-            lambda level, text: self.log(level, "SYNC", text),
-            self._can_at_once,
-        )
-        self.ring.core.membership.announce(FEATURE_AT_ONCE | FEATURE_GAPS)
-        self._make_sessions(own_uid)
-        self.settings = LiveSettings(self)
-        self._reloads.publish(configuration)
-        self._publish_runtime_keys()
         self.machine_statistics: Callable[[], Mapping[str, object]] = dict
         """Callback that returns the counters of the daemon's IO layer (socket errors, event loop stalls), for
         `stats`."""
-        self.clock_ahead_s: Callable[[], float] = float
-        """Callback that returns wall-clock time minus `now`, if known. For display only: the wall clock may be set at
-        any time."""
-        self._pauses = add_sources(self)
+        self._registry = ServiceRegistry()
+        self.traffic = self._registry.traffic
 
-    def _take_envelope(self, seal: "SealMaker | None", knet: "KnetMaker | None") -> None:
-        """Create the envelope, the layer between the sockets and the ring."""
-        self.envelope: Envelope = Plain()
-        self.sealing: Sealing | None = None
-        """The encryption layer between the sockets and the ring; None unless the ring uses totemd's own encryption."""
-        if seal is not None:
-            # Imported lazily, because an unencrypted ring does not need it.
-            from totemd.node.links import encryption as sealing
-
-            self.envelope = self.sealing = sealing.Sealing(self, seal)
-        self.knet: KnetLinks | None = None
-        """The knet layer between the sockets and the ring; None on other transports."""
-        self.network: Network = OneLink(self)
-        if knet is not None:
-            from totemd.node.links import knet_links, knet_network
-
-            self.envelope = self.knet = knet_links.KnetLinks(self, knet)
-            self.network = knet_network.KnetNetwork(self, self.knet.knet)
-
-    def _make_services(self, stored_changes: Mapping[str, bytes], open_box: "OpenBox | None") -> None:
-        """Create the replicated services."""
-        configuration = self.configuration
-        self.cmap = Cmap(ServiceHost(self, "CMAP"), self.network.addresses)
-        self.cfg = Cfg(
-            ServiceHost(self, "CFG"), self.cmap, self.network, lambda nodeid: self.nodelists.can_tell(nodeid)
-        )
-        if self.knet is not None:
-            self.cfg.on_crypto_reconfig = self.knet.rekeying.ordered
-        self.cpg = Cpg(ServiceHost(self, "CPG"))
-        self.cpg.observe(SBD_GROUP, self.ring.set_watchdog_nodes)
-        self.pauses = Pauses(ServiceHost(self, "PAUSE"), self.ring, self._pause_announced)
-        self.readmissions = Readmissions(ServiceHost(self, "TOTEM"), self.ring)
-        self.versions = Versions(ServiceHost(self, "MAIN"), __version__)
-        self.quorum = Quorum(ServiceHost(self, "QUORUM"), has_provider=configuration.quorum.provider is not None)
-        self.votequorum: VoteQuorum | None = None
-        services: list[Service] = [self.cmap, self.cfg, self.cpg, self.quorum]
-        if configuration.quorum.provider is not None:
-            self.votequorum = VoteQuorum(
-                ServiceHost(self, "VOTEQ"),
-                configuration.quorum,
-                quorum_changed=self._quorum_changed,
-                keys_changed=self._publish_runtime_keys,
-                listed=configuration.votes if configuration.cluster_id is not None and stored_changes else None,
-                unlisted_votes=lambda members: self.nodelists.unlisted_votes(members),
-            )
-            services.append(self.votequorum)
+        self._make_transport(seal, knet)
+        self._make_ring(stored_ring_seq, random, ring_seq_margin)
+        managed = configuration.cluster_id is not None and bool(stored_changes)
+        self._make_corosync_services(managed=managed)
+        self._make_voting(restarted=stored_ring_seq > 0)
         self.changes: ReplicatedConfiguration | None = None
         """The replicated configuration of a managed cluster."""
         self.trials: LinkTrials | None = None
         """Connectivity tests for a managed cluster's networks."""
-        if configuration.cluster_id is not None and stored_changes:
-            from totemd.node.replication import Replication
+        if managed:
+            self._make_managed_services(stored_changes, open_box)
+        for make in FURTHER_SERVICES:
+            self._registry.add(make(self.service_host(make.name.upper())))
+        self._make_internal_services()
+        if boot is not None:
+            self._make_history(boot)
+        self.sync = self._registry.create_sync(context, self.ring, self.groups, self._synchronized)
+        self._sync_watchdog = SyncWatchdog(context, self.ring, self.sync)
+        self.alike = Alike(context, self.gate, self.ring, self.groups, self.cpg, self.traffic)
+        self._make_sessions(own_uid)
+        self._fill_cmap()
 
-            self.changes = Replication(self, stored_changes, open_box).changes
-            services.append(self.changes)
-            from totemd.services import link_trials
+    def _make_transport(self, seal: "SealMaker | None", knet: "KnetMaker | None") -> None:
+        """Create the layers between the sockets and the ring: encryption or knet, and the packet filter."""
+        context = self.context
+        self.gate: Gate = Gate(self.nodeid, context.configuration)
+        self.envelope: Envelope = Plain()
+        self.unlisted_peers = UnlistedPeers(context, lambda nodeid: nodeid in self.envelope.refusals)
+        self.sealing: Sealing | None = None
+        """The encryption layer between the sockets and the ring; None unless the ring uses totemd's own encryption."""
+        if seal is not None:
+            # Imported lazily, because an unencrypted ring does not need it.
+            from totemd.node.links import encryption
 
-            self.trials = link_trials.LinkTrials(ServiceHost(self, "TRIALS"))
-            services.append(self.trials)
-        services += [make(ServiceHost(self, make.name.upper())) for make in FURTHER_SERVICES]
-        self.services: dict[int, Service] = {service.service_id: service for service in services}
-        if len(self.services) < len(services) or max(self.services) > SERVICE_ID_MAX:
-            raise ValueError(f"a service needs a number of its own, up to {SERVICE_ID_MAX}: {sorted(self.services)}")
-        self.traffic = Traffic(services)
+            self.envelope = self.sealing = encryption.Sealing(context, self.unlisted_peers, self._link_changed, seal)
+        self.knet: KnetLinks | None = None
+        """The knet layer between the sockets and the ring; None on other transports."""
+        if knet is not None:
+            from totemd.node.links import knet_links
+
+            self.envelope = self.knet = knet_links.KnetLinks(
+                context, self.gate, self.unlisted_peers, self._link_changed, knet
+            )
+        self.network: Network = self.envelope.network(OneLink(self))
+
+    def _make_ring(self, stored_ring_seq: int, random: Random, ring_seq_margin: int) -> None:
+        context, upcalls = self.context, Upcalls()
+        parameters = self.envelope.ring_parameters(context.configuration.totem)
+        self.ring: Ring = Ring(self.nodeid, parameters, stored_ring_seq, upcalls, random, context.emit, ring_seq_margin)
+        self.ring.core.membership.announce(FEATURE_AT_ONCE | FEATURE_GAPS)
+        self.groups: Groups = Groups(self.ring, self, self.ring.payload_size)
+        upcalls.connect(self.groups)
+        self.kept_out = KeptOut(context, self.ring, self.gate, self.envelope)
+        self.beats = Beats(context, self.ring, self.envelope)
+        self.whispers = Whispers(context, self.ring)
+        self.gate.on_beat = self.beats.heard
+        self.gate.on_whisper = self.whispers.heard
+        self.gate.on_unlisted_join = lambda join: self.ring.note_release(join, context.now)
+
+    def service_host(self, subsystem: str) -> ServiceHost:
+        """Create the interface through which one service uses this node. `subsystem` labels its log lines."""
+        return ServiceHost(
+            self.context, self.ring, self.groups, self._registry, self.whispers, self.files, self, subsystem
+        )
+
+    def _make_corosync_services(self, *, managed: bool) -> None:
+        configuration = self.context.configuration
+        self.cmap = Cmap(self.service_host("CMAP"), self.network.addresses)
+        self.cfg = Cfg(
+            self.service_host("CFG"), self.cmap, self.network, lambda nodeid: self.nodelists.can_tell(nodeid)
+        )
+        self.envelope.attach(self.ring, self.groups, self.cfg)
+        self.cpg: Cpg = Cpg(self.service_host("CPG"))
+        self.cpg.observe(SBD_GROUP, self.ring.set_watchdog_nodes)
+        self.whispers.deliver_to(self.cpg)
+        self.quorum = Quorum(self.service_host("QUORUM"), has_provider=configuration.quorum.provider is not None)
+        self.votequorum: VoteQuorum | None = None
+        services: list[Service] = [self.cmap, self.cfg, self.cpg, self.quorum]
+        if configuration.quorum.provider is not None:
+            self.votequorum = VoteQuorum(
+                self.service_host("VOTEQ"),
+                configuration.quorum,
+                quorum_changed=self._quorum_changed,
+                keys_changed=self._publish_runtime_keys,
+                listed=configuration.votes if managed else None,
+                unlisted_votes=lambda members: self.nodelists.unlisted_votes(members),
+            )
+            services.append(self.votequorum)
+        for service in services:
+            self._registry.add(service)
+
+    def _make_voting(self, *, restarted: bool) -> None:
+        self.presence = Presence(self.context, self.ring, self.cpg, lambda: self.voting.votes())
+        self.voting: NodeVoting = NodeVoting(
+            self.context,
+            self.ring,
+            self.files,
+            self.votequorum,
+            self.presence,
+            lambda: self.nodelists.in_force,
+            restarted=restarted,
+        )
+        self.ring.use_voting(self.voting)
+
+    def _make_managed_services(self, stored_changes: Mapping[str, bytes], open_box: "OpenBox | None") -> None:
+        # Imported lazily, because only managed clusters need them.
+        from totemd.node.replication import Replication
+        from totemd.services import link_trials
+
+        host = self.service_host("CHANGES")
+        self.changes = Replication(
+            self.context, host, self.ring, self.envelope, self.votequorum, self.put_in_force, stored_changes, open_box
+        ).changes
+        self._registry.add(self.changes)
+        self.trials = link_trials.LinkTrials(self.service_host("TRIALS"))
+        self._registry.add(self.trials)
+
+    def _make_internal_services(self) -> None:
+        self.nodelists: Nodelists = Nodelists(
+            self.context,
+            self.ring,
+            self.gate,
+            self.envelope,
+            self.votequorum,
+            lambda: self.has_quorum,
+            self.multicast_to_services,
+        )
+        self.gate.on_nodelist = self.nodelists.heard
+        self.gate.on_kept_out = self.nodelists.refused
+        self.pauses = Pauses(self.service_host("PAUSE"), self.ring, self._pause_announced)
+        self.readmissions = Readmissions(self.service_host("TOTEM"), self.ring)
+        handlers: dict[int, Callable[[NodeId, bytes], None]] = {
+            TOLD_RELOAD: self.cfg.rounds.receive,
+            PAUSE_FUNCTION: self.pauses.receive,
+            READMIT_FUNCTION: self.readmissions.receive,
+        }
+        self._registry.add_internal(ServiceId.NODELISTS, NodelistService(self.nodelists, handlers))
+        self.versions = Versions(self.service_host("MAIN"), __version__)
+        self._registry.add_internal(ServiceId.VERSIONS, self.versions)
+
+    def _make_history(self, boot: str) -> None:
+        # Imported lazily, because most simulated clusters have no history.
+        from totemd.node.reporting import reporter
+
+        collect = reporter.history_warnings
+        self.reporter = reporter.Reporter(
+            self.context,
+            self.service_host("HISTORY"),
+            self.ring,
+            self.votequorum,
+            self.changes,
+            lambda: collect(self.context, status.warnings(self), self.envelope, self.kept_out),
+            boot,
+        )
+        self._registry.add_internal(ServiceId.HISTORY, self.reporter.history)
 
     def _make_sessions(self, own_uid: int) -> None:
-        """Create the client-facing interfaces."""
-        configuration = self.configuration
+        """Create the client-facing interfaces, and the shutdown sequence that closes them."""
+        configuration = self.context.configuration
         self.access = AccessPolicy(
-            own_uid, configuration.access, self._reloads.is_granted, managed=configuration.cluster_id is not None
+            own_uid, configuration.access, partial(is_granted, self.cmap), managed=configuration.cluster_id is not None
         )
         self.api = Services(
             node=self,
@@ -295,23 +329,98 @@ class Node:
             presence=self.presence,
             history=None if self.reporter is None else self.reporter.history,
         )
-        self.nodelists = Nodelists(self, self._nodelists_agree)
-        self.gate.on_nodelist = self.nodelists.heard
-        self.gate.on_kept_out = self.nodelists.refused
-        self.gate.on_unlisted_join = lambda join: self.ring.note_release(join, self.now)
         self.qb = QbSessions(self.api, self)
+        self._ending = Ending(self.context, self.ring, self.cpg, self.votequorum, self.sessions, self.reporter)
+
+    def _fill_cmap(self) -> None:
+        """Publish the services, the configuration and the statistics in the cmap, and watch it for changed settings."""
+        context = self.context
         publish_services(self.cmap, self.services.values(), self.traffic)
-        if self.knet is None:
-            publish_knet_defaults(self.cmap, round(configuration.totem.token_timeout_s * 1000))
+        self.envelope.publish_defaults(self.cmap, round(context.configuration.totem.token_timeout_s * 1000))
+        self.settings = LiveSettings(context, self.cmap, self.ring, self.votequorum, self._use_timing, self)
+        self._reloads = Reloads(context, self.cmap, self.settings, self.reporter, self._activate)
+        self._reloads.publish(context.configuration)
+        self._publish_runtime_keys()
+        self._stalls = add_sources(self.cmap.statistics, self)
+
+    # Shared state, documented in NodeContext and ServiceRegistry
+
+    @property
+    def configuration(self) -> Configuration:
+        return self.context.configuration
+
+    @configuration.setter
+    def configuration(self, value: Configuration) -> None:
+        self.context.configuration = value
+
+    @property
+    def now(self) -> float:
+        return self.context.now
+
+    @now.setter
+    def now(self, value: float) -> None:
+        self.context.now = value
+
+    @property
+    def clock_ahead_s(self) -> Callable[[], float]:
+        return self.context.clock_ahead_s
+
+    @clock_ahead_s.setter
+    def clock_ahead_s(self, value: Callable[[], float]) -> None:
+        self.context.clock_ahead_s = value
+
+    @property
+    def emit(self) -> Callable[[NodeEffect], bool | None]:
+        return self.context.emit
+
+    @property
+    def started_at(self) -> float:
+        return self.context.started_at
+
+    @property
+    def membership(self) -> RingMembership | None:
+        return self.context.membership
+
+    @property
+    def together(self) -> tuple[NodeId, ...]:
+        return self.context.latest_members
+
+    @property
+    def synchronizing(self) -> bool:
+        return self.context.synchronizing
+
+    @synchronizing.setter
+    def synchronizing(self, value: bool) -> None:
+        self.context.synchronizing = value
+
+    @property
+    def stale_joins(self) -> bool:
+        return self.context.stale_joins
+
+    @property
+    def served(self) -> bool:
+        return self.context.serving
+
+    @served.setter
+    def served(self, value: bool) -> None:
+        self.context.serving = value
+
+    @property
+    def services(self) -> dict[int, Service]:
+        return self._registry.published
+
+    @property
+    def refused(self) -> bool:
+        return self._registry.needs_retry
 
     # Inputs
 
     def start(self, now: float) -> None:
         """Start the node and look for other nodes."""
-        self.now = now
-        local = self.configuration.local
+        self.context.now = now
+        local = self.context.configuration.local
         self.log("notice", "MAIN", f"totemd {__version__} is node {self.nodeid} ({local.name or local.address})")
-        for warning in self.configuration.warnings:
+        for warning in self.context.configuration.warnings:
             self.log("warning", "CONFIG", str(warning))
         if self.reporter is not None:
             self.reporter.started()
@@ -319,27 +428,27 @@ class Node:
             self.votequorum.start()
         self.voting.start()
         self.envelope.start(now)
-        if self.knet is None:
-            self.ring.start(now)
-        else:
-            self.knet.begin_when_heard(self.ring.start)
+        self.envelope.start_ring_when_ready(self.ring.start, now)
 
     def receive_datagrams(self, datagrams: list[Datagram], now: float, *, exhausted: bool = True) -> None:
         """Handle a batch of received datagrams, already decrypted. `exhausted` means that no more are waiting in the
         sockets."""
-        if now - self._asked_for > self.configuration.totem.token_timeout_s / 2 and not self.stale_joins:
-            self.stale_joins = True
+        if (
+            now - self._asked_for > self.context.configuration.totem.token_timeout_s / 2
+            and not self.context.stale_joins
+        ):
+            self.context.stale_joins = True
             late = now - self._asked_for
             self.log("warning", "MAIN", f"this process was not scheduled for {late:.1f} s; earlier joins are ignored")
-            self._pauses.add(int((now + self.clock_ahead_s()) * 1000), late * 1000)
-        self.now = now
+            self._stalls.add(int((now + self.context.clock_ahead_s()) * 1000), late * 1000)
+        self.context.now = now
         self.ring.check_lease(now)
         alone = len(datagrams) == 1
         if alone:
             data, sender = datagrams[0]
             if self.alike.take(data, sender, now):
                 if exhausted:
-                    self.stale_joins = False
+                    self.context.stale_joins = False
                 return
             if self.pass_plain_token(data, sender, now):
                 return
@@ -364,7 +473,7 @@ class Node:
             if packet is None:
                 continue
             if isinstance(packet, Join):
-                if self.stale_joins:
+                if self.context.stale_joins:
                     self.gate.dropped["join from before a pause"] += 1
                     continue
                 if not packet.nodelist and not packet.is_leave:
@@ -372,10 +481,10 @@ class Node:
                 if packet.is_leave:
                     self.envelope.left(packet.system_from)
             self.ring.receive(packet, now)
-            if self.stopping:
+            if self.context.stopping:
                 self._ending.look()
         if exhausted:
-            self.stale_joins = False
+            self.context.stale_joins = False
 
     def pass_plain_token(self, data: bytes, sender: Sender, now: float) -> bool:
         """Forward a received token on the fast path, if it needs no other processing, and return True.
@@ -386,13 +495,13 @@ class Node:
         node = self.gate.node_of(sender)
         if node is None or not self.ring.receive_plain_token(data, node, now):
             return False
-        self.now = now
+        self.context.now = now
         return True
 
     def use_token(self, now: float) -> None:
         """Send queued messages if the token is held here, or else request it. Call this after each batch of inputs."""
         if self.ring.core.lending.wanted:
-            self.now = now
+            self.context.now = now
             self.ring.use_token(now)
 
     @property
@@ -408,7 +517,7 @@ class Node:
         own = self.envelope.next_deadline()
         if own < deadline:
             deadline = own
-        self._asked_for = deadline if deadline > self.now else self.now
+        self._asked_for = deadline if deadline > self.context.now else self.context.now
         return deadline
 
     def has_all_up_to(self, seq: int) -> bool:
@@ -417,25 +526,25 @@ class Node:
 
     def handle_timer(self, now: float) -> None:
         """Run expired timers."""
-        self.now = now
+        self.context.now = now
         self.ring.handle_timer(now)
         self.timers.run(now)
-        if self.stopping:
+        if self.context.stopping:
             self._ending.look()
         self.envelope.handle_timer(now)
 
     def set_time(self, now: float) -> None:
         """Advance the node's clock and check the quorum lease. Call this before input that bypasses the node, such as
         requests from libqb clients."""
-        self.now = now
+        self.context.now = now
         self.ring.check_lease(now)
 
     def open_session(self, credentials: Credentials, now: float) -> Session:
         """Create a session for a client that has connected to the native socket."""
-        self.now = now
+        self.context.now = now
         session = Session(credentials, self.api)
         self.sessions[session] = None
-        if self.stopping:
+        if self.context.stopping:
             # The client would otherwise see a ring that this node has left.
             session.close("the daemon is stopping")
         return session
@@ -450,22 +559,21 @@ class Node:
 
     def session_closed(self, session: Session, now: float) -> None:
         """Clean up after a client's connection has closed."""
-        self.now = now
+        self.context.now = now
         self.sessions.pop(session, None)
         session.closed()
 
     def configuration_read(self, configuration: Configuration | str, now: float) -> None:
         """Apply the result of a ReadConfiguration: the configuration, or an error text, which changes nothing."""
-        self.now = now
+        self.context.now = now
         self._reloads.read(configuration)
 
     def key_found(self, settings: KnetSettings, now: float) -> None:
         """Apply the encryption settings read from disk after a LookForKey."""
-        self.now = now
-        if self.knet is not None:
-            datagrams = self.knet.key_found(settings, now)
-            if datagrams:
-                self.receive_datagrams(datagrams, now)
+        self.context.now = now
+        datagrams = self.envelope.key_found(settings, now)
+        if datagrams:
+            self.receive_datagrams(datagrams, now)
 
     def request_reload(self, done: ReloadDone) -> None:
         """Reload the configuration file, then call `done` with None or the error."""
@@ -474,21 +582,21 @@ class Node:
     def configuration_checked(self, ident: bytes, configuration: Configuration | str | None, now: float) -> None:
         """Pass the result of parsing a proposed configuration (CheckConfiguration) to the "changes" service. `ident` is
         the request's id. The result is the configuration, an error text, or None if it does not list this node."""
-        self.now = now
+        self.context.now = now
         if self.changes is not None:
             self.changes.configuration_checked(ident, configuration)
 
     def change_stored(self, ident: bytes, error: str | None, now: float) -> None:
         """Tell the "changes" service that its state file write with the id `ident` has finished. `error` is None if the
         data is durable."""
-        self.now = now
+        self.context.now = now
         if self.changes is not None:
             self.changes.change_stored(ident, error)
 
     def file_stored(self, name: str, ticket: int, error: str | None, now: float) -> None:
         """Handle the completion of a state file write (PersistFile) with the sequence number `ticket`. `error` is None
         if the data is durable."""
-        self.now = now
+        self.context.now = now
         self.files.stored(name, ticket, error)
 
     def put_in_force(self, configuration: Configuration) -> str | None:
@@ -497,16 +605,16 @@ class Node:
 
     def machine_answered(self, nodeid: NodeId, now: float, *, has_daemon: bool) -> None:
         """Record that another node's host has answered a probe. `has_daemon` is false if no daemon runs there."""
-        self.now = now
+        self.context.now = now
         self.ring.machine_answered(nodeid, now, has_daemon=has_daemon)
 
     def interface_changed(self, *, up: bool, now: float) -> None:
         """Handle the local address going up or down. The ring is kept; an isolated node finds the others sooner."""
-        self.now = now
-        address = self.configuration.local.address
+        self.context.now = now
+        address = self.context.configuration.local.address
         if up:
             self.log("notice", "TOTEM", f"the address {address} is up again")
-            if self.knet is None or not self.knet.waits_to_begin:
+            if not self.envelope.delays_ring_start():
                 self.ring.gather_again(Cause(CauseKind.ADDRESS_UP, (), (address,)), now)
         else:
             self.log(
@@ -517,58 +625,56 @@ class Node:
 
     def interface_carries(self, name: str, mtu_bytes: int, now: float) -> None:
         """Record the MTU of the interface with the local address, at startup and whenever it changes."""
-        self.now = now
+        self.context.now = now
         self.kept_out.interface_carries(name, mtu_bytes)
 
     def stood_still(self, seconds: float, what: str, pressure: Mapping[str, float], now: float) -> None:
         """Record in the cluster history that the daemon was stalled for `seconds`. `what` describes the stall, and
         `pressure` gives the percentage of that time for which the host was short of each resource."""
-        self.now = now
+        self.context.now = now
         if self.reporter is not None:
             self.reporter.stalled(seconds, what, pressure)
 
     def disk_looked_at(self, problem: str | None, now: float) -> None:
         """Record the result of a disk check: why writes would fail, or None if they would succeed."""
-        self.now = now
+        self.context.now = now
         if self.reporter is not None:
             self.reporter.disk("room", problem)
 
     def effects_performed(self, now: float) -> None:
         """Note that the ring number is on disk and all effects that waited for it have been performed."""
-        self.now = now
+        self.context.now = now
         self.ring.effects_performed(now)
 
     def persist_failed(self, reason: str, now: float) -> None:
         """Leave the ring because its number could not be stored, rather than risk reusing the number."""
-        self.now = now
+        self.context.now = now
         self._ending.end(f"the ring number cannot be stored: {reason}", 1, leave=True)
 
     def leave(self, now: float, reason: str = "asked to stop") -> None:
         """Begin a clean shutdown; an Exit effect follows."""
-        self.now = now
+        self.context.now = now
         self.shut_down(reason)
 
     # Interface for services and sessions
 
     def log(self, level: str, subsystem: str, text: str) -> None:
         """Queue a log line."""
-        self.emit(Log(level, subsystem, text))
+        self.context.log(level, subsystem, text)
 
     def address_of(self, nodeid: NodeId) -> str | None:
         """Return a listed node's numeric address."""
-        node = self.configuration.node(nodeid)
+        node = self.context.configuration.node(nodeid)
         return None if node is None else node.address
 
     @property
-    def links(self) -> "KnetLinks | Networks | None":
+    def links(self) -> MonitoredLinks | None:
         """The object that monitors this node's links (knet, or redundant networks); None on a single-link transport."""
-        if self.sealing is not None and self.sealing.networks.several:
-            return self.sealing.networks
-        return self.knet
+        return self.envelope.monitored_links()
 
     def in_ring(self, nodeid: NodeId) -> bool:
         """Return whether a node is in the latest regular configuration."""
-        return self.membership is not None and nodeid in self.membership.members
+        return self.context.in_ring(nodeid)
 
     @property
     def has_quorum(self) -> bool:
@@ -583,27 +689,7 @@ class Node:
         Packets from members that it no longer lists are still accepted until the current ring ends, unless `at_once` is
         set.
         """
-        listed = {node.nodeid for node in configuration.nodes}
-        gone = {node.nodeid for node in before.nodes} - listed
-        came = listed - {node.nodeid for node in before.nodes}
-        members = () if self.membership is None else self.membership.members
-        self.gate.configure(configuration, () if at_once else members)
-        if not at_once and not came and self.ring.notices_silence and not listed.issuperset(members):
-            # A removed member first returns its lease grants, and an encrypted ring would drop that packet.
-            self.nodelists.leave_behind_soon()
-        else:
-            self.envelope.configure(configuration)
-        if came:
-            # This node and the added ones may have rejected each other earlier.
-            self.envelope.start(self.now)
-        self.emit(UseNodelist(configuration))
-        barred = sorted(gone.union(members) - listed)
-        if at_once or not barred:
-            self.timers.cancel("nodelist")
-            self.ring.exclude(barred, self.now)
-        else:
-            # Defer this, because the ring may be delivering messages right now.
-            self.timers.set("nodelist", self.now, lambda: self.ring.exclude(barred, self.now))
+        self.nodelists.apply(configuration, before, at_once=at_once)
 
     def multicast_to_services(self, message: bytes) -> bool:
         """Queue a service message, to be sent after synchronization. Return False if the queue is full."""
@@ -612,7 +698,7 @@ class Node:
     @property
     def nodelist(self) -> tuple[NodeId, ...]:
         """The configured nodes, in the file's order."""
-        return tuple(node.nodeid for node in self.configuration.nodes)
+        return tuple(node.nodeid for node in self.context.configuration.nodes)
 
     @property
     def netmtu_bytes(self) -> int:
@@ -621,17 +707,16 @@ class Node:
 
     def ring_parameters(self, totem: TotemParameters) -> TotemParameters:
         """Return the configured ring parameters, adjusted for the encryption overhead in each datagram."""
-        totem = self.kept_out.parameters(totem)
-        return replace(totem, netmtu_bytes=totem.netmtu_bytes - self.envelope.overhead_bytes)
+        return self.envelope.ring_parameters(self.kept_out.parameters(totem))
 
     @property
     def sync_in_progress(self) -> bool:
         """True from a membership change until the services of all members agree."""
-        return self.synchronizing
+        return self.context.synchronizing
 
     @property
     def cluster_name(self) -> str:
-        return self.configuration.cluster_name
+        return self.context.configuration.cluster_name
 
     @property
     def version(self) -> str:
@@ -645,7 +730,7 @@ class Node:
     @property
     def queue_ready(self) -> bool:
         """Whether clients may multicast now: the ring is not synchronizing, and the send queue is not nearly full."""
-        return not self.synchronizing and self.groups.queue_level is not QueueLevel.CRITICAL
+        return not self.context.synchronizing and self.groups.queue_level is not QueueLevel.CRITICAL
 
     def status(self) -> dict[str, object]:
         return status.status(self)
@@ -660,10 +745,10 @@ class Node:
         return metrics.described(self)
 
     def flight_record(self) -> list[dict[str, object]]:
-        return metrics.flight_record(self)
+        return metrics.flight_record(self.ring, self.context.clock_ahead_s())
 
     def current_membership(self) -> RingMembership | None:
-        return self.membership
+        return self.context.membership
 
     def subscribe_membership(self, listener: Listener) -> None:
         self._membership_listeners.append(listener)
@@ -674,12 +759,12 @@ class Node:
     @property
     def stopping(self) -> bool:
         """Whether clients have been told that this node is stopping. They receive nothing further."""
-        return self._ending.begun
+        return self.context.stopping
 
     @property
     def ended(self) -> bool:
         """Whether this node has left its ring and disconnected its clients."""
-        return self._ending.ended
+        return self.context.ended
 
     @property
     def client_count(self) -> int:
@@ -698,24 +783,9 @@ class Node:
             return
         header = decode_service_header(body)
         self.traffic.received(header.service, header.function)
-        service = self.services.get(header.service)
+        service = self._registry.handlers.get(header.service)
         if service is not None:
             service.receive(header.function, sender, body)
-        elif header.service == ServiceId.NODELISTS:
-            if header.function == TOLD_RELOAD:
-                self.cfg.rounds.receive(sender, body)
-            elif header.function == PAUSE_FUNCTION:
-                self.pauses.receive(sender, body)
-            elif header.function == READMIT_FUNCTION:
-                self.readmissions.receive(sender, body)
-            elif header.function == STATEMENT_FUNCTION:
-                self.nodelists.receive(sender, body)
-            else:
-                raise BadPacket("nodelists function unknown", f"{header.function} from node {sender}")
-        elif header.service == ServiceId.HISTORY and self.reporter is not None:
-            self.reporter.history.receive(header.function, sender, body)
-        elif header.service == ServiceId.VERSIONS:
-            self.versions.receive(header.function, sender, body)
 
     def messages_delivered(self, sender: NodeId, bodies: list[bytes]) -> bool:
         if not self.cpg.receive_mcasts(sender, bodies):
@@ -728,22 +798,18 @@ class Node:
         self.membership_changed(change)
 
     def membership_changed(self, change: RingMembership) -> None:
-        self.synchronizing = True
-        self.together = change.members
+        self.context.synchronizing = True
+        self.context.latest_members = change.members
         if change.kind is MembershipKind.REGULAR:
-            self.membership = change
+            self.context.membership = change
             self.gate.ring_formed()
-            if self.knet is not None:
-                self.knet.ring_formed()
+            self.envelope.ring_formed()
             self.kept_out.ring_formed()
             self.beats.ring_formed(change)
-            self.membership_at = self.now
-        self.nodelists.ring_begins(change.members)
-        self.versions.membership_changed(change)
+            self.membership_at = self.context.now
         if self.reporter is not None:
             self.reporter.membership_changed(change)
-        for service in self.services.values():
-            service.membership_changed(change)
+        self._registry.membership_changed(change)
         for listener in self._membership_listeners:
             listener.push(change)
         self.sync.membership_changed(change)
@@ -751,35 +817,27 @@ class Node:
 
     def token_sent(self) -> None:
         self.sync.token_sent()
-        if (self.refused or self.api.waiting) and not self.synchronizing:
+        if (self._registry.needs_retry or self.api.waiting) and not self.context.synchronizing:
             self._retry()
 
     def waits_for_token(self) -> bool:
-        return self.synchronizing or self.refused or bool(self.api.waiting) or self.sync.in_progress
+        return (
+            self.context.synchronizing or self._registry.needs_retry or bool(self.api.waiting) or self.sync.in_progress
+        )
 
     def _retry(self) -> None:
         """Retry the services' unsent messages and notify waiting clients, as the send queue may have room again."""
-        self.refused = False
-        for service in self.services.values():
-            service.retry_pending()
-        self.nodelists.retry_pending()
-        self.versions.retry_pending()
-        if self.reporter is not None:
-            self.reporter.history.retry_pending()
+        self._registry.retry_pending()
         if self.api.waiting and self.queue_ready:
             self.api.queue_became_ready()
 
-    def _can_at_once(self, members: tuple[NodeId, ...]) -> bool:
-        return self.ring.core.membership.all_announced(FEATURE_AT_ONCE, members)
-
     def _synchronized(self, ring: RingId) -> None:
         self.groups.synchronization_completed()
-        self.synchronizing = False
-        self.served = True
+        self.context.synchronizing = False
+        self.context.serving = True
         self._sync_watchdog.end()
-        if self.knet is not None:
-            self.knet.rekeying.ring_begins()
-        self.nodelists.synchronized(() if self.membership is None else self.membership.members)
+        self.envelope.synchronized()
+        self.nodelists.synchronized(self.context.members)
         for listener in self._membership_listeners:
             listener.push(Synchronized(ring))
         if self.reporter is not None:
@@ -796,9 +854,22 @@ class Node:
         if self.reporter is not None:
             self.reporter.pauses(nodeid, seconds)
 
-    def _nodelists_agree(self, agree: bool) -> None:
+    def _link_changed(self, link: "Link", links: "Collection[Link]") -> None:
+        if self.reporter is not None:
+            self.reporter.link_changed(link, links)
+
+    def _activate(self, configuration: Configuration) -> None:
+        """Pass a reloaded and validated configuration to all parts of the node."""
+        self.context.configuration = configuration
+        self.nodelists.configured(configuration)
+        self._use_timing(configuration.totem)
+        self.access.settings = configuration.access
         if self.votequorum is not None:
-            self.votequorum.set_agreed(agree)
+            self.votequorum.reconfigure(configuration.quorum, configuration.votes if self.changes is not None else None)
+
+    def _use_timing(self, totem: TotemParameters) -> None:
+        self.ring.set_parameters(self.ring_parameters(totem))
+        self.voting.store_bound(totem.silence_s)
 
     def _publish_runtime_keys(self) -> None:
         if self.votequorum is None:

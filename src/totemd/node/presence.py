@@ -1,18 +1,18 @@
 """Confirms to the local file store that the whole cluster still counts it as present (docs/locks.md, "Why two holders
 never overlap"). The store extends its clients' locks on that basis, also while the ring is stalled."""
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.ids import NodeId
 from totemd.ipc.native.access import FILES, LOCKS
+from totemd.node.context import NodeContext
+from totemd.services.cpg import Cpg
 from totemd.services.cpg.events import CpgMember
 from totemd.services.votequorum.electorate import configured_device_votes
 from totemd.totem.core import State
-
-if TYPE_CHECKING:
-    from totemd.node.node import Node
+from totemd.totem.ring import Ring
 
 TICKS: Final = 4
 """Number of consecutive timers into which the liveness timeout of totemd-files is split. A stall of the daemon itself
@@ -26,8 +26,11 @@ class Presence:
     A *term* is a numbered period in which a store has been present without a break.
     """
 
-    def __init__(self, node: "Node") -> None:
-        self._node = node
+    def __init__(self, context: NodeContext, ring: Ring, cpg: Cpg, votes: Callable[[], Mapping[NodeId, int]]) -> None:
+        self._context = context
+        self._ring = ring
+        self._cpg = cpg
+        self._votes = votes
         self._granted: tuple[NodeId, ...] = ()
         """The nodes that currently grant this node a quorum lease; empty unless they hold a majority of all votes."""
         self._last_term = 0
@@ -38,12 +41,11 @@ class Presence:
     def grants_changed(self, granted: Collection[NodeId] | None) -> None:
         """Record which nodes grant this node a quorum lease; None means all members. If they lack a majority of the
         votes, every local file store's period of unbroken presence (its term) ends."""
-        node = self._node
-        leased = node.ring.core.detector.lease.members
+        leased = self._ring.core.detector.lease.members
         nodes = tuple(nodeid for nodeid in leased if granted is None or nodeid in granted)
-        votes = node.voting.votes()
+        votes = self._votes()
         # The vote of a quorum device has no lease, so it may count for the other side.
-        total = sum(votes.values()) + configured_device_votes(node.configuration.quorum)
+        total = sum(votes.values()) + configured_device_votes(self._context.configuration.quorum)
         self._granted = nodes if 2 * sum(votes.get(nodeid, 0) for nodeid in nodes) > total else ()
         if not self._granted:
             self._terms = {pid: self._new_term() for pid in self._terms}
@@ -65,15 +67,17 @@ class Presence:
         """Stop watching a store whose connection has closed."""
         if self._terms.pop(pid, None) is not None:
             del self._evict[pid]
-            self._node.timers.cancel(f"presence {pid}")
+            self._context.timers.cancel(f"presence {pid}")
 
     def _tick(self, pid: int, timeout_s: float, left: int) -> None:
-        node = self._node
+        context = self._context
         if left:
             again = partial(self._tick, pid, timeout_s, left - 1)
-            node.timers.set(f"presence {pid}", node.now + timeout_s / TICKS, again)
+            context.timers.set(f"presence {pid}", context.now + timeout_s / TICKS, again)
             return
-        node.log("warning", "MAIN", f"totemd-files (pid {pid}) was unresponsive for {timeout_s:g} s; disconnecting it")
+        context.log(
+            "warning", "MAIN", f"totemd-files (pid {pid}) was unresponsive for {timeout_s:g} s; disconnecting it"
+        )
         evict = self._evict[pid]
         self.unwatch(pid)
         evict()
@@ -87,20 +91,20 @@ class Presence:
         if pid not in self._terms:
             return 0, ()
         self._tick(pid, timeout_s, TICKS)
-        if not self._granted or self._node.stopping or not self._all_stores_defer(pid) or self._lacks_messages():
+        if not self._granted or self._context.stopping or not self._all_stores_defer(pid) or self._lacks_messages():
             return 0, ()
         return self._terms[pid], self._granted
 
     def _all_stores_defer(self, pid: int) -> bool:
         """Return whether all file stores in the cluster, including the one with `pid`, respect the locks of a store
         that is confirmed as present. Older versions do not."""
-        cpg = self._node.cpg
+        cpg = self._cpg
         stores = set(cpg.members(FILES))
-        return CpgMember(self._node.nodeid, pid) in stores and stores.issubset(cpg.members(LOCKS))
+        return CpgMember(self._context.nodeid, pid) in stores and stores.issubset(cpg.members(LOCKS))
 
     def _lacks_messages(self) -> bool:
         """Return whether messages that the token has announced are still missing here. A missing one could be the group
         join of an older file store that does not respect extended locks."""
-        core = self._node.ring.core
+        core = self._ring.core
         recovering = core.membership.state is State.RECOVERY
         return (core.ordering.old_aru if recovering else core.ordering.aru) < core.detector.token_seq

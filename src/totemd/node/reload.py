@@ -6,19 +6,39 @@ from typing import TYPE_CHECKING
 from totemd.config.model import CmapType, Configuration
 from totemd.config.reload import compare
 from totemd.errors import ServiceError
+from totemd.node.context import NodeContext
 from totemd.node.effects import ReadConfiguration
+from totemd.node.settings import LiveSettings
+from totemd.services.cmap import Cmap
 
 if TYPE_CHECKING:
-    from totemd.node.node import Node
+    from totemd.node.reporting.reporter import Reporter
 
 ReloadDone = Callable[[str | None], None]
+
+
+def is_granted(cmap: Cmap, key: str) -> bool:
+    """Return whether this cmap key grants access to a user or group."""
+    entry = cmap.find(key)
+    return entry is not None and entry.type is CmapType.U8 and entry.value == 1
 
 
 class Reloads:
     """Queues reload requests and applies the configuration that was read."""
 
-    def __init__(self, node: "Node") -> None:
-        self._node = node
+    def __init__(
+        self,
+        context: NodeContext,
+        cmap: Cmap,
+        settings: LiveSettings,
+        reporter: "Reporter | None",
+        activate: Callable[[Configuration], None],
+    ) -> None:
+        self._context = context
+        self._cmap = cmap
+        self._settings = settings
+        self._reporter = reporter
+        self._activate = activate
         self._waiting: list[ReloadDone] = []
         self._reading: list[ReloadDone] | None = None
         """The callbacks that wait for the current read of the configuration file; None if no read is running. Later
@@ -32,7 +52,7 @@ class Reloads:
     def _begin(self) -> None:
         if self._waiting and self._reading is None:
             self._reading, self._waiting = self._waiting, []
-            self._node.emit(ReadConfiguration())
+            self._context.emit(ReadConfiguration())
 
     def read(self, configuration: Configuration | str) -> None:
         """Apply a reread configuration file and report the result to the waiting callbacks. If reading failed,
@@ -45,48 +65,36 @@ class Reloads:
 
     def publish(self, configuration: Configuration) -> None:
         """Publish the file's keys in the cmap, and derived values as daemon-owned keys. May raise ServiceError."""
-        node, entries = self._node, configuration.entries
-        node.cmap.replace_configuration({key: e for key, e in entries.items() if not key.startswith("runtime.")})
+        entries = configuration.entries
+        self._cmap.replace_configuration({key: e for key, e in entries.items() if not key.startswith("runtime.")})
         for key, entry in entries.items():
             if key.startswith("runtime."):
-                node.cmap.publish(key, entry)
-        node.settings.forget()
-
-    def is_granted(self, key: str) -> bool:
-        """Return whether this cmap key grants access to a user or group."""
-        entry = self._node.cmap.find(key)
-        return entry is not None and entry.type is CmapType.U8 and entry.value == 1
+                self._cmap.publish(key, entry)
+        self._settings.forget()
 
     def apply(self, configuration: Configuration) -> str | None:
         """Make `configuration` the running configuration. Return None on success, or the reason why it was rejected."""
-        node = self._node
-        members = () if node.membership is None else node.membership.members
-        plan = compare(node.configuration, configuration, members)
+        context = self._context
+        members = context.members
+        plan = compare(context.configuration, configuration, members)
         for warning in plan.warnings:
-            node.log("warning", "CONFIG", str(warning))
+            context.log("warning", "CONFIG", str(warning))
         if plan.errors:
             return self._refused("; ".join(map(str, plan.errors)))
         try:
             self.publish(plan.configuration)
         except ServiceError as error:
             return self._refused(str(error))
-        node.configuration = plan.configuration
-        node.nodelists.configured(plan.configuration)
-        node.ring.set_parameters(node.ring_parameters(plan.configuration.totem))
-        node.voting.store_bound(plan.configuration.totem.silence_s)
-        node.access.settings = plan.configuration.access
-        if node.votequorum is not None:
-            listed = plan.configuration.votes if node.changes is not None else None
-            node.votequorum.reconfigure(plan.configuration.quorum, listed)
+        self._activate(plan.configuration)
         for change in plan.effective:
-            node.log("info", "CONFIG", f"reloaded {change}")
-        node.log("notice", "CONFIG", f"the configuration was reloaded: {len(plan.effective)} changes")
-        if node.reporter is not None:
-            node.reporter.configured([change.key for change in plan.effective])
+            context.log("info", "CONFIG", f"reloaded {change}")
+        context.log("notice", "CONFIG", f"the configuration was reloaded: {len(plan.effective)} changes")
+        if self._reporter is not None:
+            self._reporter.configured([change.key for change in plan.effective])
         return None
 
     def _refused(self, why: str) -> str:
-        self._node.log("err", "CONFIG", f"the configuration was not reloaded: {why}")
-        if self._node.reporter is not None:
-            self._node.reporter.not_configured(why)
+        self._context.log("err", "CONFIG", f"the configuration was not reloaded: {why}")
+        if self._reporter is not None:
+            self._reporter.not_configured(why)
         return why

@@ -5,23 +5,24 @@ immediately; invalid values are logged and the old ones kept. `quorum.cancel_wai
 are triggers that are reset after use. Writing to `runtime.blackbox.` logs the node's state.
 """
 
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from totemd.config import timing
 from totemd.config.directives import SCHEMA
 from totemd.config.logs import logging_of
-from totemd.config.model import CmapEntry, CmapType, TimeoutSource
+from totemd.config.model import CmapEntry, CmapType, TimeoutSource, TotemParameters
 from totemd.config.reload import judge_quorum
 from totemd.config.schema import typed
 from totemd.errors import ConfigError, ServiceError
+from totemd.node.context import NodeContext
 from totemd.node.effects import ConfigureLogs
 from totemd.node.keys import BLACKBOX_PREFIX
-from totemd.services.cmap import CmapChanged
+from totemd.services.cmap import Cmap, CmapChanged
+from totemd.services.votequorum.service import VoteQuorum
 from totemd.totem.causes import Cause, CauseKind
-
-if TYPE_CHECKING:
-    from totemd.node.node import Node
+from totemd.totem.ring import Ring
 
 _DERIVED: Final = ("token_retransmit", "hold", "consensus")
 TIMING_KEYS: Final = frozenset(f"totem.{key}" for key in (*timing.DEFAULTS, *_DERIVED))
@@ -30,23 +31,46 @@ CANCEL_WAIT_FOR_ALL: Final = "quorum.cancel_wait_for_all"
 FORCE_GATHER: Final = "runtime.force_gather"
 
 
+class Diagnostics(Protocol):
+    """The reports that are written to the log when a client requests a blackbox dump."""
+
+    def status(self) -> Mapping[str, object]: ...
+
+    def stats(self) -> Mapping[str, object]: ...
+
+    def flight_record(self) -> Iterable[object]: ...
+
+
 class LiveSettings:
     """Watches the local cmap for changed settings, and applies them right after the request that changed them."""
 
-    def __init__(self, node: "Node") -> None:
-        self._node = node
+    def __init__(
+        self,
+        context: NodeContext,
+        cmap: Cmap,
+        ring: Ring,
+        votequorum: VoteQuorum | None,
+        use_timing: Callable[[TotemParameters], None],
+        diagnostics: Diagnostics,
+    ) -> None:
+        self._context = context
+        self._cmap = cmap
+        self._ring = ring
+        self._votequorum = votequorum
+        self._use_timing = use_timing
+        self._diagnostics = diagnostics
         self._changed: set[str] = set()
-        node.cmap.publish(FORCE_GATHER, CmapEntry(CmapType.STRING, "no"))
+        self._cmap.publish(FORCE_GATHER, CmapEntry(CmapType.STRING, "no"))
         for prefix in ("totem.", "quorum.", "logging.", BLACKBOX_PREFIX):
-            node.cmap.track(self, prefix, prefix=True)
-        node.cmap.track(self, FORCE_GATHER)
+            self._cmap.track(self, prefix, prefix=True)
+        self._cmap.track(self, FORCE_GATHER)
 
     def push(self, event: object) -> None:
         """Receive a cmap change event and schedule the changed setting to be applied. This is deferred because a
         listener must not call services."""
         if isinstance(event, CmapChanged):
             self._changed.add(event.key)
-            self._node.timers.set("settings", self._node.now, self._act)
+            self._context.timers.set("settings", self._context.now, self._act)
 
     def forget(self) -> None:
         """Discard the cmap changes that wait to be applied. Called on a reload, which applies its changes itself."""
@@ -68,20 +92,20 @@ class LiveSettings:
             self._log_state()
 
     def _number(self, key: str) -> int | None:
-        entry = self._node.cmap.find(key)
+        entry = self._cmap.find(key)
         return entry.value if entry is not None and isinstance(entry.value, int) else None
 
     def _apply_timing(self) -> None:
-        node = self._node
+        context = self._context
         raw = {
             key: value for key in (*timing.DEFAULTS, *_DERIVED) if (value := self._number(f"totem.{key}")) is not None
         }
-        values = timing.derive(raw, node.configuration.token_node_count)
+        values = timing.derive(raw, context.configuration.token_node_count)
         problem = next(timing.problems(values, raw), None)
         if problem is not None:
-            node.log("err", "CONFIG", f"totem.{problem[0]}: {problem[1]}; the previous values stay in effect")
+            context.log("err", "CONFIG", f"totem.{problem[0]}: {problem[1]}; the previous values stay in effect")
             return
-        before = node.configuration.totem
+        before = context.configuration.totem
         silence_s, source = before.silence_s, before.silence_source
         if source is not TimeoutSource.SILENCE:
             silence_s, source = timing.failure_timeout(values, raw, source)
@@ -93,70 +117,70 @@ class LiveSettings:
             silence_s=silence_s,
             silence_source=source,
         )
-        node.configuration = replace(node.configuration, totem=after)
-        node.ring.set_parameters(node.ring_parameters(after))
-        node.voting.store_bound(silence_s)
+        context.configuration = replace(context.configuration, totem=after)
+        self._use_timing(after)
         for key, value in values.items():
-            if node.cmap.find(f"runtime.config.totem.{key}") is not None:
-                node.cmap.publish(f"runtime.config.totem.{key}", CmapEntry(CmapType.U32, value))
-        node.log("notice", "CONFIG", f"totem timeouts changed: token {values['token']} ms")
+            if self._cmap.find(f"runtime.config.totem.{key}") is not None:
+                self._cmap.publish(f"runtime.config.totem.{key}", CmapEntry(CmapType.U32, value))
+        context.log("notice", "CONFIG", f"totem timeouts changed: token {values['token']} ms")
 
     def _apply_quorum(self) -> None:
-        node = self._node
-        if node.votequorum is None:
+        context = self._context
+        if self._votequorum is None:
             return
-        before = node.configuration
+        before = context.configuration
         entries = {key: entry for key, entry in before.entries.items() if key not in QUORUM_KEYS}
         try:
             for key in QUORUM_KEYS:
-                directive, entry = SCHEMA.find("quorum", key.removeprefix("quorum.")), node.cmap.find(key)
+                directive, entry = SCHEMA.find("quorum", key.removeprefix("quorum.")), self._cmap.find(key)
                 if directive is not None and entry is not None:
                     entries[key] = typed(directive, str(entry.value))
             quorum, warnings = judge_quorum(before, entries, before.quorum)
         except (ConfigError, ValueError) as error:
-            node.log("err", "CONFIG", f"section quorum of the cmap: {error}; the previous values stay in effect")
+            context.log("err", "CONFIG", f"section quorum of the cmap: {error}; the previous values stay in effect")
             return
         for warning in warnings:
             if warning.key in QUORUM_KEYS:
-                node.log("warning", "CONFIG", str(warning))
+                context.log("warning", "CONFIG", str(warning))
         if quorum != before.quorum:
-            node.configuration = replace(before, quorum=quorum)
-            node.votequorum.reconfigure(quorum)
+            context.configuration = replace(before, quorum=quorum)
+            self._votequorum.reconfigure(quorum)
 
     def _cancel_wait_for_all(self) -> None:
-        node = self._node
-        if node.votequorum is None or not self._number(CANCEL_WAIT_FOR_ALL):
+        if self._votequorum is None or not self._number(CANCEL_WAIT_FOR_ALL):
             return
-        node.cmap.publish(CANCEL_WAIT_FOR_ALL, CmapEntry(CmapType.U8, 0))
+        self._cmap.publish(CANCEL_WAIT_FOR_ALL, CmapEntry(CmapType.U8, 0))
         try:
-            node.votequorum.cancel_wait_for_all()
+            self._votequorum.cancel_wait_for_all()
         except ServiceError as error:
-            node.log("err", "VOTEQ", f"wait_for_all was not cancelled: {error}; set {CANCEL_WAIT_FOR_ALL} again")
+            self._context.log(
+                "err", "VOTEQ", f"wait_for_all was not cancelled: {error}; set {CANCEL_WAIT_FOR_ALL} again"
+            )
 
     def _force_gather(self) -> None:
-        entry = self._node.cmap.find(FORCE_GATHER)
+        entry = self._cmap.find(FORCE_GATHER)
         if entry is not None and entry.value == "no":
             return
-        self._node.cmap.publish(FORCE_GATHER, CmapEntry(CmapType.STRING, "no"))
-        self._node.ring.gather_again(Cause(CauseKind.REQUESTED), self._node.now)
+        self._cmap.publish(FORCE_GATHER, CmapEntry(CmapType.STRING, "no"))
+        self._ring.gather_again(Cause(CauseKind.REQUESTED), self._context.now)
 
     def _apply_logging(self) -> None:
-        node = self._node
+        context = self._context
         try:
-            settings = logging_of(dict(node.cmap.walk("logging.")))
+            settings = logging_of(dict(self._cmap.walk("logging.")))
         except ConfigError as error:
-            node.log("err", "CONFIG", f"{error}; the logging settings are unchanged")
+            context.log("err", "CONFIG", f"{error}; the logging settings are unchanged")
             return
-        if settings != node.configuration.logging:
-            node.configuration = replace(node.configuration, logging=settings)
-            node.emit(ConfigureLogs(settings))
-            node.log("notice", "CONFIG", "applied the new logging settings from the cmap")
+        if settings != context.configuration.logging:
+            context.configuration = replace(context.configuration, logging=settings)
+            context.emit(ConfigureLogs(settings))
+            context.log("notice", "CONFIG", "applied the new logging settings from the cmap")
 
     def _log_state(self) -> None:
         """Write the node's status, statistics and recent token visits to the log, as totemd's equivalent of a corosync
         blackbox dump. The rest of corosync's flight recorder data is already in the log."""
-        for section, values in (("status", self._node.status()), ("statistics", self._node.stats())):
+        for section, values in (("status", self._diagnostics.status()), ("statistics", self._diagnostics.stats())):
             for name, value in values.items():
-                self._node.log("notice", "MAIN", f"{section}: {name}: {value}")
-        for second in self._node.flight_record():
-            self._node.log("notice", "MAIN", f"token: {second}")
+                self._context.log("notice", "MAIN", f"{section}: {name}: {value}")
+        for second in self._diagnostics.flight_record():
+            self._context.log("notice", "MAIN", f"token: {second}")

@@ -1,11 +1,11 @@
 """A watchdog that forms a new ring when synchronization stalls."""
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from totemd.node.context import NodeContext
+from totemd.sync.engine import SyncEngine
 from totemd.totem.causes import Cause, CauseKind
-
-if TYPE_CHECKING:
-    from totemd.node.node import Node
+from totemd.totem.ring import Ring
 
 SYNC_STALL_S: Final = 60.0
 SYNC_STALL_TOKEN_TIMEOUTS: Final = 10
@@ -23,37 +23,38 @@ _TIMER: Final = "synchronization"
 class SyncWatchdog:
     """Periodically checks that the current synchronization makes progress."""
 
-    def __init__(self, node: "Node") -> None:
-        self._node = node
+    def __init__(self, context: NodeContext, ring: Ring, sync: SyncEngine) -> None:
+        self._context = context
+        self._ring = ring
+        self._sync = sync
         self._progress: object = None
 
     def watch(self) -> None:
         """Start or restart the timer for the current synchronization."""
-        node = self._node
-        if node.ended:
+        context = self._context
+        if context.ended:
             return
-        configuration = node.configuration
+        configuration = context.configuration
         stall_s = max(
             SYNC_STALL_S,
             SYNC_STALL_TOKEN_TIMEOUTS * configuration.totem.token_timeout_s,
             SYNC_STALL_DEVICE_TIMEOUTS * configuration.quorum.device_sync_timeout_s,
         )
         self._progress = self._now()
-        node.timers.set(_TIMER, node.now + stall_s, self._check)
+        context.timers.set(_TIMER, context.now + stall_s, self._check)
 
     def end(self) -> None:
         """Stop the timer when synchronization has completed."""
-        self._node.timers.cancel(_TIMER)
+        self._context.timers.cancel(_TIMER)
 
     def _now(self) -> object:
-        sync = self._node.sync
+        sync = self._sync
         return sync.stats.started, sync.phase, sync.missing
 
     def _check(self) -> None:
-        node = self._node
         if self._progress == self._now():
-            missing = node.sync.missing
+            missing = self._sync.missing
             waits_for = ", ".join(map(str, missing))
-            node.log("warning", "SYNC", f"synchronization is stalled (waiting for node {waits_for})")
-            node.ring.gather_again(Cause(CauseKind.SYNC_STALLED, tuple(missing)), node.now)
+            self._context.log("warning", "SYNC", f"synchronization is stalled (waiting for node {waits_for})")
+            self._ring.gather_again(Cause(CauseKind.SYNC_STALLED, tuple(missing)), self._context.now)
         self.watch()

@@ -1,17 +1,19 @@
 """Connects the ring's quorum lease to the quorum service and to the disk (protocol/, chapter "Quorum lease")."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from math import ceil
 from struct import Struct
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from totemd.config.model import Configuration
 from totemd.config.timing import FAILURE_TIMEOUT_MAX_S
 from totemd.ids import NodeId
+from totemd.node.context import NodeContext
+from totemd.node.files import Files
+from totemd.node.presence import Presence
 from totemd.services.pauses import PAUSE_MAX_S
-
-if TYPE_CHECKING:
-    from totemd.config.model import Configuration
-    from totemd.node.node import Node
+from totemd.services.votequorum.service import VoteQuorum
+from totemd.totem.ring import Ring
 
 BOUND_FILE: Final = "lease_bound"
 """The name of the state file that tells a restarted node how long its earlier quorum lease grants may still be valid.
@@ -30,13 +32,28 @@ class NodeVoting:
     Implements `totem.detector.state.Voting`. Without a quorum provider, a majority of the listed votes decides.
     """
 
-    def __init__(self, node: "Node", *, restarted: bool) -> None:
-        self._node = node
+    def __init__(
+        self,
+        context: NodeContext,
+        ring: Ring,
+        files: Files,
+        votequorum: VoteQuorum | None,
+        presence: Presence,
+        active_configuration: Callable[[], Configuration],
+        *,
+        restarted: bool,
+    ) -> None:
+        self._context = context
+        self._ring = ring
+        self._files = files
+        self._votequorum = votequorum
+        self._presence = presence
+        self._active_configuration = active_configuration
         self._restarted = restarted
         self._configuration: Configuration | None = None
         self._votes: Mapping[NodeId, int] = {}
         self._granted: Collection[NodeId] | None = None
-        data = node.files.load(BOUND_FILE)
+        data = self._files.load(BOUND_FILE)
         stored_ms = _BOUND.unpack(data)[0] if data is not None and len(data) == _BOUND.size else 0
         self._asked_s: float = min(stored_ms / 1000, FAILURE_TIMEOUT_MAX_S + PAUSE_MAX_S)
         """The maximum duration of this node's lease grants, in seconds, as it is on disk or will be when the pending
@@ -46,40 +63,38 @@ class NodeVoting:
     def start(self) -> None:
         """Tell the ring at startup that lease grants from before the restart may still be valid, and store their
         maximum duration for the next restart."""
-        node = self._node
-        bound_s = max(self._stored_s, node.configuration.totem.silence_s)
+        context = self._context
+        bound_s = max(self._stored_s, context.configuration.totem.silence_s)
         if self._restarted and bound_s:
-            node.ring.assume_previous_grants(bound_s, node.now)
-        node.ring.bound_stored(self._stored_s, node.now)
+            self._ring.assume_previous_grants(bound_s, context.now)
+        self._ring.bound_stored(self._stored_s, context.now)
         self.store_bound(bound_s)
 
     def votes(self) -> Mapping[NodeId, int]:
-        configuration = self._node.nodelists.in_force
+        configuration = self._active_configuration()
         if configuration is not self._configuration:
             self._configuration, self._votes = configuration, configuration.votes
         return self._votes
 
     def suffice(self, members: Collection[NodeId]) -> bool:
-        node = self._node
-        if node.votequorum is not None:
-            return node.votequorum.would_be_quorate(members)
-        votes = node.configuration.votes
-        expected = max(node.configuration.quorum.expected_votes, sum(votes.values()))
+        if self._votequorum is not None:
+            return self._votequorum.would_be_quorate(members)
+        votes = self._context.configuration.votes
+        expected = max(self._context.configuration.quorum.expected_votes, sum(votes.values()))
         return 2 * sum(votes.get(nodeid, 0) for nodeid in members) > expected
 
     def claims_quorum(self) -> bool:
-        node = self._node
-        if node.votequorum is not None:
+        if self._votequorum is not None:
             # While services synchronize, the verdict of the previous ring stands.
-            return node.votequorum.claims_quorum
-        members = () if node.membership is None else node.membership.members
+            return self._votequorum.claims_quorum
+        members = self._context.members
         return self.suffice(members if self._granted is None else self._granted)
 
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
         self._granted = granted
-        self._node.presence.grants_changed(granted)
-        if self._node.votequorum is not None:
-            self._node.votequorum.count_only(granted, withheld)
+        self._presence.grants_changed(granted)
+        if self._votequorum is not None:
+            self._votequorum.count_only(granted, withheld)
 
     def store_bound(self, seconds: float) -> None:
         if seconds > self._asked_s:
@@ -87,33 +102,33 @@ class NodeVoting:
         self._plan_lowering()
 
     def _write(self, seconds: float) -> None:
-        node, milliseconds = self._node, ceil(seconds * 1000)
+        milliseconds = ceil(seconds * 1000)
         self._asked_s = milliseconds / 1000
 
         def stored(error: str | None) -> None:
             if error is not None:
                 text = f"cannot store {BOUND_FILE}: {error}; after a restart this node may vote too early"
-                node.log("err", "TOTEM", text)
+                self._context.log("err", "TOTEM", text)
             self._note_stored(min(milliseconds / 1000, self._asked_s))
 
         # Until the write completes, the disk may hold either value.
         self._note_stored(min(self._stored_s, self._asked_s))
-        node.files.persist(BOUND_FILE, _BOUND.pack(milliseconds), stored)
+        self._files.persist(BOUND_FILE, _BOUND.pack(milliseconds), stored)
 
     def _note_stored(self, seconds: float) -> None:
         if seconds != self._stored_s:
             self._stored_s = seconds
-            self._node.ring.bound_stored(seconds, self._node.now)
+            self._ring.bound_stored(seconds, self._context.now)
 
     def _plan_lowering(self) -> None:
-        node = self._node
-        if self._asked_s > node.configuration.totem.silence_s + 0.001:
-            node.timers.set(_TIMER, node.now + LOWER_AFTER_S, self._lower)
+        context = self._context
+        if self._asked_s > context.configuration.totem.silence_s + 0.001:
+            context.timers.set(_TIMER, context.now + LOWER_AFTER_S, self._lower)
 
     def _lower(self) -> None:
         """Lower the stored maximum duration of lease grants once the longer grants have expired. This shortens the time
         for which the node withholds its vote after a restart."""
-        needed_s = self._node.ring.needed_bound_s(self._node.now)
+        needed_s = self._ring.needed_bound_s(self._context.now)
         if needed_s < self._asked_s - 0.001:
             self._write(needed_s)
         self._plan_lowering()

@@ -1,7 +1,8 @@
 """The replicated services that run on the ring's total order, one module or package each.
 
-The node creates corosync's services itself, because they depend on each other. Any further service is a class that
-needs only its host (`services.base.ServiceMaker`) and is registered in `FURTHER_SERVICES`.
+Every service is registered in the node's `ServiceRegistry`, which dispatches messages and membership changes to it. The
+node constructs the services that depend on other parts of it. To add a service that needs only its host
+(`services.base.ServiceMaker`), list its class in `FURTHER_SERVICES`.
 """
 
 from typing import TYPE_CHECKING, Final

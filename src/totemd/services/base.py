@@ -109,8 +109,24 @@ class BatchHost(Host, Protocol):
         """Send a process's message as an unordered, unreliable unicast. Return False if that is not possible."""
 
 
-class Service(Protocol):
-    """The interface that a service offers to the node. Messages are passed whole, including the 16-byte header.
+class MessageHandler(Protocol):
+    """The calls that every service receives from the node. Messages are passed whole, with their 16-byte header."""
+
+    def receive(self, function: int, sender: NodeId, message: bytes) -> None:
+        """Handle a message, own ones included, in total order. Raise BadPacket if it is invalid."""
+
+    def membership_changed(self, change: RingMembership) -> None:
+        """Handle a transitional or regular configuration. Called before synchronization."""
+
+    def retry_pending(self) -> bool | None:
+        """Multicast messages that could not be queued earlier. The node ignores the result.
+
+        Called when the send queue has room again and after synchronization.
+        """
+
+
+class Service(MessageHandler, Protocol):
+    """A service that the cmap lists by name, with counters for each of its message types.
 
     A service with state that all members must agree on also implements `sync.api.Synchronizable`.
     """
@@ -126,18 +142,6 @@ class Service(Protocol):
     @property
     def message_kinds(self) -> int:
         """The number of message types (functions), which are numbered from 0."""
-
-    def receive(self, function: int, sender: NodeId, message: bytes) -> None:
-        """Handle a message, own ones included, in total order. Raise BadPacket if it is invalid."""
-
-    def membership_changed(self, change: RingMembership) -> None:
-        """Handle a transitional or regular configuration. Called before synchronization."""
-
-    def retry_pending(self) -> bool:
-        """Multicast messages that could not be queued earlier. Return False if some are still pending.
-
-        Called when the send queue has room again and after synchronization.
-        """
 
 
 class ServiceMaker(Protocol):

@@ -8,24 +8,27 @@ waits. Dropped datagrams are counted and periodically summarized in one log line
 """
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Mapping
 from hashlib import sha256
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from totemd.config.model import Configuration
+from totemd.groups.layer import Groups
 from totemd.ids import NodeId
+from totemd.node.context import NodeContext
 from totemd.node.effects import SendNow
 from totemd.node.links.admission import Admission
-from totemd.node.links.envelope import Datagram
+from totemd.node.links.cluster_keys import EncryptionKeys
+from totemd.node.links.envelope import Datagram, Envelope, MonitoredLinks
+from totemd.node.links.link_messages import LinkChanged
 from totemd.node.links.networks import Networks
-from totemd.node.links.unlisted_peers import OTHER_KEY, OTHER_PROTECTION
+from totemd.node.links.unlisted_peers import OTHER_KEY, OTHER_PROTECTION, UnlistedPeers
 from totemd.seal.datagram import MAGIC, OVERHEAD_BYTES, is_control
 from totemd.seal.messages import Credentials
 from totemd.seal.seal import Seal
 from totemd.seal.verdict import Verdict
-
-if TYPE_CHECKING:
-    from totemd.node.node import Node
+from totemd.services.cfg import Cfg
+from totemd.totem.ring import Ring
 
 FIRST_LOOK_S: Final = 5.0
 LOOK_S: Final = 60.0
@@ -74,34 +77,33 @@ def cluster_id_of(configuration: Configuration) -> bytes:
     return sha256(b"totemd cluster " + configuration.cluster_name.encode()).digest()[:16]
 
 
-class Sealing:
+class Sealing(Envelope):
     """Decrypts and encrypts a node's datagrams, and sends the encryption layer's control messages."""
 
-    overhead_bytes = OVERHEAD_BYTES
-    """The number of bytes that encryption adds to a datagram."""
-
-    def __init__(self, node: "Node", make: SealMaker) -> None:
-        self._node = node
-        configuration = node.configuration
+    def __init__(
+        self, context: NodeContext, unlisted_peers: UnlistedPeers, link_changed: LinkChanged, make: SealMaker
+    ) -> None:
+        super().__init__()
+        self.overhead_bytes = OVERHEAD_BYTES
+        self._context = context
+        self._unlisted_peers = unlisted_peers
+        configuration = context.configuration
         self.admission = Admission(configuration, cluster_id_of(configuration))
         self.seal = make(
             cluster_id=self.admission.cluster_id,
-            nodeid=node.nodeid,
+            nodeid=context.nodeid,
             credentials=self.admission.credentials,
             judge=self.admission.judge,
-            log=lambda level, text: node.log(level, "SEAL", text),
+            log=lambda level, text: context.log(level, "SEAL", text),
         )
         self.wrap = self.seal.seal
         """Encrypts a packet for the wire."""
         self.wrap_will = self.seal.seal_will
-        self.seal.on_resealed = self._resealed
-        self.networks = Networks(node, self.seal)
+        self.keys = EncryptionKeys(self.seal)
+        self.networks = Networks(context, link_changed, self.seal)
         self.dropped: Counter[str] = Counter()
         self.on_stranger: Callable[[bytes, str], object] = _ignore
         """Callback for unencrypted data and its source. If it returns true, the data is not counted as dropped."""
-        self.refusals: dict[NodeId, Verdict] = {}
-        """The latest rejection (reason and remedy) received from each node that does not admit this node; at most
-        REFUSALS_MAX entries."""
         self.seal.on_refused = self._was_refused
         self._strangers: dict[NodeId, str] = {}
         self._told: Counter[str] = Counter()
@@ -113,6 +115,10 @@ class Sealing:
         self._watching = False
         self._configure(configuration)
 
+    def attach(self, ring: Ring, groups: Groups, cfg: Cfg) -> None:
+        self._ring = ring
+        self.seal.on_resealed = self._resealed
+
     def start(self, now: float) -> None:
         """Announce this node to the others."""
         self.seal.start(now)
@@ -123,14 +129,17 @@ class Sealing:
         self.seal.renew(session)
         self._send(None)
 
-    def show_again(self) -> None:
+    def set_configuration_digest(self, digest: bytes) -> None:
+        self.admission.digest = digest
+
+    def version_changed(self) -> None:
         """Announce this node again after its configuration version has changed.
 
         Nodes that rejected the old version would otherwise ignore it until their next retry.
         """
         if self.refusals:
             self.refusals.clear()
-            self.start(self._node.now)
+            self.start(self._context.now)
 
     def open(self, data: bytes, source: str, now: float) -> Datagram | None:
         """Decrypt a datagram and return the packet and its sender; None if it is dropped or is a control message.
@@ -170,7 +179,7 @@ class Sealing:
         self._configure(configuration)
         self.networks.configure(configuration)
         # In a managed cluster the members activated it together; other nodes must present their version again.
-        self.seal.recheck(self._node.together)
+        self.seal.recheck(self._context.latest_members)
         self._send(None)
 
     def left(self, nodeid: NodeId) -> None:
@@ -184,14 +193,19 @@ class Sealing:
         self._send(None)
         return said
 
-    def statistics(self) -> dict[str, int]:
+    def monitored_links(self) -> MonitoredLinks | None:
+        return self.networks if self.networks.several else None
+
+    def reaches(self, nodeid: NodeId, link_numbers: Collection[int]) -> bool:
+        return self.networks.reaches(nodeid, link_numbers)
+
+    def statistics(self) -> Mapping[str, int]:
         """Return counts of accepted, dropped and rejected datagrams by kind."""
         return {**self.seal.counters, **self.dropped}
 
     def _resealed(self) -> None:
         # Defer this, because encryption or decryption of a datagram may be in progress.
-        node = self._node
-        node.timers.set("last will", node.now, lambda: node.ring.hand_will_over())
+        self._context.timers.set("last will", self._context.now, self._ring.hand_will_over)
 
     def _was_refused(self, nodeid: NodeId, verdict: Verdict) -> None:
         if nodeid in self.refusals or len(self.refusals) < REFUSALS_MAX:
@@ -212,17 +226,17 @@ class Sealing:
             self._unknown_keys = self.seal.counters[UNKNOWN_KEY]
             if source not in self._listed:
                 self._neighbours += 1
-                self._node.unlisted_peers.dropped(source, OTHER_KEY)
+                self._unlisted_peers.dropped(source, OTHER_KEY)
                 return
-            self._node.unlisted_peers.dropped(source, OTHER_PROTECTION)
+            self._unlisted_peers.dropped(source, OTHER_PROTECTION)
         if not self._watching:
             self._watching = True
-            self._node.timers.set(_TIMER, now + FIRST_LOOK_S, self._look)
+            self._context.timers.set(_TIMER, now + FIRST_LOOK_S, self._look)
 
     def _send(self, source: str | None) -> None:
         """Flush the encryption layer's outbox. `source` is the address of the datagram being answered, if any."""
         outbox = self.seal.outbox
-        emit = self._node.emit
+        emit = self._context.emit
         while outbox:
             nodeid, data = outbox.pop(0)
             address = None if nodeid is None else self._addresses.get(nodeid)
@@ -249,18 +263,18 @@ class Sealing:
 
     def _look(self) -> None:
         """Log one summary line of the datagrams dropped since the last report, and check again later if any were."""
-        dropped, now = self._dropped(), self._node.now
+        dropped, now = self._dropped(), self._context.now
         news = dropped - self._told
         self._watching = bool(news)
         if not news:
             return
-        self._node.timers.set(_TIMER, now + LOOK_S, self._look)
+        self._context.timers.set(_TIMER, now + LOOK_S, self._look)
         if all(now - self._told_at.get(kind, -AGAIN_S) < AGAIN_S for kind in news):
             # No new kind of drop: the ongoing ones are reported later, with their counts.
             return
         self._told = dropped
         self._told_at |= dict.fromkeys(news, now)
-        self._node.log("warning", "SEAL", self._news(news))
+        self._context.log("warning", "SEAL", self._news(news))
 
     def _dropped(self) -> Counter[str]:
         found = Counter(
@@ -277,10 +291,10 @@ class Sealing:
         return found
 
     def _news(self, news: Counter[str]) -> str:
-        others = [node for node in self._addresses if node != self._node.nodeid]
+        others = [node for node in self._addresses if node != self._context.nodeid]
         if not any(map(self.seal.admitted, others)):
             if count := news[UNKNOWN_KEY]:
-                settings = self._node.configuration.seal
+                settings = self._context.configuration.seal
                 file = "the key file" if settings is None else settings.keyfile
                 return (
                     f"cannot join a ring: {count} datagrams used a key that this node does not have, none its own; "

@@ -4,12 +4,26 @@ An envelope turns received bytes, their source address and the time into a packe
 packets as the last step before sending. It may also send its own traffic with `SendNow`, and have deadlines.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
+from dataclasses import replace
 from math import inf
-from typing import Protocol, TypeAlias
+from typing import TYPE_CHECKING, Protocol, TypeAlias
 
-from totemd.config.model import Configuration
+from totemd.config.model import Configuration, KnetSettings, TotemParameters
+from totemd.groups.layer import Groups
 from totemd.ids import NodeId
+from totemd.node.keys import publish_knet_defaults
+from totemd.node.links.cluster_keys import ClusterKeys
+from totemd.node.nodelist.report import RingWarning
+from totemd.services.cfg import Cfg
+from totemd.services.cmap import Cmap, Statistics
+from totemd.services.links import Network
+from totemd.totem.ring import Ring
+
+if TYPE_CHECKING:
+    # An unencrypted ring loads neither knet nor the encryption code.
+    from totemd.knet.link import Link
+    from totemd.seal.verdict import Verdict
 
 Sender: TypeAlias = NodeId | str
 """The sender of a datagram: its node id if the transport authenticates senders, otherwise the numeric source
@@ -19,33 +33,112 @@ Datagram: TypeAlias = tuple[bytes, Sender]
 """A received ring packet, with any encryption or knet framing removed, and its sender."""
 
 
-class Envelope(Protocol):
-    """The interface of the layer between the sockets and the ring, which adds encryption, knet framing or nothing."""
+class MonitoredLinks(Protocol):
+    """The link status of a transport that pings its links: knet, or an encrypted ring with redundant networks."""
 
-    @property
-    def overhead_bytes(self) -> int:
-        """The number of bytes that wrapping adds to a packet."""
+    def report(self, nodeid: NodeId) -> list[dict[str, object]]:
+        """Return the state of each link to a node; for this node, its local endpoints."""
+
+    def links_to(self, nodeid: NodeId) -> "Collection[Link]": ...
+
+    def warnings(self) -> Iterator[RingWarning]:
+        """Return warnings for links that are down while another link to the same node is up."""
+
+
+class Envelope:
+    """Base class of the transport layer between the sockets and the ring, which adds encryption, knet framing or
+    nothing. The default methods implement unencrypted udp and udpu."""
+
+    def __init__(self) -> None:
+        self.overhead_bytes = 0
+        """The number of bytes to reserve in each ring packet for the transport's headers."""
+        self.fragments = False
+        """Whether the transport itself splits packets that exceed the MTU."""
+        self.keys = ClusterKeys()
+        self.refusals: dict[NodeId, Verdict] = {}
+        """The latest rejection (reason and remedy) received from each node that does not admit this node."""
+
+    # Setup
+
+    def ring_parameters(self, totem: TotemParameters) -> TotemParameters:
+        """Return the ring parameters with netmtu reduced by the transport's overhead."""
+        return replace(totem, netmtu_bytes=totem.netmtu_bytes - self.overhead_bytes)
+
+    def network(self, single_link: Network) -> Network:
+        """Return the source of the link status that corosync-cfgtool shows; by default `single_link`."""
+        return single_link
+
+    def attach(self, ring: Ring, groups: Groups, cfg: Cfg) -> None:
+        """Connect the transport to the layers that take part in a key change, which are created after it."""
+
+    def publish_defaults(self, cmap: Cmap, token_ms: int) -> None:
+        """Publish default knet settings in the cmap, as corosync does even on other transports."""
+        publish_knet_defaults(cmap, token_ms)
+
+    def add_statistics(self, statistics: Statistics) -> None:
+        """Register the transport's own keys, if it has any, in the cmap statistics map."""
+
+    # Startup and timers
 
     def start(self, now: float) -> None:
         """Start the transport layer's discovery of other nodes, or restart it."""
 
+    def start_ring_when_ready(self, start_ring: Callable[[float], None], now: float) -> None:
+        """Call `start_ring` with the current time as soon as the transport can carry ring packets."""
+        start_ring(now)
+
+    def delays_ring_start(self) -> bool:
+        """Return whether the ring has not started yet because the transport's links are still coming up."""
+        return False
+
     def next_deadline(self) -> float:
         """Return when `handle_timer` is next due; inf for never."""
+        return inf
 
     def handle_timer(self, now: float) -> None:
         """Run expired timers."""
 
+    # Changes of membership and configuration
+
+    def ring_formed(self) -> None:
+        """Tell the transport that a new ring has been installed."""
+
+    def synchronized(self) -> None:
+        """Tell the transport that the services have synchronized in a new ring."""
+
+    def left(self, nodeid: NodeId) -> None:
+        """Tell the transport that a node has left the ring cleanly."""
+
     def configure(self, configuration: Configuration) -> None:
         """Apply a new nodelist."""
 
-    def left(self, nodeid: NodeId) -> None:
-        """Note that a node has left cleanly."""
+    def set_configuration_digest(self, digest: bytes) -> None:
+        """Set the digest of a managed cluster's configuration, which encrypted nodes compare in their handshake."""
+
+    def version_changed(self) -> None:
+        """Tell the transport that a new version of a managed cluster's configuration is active."""
+
+    def key_found(self, settings: KnetSettings, now: float) -> list[Datagram]:
+        """Apply knet encryption settings reread from disk, and return the buffered datagrams that they decrypt."""
+        return []
+
+    # Status
+
+    def monitored_links(self) -> MonitoredLinks | None:
+        """Return the status of this node's links; None if the transport does not ping its links."""
+        return None
+
+    def reaches(self, nodeid: NodeId, link_numbers: Collection[int]) -> bool:
+        """Return whether a member of a managed cluster is reachable over any of these links. Always true in an
+        unencrypted ring, which uses only the first link."""
+        return True
 
     def statistics(self) -> Mapping[str, int] | None:
         """Return counts of accepted and dropped datagrams by kind; None if none are kept."""
+        return None
 
 
-class OneLink(Envelope, Protocol):
+class OneLink(Protocol):
     """The packet wrapping (such as encryption) of single-link transports, with one datagram per packet. The code that
     owns the sockets calls it."""
 
@@ -60,10 +153,8 @@ class OneLink(Envelope, Protocol):
         packet."""
 
 
-class Plain:
+class Plain(Envelope):
     """The no-op envelope of an unencrypted ring. The node's driver may skip `open` and `wrap`."""
-
-    overhead_bytes = 0
 
     def open(self, data: bytes, source: str, now: float) -> Datagram:
         return data, source
@@ -73,21 +164,3 @@ class Plain:
 
     def wrap_will(self, data: bytes) -> bytes:
         return data
-
-    def start(self, now: float) -> None:
-        pass
-
-    def next_deadline(self) -> float:
-        return inf
-
-    def handle_timer(self, now: float) -> None:
-        pass
-
-    def configure(self, configuration: Configuration) -> None:
-        pass
-
-    def left(self, nodeid: NodeId) -> None:
-        pass
-
-    def statistics(self) -> None:
-        return None

@@ -5,25 +5,30 @@ reachable; otherwise it would first form alone and then again.
 """
 
 from collections import deque
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from math import inf
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from totemd.config.model import Configuration, KnetSettings
+from totemd.groups.layer import Groups
 from totemd.ids import NodeId
 from totemd.knet import Knet
 from totemd.knet.cipher import Protection
 from totemd.knet.link import Link
+from totemd.node.context import NodeContext
 from totemd.node.effects import LookForKey, SendNow
-from totemd.node.links.envelope import Datagram
-from totemd.node.links.gate import UNLISTED_SOURCE
-from totemd.node.links.link_messages import down_warnings, link_map, tell_change
+from totemd.node.links.envelope import Datagram, Envelope, MonitoredLinks
+from totemd.node.links.gate import UNLISTED_SOURCE, Gate
+from totemd.node.links.knet_network import KnetNetwork
+from totemd.node.links.knet_statistics import KnetSource
+from totemd.node.links.link_messages import LinkChanged, down_warnings, link_map, tell_change
 from totemd.node.links.rekeying import Rekeying
-from totemd.node.links.unlisted_peers import OTHER_PROTECTION
+from totemd.node.links.unlisted_peers import OTHER_PROTECTION, UnlistedPeers
 from totemd.node.nodelist.report import RingWarning
-
-if TYPE_CHECKING:
-    from totemd.node.node import Node
+from totemd.services.cfg import Cfg
+from totemd.services.cmap import Cmap, Statistics
+from totemd.services.links import Network
+from totemd.totem.ring import Ring
 
 FIRST_SIGN_S: Final = 1.0
 """At startup, a node not heard from within this time is considered down."""
@@ -46,22 +51,29 @@ class KnetMaker(Protocol):
     def __call__(self, nodeid: NodeId, changed: Callable[[Link], None]) -> Knet: ...
 
 
-class KnetLinks:
+class KnetLinks(Envelope):
     """Connects a node to the knet transport: wraps and unwraps its packets, and manages link state and key changes."""
 
-    overhead_bytes = 0
-    """The number of bytes to reserve in each ring packet for knet: zero, because knet fragments large packets
-    itself."""
-
-    def __init__(self, node: "Node", make: KnetMaker) -> None:
-        self._node = node
-        self.knet = make(node.nodeid, self._changed)
+    def __init__(
+        self,
+        context: NodeContext,
+        gate: Gate,
+        unlisted_peers: UnlistedPeers,
+        record_change: LinkChanged,
+        make: KnetMaker,
+    ) -> None:
+        super().__init__()
+        self.fragments = True
+        self._context = context
+        self._gate = gate
+        self._unlisted_peers = unlisted_peers
+        self._record_change = record_change
+        self.knet = make(context.nodeid, self._changed)
         self._begin: Callable[[float], None] | None = None
-        self._begun_at = node.now
+        self._begun_at = context.now
         self.links_changed: Callable[[], None] = _nothing
         """Callback for when the set of links may have changed."""
-        self._configure(node.configuration)
-        self.rekeying = Rekeying(node, self.knet, self._look_for_key)
+        self._configure(context.configuration)
         self.knet.on_strange = self._is_strange
         self.knet.on_unlisted = self._is_unlisted
         self._strange: deque[tuple[bytes, str, int]] = deque(maxlen=STRANGE_MAX)
@@ -74,6 +86,19 @@ class KnetLinks:
         self._look_again_s = LOOK_FOR_KEY_S
 
     # The Envelope interface
+
+    def network(self, single_link: Network) -> Network:
+        return KnetNetwork(self._context, self.knet)
+
+    def attach(self, ring: Ring, groups: Groups, cfg: Cfg) -> None:
+        self.rekeying = Rekeying(self._context, ring, groups, self.knet, self._look_for_key)
+        cfg.on_crypto_reconfig = self.rekeying.ordered
+
+    def publish_defaults(self, cmap: Cmap, token_ms: int) -> None:
+        """Publish no knet defaults in the cmap: on knet, the configuration supplies the actual values."""
+
+    def add_statistics(self, statistics: Statistics) -> None:
+        self.links_changed = KnetSource(self.knet, statistics).links_changed
 
     def start(self, now: float) -> None:
         """Start probing the links."""
@@ -98,16 +123,19 @@ class KnetLinks:
 
     def ring_formed(self) -> None:
         """Drop the links to members of the previous ring that were removed from the nodelist."""
-        heard = self._node.gate.node_of
+        heard = self._gate.node_of
         if any(heard(nodeid) is None for nodeid in self.knet.peers):
             self._configure(self._configuration)
             self.links_changed()
             self._send()
 
-    def left(self, nodeid: NodeId) -> None:
-        """Ignore a node's clean leave: knet's link monitoring detects by itself that the node is gone."""
+    def synchronized(self) -> None:
+        self.rekeying.ring_begins()
 
-    def statistics(self) -> dict[str, int]:
+    def monitored_links(self) -> MonitoredLinks | None:
+        return self
+
+    def statistics(self) -> Mapping[str, int]:
         return dict(self.knet.dropped)
 
     # Datagrams
@@ -135,7 +163,7 @@ class KnetLinks:
         self._strange.append((data, source, number))
         if source in self._other_protection and not any(link.up for link in links):
             # If a link were up, the mismatch would have been fixed and this would be another key change.
-            self._node.unlisted_peers.dropped(source, OTHER_PROTECTION)
+            self._unlisted_peers.dropped(source, OTHER_PROTECTION)
             for link in links:
                 link.reason = link.obstacle = f"what it sends is {OTHER_PROTECTION}"
         self._look_for_key()
@@ -144,20 +172,20 @@ class KnetLinks:
         """Report a datagram whose sender is not in the nodelist, or is listed with another address."""
         if nodeid in self.knet.peers:
             reason = f"node {nodeid} has another address on link {number}"
-        elif self._node.configuration.node(nodeid) is None:
+        elif self._context.configuration.node(nodeid) is None:
             reason = UNLISTED_SOURCE
         else:
             # The node is listed but currently excluded from the ring.
             return
-        self._node.unlisted_peers.dropped(source, reason)
+        self._unlisted_peers.dropped(source, reason)
 
     def _look_for_key(self) -> None:
         """Request that the key be reread from disk, with exponential backoff between requests."""
-        now = self._node.now
+        now = self._context.now
         if now >= self._look_for_key_at:
             self._look_for_key_at = now + self._look_again_s
             self._look_again_s = min(2 * self._look_again_s, LOOK_FOR_KEY_MAX_S)
-            self._node.emit(LookForKey())
+            self._context.emit(LookForKey())
 
     def key_found(self, settings: KnetSettings, now: float) -> list[Datagram]:
         """Apply the settings read from disk, and return the buffered datagrams that they decrypt."""
@@ -201,31 +229,29 @@ class KnetLinks:
     def _send(self) -> None:
         outbox, self.knet.outbox = self.knet.outbox, []
         for link, data in outbox:
-            self._node.emit(SendNow(link.address, data, link.number))
+            self._context.emit(SendNow(link.address, data, link.number))
 
     # Startup
 
-    def begin_when_heard(self, begin: Callable[[float], None]) -> None:
-        """Call `begin` with the current time once every other node is reachable or considered down."""
-        self._begin, self._begun_at = begin, self._node.now
+    def start_ring_when_ready(self, start_ring: Callable[[float], None], now: float) -> None:
+        """Call `start_ring` with the current time once every other node is reachable or considered down."""
+        self._begin, self._begun_at = start_ring, now
         self._look()
 
-    @property
-    def waits_to_begin(self) -> bool:
-        """Whether the ring is still waiting to start."""
+    def delays_ring_start(self) -> bool:
         return self._begin is not None
 
     def _look(self) -> None:
-        now = self._node.now
+        now = self._context.now
         if self._waits(now):
-            self._node.timers.set(_TIMER, now + _LOOK_S, self._look)
+            self._context.timers.set(_TIMER, now + _LOOK_S, self._look)
         else:
             self._go()
 
     def _go(self) -> None:
         begin, self._begin = self._begin, None
-        if begin is not None and not self._node.stopping:
-            begin(self._node.now)
+        if begin is not None and not self._context.stopping:
+            begin(self._context.now)
 
     def _waits(self, now: float) -> bool:
         waited_s = now - self._begun_at
@@ -241,13 +267,13 @@ class KnetLinks:
     # Status reporting
 
     def _changed(self, link: Link) -> None:
-        tell_change(self._node, "KNET", link, self.knet.peers[link.nodeid].links.values())
+        tell_change(self._context, self._record_change, "KNET", link, self.knet.peers[link.nodeid].links.values())
 
     def report(self, nodeid: NodeId) -> list[dict[str, object]]:
         """Return the state of each link to a node; for this node, its local endpoints."""
-        if nodeid == self._node.nodeid:
-            return [link_map(number, address) for number, address in self._node.configuration.local.links]
-        return [link_map(link.number, link.address, link, self._node.now) for link in self.links_to(nodeid)]
+        if nodeid == self._context.nodeid:
+            return [link_map(number, address) for number, address in self._context.configuration.local.links]
+        return [link_map(link.number, link.address, link, self._context.now) for link in self.links_to(nodeid)]
 
     def links_to(self, nodeid: NodeId) -> Collection[Link]:
         """Return the links to a node, sorted by number."""
@@ -256,7 +282,7 @@ class KnetLinks:
 
     def warnings(self) -> Iterator[RingWarning]:
         """Return warnings for links that are down while another link to the same node is up."""
-        return down_warnings(self._node.nodeid, [peer.links.values() for peer in self.knet.others()])
+        return down_warnings(self._context.nodeid, [peer.links.values() for peer in self.knet.others()])
 
     def _configure(self, configuration: Configuration) -> None:
         settings = configuration.transport.knet
@@ -269,16 +295,18 @@ class KnetLinks:
             node.nodeid: {
                 number: address for number, address in node.links or ((first, node.address),) if number in self._ports
             }
-            for node in (*self._node.configuration.nodes, *configuration.nodes)
+            for node in (*self._context.configuration.nodes, *configuration.nodes)
         }
         # A removed member still exchanges tokens until the next ring forms.
         nodes |= {
             nodeid: {number: link.address for number, link in peer.links.items() if number in self._ports}
             for nodeid, peer in self.knet.peers.items()
-            if nodeid not in nodes and self._node.gate.node_of(nodeid) is not None
+            if nodeid not in nodes and self._gate.node_of(nodeid) is not None
         }
         self._configuration = configuration
-        self.knet.configure(settings, nodes, self._node.now, checks_sources=configuration.transport.block_unlisted_ips)
+        self.knet.configure(
+            settings, nodes, self._context.now, checks_sources=configuration.transport.block_unlisted_ips
+        )
 
 
 def _nothing() -> None:

@@ -1,14 +1,12 @@
 """knet link status in the form that corosync's tools show (cfgtool(8))."""
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.ids import NodeId
 from totemd.knet import Knet
 from totemd.knet.link import MTU_MAX
+from totemd.node.context import NodeContext
 from totemd.services.links import LinkStatus, NodeStatus, Way
-
-if TYPE_CHECKING:
-    from totemd.node.node import Node
 
 LOOPBACK: Final = 0
 """The link number that corosync always uses for its loopback link."""
@@ -17,18 +15,18 @@ LOOPBACK: Final = 0
 class KnetNetwork:
     """The cfg service's view of a node's monitored knet links."""
 
-    def __init__(self, node: "Node", knet: Knet) -> None:
-        self._node = node
+    def __init__(self, context: NodeContext, knet: Knet) -> None:
+        self._context = context
         self._knet = knet
 
     def addresses(self, nodeid: NodeId) -> tuple[str, ...]:
-        entry = self._node.configuration.node(nodeid)
+        entry = self._context.configuration.node(nodeid)
         if entry is None:
             return ()
         return tuple(address for _, address in entry.links) or (entry.address,)
 
     def links(self) -> tuple[LinkStatus, ...]:
-        configuration = self._node.configuration
+        configuration = self._context.configuration
         nodes = [entry.nodeid for entry in configuration.nodes]
         return tuple(
             LinkStatus(number, address, tuple((nodeid, self._connects(number, nodeid)) for nodeid in nodes))
@@ -37,14 +35,14 @@ class KnetNetwork:
 
     def _connects(self, number: int, nodeid: NodeId) -> bool:
         peer = self._knet.peers.get(nodeid)
-        return nodeid == self._node.nodeid or (peer is not None and number in peer.links and peer.links[number].up)
+        return nodeid == self._context.nodeid or (peer is not None and number in peer.links and peer.links[number].up)
 
     def status(self, nodeid: NodeId) -> NodeStatus | None:
         peer = self._knet.peers.get(nodeid)
         if peer is None:
             return None
-        own = {number: _scoped(address) for number, address in self._node.configuration.local.links}
-        if nodeid == self._node.nodeid:
+        own = {number: _scoped(address) for number, address in self._context.configuration.local.links}
+        if nodeid == self._context.nodeid:
             address = own.get(LOOPBACK)
             ways = () if address is None else (Way(LOOPBACK, address, address, connected=True, mtu_bytes=MTU_MAX),)
             return NodeStatus(nodeid, True, ways)

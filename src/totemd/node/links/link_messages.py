@@ -1,35 +1,39 @@
 """Log lines, status fields and warnings for monitored links."""
 
-from collections.abc import Collection, Iterable, Iterator
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Collection, Iterable, Iterator
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from totemd.ids import NodeId
+from totemd.node.context import NodeContext
 from totemd.node.nodelist.report import RingWarning
 
 if TYPE_CHECKING:
     # Imported only for typing, because an unencrypted ring does not need knet.
     from totemd.knet.link import Link
-    from totemd.node.node import Node
+
+LinkChanged: TypeAlias = Callable[["Link", Collection["Link"]], None]
+"""Callback for a link that went up or down. Its second argument holds all links to the same node."""
 
 LINK_DOWN: Final = "link down"
 """The kind of the status warning about a link that is down. Its first node is this node, and the others are at the
 link's far end."""
 
 
-def tell_change(node: "Node", subsystem: str, link: "Link", links: "Collection[Link]") -> None:
+def tell_change(
+    context: NodeContext, record: LinkChanged, subsystem: str, link: "Link", links: "Collection[Link]"
+) -> None:
     """Report a link's state change to the log and the history, once. `links` are all links to the same node."""
     if link.is_told == link.up:
         return
     link.is_told = link.up
-    if node.reporter is not None:
-        node.reporter.link_changed(link, links)
+    record(link, links)
     who = f"link {link.number} to node {link.nodeid} ({link.address})"
     if link.up:
-        node.log("notice", subsystem, f"{who} is up")
+        context.log("notice", subsystem, f"{who} is up")
         return
     others = [other.number for other in links if other.up]
     goes_on = f"link {', '.join(map(str, others))} is still up" if others else "no link to it remains"
-    node.log("warning", subsystem, f"{who} is down: {link.reason}; {goes_on}")
+    context.log("warning", subsystem, f"{who} is down: {link.reason}; {goes_on}")
 
 
 def link_map(number: int, address: str, link: "Link | None" = None, now: float = 0.0) -> dict[str, object]:

@@ -6,14 +6,15 @@ node then fails to receive messages, the MTU is the cause (protocol/, chapter "O
 """
 
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.config.model import TotemParameters
 from totemd.limits import IP_UDP_HEADERS, MCAST_HEADER_SIZE
+from totemd.node.context import NodeContext
+from totemd.node.links.envelope import Envelope
+from totemd.node.links.gate import Gate
 from totemd.totem.causes import Cause, CauseKind
-
-if TYPE_CHECKING:
-    from totemd.node.node import Node
+from totemd.totem.ring import Ring
 
 ROTATIONS: Final = 25
 """The upper limit for `fail_recv_const`, in token rotations, while the interface MTU is too small. A lost message is
@@ -28,8 +29,11 @@ each time, because retries disturb the other nodes."""
 class KeptOut:
     """Keeps this node out of the ring while its interface MTU is too small to receive the other nodes' packets."""
 
-    def __init__(self, node: "Node") -> None:
-        self._node = node
+    def __init__(self, context: NodeContext, ring: Ring, gate: Gate, envelope: Envelope) -> None:
+        self._context = context
+        self._ring = ring
+        self._gate = gate
+        self._envelope = envelope
         self._interface = ""
         self._mtu_bytes: int | None = None
         self._failures = 0
@@ -41,11 +45,10 @@ class KeptOut:
         if (name, mtu_bytes) == (self._interface, self._mtu_bytes):
             return
         self._interface, self._mtu_bytes = name, mtu_bytes
-        node = self._node
-        node.ring.set_parameters(node.ring_parameters(node.configuration.totem))
+        self._ring.set_parameters(self._envelope.ring_parameters(self.parameters(self._context.configuration.totem)))
         if self._too_small:
             text = f"{self._problem}; this works only if all nodes have the same MTU"
-            node.log("warning", "TOTEM", f"{text}: {self._remedy}")
+            self._context.log("warning", "TOTEM", f"{text}: {self._remedy}")
         self._wait_s = AGAIN_S
         self._end(Cause(CauseKind.MTU_CHANGED, (), (name, mtu_bytes)))
 
@@ -61,50 +64,49 @@ class KeptOut:
 
         Call this for every new ring. After such a failure the ring contains only this node and has sent no packet yet.
         """
-        core = self._node.ring.core
+        core = self._ring.core
         failures, self._failures = self._failures, core.membership.failures_to_receive
         if core.membership.failures_to_receive == failures or not self._too_small or len(core.membership.memb) > 1:
             return
-        node = self._node
-        node.log(
+        context = self._context
+        context.log(
             "err",
             "TOTEM",
             f"this node is excluded from the ring: {self._problem}, and those of other nodes do not arrive",
         )
-        node.log("err", "TOTEM", f"to do: {self._remedy}")
-        self._until = node.now + self._wait_s
+        context.log("err", "TOTEM", f"to do: {self._remedy}")
+        self._until = context.now + self._wait_s
         self._wait_s = min(2 * self._wait_s, AGAIN_MAX_S)
         core.membership.keep_silent(True)
-        node.gate.shut = True
-        node.timers.set("kept out", self._until, lambda: self._end(Cause(CauseKind.MTU_TRIED)))
+        self._gate.shut = True
+        context.timers.set("kept out", self._until, lambda: self._end(Cause(CauseKind.MTU_TRIED)))
 
     def status(self) -> dict[str, object] | None:
         """Return the exclusion's details for `status`; None if the node is not excluded."""
         if self._until is None:
             return None
-        again_in_s = round(self._until - self._node.now, 1)
+        again_in_s = round(self._until - self._context.now, 1)
         return {"reason": "mtu", "text": self._problem, "remedy": self._remedy, "again_in_s": again_in_s}
 
     def _end(self, cause: Cause) -> None:
         if self._until is None:
             return
-        node = self._node
+        context = self._context
         self._until = None
-        node.timers.cancel("kept out")
-        node.ring.core.membership.keep_silent(False)
-        node.gate.shut = False
-        node.log("notice", "TOTEM", f"looking for the other nodes again: {cause}")
-        node.ring.gather_again(cause, node.now)
+        context.timers.cancel("kept out")
+        self._ring.core.membership.keep_silent(False)
+        self._gate.shut = False
+        context.log("notice", "TOTEM", f"looking for the other nodes again: {cause}")
+        self._ring.gather_again(cause, context.now)
 
     @property
     def _full_packet_bytes(self) -> int:
-        configuration = self._node.configuration
+        configuration = self._context.configuration
         return configuration.totem.netmtu_bytes - MCAST_HEADER_SIZE + IP_UDP_HEADERS[configuration.transport.ipv6]
 
     @property
     def _too_small(self) -> bool:
-        if self._mtu_bytes is None or self._node.knet is not None:
-            # knet fragments packets itself.
+        if self._mtu_bytes is None or self._envelope.fragments:
             return False
         return self._mtu_bytes < self._full_packet_bytes
 

@@ -7,22 +7,20 @@ over all networks until it is clear which of them work. Duplicates are recognize
 
 from collections.abc import Collection, Iterator
 from struct import Struct
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.config.model import Configuration, LinkMode
 from totemd.ids import NodeId
 from totemd.knet.choice import choose_ways
 from totemd.knet.link import Link, LinkCounts
 from totemd.knet.watch import Watch
+from totemd.node.context import NodeContext
 from totemd.node.effects import SendNow
-from totemd.node.links.link_messages import down_warnings, link_map, tell_change
+from totemd.node.links.link_messages import LinkChanged, down_warnings, link_map, tell_change
 from totemd.node.nodelist.report import RingWarning
 from totemd.seal.datagram import HEADER_SIZE
 from totemd.seal.messages import Body
 from totemd.seal.seal import Seal
-
-if TYPE_CHECKING:
-    from totemd.node.node import Node
 
 PING: Final = 0x50
 PONG: Final = 0x51
@@ -46,8 +44,9 @@ class ToAll:
 class Networks:
     """Monitors a node's redundant networks and selects those to send on. Does nothing if there is only one network."""
 
-    def __init__(self, node: "Node", seal: Seal) -> None:
-        self._node = node
+    def __init__(self, context: NodeContext, record_change: LinkChanged, seal: Seal) -> None:
+        self._context = context
+        self._record_change = record_change
         self._seal = seal
         self._links: dict[NodeId, dict[int, Link]] = {}
         self._ways: dict[NodeId, list[Link]] = {}
@@ -56,16 +55,16 @@ class Networks:
         """The current destinations of multicasts."""
         self.several = False
         self._watch = Watch(self, self._choose)
-        self._now = node.now
+        self._now = context.now
         """The time at which the last datagram was read."""
         self._opened: set[bytes] = set()
         self._opened_before: set[bytes] = set()
         self.copies = 0
-        self.configure(self._node.configuration)
+        self.configure(self._context.configuration)
 
     def configure(self, configuration: Configuration) -> None:
         """Apply the configured networks and node addresses."""
-        transport, now = configuration.transport, self._node.now
+        transport, now = configuration.transport, self._context.now
         settings = {link.number: link for link in transport.links}
         self.several = len(settings) > 1
         group = transport.mcast_address
@@ -74,7 +73,7 @@ class Networks:
             self._to_all = {number: ToAll(number, (group, link.port)) for number, link in settings.items()}
         links: dict[NodeId, dict[int, Link]] = {}
         for node in configuration.nodes:
-            if node.nodeid == self._node.nodeid or not self.several:
+            if node.nodeid == self._context.nodeid or not self.several:
                 continue
             known = self._links.get(node.nodeid, {})
             links[node.nodeid] = {}
@@ -122,11 +121,11 @@ class Networks:
     def say(self, nodeid: NodeId | None, data: bytes) -> None:
         """Send a control datagram of the encryption layer on all networks."""
         if nodeid is None:
-            for settings in self._node.configuration.transport.links:
-                self._node.emit(SendNow(None, data, settings.number))
+            for settings in self._context.configuration.transport.links:
+                self._context.emit(SendNow(None, data, settings.number))
             return
         for link in self._links.get(nodeid, {}).values():
-            self._node.emit(SendNow(link.address, data, link.number))
+            self._context.emit(SendNow(link.address, data, link.number))
 
     # Timers
 
@@ -185,20 +184,20 @@ class Networks:
                 links[number].was_asked(now)
         self._seal.send_message(None, Body(question), self._seal.sending_key())
         _, datagram = self._seal.outbox.pop()
-        self._node.emit(SendNow(None, datagram, number))
+        self._context.emit(SendNow(None, datagram, number))
 
     def probe(self, link: Link, size: int) -> None:
         """Skip path MTU probing: on these networks, datagrams above the MTU are fragmented."""
 
     def changed(self, link: Link) -> None:
         self._choose()
-        tell_change(self._node, "LINK", link, self._links[link.nodeid].values())
+        tell_change(self._context, self._record_change, "LINK", link, self._links[link.nodeid].values())
 
     def _say(self, link: Link, body: bytes) -> None:
         # Without a session the peer could not decrypt the message.
         if self._seal.send_control(link.nodeid, body):
             _, datagram = self._seal.outbox.pop()
-            self._node.emit(SendNow(link.address, datagram, link.number))
+            self._context.emit(SendNow(link.address, datagram, link.number))
 
     # Status reporting
 
@@ -218,10 +217,14 @@ class Networks:
 
     def report(self, nodeid: NodeId) -> list[dict[str, object]]:
         """Return the state of each link to a node; for this node, its local endpoints."""
-        if nodeid == self._node.nodeid:
-            return [link_map(number, address) for number, address in self._node.configuration.local.links]
-        now = self._node.now
+        if nodeid == self._context.nodeid:
+            return [link_map(number, address) for number, address in self._context.configuration.local.links]
+        now = self._context.now
         return [{**link_map(link.number, link.address, link, now), "mtu_bytes": None} for link in self.links_to(nodeid)]
+
+    def reaches(self, nodeid: NodeId, link_numbers: Collection[int]) -> bool:
+        """Return whether any of these links to a node is up."""
+        return any(link["up"] for link in self.report(nodeid) if link["number"] in link_numbers)
 
     def links_to(self, nodeid: NodeId) -> Collection[Link]:
         """Return the links to a node."""
@@ -229,4 +232,4 @@ class Networks:
 
     def warnings(self) -> Iterator[RingWarning]:
         """Return warnings for links that are down while another link to the same node is up."""
-        return down_warnings(self._node.nodeid, [links.values() for links in self._links.values()])
+        return down_warnings(self._context.nodeid, [links.values() for links in self._links.values()])

@@ -5,20 +5,20 @@ their own beats. Every member thus knows the loss between all pairs, on any tran
 """
 
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.ids import NodeId
 from totemd.limits import IP_UDP_HEADERS
 from totemd.measures import Latencies, Losses
+from totemd.node.context import NodeContext
+from totemd.node.links.envelope import Envelope
 from totemd.node.nodelist.report import RingWarning
 from totemd.node.reporting.loss_report import Way, loss_warnings
 from totemd.totem.api import RingMembership
 from totemd.totem.core import State
 from totemd.totem.effects import Broadcast, Unicast
+from totemd.totem.ring import Ring
 from totemd.wire.packets import FEATURE_BEATS, NOT_KNOWN, Beat, encode_beat
-
-if TYPE_CHECKING:
-    from totemd.node.node import Node
 
 BEAT_S: Final = 2.0
 """Minimum interval between a member's beats, the periodic packets that measure loss and latency."""
@@ -84,8 +84,10 @@ class Beats:
     """Measures packet loss and latency between members by sending and receiving beats, small periodic numbered
     packets."""
 
-    def __init__(self, node: "Node") -> None:
-        self._node = node
+    def __init__(self, context: NodeContext, ring: Ring, envelope: Envelope) -> None:
+        self._context = context
+        self._ring = ring
+        self._envelope = envelope
         self._members: tuple[NodeId, ...] = ()
         """The members to exchange beats (link quality probes) with: the whole ring, or none unless all members support
         beats."""
@@ -94,76 +96,76 @@ class Beats:
         has the same cabling."""
         self._number = 0
         self._sent: dict[int, float] = {}
-        node.ring.core.membership.announce(FEATURE_BEATS)
-        node.gate.on_beat = self.heard
+        self._ring.core.membership.announce(FEATURE_BEATS)
 
     def ring_formed(self, change: RingMembership) -> None:
         """Start sending beats (link quality probes) in a new ring if all members support them; otherwise stop."""
-        node, members = self._node, change.members
-        if len(members) < 2 or not node.ring.core.membership.all_announced(FEATURE_BEATS, members):
+        context = self._context
+        members = change.members
+        if len(members) < 2 or not self._ring.core.membership.all_announced(FEATURE_BEATS, members):
             self._members = ()
-            node.timers.cancel("beat")
+            context.timers.cancel("beat")
             return
         self._members = members
-        listed = {entry.nodeid for entry in node.configuration.nodes}.union(members)
+        listed = {entry.nodeid for entry in context.configuration.nodes}.union(members)
         self._peers = {nodeid: peer for nodeid, peer in self._peers.items() if nodeid in listed}
         for nodeid in members:
-            if nodeid != node.nodeid:
+            if nodeid != context.nodeid:
                 peer = self._peers.setdefault(nodeid, _Peer())
                 if nodeid in change.joined:
                     # Beats that the node sent in another ring do not count as lost.
                     peer.number = 0
         # Stagger the members' beats.
-        place = members.index(node.nodeid) / len(members)
-        node.timers.set("beat", node.now + self._every_s * (1 + place), self._beat)
+        place = members.index(context.nodeid) / len(members)
+        context.timers.set("beat", context.now + self._every_s * (1 + place), self._beat)
 
     @property
     def _every_s(self) -> float:
         return max(BEAT_S, HEARD_S * (len(self._members) - 1))
 
     def _beat(self) -> None:
-        node = self._node
-        node.timers.set("beat", node.now + self._every_s, self._beat)
-        core = node.ring.core
-        if core.membership.state is not State.OPERATIONAL or node.stopping:
+        context = self._context
+        context.timers.set("beat", context.now + self._every_s, self._beat)
+        core = self._ring.core
+        if core.membership.state is not State.OPERATIONAL or context.stopping:
             return
         self._number += 1
-        self._sent[self._number] = node.now
+        self._sent[self._number] = context.now
         self._sent.pop(self._number - SENT_MAX, None)
         heard = tuple(self._told_of(nodeid) for nodeid in self._members)
         asked_again = core.stats.retransmits_requested & U32_MAX
-        data = encode_beat(Beat(node.nodeid, core.membership.ring, self._number, asked_again, heard))
-        if len(data) > node.netmtu_bytes - IP_UDP_HEADERS[True]:
-            data = encode_beat(Beat(node.nodeid, core.membership.ring, self._number, asked_again, ()))
-        if all(entry.nodeid in self._members for entry in node.configuration.nodes):
-            node.emit(Broadcast(data))
+        data = encode_beat(Beat(context.nodeid, core.membership.ring, self._number, asked_again, heard))
+        if len(data) > core.parameters.netmtu_bytes - IP_UDP_HEADERS[True]:
+            data = encode_beat(Beat(context.nodeid, core.membership.ring, self._number, asked_again, ()))
+        if all(entry.nodeid in self._members for entry in context.configuration.nodes):
+            context.emit(Broadcast(data))
             return
         # Use unicast, because nodes outside the ring may not support beats.
         for nodeid in self._members:
-            if nodeid != node.nodeid:
-                node.emit(Unicast(nodeid, data))
+            if nodeid != context.nodeid:
+                context.emit(Unicast(nodeid, data))
 
     def _told_of(self, nodeid: NodeId) -> tuple[int, int, int]:
         peer = self._peers.get(nodeid)
         if peer is None:
             return 0, 0, NOT_KNOWN
         lost = NOT_KNOWN if peer.loss is None else round(peer.loss * SHARES)
-        held_us = min(int((self._node.now - peer.heard_at) * 1e6), U32_MAX) if peer.number else 0
+        held_us = min(int((self._context.now - peer.heard_at) * 1e6), U32_MAX) if peer.number else 0
         return peer.number, held_us, lost
 
     def heard(self, beat: Beat) -> None:
         """Update the loss and latency measurements from a member's beat (link quality probe)."""
-        peer, now = self._peers.get(beat.sender), self._node.now
+        peer, now = self._peers.get(beat.sender), self._context.now
         if peer is None or beat.sender not in self._members or not peer.heard(beat.number, now):
             return
         peer.asked_again = beat.asked_again
-        if beat.ring != self._node.ring.ring or len(beat.heard) != len(self._members):
+        if beat.ring != self._ring.ring or len(beat.heard) != len(self._members):
             return
         peer.told.clear()
         for nodeid, (number, held_us, lost) in zip(self._members, beat.heard, strict=True):
             if lost <= SHARES:
                 peer.told[nodeid] = lost / SHARES
-            if nodeid == self._node.nodeid and number in self._sent:
+            if nodeid == self._context.nodeid and number in self._sent:
                 peer.latencies.add(max(now - self._sent[number] - held_us / 1e6, 0.0), WINDOW)
 
     # Status reporting
@@ -176,8 +178,8 @@ class Beats:
         return {
             "latency_ms": round(peer.latencies.average_s * 1000, 3) if peer.latencies.count else None,
             "lost_from_percent": _percent(peer.loss),
-            "lost_to_percent": _percent(peer.told.get(self._node.nodeid)),
-            "heard_ago_s": round(self._node.now - peer.heard_at, 3),
+            "lost_to_percent": _percent(peer.told.get(self._context.nodeid)),
+            "heard_ago_s": round(self._context.now - peer.heard_at, 3),
             "asked_again": peer.asked_again,
         }
 
@@ -186,7 +188,7 @@ class Beats:
         quality probes), use the pings on this node's links instead."""
         if not self._members:
             return self._losses_of_links()
-        me, found = self._node.nodeid, {}
+        me, found = self._context.nodeid, {}
         for nodeid in self._members:
             peer = self._peers.get(nodeid)
             if peer is not None:
@@ -199,14 +201,14 @@ class Beats:
 
     def _losses_of_links(self) -> dict[Way, float]:
         """Return the loss on the best link from each member."""
-        node, found = self._node, {}
-        links, membership = node.links, node.membership
+        found = {}
+        links, membership = self._envelope.monitored_links(), self._context.membership
         if links is None or membership is None:
             return {}
         for nodeid in membership.members:
             usual = [link for link in links.links_to(nodeid) if link.up and link.losses.count >= KNOWN_AFTER]
             if usual:
-                found[nodeid, node.nodeid] = min(link.losses.share for link in usual)
+                found[nodeid, self._context.nodeid] = min(link.losses.share for link in usual)
         return found
 
     def warnings(self) -> list[RingWarning]:

@@ -10,16 +10,16 @@ from a corosync node switches too.
 
 from collections.abc import Callable
 from hashlib import sha256
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from totemd.groups.layer import Groups
 from totemd.ids import NodeId
 from totemd.knet import Knet
 from totemd.knet.cipher import Protection
+from totemd.node.context import NodeContext
+from totemd.totem.ring import Ring
 from totemd.wire.cfg import CryptoReconfig, encode_crypto_reconfig
 from totemd.wire.groups import SERVICE_GROUP
-
-if TYPE_CHECKING:
-    from totemd.node.node import Node
 
 ACTIVATE: Final = 1
 CLEAN_UP: Final = 2
@@ -32,10 +32,12 @@ _TIMER: Final = "rekeying"
 class Rekeying:
     """Switches from one `Protection` (cipher, hash and key) to the next, one change at a time."""
 
-    def __init__(self, node: "Node", knet: Knet, ask: Callable[[], None]) -> None:
+    def __init__(self, context: NodeContext, ring: Ring, groups: Groups, knet: Knet, ask: Callable[[], None]) -> None:
         """Set up key changes for a knet node. The callback `ask` requests that the key files be reread; the result is
         passed to `want`."""
-        self._node = node
+        self._context = context
+        self._ring = ring
+        self._groups = groups
         self._knet = knet
         self._ask = ask
         self._knet.on_next = self._has_gone_over
@@ -69,8 +71,8 @@ class Rekeying:
     def _has_gone_over(self, nodeid: NodeId) -> None:
         """Switch to the new key at once if the node that started using it is a corosync member. corosync waits for
         nobody and soon drops the old key."""
-        is_real = not self._node.ring.core.membership.features.get(nodeid)
-        if is_real and self._node.in_ring(nodeid):
+        is_real = not self._ring.core.membership.features.get(nodeid)
+        if is_real and self._context.in_ring(nodeid):
             self._use_next()
 
     def _use_next(self) -> None:
@@ -78,16 +80,15 @@ class Rekeying:
             return
         self._withdraws = False
         self._knet.send_with(self._next)
-        self._node.ring.hand_will_over()
+        self._ring.hand_will_over()
         how = "unencrypted" if self._next.hash == "none" else "with the new key"
-        self._node.log("notice", "KNET", f"packets are now sent {how}")
+        self._context.log("notice", "KNET", f"packets are now sent {how}")
 
     def _say(self, phase: int) -> None:
-        node = self._node
         said = self._knet.protection if self._withdraws else self._next
         message = encode_crypto_reconfig(CryptoReconfig(phase, _mark(said)))
-        if not node.groups.multicast(SERVICE_GROUP, message, safe=True, after_sync=True):
-            node.timers.set(_TIMER, node.now + AGAIN_S, lambda: self._say(phase))
+        if not self._groups.multicast(SERVICE_GROUP, message, safe=True, after_sync=True):
+            self._context.timers.set(_TIMER, self._context.now + AGAIN_S, lambda: self._say(phase))
 
     def ring_begins(self) -> None:
         """Announce a pending key change again after a new ring has synchronized, because new members may not know of
@@ -100,13 +101,13 @@ class Rekeying:
     def ordered(self, sender: NodeId, step: CryptoReconfig) -> None:
         """Handle a member's rekeying message, in total order."""
         if step.phase != ACTIVATE:
-            if sender == self._node.nodeid and self._changing and self._next == self._knet.protection:
+            if sender == self._context.nodeid and self._changing and self._next == self._knet.protection:
                 self._settled = self._next
                 self._knet.receive_also(None)
                 self._begin()
             return
         self._ready[sender] = step.mark
-        if self._withdraws and sender == self._node.nodeid and step.mark == _mark(self._knet.protection):
+        if self._withdraws and sender == self._context.nodeid and step.mark == _mark(self._knet.protection):
             self._withdraws = False
             self._knet.receive_also(None)
             self._begin()
@@ -122,10 +123,11 @@ class Rekeying:
 
     def _look(self) -> None:
         """Switch to the new key if all members are ready."""
-        node, mark = self._node, _mark(self._next)
-        if node.synchronizing or node.membership is None or self._ready.get(node.nodeid) != mark:
+        context = self._context
+        mark = _mark(self._next)
+        if context.synchronizing or context.membership is None or self._ready.get(context.nodeid) != mark:
             return
-        if all(self._ready.get(member) in (0, mark) for member in node.membership.members):
+        if all(self._ready.get(member) in (0, mark) for member in context.membership.members):
             self._use_next()
             self._say(CLEAN_UP)
 

@@ -1,13 +1,12 @@
 """Reports datagrams from foreign senders: the first drop is logged at once, later ones hourly with a count."""
 
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Final
 
 from totemd.ids import NodeId
+from totemd.node.context import NodeContext
 from totemd.node.links.gate import UNLISTED_SOURCE
 from totemd.node.nodelist.report import RingWarning
-
-if TYPE_CHECKING:
-    from totemd.node.node import Node
 
 PERIOD_S: Final = 3600.0
 HEARD_S: Final = 60.0
@@ -41,14 +40,15 @@ class _Heard:
 class UnlistedPeers:
     """Tracks and logs one node's dropped datagrams by source."""
 
-    def __init__(self, node: "Node") -> None:
-        self._node = node
+    def __init__(self, context: NodeContext, is_rejected_by: Callable[[NodeId], bool]) -> None:
+        self._context = context
+        self._is_rejected_by = is_rejected_by
         self._heard: dict[tuple[str, str], _Heard] = {}
         self._period_ends = 0.0
 
     def dropped(self, source: str, reason: str) -> None:
         """Record a dropped datagram from `source`."""
-        now = self._node.now
+        now = self._context.now
         if now >= self._period_ends:
             self._end_period()
             self._period_ends = now + PERIOD_S
@@ -63,7 +63,7 @@ class UnlistedPeers:
 
     def warnings(self) -> list[RingWarning]:
         """Return status warnings about another ring that uses the same address and port."""
-        since = self._node.now - HEARD_S
+        since = self._context.now - HEARD_S
         found = []
         for wanted, what in _SHOWN.items():
             sources = [
@@ -80,13 +80,11 @@ class UnlistedPeers:
     def _is_explained(self, source: str) -> bool:
         """Return whether undecryptable packets from this address need no warning, because they come from a ring member
         or from a node that has rejected this node."""
-        sealing = self._node.sealing
-        refusing = {} if sealing is None else sealing.refusals
-        return any(self._node.in_ring(nodeid) or nodeid in refusing for nodeid in self._listed([source]))
+        return any(self._context.in_ring(nodeid) or self._is_rejected_by(nodeid) for nodeid in self._listed([source]))
 
     def _listed(self, sources: list[str]) -> tuple[NodeId, ...]:
         """Return the listed nodes that have these addresses."""
-        nodes = self._node.configuration.nodes
+        nodes = self._context.configuration.nodes
         return tuple(
             node.nodeid for node in nodes if not {node.address, *dict(node.links).values()}.isdisjoint(sources)
         )
@@ -101,7 +99,7 @@ class UnlistedPeers:
                 del self._heard[source, reason]
 
     def _log(self, text: str) -> None:
-        self._node.log("warning", "TOTEM", text)
+        self._context.log("warning", "TOTEM", text)
 
     def _cause(self, reason: str) -> str:
         """Return the probable cause and remedy for a drop reason, as text to append to the log message or warning."""
@@ -109,7 +107,7 @@ class UnlistedPeers:
             return "; give all nodes the same key file, crypto_cipher, crypto_hash and transport"
         if reason not in (UNLISTED_SOURCE, OTHER_KEY):
             return ""
-        configuration = self._node.configuration
+        configuration = self._context.configuration
         name = configuration.cluster_name
         if configuration.transport.mcast_address is None:
             return "; that host lists this node but is not listed here: add it, or remove this node from its file"

@@ -8,13 +8,16 @@ members agree on another list. Without a quorate ring, one announced list is cho
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.config.model import Configuration, NodeEntry, QuorumSettings, TieBreaker, TransportKind
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
 from totemd.limits import PROCESSOR_COUNT_MAX
-from totemd.node.effects import SendNow
+from totemd.node.context import NodeContext
+from totemd.node.effects import SendNow, UseNodelist
+from totemd.node.links.envelope import Envelope
+from totemd.node.links.gate import Gate
 from totemd.node.nodelist.choice import nodes_to_follow
 from totemd.node.nodelist.report import (
     Difference,
@@ -26,8 +29,10 @@ from totemd.node.nodelist.report import (
     ties_warning,
     transport_warning,
 )
+from totemd.services.votequorum.service import VoteQuorum
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import State
+from totemd.totem.ring import Ring
 from totemd.wire.nodelists import (
     RING_MASK,
     Nodelist,
@@ -39,9 +44,6 @@ from totemd.wire.nodelists import (
     fnv1a,
     stated_node,
 )
-
-if TYPE_CHECKING:
-    from totemd.node.node import Node
 
 TRANSPORTS: Final = {TransportKind.UDP: 1, TransportKind.UDPU: 2, TransportKind.KNET: 3}
 TRANSPORT_WORDS: Final = {number: kind.value for kind, number in TRANSPORTS.items()}
@@ -102,15 +104,27 @@ def _digest(nodes: list[NodeEntry], quorum: QuorumSettings) -> bytes:
 class Nodelists:
     """Compares announced nodelists, chooses the active one, and applies it to the node."""
 
-    def __init__(self, node: "Node", agree: Callable[[bool], None]) -> None:
-        """Start with the nodelist in this node's file. The callback `agree` is told whether all listed nodes have the
-        same nodelist and quorum options."""
-        self._node = node
-        self._agree = agree
-        self._configuration = node.configuration
-        self._managed = node.configuration.cluster_id is not None
-        self._own = stated_by(node.configuration)
-        self.in_force = node.configuration
+    def __init__(
+        self,
+        context: NodeContext,
+        ring: Ring,
+        gate: Gate,
+        envelope: Envelope,
+        votequorum: VoteQuorum | None,
+        has_quorum: Callable[[], bool],
+        multicast: Callable[[bytes], bool],
+    ) -> None:
+        self._context = context
+        self._ring = ring
+        self._gate = gate
+        self._envelope = envelope
+        self._votequorum = votequorum
+        self._has_quorum = has_quorum
+        self._multicast = multicast
+        self._configuration = context.configuration
+        self._managed = context.configuration.cluster_id is not None
+        self._own = stated_by(context.configuration)
+        self.in_force = context.configuration
         """The configuration with the active nodelist: the nodes that may be in the ring."""
         self._stated: dict[NodeId, tuple[Nodelist, float]] = {}
         """The latest nodelist that each node appended to a packet, and when it arrived."""
@@ -152,17 +166,17 @@ class Nodelists:
             return
         if self._raw.get(sender) == data and sender in self._stated and not self._differ():
             # Fast path for an unchanged list: 32 nodes that start together announce theirs thousands of times.
-            self._stated[sender] = self._stated[sender][0], self._node.now
+            self._stated[sender] = self._stated[sender][0], self._context.now
             return
         try:
             nodelist = decode_nodelist(data)
         except BadPacket as error:
-            self._node.gate.dropped[error.reason] += 1
+            self._gate.dropped[error.reason] += 1
             return
         if sender not in self._stated and len(self._stated) >= PROCESSOR_COUNT_MAX:
             return
         self._raw[sender] = data
-        self._stated[sender] = nodelist, self._node.now
+        self._stated[sender] = nodelist, self._context.now
         if self._is_other(nodelist):
             self._others.add(sender)
         else:
@@ -171,13 +185,13 @@ class Nodelists:
             self._note_file(sender, nodelist)
         self._unable.discard(sender)
         self._confirm(sender, nodelist)
-        if nodelist.quorate and not nodelist.lists(self._node.nodeid) and not self._kept_out_by:
+        if nodelist.quorate and not nodelist.lists(self._context.nodeid) and not self._kept_out_by:
             self._kept_out_by = _ids(nodelist.nodes)
-            self._node.log("warning", "CONFIG", kept_out_warning(self._node.nodeid, self._kept_out_by).text)
+            self._context.log("warning", "CONFIG", kept_out_warning(self._context.nodeid, self._kept_out_by).text)
             self._look_whether_agreed()
         if self._differ():
             # Members of an installed ring are still heard until that ring ends.
-            self._choose(at_once=self._node.ring.state is State.GATHER)
+            self._choose(at_once=self._ring.state is State.GATHER)
 
     def heard_nothing(self, sender: NodeId) -> None:
         """Handle a join that carries no nodelist."""
@@ -207,7 +221,7 @@ class Nodelists:
         self._configuration = configuration
         self._own = stated_by(configuration)
         # Other nodes' files may have changed too, and a node excluded from an encrypted ring would not learn that.
-        ring = self._node.membership
+        ring = self._context.membership
         here = {*self._members, *(() if ring is None else ring.members)}
         self._forget([nodeid for nodeid in self._stated if nodeid not in here])
         self._others = {nodeid for nodeid, (nodelist, _) in self._stated.items() if self._is_other(nodelist)}
@@ -261,7 +275,7 @@ class Nodelists:
         if self._differ() or any(nodelist.nodes != self._own.nodes for nodelist in files):
             self._tell()
             # Without quorum a different list may win. Defer the choice, because the ring is delivering.
-            self._node.timers.set(_AGREED, self._node.now, self._choose)
+            self._context.timers.set(_AGREED, self._context.now, self._choose)
         if self._differ() or self._reported:
             self._report_soon()
         self._look_whether_agreed()
@@ -285,7 +299,7 @@ class Nodelists:
 
     def retry_pending(self) -> bool:
         """Multicast pending nodelist announcements. Return False if the send queue is still full."""
-        send = self._node.multicast_to_services
+        send = self._multicast
         if self._unsent:
             self._unsent = not send(encode_statement(self._own.stated(unconfirmed=self._must_confirm)))
         if self._unsent_ring_list and not self._unsent:
@@ -295,18 +309,18 @@ class Nodelists:
     def refused(self, nodeid: NodeId) -> None:
         """Send the ring's nodelist to a known node whose packets are dropped because it is excluded, so that it stops
         trying to join."""
-        now = self._node.now
+        now = self._context.now
         stated = self._stated.get(nodeid)
         if stated is not None and stated[0].transport != self._own.transport:
             # That node cannot receive from this ring. Keep its announcement valid while its packets keep arriving.
             self._stated[nodeid] = stated[0], now
             return
-        if self._node.ring.core.membership.nodelist and now - self._shown_at >= SHOW_AGAIN_S:
+        if self._ring.core.membership.nodelist and now - self._shown_at >= SHOW_AGAIN_S:
             self._shown_at = now
-            address = next((where for where, known in self._node.gate.known.items() if known == nodeid), None)
-            packet = self._node.ring.shown()
+            address = next((where for where, known in self._gate.known.items() if known == nodeid), None)
+            packet = self._ring.shown()
             if address is not None and packet is not None:
-                self._node.emit(SendNow(address, packet))
+                self._context.emit(SendNow(address, packet))
 
     def can_tell(self, nodeid: NodeId) -> bool:
         """Return whether the node supports the messages that totemd adds to corosync's."""
@@ -318,16 +332,16 @@ class Nodelists:
         """Return warnings about excluded nodes and disabled quorum options."""
         found = [RingWarning("nodelist", (each.nodeid,), str(each)) for each in self._differences()]
         if self._kept_out_by:
-            found.append(kept_out_warning(self._node.nodeid, self._kept_out_by))
+            found.append(kept_out_warning(self._context.nodeid, self._kept_out_by))
         own = TRANSPORT_WORDS[self._own.transport]
         found += [transport_warning(nodeid, other, own) for nodeid, other in self.other_transports().items()]
         waits_for = self.waits_for
         if not waits_for:
             return found
-        quorum, votequorum = self._configuration.quorum, self._node.votequorum
+        quorum, votequorum = self._configuration.quorum, self._votequorum
         if self._easing:
             found.append(options_warning(self._easing, waits_for))
-        elif quorum.breaks_ties and not quorum.wait_for_all and not self._node.has_quorum:
+        elif quorum.breaks_ties and not quorum.wait_for_all and not self._has_quorum():
             found.append(ties_warning(waits_for))
         if votequorum is not None and votequorum.keeps_device_votes:
             found.append(device_warning(waits_for))
@@ -375,7 +389,7 @@ class Nodelists:
             self._unsent = self._has_spoken = True
             self.retry_pending()
         else:
-            self._note_told(self._node.nodeid, self._own)
+            self._note_told(self._context.nodeid, self._own)
 
     def _forget(self, nodes: Iterable[NodeId]) -> None:
         """Discard the nodelists that these nodes have announced."""
@@ -396,19 +410,19 @@ class Nodelists:
     def _note_told(self, member: NodeId, nodelist: Nodelist) -> None:
         self._told[member] = nodelist
         self._note_file(member, nodelist)
-        if self._node.votequorum is not None:
-            self._node.votequorum.nodelists_changed()
+        if self._votequorum is not None:
+            self._votequorum.nodelists_changed()
         speaker = next((other for other in self._members if other not in self._unable), None)
-        if not self._ring_list_told and speaker == self._node.nodeid and len(self._members) > 1:
+        if not self._ring_list_told and speaker == self._context.nodeid and len(self._members) > 1:
             # Members may have arrived with different active lists, so the speaker's list is made binding.
             self._unsent_ring_list = True
             self.retry_pending()
         if self.in_force is not self._configuration:
             # The active list was chosen by this member's old file. Defer the new choice: the ring is delivering.
-            self._node.timers.set(_FOLLOWED, self._node.now, self._choose)
+            self._context.timers.set(_FOLLOWED, self._context.now, self._choose)
         self._follow_members()
         self._report_soon()
-        if member != self._node.nodeid:
+        if member != self._context.nodeid:
             self._answer()
 
     def _adopt_ring_list(self, nodelist: Nodelist) -> None:
@@ -419,11 +433,10 @@ class Nodelists:
             self._ring_nodes = nodelist.nodes
             self._answer()
             self._follow_members()
-            self._node.timers.set(_AGREED, self._node.now, self._use_agreed)
+            self._context.timers.set(_AGREED, self._context.now, self._use_agreed)
 
     def _quorate(self) -> bool:
-        node = self._node
-        return bool(self._ring_nodes) and node.has_quorum
+        return bool(self._ring_nodes) and self._has_quorum()
 
     def _follow_members(self) -> None:
         """Update a quorate ring's nodelist: add nodes that all members list, and drop those no other member lists."""
@@ -442,7 +455,7 @@ class Nodelists:
         if _ids(nodes) != _ids(self._ring_nodes):
             self._ring_nodes = nodes
             # Defer this, because the ring is delivering.
-            self._node.timers.set(_AGREED, self._node.now, self._use_agreed)
+            self._context.timers.set(_AGREED, self._context.now, self._use_agreed)
 
     def _can_spare(self, nodeid: NodeId, ring: Mapping[NodeId, StatedNode]) -> bool:
         """Return whether a node that no file lists can be dropped. A member is dropped only if the other members hold a
@@ -456,36 +469,36 @@ class Nodelists:
         return 2 * sum(left.get(member, 0) for member in self._members) > sum(left.values())
 
     def _use_agreed(self) -> None:
-        node = self._node
         gone = set(self._members) - set(_ids(self._ring_nodes))
-        if node.nodeid in gone:
+        if self._context.nodeid in gone:
             # Do this while packets still reach the others, or they would wait for the grants to expire.
-            node.ring.renounce_grants(node.now)
+            self._ring.renounce_grants(self._context.now)
         self._choose()
         if gone:
             # The removed node gets no more tokens or is ignored, so do not wait for a token that it holds.
             self.leave_behind_soon()
         else:
             # Announce the ring, so that newly admitted nodes learn of their admission.
-            node.ring.show()
+            self._ring.show()
 
     def leave_behind_soon(self) -> None:
         """After `TAKEN_OUT_S`, start ignoring the removed members and form a ring without them."""
-        self._node.timers.set(_TAKEN_OUT, self._node.now + TAKEN_OUT_S, self._leave_behind)
+        self._context.timers.set(_TAKEN_OUT, self._context.now + TAKEN_OUT_S, self._leave_behind)
 
     def _leave_behind(self) -> None:
-        node = self._node
-        node.envelope.configure(self.in_force)
+        self._envelope.configure(self.in_force)
         listed = self.in_force.votes if self._managed else _ids(self._ring_nodes)
-        gone = set(node.ring.members) - set(listed)
-        if gone or node.ring.core.detector.renounced:
+        gone = set(self._ring.members) - set(listed)
+        if gone or self._ring.core.detector.renounced:
             # A node that is listed again needs a new ring to be granted leases.
-            node.ring.gather_again(Cause(CauseKind.UNLISTED, tuple(sorted(gone or {node.nodeid}))), node.now)
+            self._ring.gather_again(
+                Cause(CauseKind.UNLISTED, tuple(sorted(gone or {self._context.nodeid}))), self._context.now
+            )
 
     def _choose(self, *, at_once: bool = False) -> None:
         """Recompute which nodes may be in the ring."""
         self._refresh_statement()
-        now, me = self._node.now, self._node.nodeid
+        now, me = self._context.now, self._context.nodeid
         kept_s = KEPT_CONSENSUS_TIMEOUTS * self._configuration.totem.consensus_timeout_s
         past = now - kept_s
         self._forget([each for each, (_, at) in self._stated.items() if at < past and each not in self._members])
@@ -501,12 +514,12 @@ class Nodelists:
         nodes = nodes_to_follow(me, stated)
         apart = self.other_transports()
         wanted = [node for node in nodes if node.nodeid not in apart]
-        self._node.gate.known = {
+        self._gate.known = {
             node.address: node.nodeid for nodelist in (self._own, *stated.values()) for node in nodelist.nodes
         }
         self._put_in_force(self._with_nodes(wanted), at_once=at_once)
         if self._stated.keys() - set(self._members):
-            self._node.timers.set(_EXPIRY, now + kept_s, self._choose)
+            self._context.timers.set(_EXPIRY, now + kept_s, self._choose)
 
     def _with_nodes(self, nodes: Iterable[StatedNode]) -> Configuration:
         wanted = {node.nodeid: node for node in nodes}
@@ -521,11 +534,38 @@ class Nodelists:
     def _put_in_force(self, configuration: Configuration, *, at_once: bool = False) -> None:
         before, self.in_force = self.in_force, configuration
         if configuration != before:
-            self._node.use_nodelist(configuration, before, at_once=at_once)
+            self.apply(configuration, before, at_once=at_once)
+
+    def apply(self, configuration: Configuration, before: Configuration, *, at_once: bool) -> None:
+        """Switch the packet filter, the transport and the ring from the nodelist of `before` to that of
+        `configuration`. Unless `at_once` is set, removed members' packets are accepted until the current ring ends."""
+        listed = {node.nodeid for node in configuration.nodes}
+        removed = {node.nodeid for node in before.nodes} - listed
+        added = listed - {node.nodeid for node in before.nodes}
+        members = self._context.members
+        self._gate.configure(configuration, () if at_once else members)
+        if not at_once and not added and self._ring.notices_silence and not listed.issuperset(members):
+            # A removed member first returns its lease grants, and an encrypted ring would drop that packet.
+            self.leave_behind_soon()
+        else:
+            self._envelope.configure(configuration)
+        if added:
+            # This node and the added ones may have rejected each other earlier.
+            self._envelope.start(self._context.now)
+        self._context.emit(UseNodelist(configuration))
+        barred = sorted(removed.union(members) - listed)
+        if at_once or not barred:
+            self._context.timers.cancel("nodelist")
+            self._ring.exclude(barred, self._context.now)
+        else:
+            # Defer this, because the ring may be delivering messages right now.
+            self._context.timers.set(
+                "nodelist", self._context.now, lambda: self._ring.exclude(barred, self._context.now)
+            )
 
     @property
     def _ring_number(self) -> int:
-        membership = self._node.membership
+        membership = self._context.membership
         return 0 if membership is None else membership.ring.seq & RING_MASK
 
     def _ring_statement(self, ring: int = 0) -> Nodelist:
@@ -535,12 +575,12 @@ class Nodelists:
     def _refresh_statement(self) -> None:
         """Update the nodelist that this node appends to its joins."""
         self._statement = self._own
-        if self._quorate() and self._node.nodeid in _ids(self._ring_nodes):
+        if self._quorate() and self._context.nodeid in _ids(self._ring_nodes):
             self._statement = self._ring_statement()
         self._statement = self._statement.stated(unconfirmed=self._must_confirm)
         data = b"" if self._managed else encode_nodelist(self._statement)
         room = self._configuration.totem.netmtu_bytes - JOIN_ROOM - 8 * len(self._statement.nodes)
-        self._node.ring.core.membership.state_nodelist(data if len(data) <= room else b"")
+        self._ring.core.membership.state_nodelist(data if len(data) <= room else b"")
 
     def _confirm(self, nodeid: NodeId, nodelist: Nodelist) -> None:
         digest, listed = nodelist.digest, self._configuration.node(nodeid) is not None
@@ -553,7 +593,7 @@ class Nodelists:
 
     def _agrees(self, node: NodeEntry) -> bool:
         nodeid = node.nodeid
-        if nodeid == self._node.nodeid or (nodeid in self._unable and nodeid in self._members):
+        if nodeid == self._context.nodeid or (nodeid in self._unable and nodeid in self._members):
             return True
         return self._confirmed.get(nodeid) == self._own.digest
 
@@ -563,10 +603,11 @@ class Nodelists:
         if self._statement.unconfirmed != self._must_confirm:
             self._refresh_statement()
         # Even if every node confirmed this list at some point, they may now be running with another one.
-        self._agree(not self._must_confirm and not self._kept_out_by)
+        if self._votequorum is not None:
+            self._votequorum.set_agreed(not self._must_confirm and not self._kept_out_by)
 
     def _report_soon(self) -> None:
-        self._node.timers.set(_REPORT, self._node.now + REPORT_AFTER_S, self._report)
+        self._context.timers.set(_REPORT, self._context.now + REPORT_AFTER_S, self._report)
 
     def _report(self) -> None:
         """Log each new difference between the files once, and log when they agree again."""
@@ -575,9 +616,9 @@ class Nodelists:
             return
         for difference in found:
             if difference not in self._reported:
-                self._node.log("warning", "CONFIG", str(difference))
+                self._context.log("warning", "CONFIG", str(difference))
         if not found:
-            self._node.log("notice", "CONFIG", "the nodelists of all members are the same again")
+            self._context.log("notice", "CONFIG", "the nodelists of all members are the same again")
         self._reported = found
 
 

@@ -4,20 +4,51 @@ from collections.abc import Callable, Mapping
 from enum import Enum
 from math import inf
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 
 from totemd.config.model import CmapType
+from totemd.groups.layer import Groups
+from totemd.node.context import NodeContext
+from totemd.node.links.envelope import Envelope
+from totemd.node.links.gate import Gate
 from totemd.node.reporting import detector_report
 from totemd.record import record
+from totemd.sync.engine import SyncEngine
 from totemd.totem.core import State
-
-if TYPE_CHECKING:
-    from totemd.node.node import Node
+from totemd.totem.ring import Ring
 
 FIREWALL_GATHERS: Final = 3
 """More consecutive failed gather rounds than this suggest a firewall or a dead interface."""
 
 Value: TypeAlias = int | float | str | Mapping[str, int] | None
+
+
+class MetricInputs(Protocol):
+    """The parts of a node from which metrics are read."""
+
+    @property
+    def context(self) -> NodeContext: ...
+
+    @property
+    def envelope(self) -> Envelope: ...
+
+    @property
+    def gate(self) -> Gate: ...
+
+    @property
+    def ring(self) -> Ring: ...
+
+    @property
+    def groups(self) -> Groups: ...
+
+    @property
+    def sync(self) -> SyncEngine: ...
+
+    @property
+    def client_count(self) -> int: ...
+
+    @property
+    def machine_statistics(self) -> Callable[[], Mapping[str, object]]: ...
 
 
 class MetricKind(Enum):
@@ -38,7 +69,7 @@ class Metric:
     """The name in `stats`, in the form section.name."""
     kind: MetricKind
     help: str
-    read: "Callable[[Node], Value]"
+    read: Callable[[MetricInputs], Value]
     unit: str = ""
     """The unit of measurement; empty for plain counts."""
     by: str = ""
@@ -69,36 +100,36 @@ def _sync(name: str, text: str) -> Metric:
     return Metric(f"sync.{name}", _COUNTER, text, attrgetter(f"sync.stats.{name}"))
 
 
-def _token_age_ms(node: "Node") -> int:
+def _token_age_ms(node: MetricInputs) -> int:
     core = node.ring.core
     if core.ordering.token_deadline == inf or core.membership.state is State.GATHER:  # no token is circulating
         return 0
-    return max(int((node.now - core.ordering.token_seen_at) * 1000), 0)
+    return max(int((node.context.now - core.ordering.token_seen_at) * 1000), 0)
 
 
-def _seems_cut_off(node: "Node") -> int:
+def _seems_cut_off(node: MetricInputs) -> int:
     return int(node.ring.stats.continuous_gather > FIREWALL_GATHERS)
 
 
-def _quarantined_nodes(node: "Node") -> int:
-    return len(detector_report.quarantined(node.ring.core, node.now))
+def _quarantined_nodes(node: MetricInputs) -> int:
+    return len(detector_report.quarantined(node.ring.core, node.context.now))
 
 
-def _uptime_s(node: "Node") -> float:
-    return round(node.now - node.started_at, 3)
+def _uptime_s(node: MetricInputs) -> float:
+    return round(node.context.now - node.context.started_at, 3)
 
 
-def _sealing(node: "Node") -> Mapping[str, int] | None:
+def _sealing(node: MetricInputs) -> Mapping[str, int] | None:
     return node.envelope.statistics()
 
 
-def _errors(node: "Node", name: str) -> Mapping[str, int]:
+def _errors(node: MetricInputs, name: str) -> Mapping[str, int]:
     shell: Mapping[str, Any] = node.machine_statistics()
     found: Mapping[str, int] = shell.get(name, {})
     return found
 
 
-def _stalls(node: "Node", name: str) -> int | float:
+def _stalls(node: MetricInputs, name: str) -> int | float:
     shell: Mapping[str, Any] = node.machine_statistics()
     found: int | float = shell.get("stalls", {}).get(name, 0)
     return found
@@ -209,7 +240,7 @@ METRICS: Final = (
 )  # fmt: skip
 
 
-def stats(node: "Node") -> dict[str, object]:
+def stats(node: MetricInputs) -> dict[str, object]:
     """Return the reply to `stats`: all metrics, grouped by section."""
     found: dict[str, object] = {}
     for metric in METRICS:
@@ -227,7 +258,7 @@ def stats(node: "Node") -> dict[str, object]:
     return found
 
 
-def described(node: "Node") -> list[dict[str, object]]:
+def described(node: MetricInputs) -> list[dict[str, object]]:
     """Return the reply to `metrics`: each metric's value with its description."""
     return [{**description(metric), "value": metric.read(node)} for metric in METRICS]
 
@@ -243,17 +274,16 @@ def description(metric: Metric) -> dict[str, object]:
     }
 
 
-def flight_record(node: "Node") -> list[dict[str, object]]:
+def flight_record(ring: Ring, clock_ahead_s: float) -> list[dict[str, object]]:
     """Return the reply to `flight_record`: token visits in the last few minutes, oldest first."""
-    ahead_s = node.clock_ahead_s()
     return [
         {
-            "time": round(at + ahead_s, 3),
+            "time": round(at + clock_ahead_s, 3),
             "visits": visits,
             "longest_ms": longest / 10,
             "sent": sent,
             "received": received,
             "missed": missed,
         }
-        for at, visits, longest, sent, received, missed in node.ring.core.recorder.seconds
+        for at, visits, longest, sent, received, missed in ring.core.recorder.seconds
     ]

@@ -3,28 +3,32 @@
 An event that all members observe is recorded by only one: the lowest node id from the largest of the previous rings.
 """
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Final
 
 from totemd import __version__
 from totemd.ids import NodeId
-from totemd.node.host import ServiceHost
+from totemd.node.context import NodeContext
+from totemd.node.links.envelope import Envelope
 from totemd.node.links.link_messages import LINK_DOWN
+from totemd.node.links.mtu_exclusion import KeptOut
 from totemd.node.nodelist.report import RingWarning
-from totemd.node.reporting import status
 from totemd.node.reporting.detector_report import cuts_of
+from totemd.services.base import Host
 from totemd.services.history.event import EventKind, HistoryEvent
 from totemd.services.history.repetitions import Repetitions
 from totemd.services.history.service import History
 from totemd.services.history.words import listed, membership_text, quorum_text
+from totemd.services.votequorum.service import VoteQuorum
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.totem.causes import Cause, Departure
 from totemd.totem.core import State
+from totemd.totem.ring import Ring
 from totemd.wire.packets import FEATURE_HISTORY
 
 if TYPE_CHECKING:
     from totemd.knet.link import Link
-    from totemd.node.node import Node
+    from totemd.services.changes.service import ReplicatedConfiguration
 
 LINKS_S: Final = 1.0
 """Link changes within this time form one event, because one cable can affect several nodes."""
@@ -45,15 +49,28 @@ _WARNINGS: Final = "history warnings"
 class Reporter:
     """Records one node's events in the history."""
 
-    def __init__(self, node: "Node", boot: str) -> None:
+    def __init__(
+        self,
+        context: NodeContext,
+        host: Host,
+        ring: Ring,
+        votequorum: VoteQuorum | None,
+        changes: "ReplicatedConfiguration | None",
+        warnings: Callable[[], Iterable[RingWarning]],
+        boot: str,
+    ) -> None:
         """Create the reporter. `boot` is a string that changes on every host boot."""
-        self._node = node
+        self._context = context
+        self._host = host
+        self._ring = ring
+        self._votequorum = votequorum
+        self._changes = changes
+        self._warnings = warnings
         self._boot = boot
-        host = ServiceHost(node, "HISTORY")
-        self.history = History(host, lambda: node.now + node.clock_ahead_s(), self._takes_part)
+        self.history = History(host, lambda: context.now + context.clock_ahead_s(), self._takes_part)
         self.history.on_stored = lambda error: self.disk("write", error)
         self._repetitions = Repetitions(host)
-        node.ring.core.membership.announce(FEATURE_HISTORY)
+        self._ring.core.membership.announce(FEATURE_HISTORY)
         # Changes accumulated since the last synchronized ring.
         self._cause: Cause | None = None
         self._left: dict[NodeId, Departure] = {}
@@ -76,7 +93,7 @@ class Reporter:
         self.history.watch(self)
 
     def _takes_part(self, nodeid: NodeId) -> bool:
-        return bool(self._node.ring.core.membership.features.get(nodeid, 0) & FEATURE_HISTORY)
+        return bool(self._ring.core.membership.features.get(nodeid, 0) & FEATURE_HISTORY)
 
     def _note(
         self, what: str, kind: EventKind, text: str, nodes: Collection[NodeId], details: Mapping[str, object]
@@ -96,7 +113,7 @@ class Reporter:
     def started(self) -> None:
         """Record the daemon's start in the history, preceded by a crash event if the previous incarnation recorded no
         stop."""
-        me, last = self._node.nodeid, self.history.last_own()
+        me, last = self._context.nodeid, self.history.last_own()
         before = self.history.last_own(EventKind.STARTED)
         machine = "unknown"
         if before is not None and self._boot and before.details.get("boot"):
@@ -109,11 +126,11 @@ class Reporter:
         details = {"version": __version__, "machine": machine, "boot": self._boot, "first": last is None}
         self.history.note(EventKind.STARTED, f"the daemon of node {me} started (totemd {__version__})", (me,), details)
         # By then most nodes know their position in the ring.
-        self._node.timers.set(_WARNINGS, self._node.now + LOOK_S, self._look_later)
+        self._context.timers.set(_WARNINGS, self._context.now + LOOK_S, self._look_later)
 
     def stops(self, reason: str, exit_status: int) -> None:
         """Record that the daemon is stopping, and why."""
-        me = self._node.nodeid
+        me = self._context.nodeid
         text = f"the daemon of node {me} stopped: {reason}"
         self.history.note(EventKind.STOPPED, text, (me,), {"reason": reason, "status": exit_status})
         self.history.store_others()
@@ -122,22 +139,21 @@ class Reporter:
 
     def membership_changed(self, change: RingMembership) -> None:
         """Accumulate a transitional or regular configuration, to be recorded after synchronization."""
-        self.history.membership_changed(change)
         if self._cause is None:
             self._cause = change.cause
         self._left.update(zip(change.left, change.departures, strict=False))
         if change.kind is MembershipKind.REGULAR:
             self._joined.update(change.joined)
         elif change.left:
-            self._cuts = sorted(cuts_of(self._node.ring.core, change.left))
+            self._cuts = sorted(cuts_of(self._ring.core, change.left))
 
     def synchronized(self) -> None:
         """Record the membership change, now that the ring has synchronized."""
-        membership, cause = self._node.membership, self._cause
+        membership, cause = self._context.membership, self._cause
         assert membership is not None
         joined, left, cuts = self._joined, self._left, self._cuts
         self._cause, self._joined, self._left, self._cuts = None, set(), {}, []
-        quorate, self._quorate = self._quorate, self._node.has_quorum
+        quorate, self._quorate = self._quorate, self._host.has_quorum
         if self._speaks() and cause is not None:
             members = membership.members
             joined = joined.intersection(members)
@@ -159,36 +175,36 @@ class Reporter:
     def _speaks(self) -> bool:
         """Return whether this node is the one member chosen to record ring-wide events, such as membership changes, in
         the history."""
-        membership = self._node.membership
+        membership = self._context.membership
         if membership is None:
             return False
-        known = [nodeid for nodeid in membership.members if nodeid == self._node.nodeid or self._takes_part(nodeid)]
-        return self._node.nodeid == min([each for each in known if each in membership.largest_part] or known)
+        known = [nodeid for nodeid in membership.members if nodeid == self._context.nodeid or self._takes_part(nodeid)]
+        return self._context.nodeid == min([each for each in known if each in membership.largest_part] or known)
 
     def quorum_changed(self) -> None:
         """Record a gain or loss of quorum that occurs without a membership change."""
-        node = self._node
-        if node.synchronizing or node.has_quorum == self._quorate:
+        context = self._context
+        if context.synchronizing or self._host.has_quorum == self._quorate:
             return
-        self._quorate = node.has_quorum
-        votequorum = node.votequorum
+        self._quorate = self._host.has_quorum
+        votequorum = self._votequorum
         if votequorum is not None and votequorum.electorate.quorate and not self._quorate:
-            text = f"node {node.nodeid} lost quorum: it hears too few other nodes, which may continue without it"
-            self._note("quorum", EventKind.QUORUM_LOST, text, (node.nodeid,), {"alone": True})
+            text = f"node {context.nodeid} lost quorum: it hears too few other nodes, which may continue without it"
+            self._note("quorum", EventKind.QUORUM_LOST, text, (context.nodeid,), {"alone": True})
         elif self._speaks():
             self._note_quorum()
 
     def _note_quorum(self) -> None:
-        if self._node.votequorum is None:
+        if self._votequorum is None:
             return
-        votes = self._node.votequorum.get_info()
+        votes = self._votequorum.get_info()
         details = {"votes": votes.total_votes, "expected": votes.expected_votes, "quorum": votes.quorum}
         text = quorum_text(self._quorate, votes.total_votes, votes.expected_votes, votes.quorum)
         self._note("quorum", EventKind.QUORUM_GAINED if self._quorate else EventKind.QUORUM_LOST, text, (), details)
 
     def pauses(self, nodeid: NodeId, seconds: int) -> None:
         """Record in the history that this node has announced a pause. Other nodes record their own pauses."""
-        if nodeid == self._node.nodeid:
+        if nodeid == self._context.nodeid:
             text = f"node {nodeid} announced a pause of up to {seconds} s"
             self._note("pause", EventKind.PAUSE, text, (nodeid,), {"seconds": seconds})
 
@@ -196,26 +212,26 @@ class Reporter:
 
     def configured(self, keys: Collection[str]) -> None:
         """Record a newly active configuration. `keys` are the changed keys, including derived ones."""
-        node = self._node
+        context = self._context
         keys = [key for key in keys if not key.startswith("runtime.")]
-        details: dict[str, object] = {"keys": sorted(keys), "version": node.configuration.config_version}
+        details: dict[str, object] = {"keys": sorted(keys), "version": context.configuration.config_version}
         was_refused, self._file_is_refused = self._file_is_refused, False
-        if was_refused and (node.changes is not None or not keys):
-            text = f"node {node.nodeid} is reloading its configuration"
-            self._note("configuration", EventKind.CONFIGURATION, text, (node.nodeid,), details)
-        elif node.changes is None:
+        if was_refused and (self._changes is not None or not keys):
+            text = f"node {context.nodeid} is reloading its configuration"
+            self._note("configuration", EventKind.CONFIGURATION, text, (context.nodeid,), details)
+        elif self._changes is None:
             if keys:
-                text = f"node {node.nodeid} reloaded its configuration: {', '.join(sorted(keys)[:10])} changed"
-                self._note("configuration", EventKind.CONFIGURATION, text, (node.nodeid,), details)
+                text = f"node {context.nodeid} reloaded its configuration: {', '.join(sorted(keys)[:10])} changed"
+                self._note("configuration", EventKind.CONFIGURATION, text, (context.nodeid,), details)
         elif self._speaks():
-            change = node.changes.active()
+            change = self._changes.active()
             text = f"version {change.version} of the configuration is in effect: {change.what or change.kind}"
             details |= {"who": change.who, "kind": change.kind}
             self._note("configuration", EventKind.CONFIGURATION, text, (), details)
 
     def not_configured(self, why: str) -> None:
         """Record that the configuration file was rejected."""
-        me = self._node.nodeid
+        me = self._context.nodeid
         self._file_is_refused = True
         text = f"node {me} rejected the new configuration and keeps the previous one: {why}"
         self._note("configuration", EventKind.CONFIGURATION_REFUSED, text, (me,), {"why": why})
@@ -227,7 +243,7 @@ class Reporter:
         goes_on = any(other.up for other in links if other is not link)
         self._links[link.nodeid, link.number] = link, goes_on
         if len(self._links) == 1:
-            self._node.timers.set(_LINKS, self._node.now + LINKS_S, self._note_links)
+            self._context.timers.set(_LINKS, self._context.now + LINKS_S, self._note_links)
 
     def _note_links(self) -> None:
         """Record the queued link changes. A node that is down on all links is covered by the membership event."""
@@ -241,17 +257,17 @@ class Reporter:
                 self._down.add(place)
                 events.setdefault((EventKind.LINK_DOWN, link.number, link.reason), []).append(link.nodeid)
         for (kind, number, reason), nodes in events.items():
-            text = f"link {number} from node {self._node.nodeid} to {listed(nodes)}"
+            text = f"link {number} from node {self._context.nodeid} to {listed(nodes)}"
             text += " works again" if kind is EventKind.LINK_UP else f" does not work: {reason}"
             details = {"link": number, "to": nodes, "reason": reason}
-            self._note(f"link {number}", kind, text, sorted({self._node.nodeid, *nodes}), details)
+            self._note(f"link {number}", kind, text, sorted({self._context.nodeid, *nodes}), details)
 
     # The host
 
     def stalled(self, seconds: float, what: str, pressure: Mapping[str, float]) -> None:
         """Record in the history that the daemon was stalled. `what` completes the sentence "the daemon ...", and
         `pressure` gives the percentage of that time for which the host was short of each resource."""
-        me = self._node.nodeid
+        me = self._context.nodeid
         text = f"the daemon of node {me} {what} for {seconds:.1f} s"
         details = {"seconds": round(seconds, 3), "what": what, "pressure": pressure}
         self._note("stalled", EventKind.STALLED, text, (me,), details)
@@ -263,7 +279,7 @@ class Reporter:
             self._disk.pop(how, None)
         else:
             self._disk[how] = problem
-        me = self._node.nodeid
+        me = self._context.nodeid
         if problem is not None and not before:
             text = f"the disk of node {me} is not writable: {problem}"
             self._note("disk", EventKind.DISK_FAILED, text, (me,), {"problem": problem})
@@ -286,22 +302,24 @@ class Reporter:
                 self._known_warnings.pop(key, None)
 
     def _look_later(self) -> None:
-        node = self._node
-        members = () if node.membership is None else node.membership.members
-        turn = members.index(node.nodeid) if node.nodeid in members else 0
-        node.timers.set(_WARNINGS, node.now + LOOK_S + TURN_S * turn, self._look_at_warnings)
+        context = self._context
+        members = context.members
+        turn = members.index(context.nodeid) if context.nodeid in members else 0
+        context.timers.set(_WARNINGS, context.now + LOOK_S + TURN_S * turn, self._look_at_warnings)
 
     def _look_at_warnings(self) -> None:
         """Record new warnings and those that have cleared."""
-        node = self._node
-        if node.ring.state is State.OPERATIONAL and not node.synchronizing:
-            found = {_key(warning.kind, warning.nodes, warning.text): warning for warning in _all_warnings(node)}
+        context = self._context
+        if self._ring.state is State.OPERATIONAL and not context.synchronizing:
+            found = {_key(warning.kind, warning.nodes, warning.text): warning for warning in self._warnings()}
             for key in [key for key in self._warned if key not in found]:
                 warning = self._warned.pop(key)
                 self._note_warning(EventKind.WARNING_OVER, f"resolved: {warning.text}", warning)
             for key, warning in found.items():
                 teller = self._known_warnings.get(key)
-                if key not in self._warned and (teller is None or teller == node.nodeid or not node.in_ring(teller)):
+                if key not in self._warned and (
+                    teller is None or teller == context.nodeid or not context.in_ring(teller)
+                ):
                     self._warned[key] = warning
                     self._note_warning(EventKind.WARNING, warning.text, warning)
         self._look_later()
@@ -311,18 +329,21 @@ class Reporter:
         self._note(f"warning {warning.kind}", kind, text, warning.nodes, details)
 
 
-def _all_warnings(node: "Node") -> Iterator[RingWarning]:
+def history_warnings(
+    context: NodeContext, status_warnings: Iterable[RingWarning], envelope: Envelope, mtu_exclusion: KeptOut
+) -> Iterator[RingWarning]:
     """Yield the warnings to record in the history: those of `status`, and the reasons why this node is rejected or
     excluded. Links that are down are omitted, because they have their own events."""
-    yield from (warning for warning in status.warnings(node) if warning.kind != LINK_DOWN)
-    members = () if node.membership is None else node.membership.members
-    for refusal in status.refusals(node, members):
-        text = f"node {refusal['nodeid']} refuses node {node.nodeid}: it {refusal['text']}; to do: {refusal['remedy']}"
-        yield RingWarning("refused", (node.nodeid,), text)
-    kept_out = node.kept_out.status()
-    if kept_out is not None:
-        text = f"node {node.nodeid} is excluded from the ring: {kept_out['text']}; to do: {kept_out['remedy']}"
-        yield RingWarning("kept out", (node.nodeid,), text)
+    yield from (warning for warning in status_warnings if warning.kind != LINK_DOWN)
+    me = context.nodeid
+    for nodeid, verdict in sorted(envelope.refusals.items()):
+        if not context.in_ring(nodeid):
+            text = f"node {nodeid} refuses node {me}: it {verdict.text}; to do: {verdict.remedy}"
+            yield RingWarning("refused", (me,), text)
+    excluded = mtu_exclusion.status()
+    if excluded is not None:
+        text = f"node {me} is excluded from the ring: {excluded['text']}; to do: {excluded['remedy']}"
+        yield RingWarning("kept out", (me,), text)
 
 
 def _key(kind: str, nodes: tuple[NodeId, ...], text: str) -> object:

@@ -5,14 +5,11 @@ Keys and types match corosync's (cmap_keys(7)). Values that totemd does not meas
 
 from collections import deque
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.config.model import CmapEntry, CmapType
-from totemd.node.reporting.metrics import METRICS, Metric, MetricKind
+from totemd.node.reporting.metrics import METRICS, Metric, MetricInputs, MetricKind
 from totemd.services.cmap import Statistics
-
-if TYPE_CHECKING:
-    from totemd.node.node import Node
 
 RING_PREFIX: Final = "stats.srp."
 QUEUE_PREFIX: Final = "stats.pg."
@@ -30,7 +27,7 @@ _UNMEASURED: Final = (
 class MetricsSource:
     """Provides the node's metrics under one key prefix to the cmap statistics map."""
 
-    def __init__(self, node: "Node", prefix: str) -> None:
+    def __init__(self, node: MetricInputs, prefix: str) -> None:
         self._node = node
         self._metrics = {metric.key: metric for metric in METRICS if metric.key.startswith(prefix)}
         self._names = sorted([*self._metrics, *(key for key in _UNMEASURED if key.startswith(prefix))])
@@ -89,16 +86,11 @@ class PausesSource:
         return values
 
 
-def add_sources(node: "Node") -> PausesSource:
+def add_sources(statistics: Statistics, node: MetricInputs) -> PausesSource:
     """Register the node's statistics sources, and return the one that records stalls."""
-    statistics = node.cmap.statistics
     pauses = PausesSource(statistics)
     statistics.add_source(RING_PREFIX, MetricsSource(node, RING_PREFIX), cleared_by="totem")
     statistics.add_source(QUEUE_PREFIX, MetricsSource(node, QUEUE_PREFIX), cleared_by="totem")
     statistics.add_source(PAUSES_PREFIX, pauses, cleared_by="schedmiss")
-    if node.knet is not None:
-        # Imported lazily, like all of knet.
-        from totemd.node.links.knet_statistics import KnetSource
-
-        node.knet.links_changed = KnetSource(node.knet.knet, statistics).links_changed
+    node.envelope.add_statistics(statistics)
     return pauses

@@ -1,0 +1,80 @@
+"""Key rotation in a managed cluster, with one interface for encrypted and unencrypted rings."""
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    # An unencrypted ring does not load the encryption code.
+    from totemd.seal.keys import Key
+    from totemd.seal.seal import Seal
+
+
+class ClusterKeys:
+    """Operations on a managed cluster's encryption keys. This base class serves rings without such keys, and ignores
+    key changes."""
+
+    def secrets(self) -> list[bytes]:
+        """Return the secrets of all accepted keys, starting with the key that is used for sending."""
+        return []
+
+    def file_for_joiner(self) -> bytes:
+        """Return the content of a joining node's key file; empty if the ring is unencrypted."""
+        return b""
+
+    def file_after_change(self, received: bytes) -> bytes:
+        """Return the content of this node's key file after a configuration change that carried the keys `received`."""
+        return received
+
+    def accepts_several(self) -> bool:
+        """Return whether packets with more than one key are accepted, as during a key rotation."""
+        return False
+
+    def needs_switch_to(self, key: "Key") -> bool:
+        """Return whether packets are still encrypted with a key other than `key`."""
+        return False
+
+    def accept(self, key: "Key") -> None:
+        """Also accept packets that are encrypted with `key`."""
+
+    def switch_to(self, key: "Key") -> bool:
+        """Encrypt with `key` from now on. Return True if old keys stay accepted until `retire_old` is called."""
+        return False
+
+    def retire_old(self) -> bytes:
+        """Stop accepting ring packets with old keys, and return the new content of the key file."""
+        return b""
+
+
+class EncryptionKeys(ClusterKeys):
+    """The key operations of a ring that uses totemd's own encryption."""
+
+    def __init__(self, seal: "Seal") -> None:
+        self._seal = seal
+
+    def secrets(self) -> list[bytes]:
+        keys = self._seal.keys
+        return [key.secret for key in (keys.sending, *keys.accepted)]
+
+    def file_for_joiner(self) -> bytes:
+        return self._seal.keys.for_newcomer().to_bytes()
+
+    def file_after_change(self, received: bytes) -> bytes:
+        return self._seal.keys.to_bytes()
+
+    def accepts_several(self) -> bool:
+        return bool(self._seal.keys.accepted)
+
+    def needs_switch_to(self, key: "Key") -> bool:
+        return key.ident != self._seal.sending_key()
+
+    def accept(self, key: "Key") -> None:
+        self._seal.accept_key(key)
+
+    def switch_to(self, key: "Key") -> bool:
+        # Keep only the old keys that this node used as a member, whichever ones came with the new key.
+        self._seal.set_keys(self._seal.keys.sending_with(key))
+        return True
+
+    def retire_old(self) -> bytes:
+        keys = self._seal.keys.settled()
+        self._seal.set_keys(keys)
+        return keys.to_bytes()

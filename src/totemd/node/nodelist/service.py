@@ -1,0 +1,30 @@
+"""The "nodelists" service (id 33). Besides nodelists it carries reload results, pause announcements and requests to
+readmit a quarantined node."""
+
+from collections.abc import Callable, Mapping
+
+from totemd.errors import BadPacket
+from totemd.ids import NodeId
+from totemd.node.nodelist.in_force import Nodelists
+from totemd.totem.api import RingMembership
+from totemd.wire.nodelists import STATEMENT_FUNCTION
+
+
+class NodelistService:
+    """Dispatches the messages of the "nodelists" service to a handler for each message type (function)."""
+
+    def __init__(self, nodelists: Nodelists, other_handlers: Mapping[int, Callable[[NodeId, bytes], None]]) -> None:
+        self._nodelists = nodelists
+        self._handlers = {STATEMENT_FUNCTION: nodelists.receive, **other_handlers}
+
+    def receive(self, function: int, sender: NodeId, message: bytes) -> None:
+        handler = self._handlers.get(function)
+        if handler is None:
+            raise BadPacket("nodelists function unknown", f"{function} from node {sender}")
+        handler(sender, message)
+
+    def membership_changed(self, change: RingMembership) -> None:
+        self._nodelists.ring_begins(change.members)
+
+    def retry_pending(self) -> bool:
+        return self._nodelists.retry_pending()

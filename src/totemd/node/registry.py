@@ -1,0 +1,82 @@
+"""The table of a node's services. It dispatches ordered messages, membership changes and send retries to them."""
+
+from collections.abc import Callable
+
+from totemd.groups.layer import Groups
+from totemd.ids import NodeId, RingId
+from totemd.limits import SERVICE_ID_MAX
+from totemd.node.context import NodeContext
+from totemd.node.keys import Traffic
+from totemd.services.base import MessageHandler, Service
+from totemd.sync.api import Synchronizable
+from totemd.sync.engine import SyncEngine
+from totemd.totem.api import RingMembership
+from totemd.totem.ring import Ring
+from totemd.wire.groups import SYNC_GROUP
+from totemd.wire.packets import FEATURE_AT_ONCE
+
+
+class ServiceRegistry:
+    """All services of one node, by service id. Register each of them, then call `create_sync`."""
+
+    def __init__(self) -> None:
+        self.handlers: dict[int, MessageHandler] = {}
+        """The receiver of ordered messages for each service id."""
+        self.published: dict[int, Service] = {}
+        """The services that the cmap lists, by service id."""
+        self._internal: list[MessageHandler] = []
+        self.traffic = Traffic()
+        self.needs_retry = False
+        """Whether a service has found the send queue full since the last retry."""
+
+    def add(self, service: Service) -> None:
+        """Register a service that the cmap lists with its message counters, and that may take part in
+        synchronization."""
+        self._route(service.service_id, service)
+        self.published[service.service_id] = service
+        self.traffic.add(service)
+
+    def add_internal(self, service_id: int, handler: MessageHandler) -> None:
+        """Register a service that is not listed in the cmap and takes no part in synchronization."""
+        self._route(service_id, handler)
+        self._internal.append(handler)
+
+    def _route(self, service_id: int, handler: MessageHandler) -> None:
+        if service_id in self.handlers or service_id > SERVICE_ID_MAX:
+            raise ValueError(f"invalid service id {service_id}: expected an unused id of at most {SERVICE_ID_MAX}")
+        self.handlers[service_id] = handler
+
+    def create_sync(
+        self, context: NodeContext, ring: Ring, groups: Groups, completed: Callable[[RingId], None]
+    ) -> SyncEngine:
+        """Create the engine that synchronizes the registered services in each new ring and then calls `completed`."""
+        self.sync = SyncEngine(
+            [service for service in self.published.values() if isinstance(service, Synchronizable)],
+            context.nodeid,
+            lambda body: groups.multicast(SYNC_GROUP, body),
+            ring.request_token,
+            completed,
+            lambda level, text: context.log(level, "SYNC", text),
+            lambda members: _all_sync_at_once(ring, members),
+        )
+        return self.sync
+
+    def membership_changed(self, change: RingMembership) -> None:
+        """Pass a transitional or regular configuration to all services."""
+        # Internal services come first, because votequorum consults the nodelists.
+        for handler in self._internal:
+            handler.membership_changed(change)
+        for service in self.published.values():
+            service.membership_changed(change)
+
+    def retry_pending(self) -> None:
+        """Let all services multicast the messages that did not fit into the send queue earlier."""
+        self.needs_retry = False
+        for service in self.published.values():
+            service.retry_pending()
+        for handler in self._internal:
+            handler.retry_pending()
+
+
+def _all_sync_at_once(ring: Ring, members: tuple[NodeId, ...]) -> bool:
+    return ring.core.membership.all_announced(FEATURE_AT_ONCE, members)
