@@ -49,7 +49,7 @@ def taken_in_c(monkeypatch):
         if known is None or known.source != source or isinstance(source, int):
             return SHORT_WAY(self, datagram, source, now)
         sender.sendto(datagram, receiver.getsockname())
-        expected = known.datagram, 17, 45, known.data_at, "127.0.0.1", self._node.ring.core.ordering.aru + 1
+        expected = known.datagram, 17, 45, known.data_at, "127.0.0.1", self._ring.core.ordering.aru + 1
         datagrams, _, left, _, _, _ = lone_library().take(
             epoll.fileno(), receiver.fileno(), 5.0, 0.0, *expected, 1, 1, b"", (), None
         )
@@ -59,7 +59,7 @@ def taken_in_c(monkeypatch):
         self.were_taken(known, datagrams, now)
         for data in known.data_of(datagram):
             body = known.datagram[known.body_at : known.data_at] + data
-            self._node.cpg.receive_known(known.sender, known.head, body)
+            self._cpg.receive_known(known.sender, known.head, body)
         counted.append((datagram, source))
         return True
 

@@ -159,11 +159,11 @@ def test_nodes_with_different_keys_are_reported():
     pair.run(8)
     (warning,) = node.unlisted_peers.warnings()
     assert warning.text == (
-        "packets that cannot be opened come from 10.78.0.2; "
+        "packets that cannot be decrypted come from 10.78.0.2; "
         "give all nodes the same key file, crypto_cipher, crypto_hash and transport"
     )
     (link,) = node.links.report(2)
-    assert link["reason"] == "what it sends is not protected as this node's packets are"
+    assert link["reason"] == "its packets are not protected as this node's packets are"
     # The other one gets this node's key; later a change of keys begins there.
     settings = pair.nodes[2].configuration.transport.knet
     pair.nodes[2].key_found(replace(settings, cipher="aes256", hash="sha256", key=bytes((1,)) * 128), pair.now)

@@ -1,6 +1,6 @@
-"""Configuration catch-up for a managed, encrypted node: connects the control messages to the "changes" service.
+"""Lets a node of an encrypted, managed cluster fetch configuration changes that it missed.
 
-When admission shows that this node's configuration is outdated, `CatchUp` fetches the newer one from a member and
+When the handshake with a member shows that this node's configuration is outdated, `CatchUp` fetches the newer one and
 passes it to `ReplicatedConfiguration.catch_up`.
 """
 
@@ -56,40 +56,40 @@ class CatchingUp:
         )
         self._refused = sealing.seal.on_refused
         self._judged = sealing.seal.on_judged
-        sealing.seal.on_control = self._heard
+        sealing.seal.on_control = self._control_received
         sealing.seal.on_refused = self._was_refused
         sealing.seal.on_judged = self._has_judged
 
     # Callbacks from the encryption layer
 
-    def _heard(self, nodeid: NodeId, body: bytes, shown: Credentials) -> None:
+    def _control_received(self, nodeid: NodeId, body: bytes, credentials: Credentials) -> None:
         if self._sealing.networks.hear(nodeid, body):
             return
         try:
             self.machine.hear(nodeid, body, self._context.now)
         except BadPacket as problem:
             self._sealing.dropped[problem.reason] += 1
-        self._wait()
+        self._schedule()
 
     def _was_refused(self, nodeid: NodeId, verdict: Verdict) -> None:
         self._refused(nodeid, verdict)
         if verdict.reason is Reason.STALE:
             # The peer will report its actual version itself.
             self.machine.behind(nodeid, self.version + 1, self._context.now)
-            self._wait()
+            self._schedule()
 
-    def _has_judged(self, nodeid: NodeId, shown: Credentials, verdict: Verdict) -> None:
-        self._judged(nodeid, shown, verdict)
+    def _has_judged(self, nodeid: NodeId, credentials: Credentials, verdict: Verdict) -> None:
+        self._judged(nodeid, credentials, verdict)
         if verdict.reason is Reason.NEWER:
-            self.machine.behind(nodeid, shown.config_version, self._context.now)
-            self._wait()
+            self.machine.behind(nodeid, credentials.config_version, self._context.now)
+            self._schedule()
 
-    def _wait(self) -> None:
-        self._context.timers.set(_TIMER, self.machine.next_deadline(), self._due)
+    def _schedule(self) -> None:
+        self._context.timers.set(_TIMER, self.machine.next_deadline(), self._handle_timer)
 
-    def _due(self) -> None:
+    def _handle_timer(self) -> None:
         self.machine.handle_timer(self._context.now)
-        self._wait()
+        self._schedule()
 
     # managed.catchup.Environment
 
@@ -111,12 +111,12 @@ class CatchingUp:
     def take(self, nodeid: NodeId, handed: Handover) -> int:
         def done(outcome: Outcome) -> None:
             if not outcome.accepted:
-                self.log("err", f"the state received from node {nodeid} was rejected: {outcome.why}")
+                self.log("err", f"the configuration received from node {nodeid} was rejected: {outcome.why}")
 
         try:
             return self._changes.catch_up(handed.record, handed.key_ring, done)
         except BadPacket as problem:
-            self.log("err", f"the state received from node {nodeid} cannot be used: {problem}")
+            self.log("err", f"the configuration received from node {nodeid} cannot be used: {problem}")
             return 0
 
     def log(self, level: str, text: str) -> None:

@@ -1,4 +1,6 @@
-"""Effects that a node asks its driver to perform. They form one ordered stream with the ring's effects."""
+"""Effects: the IO requests that a node emits for the daemon or the simulator to perform. They form one ordered
+stream with the ring's IO requests.
+"""
 
 from typing import TypeAlias
 
@@ -9,8 +11,9 @@ from totemd.totem.effects import RingEffect
 
 @record
 class SendNow:
-    """Send `data` unmodified to the node at `address` (None: to all other nodes). The data does not depend on the ring
-    number, so it is sent even while other effects wait for the disk."""
+    """Request to send `data` unmodified to `address` (None: to all other nodes). Unlike a ring packet, it is sent
+    even while the ring sequence number is being written to disk.
+    """
 
     address: str | None
     data: bytes
@@ -39,7 +42,9 @@ class LookForKey:
 
 @record
 class UseNodelist:
-    """Send packets to the nodes of `configuration` from now on. They may differ from those in the file."""
+    """Request to send packets to the nodes of `configuration` from now on. They may differ from the nodelist in the
+    local corosync.conf.
+    """
 
     configuration: Configuration
 
@@ -85,7 +90,7 @@ class WriteConfiguration:
 
 @record
 class Exit:
-    """Perform the effects before this one, then end the process with `status`."""
+    """Request to end the process with `status`, after all earlier IO requests have been performed."""
 
     status: int
     reason: str

@@ -124,7 +124,7 @@ class Alike:
         self._groups = groups
         self._cpg = cpg
         self._traffic = traffic
-        self._known: dict[Sender, Known] = {}
+        self._templates: dict[Sender, Known] = {}
         """The cached datagram (template) for each datagram source."""
         self._last_length = b""
         self._last: Known | None = None
@@ -133,7 +133,7 @@ class Alike:
     def take(self, datagram: bytes, source: Sender, now: float) -> bool:
         """Deliver a datagram without parsing it, if it matches the one cached for its source and is next in sequence.
         Otherwise return False and change nothing."""
-        known = self._known.get(source)
+        known = self._templates.get(source)
         if (
             known is None
             or len(datagram) != known.size
@@ -165,7 +165,7 @@ class Alike:
         known = self._last
         if (
             known is None
-            or not self._holds(known)
+            or not self._is_valid(known)
             or known.sender in self._groups.reassembly.current
             or self._context.stale_joins
             or not room_in_a_row(self._ring.core)
@@ -173,7 +173,7 @@ class Alike:
             return None
         return known
 
-    def _holds(self, known: Known) -> bool:
+    def _is_valid(self, known: Known) -> bool:
         """Return whether a cached datagram is still usable: it is from the current ring, and the mapping from sources
         to node ids has not changed."""
         return self._gate.node_of is known.node_of and self._ring.core.membership.ring is known.ring
@@ -187,7 +187,7 @@ class Alike:
         core = self._ring.core
         for datagram in datagrams:
             if not take_next(core, known.sender, datagram, now):
-                raise AssertionError("a message was delivered that is not the next")
+                raise AssertionError("the fast path delivered a message out of sequence")
         self._count(len(datagrams), now, sum([known.messages_in(datagram) for datagram in datagrams]))
 
     def _count(self, packets: int, now: float, messages: int) -> None:
@@ -203,10 +203,11 @@ class Alike:
         return known is not None and known.source == source and known.is_like(datagram)
 
     def learn(self, datagram: bytes, source: Sender) -> None:
-        """Cache the datagram of a plain process group message, so that similar ones can take the fast path. A new one
-        is cached only when the same message size occurs twice in a row."""
-        known = self._known.get(source)
-        if known is not None and known.is_like(datagram) and self._holds(known):
+        """Cache a datagram with unfragmented process group messages as a template, so that later ones with the same
+        headers need no parsing. A new template is cached only when the same message size occurs twice in a row.
+        """
+        known = self._templates.get(source)
+        if known is not None and known.is_like(datagram) and self._is_valid(known):
             self._last = known
             return
         length, self._last_length = self._last_length, datagram[_LENGTHS_AT:_MESSAGES_AT]
@@ -219,10 +220,10 @@ class Alike:
         head = self._cpg.head_of(sender, bodies[0])
         if head is None:
             return
-        if len(self._known) >= PROCESSOR_COUNT_MAX:
-            self._known.clear()
+        if len(self._templates) >= PROCESSOR_COUNT_MAX:
+            self._templates.clear()
         if len(bodies) > 1:
             datagram = datagram[:MCAST_HEADER_SIZE] + encode_group_packet(0, 0, [_HEADER + bodies[0]])
-        self._known[source] = Known(
+        self._templates[source] = Known(
             datagram, len(datagram) - head.size, source, sender, core.membership.ring, head, node_of
         )

@@ -11,7 +11,9 @@ Stored: TypeAlias = Callable[[str | None], None]
 
 
 class Files:
-    """One node's state files. `load` returns what the previous incarnation stored; services call it when created."""
+    """Reads and writes one node's files in the state directory. Services call `load` at startup to get what they
+    stored before the restart.
+    """
 
     def __init__(self, load: Load, emit: Callable[[PersistFile], object]) -> None:
         self.load = load
@@ -25,7 +27,7 @@ class Files:
         if len(data) > STATE_FILE_BYTES_MAX:
             # A larger file could not be read back.
             if stored is not None:
-                stored(f"{name} would have {len(data)} bytes; the limit is {STATE_FILE_BYTES_MAX}")
+                stored(f"state file {name} would have {len(data)} bytes; the limit is {STATE_FILE_BYTES_MAX}")
             return
         self._last_ticket += 1
         if stored is not None:
@@ -39,6 +41,6 @@ class Files:
         later = [entry for entry in awaited if entry[0] > ticket]
         if later:
             self._awaited[name] = later
-        for number, told in awaited:
+        for number, callback in awaited:
             if number <= ticket:
-                told(error)
+                callback(error)

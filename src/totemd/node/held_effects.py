@@ -1,4 +1,4 @@
-"""Holds back a node's effects until the ring number is on disk.
+"""Delays a node's IO requests (effects), such as outgoing packets, until the ring sequence number is on disk.
 
 A packet must not carry a ring number that a crash could still lose, or the node might reuse the number for another ring
 after restarting. Both the daemon and the simulators use this module to enforce that order.
@@ -12,23 +12,25 @@ from totemd.node.effects import NodeEffect, SendNow
 from totemd.totem.effects import Broadcast, LastWill, PersistRingSeq, Unicast
 
 HELD_EFFECTS_MAX: Final = 100_000
-"""Maximum number of effects queued while the ring number is being written. It is far more than a ring produces before
-it drops a node whose disk hangs."""
+"""Maximum number of IO requests queued while the ring sequence number is being written to disk. It is far more than
+a ring produces before it drops a node whose disk hangs.
+"""
 
 
 class HeldEffects:
-    """A queue of effects that wait for the ring number to become durable.
+    """A queue of IO requests (effects), such as outgoing packets, that wait until the ring sequence number is on disk.
 
-    `perform` executes an effect immediately, but must pass a PersistRingSeq to `persist`. `write` starts writing a
+    `perform` executes a request immediately, but must pass a PersistRingSeq to `persist`. `write` starts writing a
     number; when it completes, call `written` or `refuse`, then `resume`. `stored` is the number initially on disk.
     """
 
     def __init__(self, perform: Callable[[NodeEffect], None], write: Callable[[int], None], stored: int) -> None:
         self.holding = False
-        """Whether effects must wait until the ring number is on disk. While true, pass them to `add` instead of
-        performing them."""
+        """Whether IO requests must wait until the ring sequence number is on disk. While true, pass them to `add`
+        instead of performing them.
+        """
         self.writing = False
-        """Whether the ring number is being written to disk, even if no effect waits for that write."""
+        """Whether the ring sequence number is being written to disk, even if nothing waits for that write."""
         self._perform = perform
         self._write = write
         self._stored = stored
@@ -48,8 +50,9 @@ class HeldEffects:
         self.holding = self.writing and not effect.ahead
 
     def add(self, effect: NodeEffect) -> bool:
-        """Queue an effect until the ring number is on disk; a SendNow is performed immediately. Return False if the
-        queue is full."""
+        """Queue an IO request until the ring sequence number is on disk. Transport control packets (`SendNow`)
+        bypass the queue. Return False if the queue is full.
+        """
         if isinstance(effect, SendNow):
             self._perform(effect)
             return True
@@ -59,20 +62,21 @@ class HeldEffects:
         return True
 
     def refuse(self) -> None:
-        """Handle a failed write of the ring number: drop the queued effects that use that number and keep the rest,
-        such as Exit."""
+        """Handle a failed write of the ring sequence number: drop the queued packets and writes that use that
+        number, and keep other requests, such as the one to exit.
+        """
         self._wanted = self._stored
         if self.holding:
             claims = (Unicast, Broadcast, PersistRingSeq, LastWill)
             self._held = deque(effect for effect in self._held if not isinstance(effect, claims))
 
     def written(self, seq: int) -> None:
-        """Record that `seq` is on disk."""
+        """Record that the ring sequence number `seq` is on disk."""
         self._stored = seq
 
     def resume(self) -> bool:
-        """Perform the queued effects after a ring number write has finished, stopping at the next ring number that must
-        be written first.
+        """Perform the queued IO requests after a write of the ring sequence number has finished. Stop early if another
+        number must be written first.
 
         Return True if nothing is left; the caller must then call `Node.effects_performed`.
         """

@@ -3,7 +3,7 @@
     datagrams -> gate -> ring -> groups -+-> sync -> services (cmap, cfg, cpg, quorum, votequorum)
                                          +-> services -> sessions of local clients
 
-The shell and all simulators drive a node the same way: feed it the available input, write the sessions' output to their
+The daemon and the simulator drive a node the same way: feed it the available input, write the sessions' output to their
 clients, and sleep until there is more input or until `next_deadline()`. The node passes effects to `emit` one at a
 time, in the order in which they must be performed. The driver may perform them immediately, so that the token is
 forwarded before its messages are delivered locally, or after the input has been handled, provided it keeps the order.
@@ -143,7 +143,7 @@ class Node:
         self.membership_at = now
         self._membership_listeners: list[Listener] = []
         self.sessions: dict[Session, None] = {}
-        self._asked_for = inf
+        self._expected_wakeup = inf
         self.processor = Processor()
         """Tracks how long the daemon waits for a CPU, to warn of an overloaded host."""
         self.reporter: Reporter | None = None
@@ -330,7 +330,7 @@ class Node:
             history=None if self.reporter is None else self.reporter.history,
         )
         self.qb = QbSessions(self.api, self)
-        self._ending = Ending(self.context, self.ring, self.cpg, self.votequorum, self.sessions, self.reporter)
+        self._shutdown = Ending(self.context, self.ring, self.cpg, self.votequorum, self.sessions, self.reporter)
 
     def _fill_cmap(self) -> None:
         """Publish the services, the configuration and the statistics in the cmap, and watch it for changed settings."""
@@ -434,17 +434,19 @@ class Node:
         """Handle a batch of received datagrams, already decrypted. `exhausted` means that no more are waiting in the
         sockets."""
         if (
-            now - self._asked_for > self.context.configuration.totem.token_timeout_s / 2
+            now - self._expected_wakeup > self.context.configuration.totem.token_timeout_s / 2
             and not self.context.stale_joins
         ):
             self.context.stale_joins = True
-            late = now - self._asked_for
-            self.log("warning", "MAIN", f"this process was not scheduled for {late:.1f} s; earlier joins are ignored")
+            late = now - self._expected_wakeup
+            self.log(
+                "warning", "MAIN", f"this process was not scheduled for {late:.1f} s; ignoring stale join messages"
+            )
             self._stalls.add(int((now + self.context.clock_ahead_s()) * 1000), late * 1000)
         self.context.now = now
         self.ring.check_lease(now)
-        alone = len(datagrams) == 1
-        if alone:
+        single = len(datagrams) == 1
+        if single:
             data, sender = datagrams[0]
             if self.alike.take(data, sender, now):
                 if exhausted:
@@ -482,15 +484,15 @@ class Node:
                     self.envelope.left(packet.system_from)
             self.ring.receive(packet, now)
             if self.context.stopping:
-                self._ending.look()
+                self._shutdown.look()
         if exhausted:
             self.context.stale_joins = False
 
     def pass_plain_token(self, data: bytes, sender: Sender, now: float) -> bool:
         """Forward a received token on the fast path, if it needs no other processing, and return True.
 
-        Forwarding is then the only effect, and no timer becomes due earlier unless the ring has asked for `use_token`.
-        For any other datagram, return False and change nothing.
+        Nothing else is sent, and no timer becomes due earlier unless the ring has asked for `use_token`. For any other
+        datagram, return False and change nothing.
         """
         node = self.gate.node_of(sender)
         if node is None or not self.ring.receive_plain_token(data, node, now):
@@ -506,7 +508,7 @@ class Node:
 
     @property
     def sends_more(self) -> bool:
-        """Whether more multicasts may follow the one being emitted during this token visit."""
+        """Whether messages are still queued, so that more multicasts may follow before the token is forwarded."""
         return self.ring.has_queued
 
     def next_deadline(self) -> float:
@@ -517,7 +519,7 @@ class Node:
         own = self.envelope.next_deadline()
         if own < deadline:
             deadline = own
-        self._asked_for = deadline if deadline > self.context.now else self.context.now
+        self._expected_wakeup = deadline if deadline > self.context.now else self.context.now
         return deadline
 
     def has_all_up_to(self, seq: int) -> bool:
@@ -530,7 +532,7 @@ class Node:
         self.ring.handle_timer(now)
         self.timers.run(now)
         if self.context.stopping:
-            self._ending.look()
+            self._shutdown.look()
         self.envelope.handle_timer(now)
 
     def set_time(self, now: float) -> None:
@@ -564,12 +566,14 @@ class Node:
         session.closed()
 
     def configuration_read(self, configuration: Configuration | str, now: float) -> None:
-        """Apply the result of a ReadConfiguration: the configuration, or an error text, which changes nothing."""
+        """Finish a reload with the reread configuration file. If reading failed, `configuration` is the error text,
+        and the running configuration is kept.
+        """
         self.context.now = now
         self._reloads.read(configuration)
 
     def key_found(self, settings: KnetSettings, now: float) -> None:
-        """Apply the encryption settings read from disk after a LookForKey."""
+        """Apply the knet encryption settings that were reread from disk because other nodes use an unknown key."""
         self.context.now = now
         datagrams = self.envelope.key_found(settings, now)
         if datagrams:
@@ -620,7 +624,7 @@ class Node:
             self.log(
                 "err",
                 "TOTEM",
-                f"the address {address} is gone: its interface is down or lost it; isolated until it returns",
+                f"the address {address} is gone (interface down or address removed); this node is isolated",
             )
 
     def interface_carries(self, name: str, mtu_bytes: int, now: float) -> None:
@@ -642,17 +646,21 @@ class Node:
             self.reporter.disk("room", problem)
 
     def effects_performed(self, now: float) -> None:
-        """Note that the ring number is on disk and all effects that waited for it have been performed."""
+        """Tell the ring that its sequence number is on disk, and that the packets queued behind that write have been
+        sent.
+        """
         self.context.now = now
         self.ring.effects_performed(now)
 
     def persist_failed(self, reason: str, now: float) -> None:
-        """Leave the ring because its number could not be stored, rather than risk reusing the number."""
+        """Leave the ring and exit because the ring sequence number could not be written to disk. Continuing could
+        reuse a ring id after a restart.
+        """
         self.context.now = now
-        self._ending.end(f"the ring number cannot be stored: {reason}", 1, leave=True)
+        self._shutdown.end(f"the ring number cannot be stored: {reason}", 1, leave=True)
 
     def leave(self, now: float, reason: str = "asked to stop") -> None:
-        """Begin a clean shutdown; an Exit effect follows."""
+        """Begin a clean shutdown. When it is complete, the node emits `Exit` to end the process."""
         self.context.now = now
         self.shut_down(reason)
 
@@ -773,7 +781,7 @@ class Node:
 
     def shut_down(self, reason: str, *, status: int = 0, at_once: bool = False) -> None:
         """Shut down cleanly with a leave, or `at_once` without notifying the ring."""
-        self._ending.shut_down(reason, status=status, at_once=at_once)
+        self._shutdown.shut_down(reason, status=status, at_once=at_once)
 
     # Callbacks from the groups layer
 

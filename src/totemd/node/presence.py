@@ -1,5 +1,6 @@
-"""Confirms to the local file store that the whole cluster still counts it as present (docs/locks.md, "Why two holders
-never overlap"). The store extends its clients' locks on that basis, also while the ring is stalled."""
+"""Confirms to the local file store (totemd-files) that the cluster cannot have declared it failed (docs/locks.md,
+"Why two holders never overlap"). The store extends its clients' locks on that basis, also while the ring is stalled.
+"""
 
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
@@ -64,7 +65,7 @@ class Presence:
         return True
 
     def unwatch(self, pid: int) -> None:
-        """Stop watching a store whose connection has closed."""
+        """Stop monitoring the liveness of a file store (totemd-files) whose connection has closed."""
         if self._terms.pop(pid, None) is not None:
             del self._evict[pid]
             self._context.timers.cancel(f"presence {pid}")
@@ -96,8 +97,9 @@ class Presence:
         return self._terms[pid], self._granted
 
     def _all_stores_defer(self, pid: int) -> bool:
-        """Return whether all file stores in the cluster, including the one with `pid`, respect the locks of a store
-        that is confirmed as present. Older versions do not."""
+        """Return whether all file stores in the cluster, including the one with `pid`, support lock extension: they
+        let no lock expire while its holder's store is still a member. Older versions do not.
+        """
         cpg = self._cpg
         stores = set(cpg.members(FILES))
         return CpgMember(self._context.nodeid, pid) in stores and stores.issubset(cpg.members(LOCKS))

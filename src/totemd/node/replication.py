@@ -1,4 +1,4 @@
-"""The environment of the "changes" service on a managed node: disk effects and activation of new versions.
+"""Connects a managed cluster's replicated configuration (the "changes" service) to the node's disk, keys and ring.
 
 The daemon applies a new version like a reload, but at the same point in the total order on all nodes.
 """
@@ -25,7 +25,9 @@ if TYPE_CHECKING:
     from totemd.seal.keys import KeyRing
 
 OpenBox = Callable[[Change], bytes | None]
-"""Decrypts the key ring that a change carries for this node. Returns None if there is none; may raise BadPacket."""
+"""Callback that decrypts the new cluster keys that a configuration change carries for this node. Returns None if
+there are none; may raise BadPacket.
+"""
 
 OVERLAP_TOKEN_TIMEOUTS: Final = 2
 """How long the old key is still accepted after a key change, in token timeouts."""
@@ -57,7 +59,7 @@ class Replication:
         self._apply_configuration = apply_configuration
         self._open_box = open_box
         self.changes = ReplicatedConfiguration(host, self, stored, context.configuration)
-        self._compare_by(self.changes.active())
+        self._set_digest(self.changes.active())
         if envelope.keys.accepts_several():
             # The previous incarnation stopped while two keys were accepted.
             self._overlap()
@@ -81,10 +83,10 @@ class Replication:
         return (*map(str, errors), *configuration.objections)
 
     def activate(self, configuration: Configuration) -> str | None:
-        self._compare_by(self.changes.active())
-        hindrance = self._apply_configuration(configuration)
+        self._set_digest(self.changes.active())
+        rejection = self._apply_configuration(configuration)
         self._envelope.version_changed()
-        return hindrance
+        return rejection
 
     def configuration(self) -> Configuration:
         return self._context.configuration
@@ -118,48 +120,54 @@ class Replication:
         if not change.boxes:
             return None
         if self._context.nodeid not in change.boxes or self._open_box is None:
-            raise BadPacket("no box", f"none for node {self._context.nodeid}, or no identity here to open it with")
+            raise BadPacket(
+                "no box",
+                f"the configuration change has no new key for node {self._context.nodeid}, "
+                "or this node has no identity key to decrypt it",
+            )
         key_ring = self._open_box(change)
-        if key_ring is not None and self._keys(key_ring) is None:
+        if key_ring is not None and self._parse_keys(key_ring) is None:
             # Storing an invalid key ring would keep the daemon from starting.
             raise BadPacket("bad key ring", "the keys encrypted for this node are not a valid key ring")
         return key_ring
 
     def has_keys(self, key_ring: bytes) -> bool:
-        keys = self._keys(key_ring)
+        keys = self._parse_keys(key_ring)
         return keys is None or not self._envelope.keys.needs_switch_to(keys.sending)
 
     def accept_keys(self, key_ring: bytes) -> None:
-        keys = self._keys(key_ring)
+        keys = self._parse_keys(key_ring)
         if keys is not None:
             self._envelope.keys.accept(keys.sending)
 
     def switch_keys(self, key_ring: bytes) -> None:
-        keys = self._keys(key_ring)
+        keys = self._parse_keys(key_ring)
         if keys is not None and self._envelope.keys.switch_to(keys.sending):
             self._overlap()
 
     def _overlap(self) -> None:
         context = self._context
         overlap_s = OVERLAP_TOKEN_TIMEOUTS * context.configuration.totem.token_timeout_s
-        context.timers.set(_OVERLAP, context.now + overlap_s, self._settle_keys)
+        context.timers.set(_OVERLAP, context.now + overlap_s, self._retire_old_keys)
 
-    def _settle_keys(self) -> None:
+    def _retire_old_keys(self) -> None:
         """End the key overlap: stop accepting ring packets encrypted with the old key."""
         key_file = self._envelope.keys.retire_old()
         self.changes.accept_keys()
         self.write(self.changes.active().text, key_file)
 
-    def _keys(self, key_ring: bytes) -> "KeyRing | None":
+    def _parse_keys(self, key_ring: bytes) -> "KeyRing | None":
         # Imported lazily, because an unencrypted ring does not need it.
         from totemd.seal.keys import KeyRing
 
         try:
             return KeyRing.parse(key_ring)
         except OperatorError as error:
-            self._context.log("err", "CHANGES", f"the keys that came with a change cannot be used: {error}")
+            self._context.log("err", "CHANGES", f"invalid keys in a configuration change: {error}")
             return None
 
-    def _compare_by(self, change: Change) -> None:
-        """Set the configuration digest by which admission compares nodes."""
+    def _set_digest(self, change: Change) -> None:
+        """Set the configuration digest that nodes compare in the encryption handshake to detect conflicting
+        configurations.
+        """
         self._envelope.set_configuration_digest(digest(change.text))

@@ -70,13 +70,13 @@ class LiveSettings:
         listener must not call services."""
         if isinstance(event, CmapChanged):
             self._changed.add(event.key)
-            self._context.timers.set("settings", self._context.now, self._act)
+            self._context.timers.set("settings", self._context.now, self._apply_changes)
 
     def forget(self) -> None:
         """Discard the cmap changes that wait to be applied. Called on a reload, which applies its changes itself."""
         self._changed.clear()
 
-    def _act(self) -> None:
+    def _apply_changes(self) -> None:
         changed, self._changed = self._changed, set()
         if changed & TIMING_KEYS:
             self._apply_timing()
@@ -137,7 +137,9 @@ class LiveSettings:
                     entries[key] = typed(directive, str(entry.value))
             quorum, warnings = judge_quorum(before, entries, before.quorum)
         except (ConfigError, ValueError) as error:
-            context.log("err", "CONFIG", f"section quorum of the cmap: {error}; the previous values stay in effect")
+            context.log(
+                "err", "CONFIG", f"invalid quorum setting in the cmap: {error}; the previous values stay in effect"
+            )
             return
         for warning in warnings:
             if warning.key in QUORUM_KEYS:

@@ -41,7 +41,7 @@ class Ending:
         self._sessions = sessions
         self._reporter = reporter
         self._forming_until = 0.0
-        self._go: Callable[[], None] | None = None
+        self._leave_now: Callable[[], None] | None = None
         """Callback that leaves the ring immediately. It is not None only while shutdown is waiting for local processes
         to leave their groups."""
 
@@ -54,7 +54,7 @@ class Ending:
         elif self._waits_for_ring():
             now = self._context.now
             self._context.timers.set("leave", now + LOOK_S, lambda: self.shut_down(reason, status=status))
-        elif self._context.stopping or not self._say_more(reason, status):
+        elif self._context.stopping or not self._announce_leave(reason, status):
             self.end(reason, status, leave=True)
 
     def _waits_for_ring(self) -> bool:
@@ -64,16 +64,16 @@ class Ending:
             self._forming_until = self._context.now + FORMING_PATIENCE_S
         return self._context.now < self._forming_until
 
-    def _say_more(self, reason: str, status: int) -> bool:
+    def _announce_leave(self, reason: str, status: int) -> bool:
         """Notify clients, multicast the votequorum and process group leave messages, and schedule leaving the ring
         after them. Return False if there are no such messages to wait for."""
         context = self._context
 
-        def go() -> None:
+        def leave_now() -> None:
             self.end(reason, status, leave=True)
 
         def leave_at(time: float) -> None:
-            context.timers.set("leave", time, go)
+            context.timers.set("leave", time, leave_now)
 
         self._dismiss_clients(reason)
         votes = self._votequorum is not None and context.configuration.quorum.allow_downscale
@@ -87,7 +87,7 @@ class Ending:
             assert self._votequorum is not None
             self._votequorum.leaving()
         elif processes:
-            self._go = go
+            self._leave_now = leave_now
         if votes or processes:
             leave_at(context.now + LEAVE_PATIENCE_S)
         return votes or processes
@@ -96,8 +96,8 @@ class Ending:
         """Stop waiting for process group leaves and leave the ring now, if it is no longer operational. Nodes that are
         stopped together then leave together; waiting for the next ring would cost the others another membership change.
         """
-        if self._go is not None and self._ring.state is not State.OPERATIONAL:
-            self._go()
+        if self._leave_now is not None and self._ring.state is not State.OPERATIONAL:
+            self._leave_now()
 
     def _dismiss_clients(self, reason: str) -> None:
         self._context.stopping = True

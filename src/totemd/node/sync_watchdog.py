@@ -40,19 +40,19 @@ class SyncWatchdog:
             SYNC_STALL_TOKEN_TIMEOUTS * configuration.totem.token_timeout_s,
             SYNC_STALL_DEVICE_TIMEOUTS * configuration.quorum.device_sync_timeout_s,
         )
-        self._progress = self._now()
+        self._progress = self._current_progress()
         context.timers.set(_TIMER, context.now + stall_s, self._check)
 
     def end(self) -> None:
         """Stop the timer when synchronization has completed."""
         self._context.timers.cancel(_TIMER)
 
-    def _now(self) -> object:
+    def _current_progress(self) -> object:
         sync = self._sync
         return sync.stats.started, sync.phase, sync.missing
 
     def _check(self) -> None:
-        if self._progress == self._now():
+        if self._progress == self._current_progress():
             missing = self._sync.missing
             waits_for = ", ".join(map(str, missing))
             self._context.log("warning", "SYNC", f"synchronization is stalled (waiting for node {waits_for})")

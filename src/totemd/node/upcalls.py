@@ -1,4 +1,4 @@
-"""The ring's callbacks into the groups layer."""
+"""The ring's callbacks into the groups layer, which packs and reassembles messages like corosync's totempg."""
 
 from totemd.groups.layer import Groups
 

@@ -107,7 +107,10 @@ class NodeVoting:
 
         def stored(error: str | None) -> None:
             if error is not None:
-                text = f"cannot store {BOUND_FILE}: {error}; after a restart this node may vote too early"
+                text = (
+                    f"cannot store {BOUND_FILE}: {error}; "
+                    "after a restart this node may vote before the quorum leases that it granted have expired"
+                )
                 self._context.log("err", "TOTEM", text)
             self._note_stored(min(milliseconds / 1000, self._asked_s))
 

@@ -53,7 +53,9 @@ class Host(Protocol):
 
     @property
     def sync_at_once(self) -> bool:
-        """Whether all members support the shortened synchronization, which corosync and older totemd do not."""
+        """Whether all members can synchronize all services together instead of one after another. corosync and older
+        totemd cannot.
+        """
 
     @property
     def between_rings(self) -> bool:
@@ -77,7 +79,7 @@ class Host(Protocol):
         """Whether this node's ring has quorum."""
 
     def load(self, name: str) -> bytes | None:
-        """Return the state file `name` as the previous incarnation stored it; None if there is none."""
+        """Return the content of the state file `name` from before the daemon's restart; None if there is none."""
 
     def persist(self, name: str, data: bytes, stored: Callable[[str | None], None] | None = None) -> None:
         """Atomically write the file `name`, of at most STATE_FILE_BYTES_MAX, in the state directory.
@@ -99,10 +101,11 @@ class BatchHost(Host, Protocol):
     """The extended host interface for cpg, which carries clients' messages."""
 
     def multicast_all(self, heads: Sequence[bytes], data: Sequence[Buffer], *, fill: bool) -> int:
-        """Queue service messages of one kind, each a head plus data, in agreed order. Return how many were queued.
+        """Queue a batch of service messages of one type for agreed delivery; message i is `heads[i]` followed by
+        `data[i]`. Return how many were queued, counting from the first.
 
-        Messages are queued from the first on, and none during synchronization. Without `fill`, some queue space is left
-        free. To learn why a message was not queued, pass it to `multicast`.
+        None are queued during synchronization. Without `fill`, some queue space is left free. To learn why a message
+        was not queued, pass it to `multicast`.
         """
 
     def whisper(self, nodeid: NodeId, group: bytes, pid: int, data: bytes) -> bool:

@@ -75,7 +75,7 @@ class Admission:
             return refused(
                 Reason.WRONG_IDENTITY,
                 f"is not the host listed in the nodelist as node {shown.nodeid}",
-                "is this a copy of another node's disk? let it join as a new node",
+                "if the host is a clone of another node, let it join as a new node",
             )
         if shown.features & FEATURES != FEATURES:
             return refused(
@@ -95,7 +95,11 @@ class Admission:
         if mine.cluster_id is not None and shown.config_version > mine.config_version:
             # The newer configuration may list the node, so this node must catch up first.
             return self._version(shown)
-        remedy = "list it on all nodes and reload" if mine.cluster_id is None else "let it join: totemctl cluster join"
+        remedy = (
+            "add it to the nodelist on all nodes and reload"
+            if mine.cluster_id is None
+            else "let it join: totemctl cluster join"
+        )
         return refused(Reason.UNLISTED, f"node {shown.nodeid} is not in the nodelist", remedy)
 
     def _version(self, shown: Credentials) -> Verdict:
@@ -104,18 +108,18 @@ class Admission:
             return refused(
                 Reason.STALE,
                 f"has version {theirs} of the configuration, and the cluster has version {mine}",
-                "it fetches the newer one automatically",
+                "it fetches the newer configuration automatically",
             )
         if theirs > mine:
             return refused(
                 Reason.NEWER,
                 f"has version {theirs} of the configuration, and this node has version {mine}",
-                "this node fetches the newer one automatically",
+                "this node fetches the newer configuration automatically",
             )
         if UNKNOWN_DIGEST not in (self.digest, shown.config_digest) and self.digest != shown.config_digest:
             return refused(
                 Reason.CONFLICT,
                 f"has a different configuration with the same version {mine}",
-                "compare the two: totemctl cluster config diff; then apply the right one on the node that is to change",
+                "compare them with totemctl cluster config diff, then apply the correct one on the node that differs",
             )
         return ADMITTED

@@ -1,4 +1,4 @@
-"""The envelope of an encrypted ring: sits between the sockets and the rest of the node.
+"""The transport layer of an encrypted ring, between the sockets and the rest of the node.
 
     socket -> open -> receive_datagrams ...         ... Broadcast, Unicast -> seal -> socket
 
@@ -105,11 +105,11 @@ class Sealing(Envelope):
         self.on_stranger: Callable[[bytes, str], object] = _ignore
         """Callback for unencrypted data and its source. If it returns true, the data is not counted as dropped."""
         self.seal.on_refused = self._was_refused
-        self._strangers: dict[NodeId, str] = {}
-        self._told: Counter[str] = Counter()
-        self._told_at: dict[str, float] = {}
+        self._reply_addresses: dict[NodeId, str] = {}
+        self._reported: Counter[str] = Counter()
+        self._reported_at: dict[str, float] = {}
         self._unknown_keys = 0
-        self._neighbours = 0
+        self._foreign_datagrams = 0
         """Number of datagrams from unlisted addresses with an unknown key. They come from other rings, and
         `UnlistedPeers` reports them."""
         self._watching = False
@@ -117,10 +117,10 @@ class Sealing(Envelope):
 
     def attach(self, ring: Ring, groups: Groups, cfg: Cfg) -> None:
         self._ring = ring
-        self.seal.on_resealed = self._resealed
+        self.seal.on_resealed = self._renew_last_will
 
     def start(self, now: float) -> None:
-        """Announce this node to the others."""
+        """Start the encryption handshake by announcing this node to the others."""
         self.seal.start(now)
         self._send(None)
 
@@ -175,7 +175,7 @@ class Sealing(Envelope):
         self.networks.handle_timer(now)
 
     def configure(self, configuration: Configuration) -> None:
-        """Apply a new nodelist, and recheck the admitted nodes against it."""
+        """Apply a new nodelist, and check that the already authenticated nodes are still allowed in the ring."""
         self._configure(configuration)
         self.networks.configure(configuration)
         # In a managed cluster the members activated it together; other nodes must present their version again.
@@ -189,9 +189,9 @@ class Sealing(Envelope):
     def send_control(self, nodeid: NodeId, body: bytes) -> bool:
         """Send an encrypted control message directly to a node, bypassing the ring. Return False, without sending,
         unless that node is admitted or is allowed to fetch a newer configuration."""
-        said = self.seal.send_control(nodeid, body)
+        sent = self.seal.send_control(nodeid, body)
         self._send(None)
-        return said
+        return sent
 
     def monitored_links(self) -> MonitoredLinks | None:
         return self.networks if self.networks.several else None
@@ -203,7 +203,7 @@ class Sealing(Envelope):
         """Return counts of accepted, dropped and rejected datagrams by kind."""
         return {**self.seal.counters, **self.dropped}
 
-    def _resealed(self) -> None:
+    def _renew_last_will(self) -> None:
         # Defer this, because encryption or decryption of a datagram may be in progress.
         self._context.timers.set("last will", self._context.now, self._ring.hand_will_over)
 
@@ -225,13 +225,13 @@ class Sealing(Envelope):
         if self.seal.counters[UNKNOWN_KEY] != self._unknown_keys:
             self._unknown_keys = self.seal.counters[UNKNOWN_KEY]
             if source not in self._listed:
-                self._neighbours += 1
+                self._foreign_datagrams += 1
                 self._unlisted_peers.dropped(source, OTHER_KEY)
                 return
             self._unlisted_peers.dropped(source, OTHER_PROTECTION)
         if not self._watching:
             self._watching = True
-            self._context.timers.set(_TIMER, now + FIRST_LOOK_S, self._look)
+            self._context.timers.set(_TIMER, now + FIRST_LOOK_S, self._report_drops)
 
     def _send(self, source: str | None) -> None:
         """Flush the encryption layer's outbox. `source` is the address of the datagram being answered, if any."""
@@ -250,62 +250,62 @@ class Sealing(Envelope):
                 # The node is unlisted or at another address. Reply there, so that it learns why it is rejected.
                 self._remember(nodeid, source)
                 emit(SendNow(source, data))
-            elif address is None and nodeid in self._strangers:
-                emit(SendNow(self._strangers[nodeid], data))
+            elif address is None and nodeid in self._reply_addresses:
+                emit(SendNow(self._reply_addresses[nodeid], data))
 
     def _remember(self, nodeid: NodeId, source: str) -> None:
-        self._strangers.pop(nodeid, None)
-        self._strangers[nodeid] = source
-        if len(self._strangers) > STRANGERS_MAX:
-            del self._strangers[next(iter(self._strangers))]
+        self._reply_addresses.pop(nodeid, None)
+        self._reply_addresses[nodeid] = source
+        if len(self._reply_addresses) > STRANGERS_MAX:
+            del self._reply_addresses[next(iter(self._reply_addresses))]
 
     # Logging
 
-    def _look(self) -> None:
+    def _report_drops(self) -> None:
         """Log one summary line of the datagrams dropped since the last report, and check again later if any were."""
         dropped, now = self._dropped(), self._context.now
-        news = dropped - self._told
-        self._watching = bool(news)
-        if not news:
+        new_drops = dropped - self._reported
+        self._watching = bool(new_drops)
+        if not new_drops:
             return
-        self._context.timers.set(_TIMER, now + LOOK_S, self._look)
-        if all(now - self._told_at.get(kind, -AGAIN_S) < AGAIN_S for kind in news):
+        self._context.timers.set(_TIMER, now + LOOK_S, self._report_drops)
+        if all(now - self._reported_at.get(kind, -AGAIN_S) < AGAIN_S for kind in new_drops):
             # No new kind of drop: the ongoing ones are reported later, with their counts.
             return
-        self._told = dropped
-        self._told_at |= dict.fromkeys(news, now)
-        self._context.log("warning", "SEAL", self._news(news))
+        self._reported = dropped
+        self._reported_at |= dict.fromkeys(new_drops, now)
+        self._context.log("warning", "SEAL", self._drop_summary(new_drops))
 
     def _dropped(self) -> Counter[str]:
         found = Counter(
             {
-                word: count
-                for word, count in self.statistics().items()
-                if word not in NOT_DROPPED and not word.startswith("refused: ")
+                reason: count
+                for reason, count in self.statistics().items()
+                if reason not in NOT_DROPPED and not reason.startswith("refused: ")
             }
         )
-        found[UNKNOWN_KEY] -= self._neighbours
+        found[UNKNOWN_KEY] -= self._foreign_datagrams
         if self.networks.several:
             for kind in COPIED:
                 del found[kind]
         return found
 
-    def _news(self, news: Counter[str]) -> str:
+    def _drop_summary(self, new_drops: Counter[str]) -> str:
         others = [node for node in self._addresses if node != self._context.nodeid]
         if not any(map(self.seal.admitted, others)):
-            if count := news[UNKNOWN_KEY]:
+            if count := new_drops[UNKNOWN_KEY]:
                 settings = self._context.configuration.seal
                 file = "the key file" if settings is None else settings.keyfile
                 return (
-                    f"cannot join a ring: {count} datagrams used a key that this node does not have, none its own; "
+                    f"cannot join a ring: {count} datagrams used a key that this node does not have; "
                     f"copy {file} from a node of the ring, and restart"
                 )
-            if count := news[NOT_SEALED]:
+            if count := new_drops[NOT_SEALED]:
                 return (
                     f"cannot join a ring: {count} datagrams were unencrypted, but this node encrypts; "
-                    "write the same secauth or crypto_cipher in the corosync.conf of all nodes"
+                    "set the same secauth or crypto_cipher in the corosync.conf of all nodes"
                 )
-        words = ", ".join(f"{count} {word}" for word, count in sorted(news.items()))
+        words = ", ".join(f"{count} {reason}" for reason, count in sorted(new_drops.items()))
         return f"datagrams dropped: {words}"
 
 

@@ -1,7 +1,7 @@
-"""The layer between the sockets and the ring: the only difference between unencrypted and encrypted rings.
+"""The transport layer ("envelope") between the sockets and the ring: unencrypted, encrypted or knet.
 
-An envelope turns received bytes, their source address and the time into a packet and its sender, and wraps outgoing
-packets as the last step before sending. It may also send its own traffic with `SendNow`, and have deadlines.
+It turns a received datagram into a ring packet and its sender, and wraps outgoing packets as the last step before
+sending. It may also have timers, and send its own traffic with `SendNow`.
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -139,22 +139,30 @@ class Envelope:
 
 
 class OneLink(Protocol):
-    """The packet wrapping (such as encryption) of single-link transports, with one datagram per packet. The code that
-    owns the sockets calls it."""
+    """The interface through which the socket code encrypts and decrypts packets on udp and udpu, where each packet
+    is one datagram.
+    """
 
     def open(self, data: bytes, source: str, now: float, /) -> Datagram | None:
-        """Unwrap a datagram. Return None if it contains nothing for the ring."""
+        """Decrypt a datagram if the ring is encrypted, and return the ring packet and its sender. Return None if it
+        contains no ring packet.
+        """
 
     def wrap(self, data: bytes, nodeid: NodeId | None, /) -> bytes:
-        """Wrap a packet for one node, or for all if `nodeid` is None."""
+        """Return the datagram, encrypted if the ring is, that carries a packet to one node, or to all if `nodeid` is
+        None.
+        """
 
     def wrap_will(self, data: bytes, /) -> bytes:
-        """Wrap a last will for the wire. This is the crash notice for all nodes, which is sent after this node's last
-        packet."""
+        """Return the datagram for this node's last will: a notice, prepared in advance, that is sent to all nodes if
+        the daemon crashes.
+        """
 
 
 class Plain(Envelope):
-    """The no-op envelope of an unencrypted ring. The node's driver may skip `open` and `wrap`."""
+    """The transport layer of an unencrypted ring. It passes packets through unchanged, so callers may skip `open`
+    and `wrap`.
+    """
 
     def open(self, data: bytes, source: str, now: float) -> Datagram:
         return data, source

@@ -23,7 +23,7 @@ _ORIGINATED = (Mcast, MergeDetect, Join)
 """Packet types whose node id is checked in the originator field (`system_from`). Other packet types name only the node
 that forwarded them last."""
 
-_STATING = (Join, MergeDetect)
+_WITH_NODELIST = (Join, MergeDetect)
 """Packet types that may carry a nodelist."""
 
 SEALED = b"tSD\x01"
@@ -45,22 +45,22 @@ class Gate:
         self.dropped: Counter[str] = Counter()
         self.known: dict[str, NodeId] = {}
         """Node ids by address, for every node in any known nodelist, whether or not it is a member."""
-        self.on_nodelist: Callable[[NodeId, bytes], None] = _nobody
+        self.on_nodelist: Callable[[NodeId, bytes], None] = _ignore
         """Callback for a nodelist announced by a known node. It may change which nodes are admitted."""
-        self.on_kept_out: Callable[[NodeId], None] = _nobody
+        self.on_kept_out: Callable[[NodeId], None] = _ignore
         """Callback for a packet from a node that some known nodelist contains, but that is excluded from the ring."""
-        self.on_unlisted_join: Callable[[Join], None] = _nobody
+        self.on_unlisted_join: Callable[[Join], None] = _ignore
         """Callback for joins and leaves from a node that was removed from the nodelist. It runs before they are
         dropped, because they may release quorum lease grants."""
-        self.on_beat: Callable[[Beat], None] = _nobody
+        self.on_beat: Callable[[Beat], None] = _ignore
         """Callback for received beats (periodic packets that measure loss and latency), which bypass the ring."""
-        self.on_whisper: Callable[[Whisper], None] = _nobody
+        self.on_whisper: Callable[[Whisper], None] = _ignore
         """Callback for unordered unicasts, which bypass the ring."""
         self._shut = False
         self._me = nodeid
         self._senders: dict[Sender, NodeId] = {}
         """The listed nodes, keyed both by address and by id."""
-        self._heard: dict[Sender, NodeId] = {}
+        self._accepted: dict[Sender, NodeId] = {}
         """The nodes whose packets are accepted, by address and by id: the listed nodes, plus current members that were
         removed from the nodelist."""
         self.configure(configuration)
@@ -75,16 +75,16 @@ class Gate:
         for node in configuration.nodes:
             senders[node.address] = senders[node.nodeid] = node.nodeid
         listed = frozenset(senders.values())
-        leaving = {a: n for a, n in self._heard.items() if n in members and n not in listed and a not in senders}
+        leaving = {a: n for a, n in self._accepted.items() if n in members and n not in listed and a not in senders}
         self._senders = senders
         self._may_join = listed
         self._check_source = configuration.transport.block_unlisted_ips
-        self._let_in({**senders, **leaving})
+        self._accept_from({**senders, **leaving})
 
     def ring_formed(self) -> None:
         """Stop accepting packets from members that were removed during the previous ring."""
-        if len(self._heard) != len(self._senders):
-            self._let_in(self._senders)
+        if len(self._accepted) != len(self._senders):
+            self._accept_from(self._senders)
 
     @property
     def shut(self) -> bool:
@@ -94,10 +94,10 @@ class Gate:
     @shut.setter
     def shut(self, shut: bool) -> None:
         self._shut = shut
-        self._let_in(self._senders)
+        self._accept_from(self._senders)
 
-    def _let_in(self, senders: dict[Sender, NodeId]) -> None:
-        self._heard = senders
+    def _accept_from(self, senders: dict[Sender, NodeId]) -> None:
+        self._accepted = senders
         # With no known senders, no packet can bypass `admit`.
         self.node_of = _no_node if self._shut else senders.get
         self._listed = frozenset(senders.values())
@@ -105,7 +105,8 @@ class Gate:
     def admit(self, data: bytes, sender: Sender) -> Packet | None:
         """Decode and validate a datagram; raise BadPacket if it is rejected.
 
-        Return None if there is nothing for the ring: an own echo, a beat, an unordered unicast, or the gate is shut.
+        Return None if the ring need not see it: this node's own multicast, a link quality probe, an unordered unicast,
+        or any packet while all input is ignored (`shut`).
         """
         if self._shut:
             return None
@@ -124,7 +125,7 @@ class Gate:
             return None
         if isinstance(packet, Join) and known == claimed and claimed not in self._may_join:
             self.on_unlisted_join(packet)
-        if isinstance(packet, _STATING) and packet.nodelist and known in (claimed, None):
+        if isinstance(packet, _WITH_NODELIST) and packet.nodelist and known in (claimed, None):
             self.on_nodelist(claimed, packet.nodelist)
             node = self.node_of(sender)
         if node is None and known is not None:
@@ -200,5 +201,5 @@ class Gate:
             )
 
 
-def _nobody(*_: object) -> None:
+def _ignore(*_: object) -> None:
     """Do nothing (the default callback)."""

@@ -1,4 +1,4 @@
-"""The knet envelope: sits between the sockets of a node's links and the rest of the node.
+"""The knet transport layer, between the sockets of a node's links and the rest of the node.
 
 corosync nodes consider a link up only after several seconds. The ring therefore starts only when the other nodes are
 reachable; otherwise it would first form alone and then again.
@@ -34,7 +34,7 @@ FIRST_SIGN_S: Final = 1.0
 """At startup, a node not heard from within this time is considered down."""
 FIRST_LINKS_S: Final = 5.0
 """At startup, how long to wait for nodes that were heard from but do not accept our packets yet."""
-_LOOK_S: Final = 0.05
+_CHECK_INTERVAL_S: Final = 0.05
 _TIMER: Final = "first links"
 
 STRANGE_MAX: Final = 256
@@ -74,16 +74,16 @@ class KnetLinks(Envelope):
         self.links_changed: Callable[[], None] = _nothing
         """Callback for when the set of links may have changed."""
         self._configure(context.configuration)
-        self.knet.on_strange = self._is_strange
-        self.knet.on_unlisted = self._is_unlisted
-        self._strange: deque[tuple[bytes, str, int]] = deque(maxlen=STRANGE_MAX)
+        self.knet.on_strange = self._on_undecryptable
+        self.knet.on_unlisted = self._on_unlisted
+        self._undecryptable: deque[tuple[bytes, str, int]] = deque(maxlen=STRANGE_MAX)
         self._suspects: set[str] = set()
         """Addresses whose datagrams could not be decrypted even after rereading the key."""
         self._other_protection: set[str] = set()
         """Addresses whose datagrams still could not be decrypted after the key file was reread twice. Packets in flight
         during a key change are gone by then, so these nodes use a different key or algorithm."""
-        self._look_for_key_at = -inf
-        self._look_again_s = LOOK_FOR_KEY_S
+        self._reread_key_at = -inf
+        self._reread_interval_s = LOOK_FOR_KEY_S
 
     # The Envelope interface
 
@@ -91,7 +91,7 @@ class KnetLinks(Envelope):
         return KnetNetwork(self._context, self.knet)
 
     def attach(self, ring: Ring, groups: Groups, cfg: Cfg) -> None:
-        self.rekeying = Rekeying(self._context, ring, groups, self.knet, self._look_for_key)
+        self.rekeying = Rekeying(self._context, ring, groups, self.knet, self._reread_key)
         cfg.on_crypto_reconfig = self.rekeying.ordered
 
     def publish_defaults(self, cmap: Cmap, token_ms: int) -> None:
@@ -155,20 +155,20 @@ class KnetLinks(Envelope):
             self._send()
         return wrapped
 
-    def _is_strange(self, data: bytes, source: str, number: int) -> None:
+    def _on_undecryptable(self, data: bytes, source: str, number: int) -> None:
         """Buffer an undecryptable datagram from a listed node, and check for a new key on disk."""
         links = [link for link in self.knet.links(number) if link.address == source]
         if not links:
             return
-        self._strange.append((data, source, number))
+        self._undecryptable.append((data, source, number))
         if source in self._other_protection and not any(link.up for link in links):
             # If a link were up, the mismatch would have been fixed and this would be another key change.
             self._unlisted_peers.dropped(source, OTHER_PROTECTION)
             for link in links:
-                link.reason = link.obstacle = f"what it sends is {OTHER_PROTECTION}"
-        self._look_for_key()
+                link.reason = link.obstacle = f"its packets are {OTHER_PROTECTION}"
+        self._reread_key()
 
-    def _is_unlisted(self, source: str, number: int, nodeid: NodeId) -> None:
+    def _on_unlisted(self, source: str, number: int, nodeid: NodeId) -> None:
         """Report a datagram whose sender is not in the nodelist, or is listed with another address."""
         if nodeid in self.knet.peers:
             reason = f"node {nodeid} has another address on link {number}"
@@ -179,28 +179,30 @@ class KnetLinks(Envelope):
             return
         self._unlisted_peers.dropped(source, reason)
 
-    def _look_for_key(self) -> None:
+    def _reread_key(self) -> None:
         """Request that the key be reread from disk, with exponential backoff between requests."""
         now = self._context.now
-        if now >= self._look_for_key_at:
-            self._look_for_key_at = now + self._look_again_s
-            self._look_again_s = min(2 * self._look_again_s, LOOK_FOR_KEY_MAX_S)
+        if now >= self._reread_key_at:
+            self._reread_key_at = now + self._reread_interval_s
+            self._reread_interval_s = min(2 * self._reread_interval_s, LOOK_FOR_KEY_MAX_S)
             self._context.emit(LookForKey())
 
     def key_found(self, settings: KnetSettings, now: float) -> list[Datagram]:
-        """Apply the settings read from disk, and return the buffered datagrams that they decrypt."""
+        """Apply the knet encryption settings reread from disk, and return the buffered datagrams that can now be
+        decrypted.
+        """
         protection = Protection(settings.cipher, settings.hash, settings.key)
-        strange, self._strange = self._strange, deque(maxlen=STRANGE_MAX)
+        undecryptable, self._undecryptable = self._undecryptable, deque(maxlen=STRANGE_MAX)
         if protection == self.knet.protection:
-            sources = {source for _, source, _ in strange}
+            sources = {source for _, source, _ in undecryptable}
             self._other_protection |= sources & self._suspects
             self._suspects = sources
             return []
         self._suspects.clear()
         self._other_protection.clear()
-        self._look_again_s = LOOK_FOR_KEY_S
+        self._reread_interval_s = LOOK_FOR_KEY_S
         self.rekeying.want(protection)
-        opened = (self.open(data, source, number, now) for data, source, number in strange)
+        opened = (self.open(data, source, number, now) for data, source, number in undecryptable)
         return [datagram for datagram in opened if datagram is not None]
 
     def cannot_send(self, number: int, address: str, reason: str, count: int = 1) -> None:
@@ -236,19 +238,19 @@ class KnetLinks(Envelope):
     def start_ring_when_ready(self, start_ring: Callable[[float], None], now: float) -> None:
         """Call `start_ring` with the current time once every other node is reachable or considered down."""
         self._begin, self._begun_at = start_ring, now
-        self._look()
+        self._check_links()
 
     def delays_ring_start(self) -> bool:
         return self._begin is not None
 
-    def _look(self) -> None:
+    def _check_links(self) -> None:
         now = self._context.now
         if self._waits(now):
-            self._context.timers.set(_TIMER, now + _LOOK_S, self._look)
+            self._context.timers.set(_TIMER, now + _CHECK_INTERVAL_S, self._check_links)
         else:
-            self._go()
+            self._start_ring()
 
-    def _go(self) -> None:
+    def _start_ring(self) -> None:
         begin, self._begin = self._begin, None
         if begin is not None and not self._context.stopping:
             begin(self._context.now)

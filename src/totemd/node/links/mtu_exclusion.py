@@ -72,7 +72,7 @@ class KeptOut:
         context.log(
             "err",
             "TOTEM",
-            f"this node is excluded from the ring: {self._problem}, and those of other nodes do not arrive",
+            f"this node is excluded from the ring: {self._problem}, and other nodes' large packets are lost",
         )
         context.log("err", "TOTEM", f"to do: {self._remedy}")
         self._until = context.now + self._wait_s
@@ -117,5 +117,5 @@ class KeptOut:
     @property
     def _remedy(self) -> str:
         return (
-            f"ip link set {self._interface} mtu {self._full_packet_bytes} or more, or a lower totem.netmtu on all nodes"
+            f"ip link set {self._interface} mtu {self._full_packet_bytes} or more, or lower totem.netmtu on all nodes"
         )

@@ -28,8 +28,9 @@ PONG: Final = 0x51
 _BODY: Final = Struct("<BBd")
 
 COPIES_MAX: Final = 4096
-"""Maximum number of datagram headers in the current set of the duplicate filter. When that set is full it replaces the
-previous set, and a new one is started."""
+"""Number of recent datagram headers that are remembered to detect duplicates from redundant networks. Two
+generations of this size are kept.
+"""
 
 
 class ToAll:
@@ -49,7 +50,7 @@ class Networks:
         self._record_change = record_change
         self._seal = seal
         self._links: dict[NodeId, dict[int, Link]] = {}
-        self._ways: dict[NodeId, list[Link]] = {}
+        self._unicast_links: dict[NodeId, list[Link]] = {}
         self._to_all: dict[int, ToAll] = {}
         self.ways_to_all: list[ToAll] | list[Link] = []
         """The current destinations of multicasts."""
@@ -110,7 +111,7 @@ class Networks:
 
     def ways(self, nodeid: NodeId) -> list[Link]:
         """Return the links currently used for unicasts to a node."""
-        return self._ways.get(nodeid, [])
+        return self._unicast_links.get(nodeid, [])
 
     def targets(self, number: int) -> list[tuple[str, int]]:
         """Return the destinations of a multicast on network `number`."""
@@ -141,9 +142,9 @@ class Networks:
     def _choose(self) -> None:
         doubts = self._watch.misses_something
         mode = LinkMode.ACTIVE if doubts else LinkMode.PASSIVE
-        self._ways = {nodeid: choose_ways(links.values(), mode) for nodeid, links in self._links.items()}
+        self._unicast_links = {nodeid: choose_ways(links.values(), mode) for nodeid, links in self._links.items()}
         if not self._to_all:
-            self.ways_to_all = [link for ways in self._ways.values() for link in ways]
+            self.ways_to_all = [link for ways in self._unicast_links.values() for link in ways]
             return
         here = [links.values() for links in self._links.values() if any(link.up for link in links.values())]
         common = [
@@ -165,7 +166,7 @@ class Networks:
         if link is not None:
             now = self._now
             if kind == PING:
-                self._say(link, _BODY.pack(PONG, number, clock))
+                self._send_control(link, _BODY.pack(PONG, number, clock))
                 link.pinged(now, self)
             else:
                 link.ponged(clock, now, self)
@@ -175,14 +176,14 @@ class Networks:
     def ping(self, link: Link, now: float) -> None:
         """Send a ping to test a link. On a multicast network the ping goes to all nodes, so that multicast is tested as
         well."""
-        number, question = link.number, _BODY.pack(PING, link.number, now)
+        number, body = link.number, _BODY.pack(PING, link.number, now)
         if number not in self._to_all:
-            self._say(link, question)
+            self._send_control(link, body)
             return
         for links in self._links.values():
             if number in links and links[number] is not link:
                 links[number].was_asked(now)
-        self._seal.send_message(None, Body(question), self._seal.sending_key())
+        self._seal.send_message(None, Body(body), self._seal.sending_key())
         _, datagram = self._seal.outbox.pop()
         self._context.emit(SendNow(None, datagram, number))
 
@@ -193,7 +194,7 @@ class Networks:
         self._choose()
         tell_change(self._context, self._record_change, "LINK", link, self._links[link.nodeid].values())
 
-    def _say(self, link: Link, body: bytes) -> None:
+    def _send_control(self, link: Link, body: bytes) -> None:
         # Without a session the peer could not decrypt the message.
         if self._seal.send_control(link.nodeid, body):
             _, datagram = self._seal.outbox.pop()

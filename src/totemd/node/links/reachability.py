@@ -45,7 +45,7 @@ MISSED_MAX: Final = 10
 was down, or the sender was in another ring."""
 
 SHARES: Final = 200
-"""Denominator of the loss fraction on the wire."""
+"""The wire value that stands for 100 % packet loss in a link quality report."""
 
 
 class _Peer:
@@ -58,7 +58,7 @@ class _Peer:
         self.latencies = Latencies()
         self.losses = Losses(WINDOW)
         """The recent loss of the beats (link quality probes) that this peer sends to this node."""
-        self.told: dict[NodeId, float] = {}
+        self.reported_loss: dict[NodeId, float] = {}
         """The packet loss that this peer reports, as a fraction for each sending member."""
 
     def heard(self, number: int, now: float) -> bool:
@@ -132,7 +132,7 @@ class Beats:
         self._number += 1
         self._sent[self._number] = context.now
         self._sent.pop(self._number - SENT_MAX, None)
-        heard = tuple(self._told_of(nodeid) for nodeid in self._members)
+        heard = tuple(self._feedback_for(nodeid) for nodeid in self._members)
         asked_again = core.stats.retransmits_requested & U32_MAX
         data = encode_beat(Beat(context.nodeid, core.membership.ring, self._number, asked_again, heard))
         if len(data) > core.parameters.netmtu_bytes - IP_UDP_HEADERS[True]:
@@ -145,7 +145,7 @@ class Beats:
             if nodeid != context.nodeid:
                 context.emit(Unicast(nodeid, data))
 
-    def _told_of(self, nodeid: NodeId) -> tuple[int, int, int]:
+    def _feedback_for(self, nodeid: NodeId) -> tuple[int, int, int]:
         peer = self._peers.get(nodeid)
         if peer is None:
             return 0, 0, NOT_KNOWN
@@ -161,10 +161,10 @@ class Beats:
         peer.asked_again = beat.asked_again
         if beat.ring != self._ring.ring or len(beat.heard) != len(self._members):
             return
-        peer.told.clear()
+        peer.reported_loss.clear()
         for nodeid, (number, held_us, lost) in zip(self._members, beat.heard, strict=True):
             if lost <= SHARES:
-                peer.told[nodeid] = lost / SHARES
+                peer.reported_loss[nodeid] = lost / SHARES
             if nodeid == self._context.nodeid and number in self._sent:
                 peer.latencies.add(max(now - self._sent[number] - held_us / 1e6, 0.0), WINDOW)
 
@@ -178,7 +178,7 @@ class Beats:
         return {
             "latency_ms": round(peer.latencies.average_s * 1000, 3) if peer.latencies.count else None,
             "lost_from_percent": _percent(peer.loss),
-            "lost_to_percent": _percent(peer.told.get(self._context.nodeid)),
+            "lost_to_percent": _percent(peer.reported_loss.get(self._context.nodeid)),
             "heard_ago_s": round(self._context.now - peer.heard_at, 3),
             "asked_again": peer.asked_again,
         }
@@ -193,7 +193,7 @@ class Beats:
             peer = self._peers.get(nodeid)
             if peer is not None:
                 found.update(
-                    {(speaker, nodeid): loss for speaker, loss in peer.told.items() if speaker in self._members}
+                    {(sender, nodeid): loss for sender, loss in peer.reported_loss.items() if sender in self._members}
                 )
                 if peer.loss is not None:
                     found[nodeid, me] = peer.loss
@@ -206,9 +206,9 @@ class Beats:
         if links is None or membership is None:
             return {}
         for nodeid in membership.members:
-            usual = [link for link in links.links_to(nodeid) if link.up and link.losses.count >= KNOWN_AFTER]
-            if usual:
-                found[nodeid, self._context.nodeid] = min(link.losses.share for link in usual)
+            measured = [link for link in links.links_to(nodeid) if link.up and link.losses.count >= KNOWN_AFTER]
+            if measured:
+                found[nodeid, self._context.nodeid] = min(link.losses.share for link in measured)
         return found
 
     def warnings(self) -> list[RingWarning]:

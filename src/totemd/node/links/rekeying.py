@@ -32,15 +32,18 @@ _TIMER: Final = "rekeying"
 class Rekeying:
     """Switches from one `Protection` (cipher, hash and key) to the next, one change at a time."""
 
-    def __init__(self, context: NodeContext, ring: Ring, groups: Groups, knet: Knet, ask: Callable[[], None]) -> None:
-        """Set up key changes for a knet node. The callback `ask` requests that the key files be reread; the result is
-        passed to `want`."""
+    def __init__(
+        self, context: NodeContext, ring: Ring, groups: Groups, knet: Knet, reread_key: Callable[[], None]
+    ) -> None:
+        """Set up key changes for a knet node. The callback `reread_key` requests that the key files be reread; the
+        result is passed to `want`.
+        """
         self._context = context
         self._ring = ring
         self._groups = groups
         self._knet = knet
-        self._ask = ask
-        self._knet.on_next = self._has_gone_over
+        self._reread_key = reread_key
+        self._knet.on_next = self._peer_switched
         self._wanted = self._next = self._settled = knet.protection
         self._changing = self._withdraws = False
         self._ready: dict[NodeId, int] = {}
@@ -57,7 +60,7 @@ class Rekeying:
         elif self._wanted != self._next != self._knet.protection and not self._withdraws:
             # The others may still switch until the withdrawal is delivered.
             self._withdraws = True
-            self._say(ACTIVATE)
+            self._announce(ACTIVATE)
 
     def _begin(self) -> None:
         self._changing = self._wanted != self._settled
@@ -66,13 +69,13 @@ class Rekeying:
             return
         if self._next != self._knet.protection:
             self._knet.receive_also(self._next)
-        self._say(ACTIVATE)
+        self._announce(ACTIVATE)
 
-    def _has_gone_over(self, nodeid: NodeId) -> None:
+    def _peer_switched(self, nodeid: NodeId) -> None:
         """Switch to the new key at once if the node that started using it is a corosync member. corosync waits for
         nobody and soon drops the old key."""
-        is_real = not self._ring.core.membership.features.get(nodeid)
-        if is_real and self._context.in_ring(nodeid):
+        is_corosync = not self._ring.core.membership.features.get(nodeid)
+        if is_corosync and self._context.in_ring(nodeid):
             self._use_next()
 
     def _use_next(self) -> None:
@@ -84,11 +87,11 @@ class Rekeying:
         how = "unencrypted" if self._next.hash == "none" else "with the new key"
         self._context.log("notice", "KNET", f"packets are now sent {how}")
 
-    def _say(self, phase: int) -> None:
-        said = self._knet.protection if self._withdraws else self._next
-        message = encode_crypto_reconfig(CryptoReconfig(phase, _mark(said)))
+    def _announce(self, phase: int) -> None:
+        announced = self._knet.protection if self._withdraws else self._next
+        message = encode_crypto_reconfig(CryptoReconfig(phase, _fingerprint(announced)))
         if not self._groups.multicast(SERVICE_GROUP, message, safe=True, after_sync=True):
-            self._context.timers.set(_TIMER, self._context.now + AGAIN_S, lambda: self._say(phase))
+            self._context.timers.set(_TIMER, self._context.now + AGAIN_S, lambda: self._announce(phase))
 
     def ring_begins(self) -> None:
         """Announce a pending key change again after a new ring has synchronized, because new members may not know of
@@ -96,7 +99,7 @@ class Rekeying:
         self._ready.clear()
         self._answered = False
         if self._changing:
-            self._say(ACTIVATE)
+            self._announce(ACTIVATE)
 
     def ordered(self, sender: NodeId, step: CryptoReconfig) -> None:
         """Handle a member's rekeying message, in total order."""
@@ -107,32 +110,32 @@ class Rekeying:
                 self._begin()
             return
         self._ready[sender] = step.mark
-        if self._withdraws and sender == self._context.nodeid and step.mark == _mark(self._knet.protection):
+        if self._withdraws and sender == self._context.nodeid and step.mark == _fingerprint(self._knet.protection):
             self._withdraws = False
             self._knet.receive_also(None)
             self._begin()
         elif self._changing:
-            self._look()
-        elif step.mark == _mark(self._knet.protection):
+            self._switch_if_ready()
+        elif step.mark == _fingerprint(self._knet.protection):
             if not self._answered:
                 # This node switched before the others.
                 self._answered = True
-                self._say(ACTIVATE)
+                self._announce(ACTIVATE)
         elif step.mark:
-            self._ask()
+            self._reread_key()
 
-    def _look(self) -> None:
+    def _switch_if_ready(self) -> None:
         """Switch to the new key if all members are ready."""
         context = self._context
-        mark = _mark(self._next)
+        mark = _fingerprint(self._next)
         if context.synchronizing or context.membership is None or self._ready.get(context.nodeid) != mark:
             return
         if all(self._ready.get(member) in (0, mark) for member in context.membership.members):
             self._use_next()
-            self._say(CLEAN_UP)
+            self._announce(CLEAN_UP)
 
 
-def _mark(protection: Protection) -> int:
+def _fingerprint(protection: Protection) -> int:
     """Return a 32-bit fingerprint that identifies a cipher, hash and key without revealing the key."""
     about = f"totemd knet {protection.cipher} {protection.hash} ".encode() + protection.key
     return int.from_bytes(sha256(about).digest()[:4], "little") | 1

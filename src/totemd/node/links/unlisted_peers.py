@@ -24,12 +24,12 @@ differs."""
 _SHOWN: Final = {
     UNLISTED_SOURCE: "packets of another ring",
     OTHER_KEY: "packets of another ring",
-    OTHER_PROTECTION: "packets that cannot be opened",
+    OTHER_PROTECTION: "packets that cannot be decrypted",
 }
 """The drop reasons that `status` shows, with their descriptions."""
 
 
-class _Heard:
+class _Drops:
     """The number and latest time of dropped datagrams for one source address and drop reason."""
 
     def __init__(self) -> None:
@@ -43,7 +43,7 @@ class UnlistedPeers:
     def __init__(self, context: NodeContext, is_rejected_by: Callable[[NodeId], bool]) -> None:
         self._context = context
         self._is_rejected_by = is_rejected_by
-        self._heard: dict[tuple[str, str], _Heard] = {}
+        self._drops: dict[tuple[str, str], _Drops] = {}
         self._period_ends = 0.0
 
     def dropped(self, source: str, reason: str) -> None:
@@ -52,14 +52,14 @@ class UnlistedPeers:
         if now >= self._period_ends:
             self._end_period()
             self._period_ends = now + PERIOD_S
-        heard = self._heard.get((source, reason))
-        if heard is None:
-            if len(self._heard) >= KNOWN_MAX:
+        drops = self._drops.get((source, reason))
+        if drops is None:
+            if len(self._drops) >= KNOWN_MAX:
                 return
-            heard = self._heard[source, reason] = _Heard()
+            drops = self._drops[source, reason] = _Drops()
             self._log(f"datagram from {source} dropped: {reason}{self._cause(reason)}")
-        heard.count += 1
-        heard.last = now
+        drops.count += 1
+        drops.last = now
 
     def warnings(self) -> list[RingWarning]:
         """Return status warnings about another ring that uses the same address and port."""
@@ -68,9 +68,9 @@ class UnlistedPeers:
         for wanted, what in _SHOWN.items():
             sources = [
                 source
-                for (source, reason), heard in self._heard.items()
+                for (source, reason), drops in self._drops.items()
                 # A few packets may come from a node that was just removed, or from a member during a key change.
-                if reason == wanted and heard.last >= since and heard.count > 2 and not self._is_explained(source)
+                if reason == wanted and drops.last >= since and drops.count > 2 and not self._is_explained(source)
             ]
             if sources:
                 text = f"{what} come from {', '.join(sorted(sources)[:8])}{self._cause(wanted)}"
@@ -90,13 +90,13 @@ class UnlistedPeers:
         )
 
     def _end_period(self) -> None:
-        for (source, reason), heard in list(self._heard.items()):
-            if heard.count > 1:
-                times = f"{heard.count} times in the last hour"
+        for (source, reason), drops in list(self._drops.items()):
+            if drops.count > 1:
+                times = f"{drops.count} times in the last hour"
                 self._log(f"datagrams from {source} dropped {times}: {reason}{self._cause(reason)}")
-                heard.count = 0
+                drops.count = 0
             else:
-                del self._heard[source, reason]
+                del self._drops[source, reason]
 
     def _log(self, text: str) -> None:
         self._context.log("warning", "TOTEM", text)
@@ -113,10 +113,10 @@ class UnlistedPeers:
             return "; that host lists this node but is not listed here: add it, or remove this node from its file"
         if configuration.cluster_id is None:
             return (
-                "; a node that this file lacks, or another cluster with the same multicast address and port: add the "
-                f"node, or give one cluster another name than {name}, or another mcastport"
+                "; the sender is missing from the nodelist, or its cluster uses the same multicast address and port: "
+                f"add the node, or give one cluster a name other than {name}, or another mcastport"
             )
         return (
-            f"; another cluster {name}, or one with the same multicast address and port. If that host is to belong "
-            "to this cluster: totemctl cluster join --replace there; if not, give one of them another name"
+            f"; another cluster uses the name {name}, or the same multicast address and port. To add that host "
+            "to this cluster, run totemctl cluster join --replace there; otherwise rename one of the clusters"
         )

@@ -21,7 +21,7 @@ def nodes_to_follow(me: NodeId, stated: Mapping[NodeId, Nodelist]) -> tuple[Stat
     while True:
         best = _best(left)
         group = {node.nodeid for node in best.nodes} - taken
-        group -= _deaf(group, best, left)
+        group -= _rejecting_nodes(group, best, left)
         if me in group:
             return tuple(node for node in best.nodes if node.nodeid in group)
         # The node that announced the best list is in the group, so the loop terminates.
@@ -44,16 +44,16 @@ def _best(stated: Mapping[NodeId, Nodelist]) -> Nodelist:
     return max(stated.values(), key=rank)
 
 
-def _deaf(group: set[NodeId], best: Nodelist, stated: Mapping[NodeId, Nodelist]) -> set[NodeId]:
+def _rejecting_nodes(group: set[NodeId], best: Nodelist, stated: Mapping[NodeId, Nodelist]) -> set[NodeId]:
     """Return the nodes of `group` that would drop the packets of the rest, because their own nodelist contains none of
     the group's other nodes that have announced a list."""
-    speakers = {nodeid for nodeid in group if nodeid in stated}
+    announcers = {nodeid for nodeid in group if nodeid in stated}
     return {
         nodeid
-        for nodeid in speakers
-        if len(speakers) > 1
+        for nodeid in announcers
+        if len(announcers) > 1
         and _ids(stated[nodeid]) != _ids(best)
-        and not any(stated[nodeid].lists(other) for other in speakers if other != nodeid)
+        and not any(stated[nodeid].lists(other) for other in announcers if other != nodeid)
     }
 
 

@@ -58,7 +58,9 @@ JOIN_ROOM: Final = 160
 """Size of a join in bytes, including the UDP and IP headers but excluding its lists and its nodelist."""
 
 REPORT_AFTER_S: Final = 1.0
-"""Time allowed for the members of a new ring to announce their files' nodelists."""
+"""Delay before differences between the members' nodelists are logged, so that all members of a new ring can announce
+theirs first.
+"""
 
 TAKEN_OUT_S: Final = 0.1
 """Delay between removing a member from the nodelist and forming a ring without it. It gives all members time to learn
@@ -126,35 +128,35 @@ class Nodelists:
         self._own = stated_by(context.configuration)
         self.in_force = context.configuration
         """The configuration with the active nodelist: the nodes that may be in the ring."""
-        self._stated: dict[NodeId, tuple[Nodelist, float]] = {}
+        self._announced: dict[NodeId, tuple[Nodelist, float]] = {}
         """The latest nodelist that each node appended to a packet, and when it arrived."""
         self._raw: dict[NodeId, bytes] = {}
         """The latest nodelist that each node appended to a packet, still encoded, to detect an unchanged list
         quickly."""
-        self._others: set[NodeId] = set()
+        self._differing: set[NodeId] = set()
         """Nodes that announced a different nodelist or transport."""
-        self._told: dict[NodeId, Nodelist] = {}
+        self._member_lists: dict[NodeId, Nodelist] = {}
         """The nodelists that members have multicast from their files in this ring."""
         self._files: dict[NodeId, Nodelist] = {}
         """The nodelist in each node's configuration file, if known. It cannot be learned from the joins of a quorate
         ring, which carry the ring's list instead."""
-        self._unable: set[NodeId] = set()
+        self._unsupported: set[NodeId] = set()
         """Nodes that send joins without a nodelist."""
         self._ring_nodes: tuple[StatedNode, ...] = ()
         """The nodelist with which the current ring was formed, including non-members."""
         self._members: tuple[NodeId, ...] = ()
-        self._kept_out_by: tuple[NodeId, ...] = ()
+        self._excluded_by: tuple[NodeId, ...] = ()
         """The nodes listed by a quorate ring that excludes this node. Cleared when this node is in a ring with one of
         them."""
         self._must_confirm = False
         self._confirmed: dict[NodeId, bytes] = {}
         """The latest digest of nodelist and quorum options that each node has announced."""
-        self._has_spoken = False
+        self._own_list_sent = False
         """Whether this node's nodelist has been multicast in this ring, or is waiting for queue space."""
         self._unsent = False
         self._unsent_ring_list = False
-        self._ring_list_told = False
-        self._shown_at = 0.0
+        self._ring_list_adopted = False
+        self._notified_at = 0.0
         self._reported: tuple[Difference, ...] = ()
         self._refresh_statement()
 
@@ -164,31 +166,31 @@ class Nodelists:
         """Handle the nodelist that a known node appended to a join or merge detect."""
         if self._managed:
             return
-        if self._raw.get(sender) == data and sender in self._stated and not self._differ():
+        if self._raw.get(sender) == data and sender in self._announced and not self._differ():
             # Fast path for an unchanged list: 32 nodes that start together announce theirs thousands of times.
-            self._stated[sender] = self._stated[sender][0], self._context.now
+            self._announced[sender] = self._announced[sender][0], self._context.now
             return
         try:
             nodelist = decode_nodelist(data)
         except BadPacket as error:
             self._gate.dropped[error.reason] += 1
             return
-        if sender not in self._stated and len(self._stated) >= PROCESSOR_COUNT_MAX:
+        if sender not in self._announced and len(self._announced) >= PROCESSOR_COUNT_MAX:
             return
         self._raw[sender] = data
-        self._stated[sender] = nodelist, self._context.now
+        self._announced[sender] = nodelist, self._context.now
         if self._is_other(nodelist):
-            self._others.add(sender)
+            self._differing.add(sender)
         else:
-            self._others.discard(sender)
+            self._differing.discard(sender)
         if not nodelist.quorate:
             self._note_file(sender, nodelist)
-        self._unable.discard(sender)
+        self._unsupported.discard(sender)
         self._confirm(sender, nodelist)
-        if nodelist.quorate and not nodelist.lists(self._context.nodeid) and not self._kept_out_by:
-            self._kept_out_by = _ids(nodelist.nodes)
-            self._context.log("warning", "CONFIG", kept_out_warning(self._context.nodeid, self._kept_out_by).text)
-            self._look_whether_agreed()
+        if nodelist.quorate and not nodelist.lists(self._context.nodeid) and not self._excluded_by:
+            self._excluded_by = _ids(nodelist.nodes)
+            self._context.log("warning", "CONFIG", kept_out_warning(self._context.nodeid, self._excluded_by).text)
+            self._update_agreement()
         if self._differ():
             # Members of an installed ring are still heard until that ring ends.
             self._choose(at_once=self._ring.state is State.GATHER)
@@ -196,9 +198,9 @@ class Nodelists:
     def heard_nothing(self, sender: NodeId) -> None:
         """Handle a join that carries no nodelist."""
         if not self._managed:
-            self._unable.add(sender)
-            self._forget([sender] if sender in self._stated else [])
-            self._look_whether_agreed()
+            self._unsupported.add(sender)
+            self._forget([sender] if sender in self._announced else [])
+            self._update_agreement()
 
     def receive(self, sender: NodeId, message: bytes) -> None:
         """Handle a nodelist that a member multicast to the ring, in total order."""
@@ -210,7 +212,7 @@ class Nodelists:
             if nodelist.ring == self._ring_number:
                 self._adopt_ring_list(nodelist)
         else:
-            self._note_told(sender, nodelist)
+            self._record_member_list(sender, nodelist)
 
     # --- local events
 
@@ -223,8 +225,8 @@ class Nodelists:
         # Other nodes' files may have changed too, and a node excluded from an encrypted ring would not learn that.
         ring = self._context.membership
         here = {*self._members, *(() if ring is None else ring.members)}
-        self._forget([nodeid for nodeid in self._stated if nodeid not in here])
-        self._others = {nodeid for nodeid, (nodelist, _) in self._stated.items() if self._is_other(nodelist)}
+        self._forget([nodeid for nodeid in self._announced if nodeid not in here])
+        self._differing = {nodeid for nodeid, (nodelist, _) in self._announced.items() if self._is_other(nodelist)}
         if self._own.digest != before.digest:
             self._must_confirm = True
             if self._managed:
@@ -237,12 +239,12 @@ class Nodelists:
             self._put_in_force(configuration)
         else:
             if self._own.digest != before.digest or self._own.nodes != before.nodes or self._differ():
-                self._tell()
+                self._announce()
             self._choose()
         quorum = configuration.quorum
-        eases = quorum.two_node or quorum.breaks_ties or former.breaks_ties
-        if eases or quorum.device_votes < former.device_votes:
-            self._look_whether_agreed()
+        relaxes = quorum.two_node or quorum.breaks_ties or former.breaks_ties
+        if relaxes or quorum.device_votes < former.device_votes:
+            self._update_agreement()
         # Otherwise, options that relaxed quorum must end when the new options apply, and no earlier.
 
     def ring_begins(self, members: tuple[NodeId, ...]) -> None:
@@ -252,33 +254,35 @@ class Nodelists:
         completes for a while.
         """
         self._members = tuple(member for member in self._members if member in members)
-        self._told = {}
-        self._ring_list_told = self._unsent_ring_list = self._has_spoken = False
+        self._member_lists = {}
+        self._ring_list_adopted = self._unsent_ring_list = self._own_list_sent = False
 
     def synchronized(self, members: tuple[NodeId, ...]) -> None:
         """Compare the members' nodelists after a new ring has synchronized and its quorum state is known. If they
         differ, multicast this node's list and choose the active one again."""
         self._members = members
-        if not set(members).isdisjoint(self._kept_out_by):
-            self._kept_out_by = ()
-            self._look_whether_agreed()
+        if not set(members).isdisjoint(self._excluded_by):
+            self._excluded_by = ()
+            self._update_agreement()
         if self._managed:
             self._confirmed.update(dict.fromkeys(members, self._own.digest))
-            self._look_whether_agreed()
+            self._update_agreement()
             return
         self._ring_nodes = _stated_nodes(self.in_force.nodes)
         if self._quorate():
             # Forget other quorate rings, which have ended: their list would win as soon as this ring loses quorum.
-            self._forget([each for each, (said, _) in self._stated.items() if said.quorate and each not in members])
+            self._forget(
+                [each for each, (announced, _) in self._announced.items() if announced.quorate and each not in members]
+            )
         self._refresh_statement()
         files = [self._files[member] for member in members if member in self._files]
         if self._differ() or any(nodelist.nodes != self._own.nodes for nodelist in files):
-            self._tell()
+            self._announce()
             # Without quorum a different list may win. Defer the choice, because the ring is delivering.
             self._context.timers.set(_AGREED, self._context.now, self._choose)
         if self._differ() or self._reported:
             self._report_soon()
-        self._look_whether_agreed()
+        self._update_agreement()
 
     def unlisted_votes(self, members: tuple[NodeId, ...]) -> int:
         """Return the total votes of nodes that are missing from this node's file but could help form a majority
@@ -310,13 +314,13 @@ class Nodelists:
         """Send the ring's nodelist to a known node whose packets are dropped because it is excluded, so that it stops
         trying to join."""
         now = self._context.now
-        stated = self._stated.get(nodeid)
+        stated = self._announced.get(nodeid)
         if stated is not None and stated[0].transport != self._own.transport:
             # That node cannot receive from this ring. Keep its announcement valid while its packets keep arriving.
-            self._stated[nodeid] = stated[0], now
+            self._announced[nodeid] = stated[0], now
             return
-        if self._ring.core.membership.nodelist and now - self._shown_at >= SHOW_AGAIN_S:
-            self._shown_at = now
+        if self._ring.core.membership.nodelist and now - self._notified_at >= SHOW_AGAIN_S:
+            self._notified_at = now
             address = next((where for where, known in self._gate.known.items() if known == nodeid), None)
             packet = self._ring.shown()
             if address is not None and packet is not None:
@@ -324,23 +328,23 @@ class Nodelists:
 
     def can_tell(self, nodeid: NodeId) -> bool:
         """Return whether the node supports the messages that totemd adds to corosync's."""
-        return nodeid not in self._unable
+        return nodeid not in self._unsupported
 
     # --- status
 
     def warnings(self) -> list[RingWarning]:
         """Return warnings about excluded nodes and disabled quorum options."""
         found = [RingWarning("nodelist", (each.nodeid,), str(each)) for each in self._differences()]
-        if self._kept_out_by:
-            found.append(kept_out_warning(self._context.nodeid, self._kept_out_by))
+        if self._excluded_by:
+            found.append(kept_out_warning(self._context.nodeid, self._excluded_by))
         own = TRANSPORT_WORDS[self._own.transport]
         found += [transport_warning(nodeid, other, own) for nodeid, other in self.other_transports().items()]
         waits_for = self.waits_for
         if not waits_for:
             return found
         quorum, votequorum = self._configuration.quorum, self._votequorum
-        if self._easing:
-            found.append(options_warning(self._easing, waits_for))
+        if self._relaxing_option:
+            found.append(options_warning(self._relaxing_option, waits_for))
         elif quorum.breaks_ties and not quorum.wait_for_all and not self._has_quorum():
             found.append(ties_warning(waits_for))
         if votequorum is not None and votequorum.keeps_device_votes:
@@ -348,7 +352,7 @@ class Nodelists:
         return found
 
     @property
-    def _easing(self) -> str:
+    def _relaxing_option(self) -> str:
         """The configured option that relaxes quorum and needs all nodes' agreement; "" if there is none."""
         quorum = self._configuration.quorum
         if quorum.tie_breaker is not TieBreaker.NONE:
@@ -357,7 +361,7 @@ class Nodelists:
 
     def _differences(self) -> tuple[Difference, ...]:
         in_force = [node.nodeid for node in self.in_force.nodes]
-        return tuple(differences(self._members, self._told, _ids(self._ring_nodes), in_force))
+        return tuple(differences(self._members, self._member_lists, _ids(self._ring_nodes), in_force))
 
     @property
     def waits_for(self) -> tuple[NodeId, ...]:
@@ -368,7 +372,7 @@ class Nodelists:
         """Return the nodes that use a different transport, with its name."""
         return {
             nodeid: TRANSPORT_WORDS.get(nodelist.transport, "an unknown transport")
-            for nodeid, (nodelist, _) in sorted(self._stated.items())
+            for nodeid, (nodelist, _) in sorted(self._announced.items())
             if nodelist.transport != self._own.transport
         }
 
@@ -376,45 +380,46 @@ class Nodelists:
 
     def _differ(self) -> bool:
         """Return whether any active or announced nodelist or transport differs from this node's."""
-        return self.in_force is not self._configuration or bool(self._others)
+        return self.in_force is not self._configuration or bool(self._differing)
 
     def _is_other(self, nodelist: Nodelist) -> bool:
         """Return whether an announced nodelist has other nodes or another transport than this node's file. This is slow
         in large clusters, so call it once per announcement."""
         return nodelist.transport != self._own.transport or nodelist.nodes != self._own.nodes
 
-    def _tell(self) -> None:
+    def _announce(self) -> None:
         """Multicast this node's nodelist. It takes effect locally at the same point in the total order."""
         if len(self._members) > 1:
-            self._unsent = self._has_spoken = True
+            self._unsent = self._own_list_sent = True
             self.retry_pending()
         else:
-            self._note_told(self._context.nodeid, self._own)
+            self._record_member_list(self._context.nodeid, self._own)
 
     def _forget(self, nodes: Iterable[NodeId]) -> None:
         """Discard the nodelists that these nodes have announced."""
         for nodeid in nodes:
-            del self._stated[nodeid], self._raw[nodeid]
-            self._others.discard(nodeid)
+            del self._announced[nodeid], self._raw[nodeid]
+            self._differing.discard(nodeid)
 
     def _note_file(self, nodeid: NodeId, nodelist: Nodelist) -> None:
         if nodeid in self._files or len(self._files) < PROCESSOR_COUNT_MAX:
             self._files[nodeid] = nodelist
 
     def _answer(self) -> None:
-        """Multicast this node's nodelist in reply to another member's, unless it was already sent in this ring. Which
-        nodes are admitted depends on all members' files."""
-        if not self._has_spoken:
-            self._tell()
+        """Multicast this node's nodelist in reply to another member's, unless it was already sent in this ring. The
+        members need each other's nodelists to decide which nodes may join.
+        """
+        if not self._own_list_sent:
+            self._announce()
 
-    def _note_told(self, member: NodeId, nodelist: Nodelist) -> None:
-        self._told[member] = nodelist
+    def _record_member_list(self, member: NodeId, nodelist: Nodelist) -> None:
+        self._member_lists[member] = nodelist
         self._note_file(member, nodelist)
         if self._votequorum is not None:
             self._votequorum.nodelists_changed()
-        speaker = next((other for other in self._members if other not in self._unable), None)
-        if not self._ring_list_told and speaker == self._context.nodeid and len(self._members) > 1:
-            # Members may have arrived with different active lists, so the speaker's list is made binding.
+        announcer = next((other for other in self._members if other not in self._unsupported), None)
+        if not self._ring_list_adopted and announcer == self._context.nodeid and len(self._members) > 1:
+            # Members may have arrived with different active lists, so one member's list is made binding.
             self._unsent_ring_list = True
             self.retry_pending()
         if self.in_force is not self._configuration:
@@ -428,8 +433,8 @@ class Nodelists:
     def _adopt_ring_list(self, nodelist: Nodelist) -> None:
         """Adopt the first active nodelist that a member multicasts in this ring. All members do so at the same point in
         the total order, so they end up with the same list."""
-        if not self._ring_list_told:
-            self._ring_list_told = True
+        if not self._ring_list_adopted:
+            self._ring_list_adopted = True
             self._ring_nodes = nodelist.nodes
             self._answer()
             self._follow_members()
@@ -441,15 +446,17 @@ class Nodelists:
     def _follow_members(self) -> None:
         """Update a quorate ring's nodelist: add nodes that all members list, and drop those no other member lists."""
         ring = {node.nodeid: node for node in self._ring_nodes}
-        lists = {member: self._told.get(member) for member in self._members}
+        lists = {member: self._member_lists.get(member) for member in self._members}
         stated = {node.nodeid: node for nodelist in lists.values() if nodelist is not None for node in nodelist.nodes}
         for nodeid, entry in {**stated, **ring}.items():
             others = {member: nodelist for member, nodelist in lists.items() if member != nodeid}
-            said = [nodelist.lists(nodeid) for nodelist in others.values() if nodelist is not None]
-            silent = [member for member, nodelist in others.items() if nodelist is None and member not in self._unable]
-            if nodeid not in ring and all(said) and not silent:
+            announced = [nodelist.lists(nodeid) for nodelist in others.values() if nodelist is not None]
+            silent = [
+                member for member, nodelist in others.items() if nodelist is None and member not in self._unsupported
+            ]
+            if nodeid not in ring and all(announced) and not silent:
                 ring[nodeid] = entry
-            elif nodeid in ring and said and not any(said) and not silent and self._can_spare(nodeid, ring):
+            elif nodeid in ring and announced and not any(announced) and not silent and self._can_spare(nodeid, ring):
                 del ring[nodeid]
         nodes = tuple(ring[nodeid] for nodeid in sorted(ring))
         if _ids(nodes) != _ids(self._ring_nodes):
@@ -458,12 +465,14 @@ class Nodelists:
             self._context.timers.set(_AGREED, self._context.now, self._use_agreed)
 
     def _can_spare(self, nodeid: NodeId, ring: Mapping[NodeId, StatedNode]) -> bool:
-        """Return whether a node that no file lists can be dropped. A member is dropped only if the other members hold a
-        majority of the remaining votes in `ring`."""
+        """Return whether a node that was deleted from the members' configuration files can be dropped from the
+        ring's nodelist. A current member is dropped only if the other members hold a majority of the remaining
+        votes.
+        """
         left = {other: node.votes for other, node in ring.items() if other != nodeid}
         if nodeid not in self._members:
             return True
-        if any(member in self._unable for member in self._members if member != nodeid):
+        if any(member in self._unsupported for member in self._members if member != nodeid):
             # corosync nodes keep an unlisted member until it leaves.
             return False
         return 2 * sum(left.get(member, 0) for member in self._members) > sum(left.values())
@@ -483,9 +492,9 @@ class Nodelists:
 
     def leave_behind_soon(self) -> None:
         """After `TAKEN_OUT_S`, start ignoring the removed members and form a ring without them."""
-        self._context.timers.set(_TAKEN_OUT, self._context.now + TAKEN_OUT_S, self._leave_behind)
+        self._context.timers.set(_TAKEN_OUT, self._context.now + TAKEN_OUT_S, self._drop_removed)
 
-    def _leave_behind(self) -> None:
+    def _drop_removed(self) -> None:
         self._envelope.configure(self.in_force)
         listed = self.in_force.votes if self._managed else _ids(self._ring_nodes)
         gone = set(self._ring.members) - set(listed)
@@ -501,10 +510,10 @@ class Nodelists:
         now, me = self._context.now, self._context.nodeid
         kept_s = KEPT_CONSENSUS_TIMEOUTS * self._configuration.totem.consensus_timeout_s
         past = now - kept_s
-        self._forget([each for each, (_, at) in self._stated.items() if at < past and each not in self._members])
+        self._forget([each for each, (_, at) in self._announced.items() if at < past and each not in self._members])
         stated = {
-            nodeid: self._told.get(nodeid, nodelist)
-            for nodeid, (nodelist, _) in self._stated.items()
+            nodeid: self._member_lists.get(nodeid, nodelist)
+            for nodeid, (nodelist, _) in self._announced.items()
             if nodelist.transport == self._own.transport and nodelist.lists(nodeid)
         }
         if self._quorate():
@@ -512,13 +521,13 @@ class Nodelists:
             stated |= dict.fromkeys(self._members, self._ring_statement())
         stated[me] = self._statement
         nodes = nodes_to_follow(me, stated)
-        apart = self.other_transports()
-        wanted = [node for node in nodes if node.nodeid not in apart]
+        incompatible = self.other_transports()
+        wanted = [node for node in nodes if node.nodeid not in incompatible]
         self._gate.known = {
             node.address: node.nodeid for nodelist in (self._own, *stated.values()) for node in nodelist.nodes
         }
         self._put_in_force(self._with_nodes(wanted), at_once=at_once)
-        if self._stated.keys() - set(self._members):
+        if self._announced.keys() - set(self._members):
             self._context.timers.set(_EXPIRY, now + kept_s, self._choose)
 
     def _with_nodes(self, nodes: Iterable[StatedNode]) -> Configuration:
@@ -589,22 +598,22 @@ class Nodelists:
         if listed and (nodelist.unconfirmed or digest != self._own.digest):
             # A node that has just started has no reason of its own to require confirmation.
             self._must_confirm = True
-        self._look_whether_agreed()
+        self._update_agreement()
 
     def _agrees(self, node: NodeEntry) -> bool:
         nodeid = node.nodeid
-        if nodeid == self._context.nodeid or (nodeid in self._unable and nodeid in self._members):
+        if nodeid == self._context.nodeid or (nodeid in self._unsupported and nodeid in self._members):
             return True
         return self._confirmed.get(nodeid) == self._own.digest
 
-    def _look_whether_agreed(self) -> None:
+    def _update_agreement(self) -> None:
         if self._must_confirm and not self.waits_for:
             self._must_confirm = False
         if self._statement.unconfirmed != self._must_confirm:
             self._refresh_statement()
         # Even if every node confirmed this list at some point, they may now be running with another one.
         if self._votequorum is not None:
-            self._votequorum.set_agreed(not self._must_confirm and not self._kept_out_by)
+            self._votequorum.set_agreed(not self._must_confirm and not self._excluded_by)
 
     def _report_soon(self) -> None:
         self._context.timers.set(_REPORT, self._context.now + REPORT_AFTER_S, self._report)

@@ -7,7 +7,7 @@ from totemd.ids import NodeId
 from totemd.record import record
 from totemd.wire.nodelists import Nodelist
 
-_SHOWN: Final = "has shown the nodelist and quorum options of this node"
+_CONFIRMS: Final = "confirms that it has the same nodelist and quorum options as this node"
 
 
 @record
@@ -59,7 +59,7 @@ def kept_out_warning(nodeid: NodeId, listed: tuple[NodeId, ...]) -> RingWarning:
     """Return the warning for a node that a quorate ring has excluded, to be shown on that node."""
     nodes = ", ".join(map(str, listed))
     text = f"the ring of node {nodes} continues without this node ({nodeid}), which some members do not list"
-    return RingWarning("nodelist", (nodeid,), f"{text}; add it to the nodelist of all files, and reload")
+    return RingWarning("nodelist", (nodeid,), f"{text}; add it to the nodelist on all nodes, and reload")
 
 
 def transport_warning(nodeid: NodeId, theirs: str, own: str) -> RingWarning:
@@ -71,21 +71,22 @@ def transport_warning(nodeid: NodeId, theirs: str, own: str) -> RingWarning:
 def options_warning(option: str, waits_for: tuple[NodeId, ...]) -> RingWarning:
     """Return the warning that a quorum option is disabled until the nodes in `waits_for` have the same nodelist and
     options as this node."""
-    return _waiting(f"{option} is off until", waits_for, _SHOWN)
+    return _waiting(f"{option} is off until", waits_for, _CONFIRMS)
 
 
 def device_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
-    """Return the warning that the quorum device's former votes are still expected. The nodes in `waits_for` may still
-    have quorum through them, although this node's file has removed them."""
-    begin = "the former votes of the quorum device are expected until the file of"
+    """Return the warning that expected votes still include quorum device votes that were removed from this node's
+    configuration. The nodes in `waits_for` have not confirmed the change and may still count those votes.
+    """
+    begin = "expected votes still include the removed quorum device votes until the configuration of"
     return _waiting(begin, waits_for, "has changed as well")
 
 
 def ties_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
     """Return the warning that quorum needs one more vote, because the nodes in `waits_for` may have quorum through
     auto_tie_breaker under the previous nodelist."""
-    why = "with auto_tie_breaker half of the former votes may have quorum elsewhere"
-    return _waiting("quorum needs one more vote until", waits_for, f"{_SHOWN}: {why}")
+    why = "with auto_tie_breaker, another partition may still have quorum under the previous nodelist"
+    return _waiting("quorum needs one more vote until", waits_for, f"{_CONFIRMS}: {why}")
 
 
 def _waiting(begin: str, waits_for: tuple[NodeId, ...], end: str) -> RingWarning:

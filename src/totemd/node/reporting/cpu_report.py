@@ -27,17 +27,19 @@ class Processor:
 
     def __init__(self) -> None:
         self._wait_s = 0.0
-        self._looks = 0
+        self._starved_samples = 0
         """Number of consecutive samples in which the average scheduling delay was too high."""
 
     def looked_at(self, wait_s: float) -> None:
         """Record the average scheduling delay per wake-up since the previous sample."""
         self._wait_s += (wait_s - self._wait_s) / LOOKS
-        self._looks = self._looks + 1 if self._wait_s >= (ENOUGH_S if self._looks else SHORT_S) else 0
+        self._starved_samples = (
+            self._starved_samples + 1 if self._wait_s >= (ENOUGH_S if self._starved_samples else SHORT_S) else 0
+        )
 
     def warnings(self, me: NodeId) -> Iterator[RingWarning]:
         """Yield a warning if the host has been short of CPU time for a sustained period. Its text is always the
         same."""
-        if self._looks >= LASTS_LOOKS:
+        if self._starved_samples >= LASTS_LOOKS:
             text = f"the host of node {me} is short of CPU time, which delays messages"
             yield RingWarning(PROCESSOR, (me,), f"{text}: reduce other load, or give the host more CPUs")

@@ -80,7 +80,7 @@ def quarantined(core: Core, now: float) -> list[dict[str, object]]:
     """Return a status entry for each node that this ring has quarantined, with the evidence and the time until it may
     try to rejoin."""
     found: list[dict[str, object]] = []
-    for nodeid, case in _kept_out(core, now):
+    for nodeid, case in _reported_cases(core, now):
         wait_s = max(0.0, case.not_before - now)
         found.append(
             {
@@ -105,7 +105,7 @@ def excluded_by(core: Core, now: float) -> list[NodeId]:
     return [nodeid for nodeid in sorted(core.detector.quarantine.cases) if admission.is_refused_by(core, nodeid, now)]
 
 
-def _kept_out(core: Core, now: float) -> list[tuple[NodeId, Case]]:
+def _reported_cases(core: Core, now: float) -> list[tuple[NodeId, Case]]:
     """Return the quarantined nodes to report, each with its quarantine record. Nodes that are simply down are omitted,
     because they are admitted as soon as they start."""
     if not admission.is_strict(core):
@@ -147,7 +147,7 @@ def warnings(core: Core, now: float) -> Iterator[RingWarning]:
     present = [nodeid for nodeid, case in cases.items() if case.is_present(now)]
     here = (len(members), -min(members, default=0)) >= (len(present), -min(present, default=0))
     yield from link_warnings(core.me, members, cuts_of(core, present), here=here or admission.is_strict(core))
-    for nodeid, case in _kept_out(core, now):
+    for nodeid, case in _reported_cases(core, now):
         if case.reason not in (Reason.CUT, Reason.SILENT):
             text = f"node {nodeid} is quarantined: {_evidence_text(nodeid, case)}"
             yield RingWarning(QUARANTINE, (nodeid,), f"{text}; it rejoins automatically when its links are healthy")

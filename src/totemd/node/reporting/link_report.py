@@ -22,23 +22,23 @@ def link_warnings(
 ) -> Iterator[RingWarning]:
     """Yield warnings for each node that broken links exclude from the ring, naming the nodes that it cannot receive
     from or send to. `here` is true if this node's ring is the main one, not the excluded side."""
-    apart = [cut for cut in cuts if (cut[0] in members) != (cut[1] in members)]
-    outside = {nodeid for cut in apart for nodeid in cut if (nodeid in members) != here}
+    crossing = [cut for cut in cuts if (cut[0] in members) != (cut[1] in members)]
+    outside = {nodeid for cut in crossing for nodeid in cut if (nodeid in members) != here}
     for nodeid in sorted(outside):
         who = "this node" if nodeid == me else "it"
         stays = f"{who} is excluded from the ring until the link works: {LOOK_AT}"
-        if unheard := sorted(speaker for speaker, listener in apart if listener == nodeid):
+        if unheard := sorted(sender for sender, receiver in crossing if receiver == nodeid):
             text = f"node {nodeid} does not hear node {_listed(unheard)}"
             yield RingWarning(DEAF, (nodeid, *unheard), f"{text}; {stays}")
-        if deaf := sorted(listener for speaker, listener in apart if speaker == nodeid):
+        if deaf := sorted(receiver for sender, receiver in crossing if sender == nodeid):
             text = f"node {_listed(deaf)} {'does' if len(deaf) == 1 else 'do'} not hear node {nodeid}"
             yield RingWarning(UNHEARD, (nodeid, *deaf), f"{text}; {stays}")
 
 
 def latent_warnings(cuts: Collection[Cut]) -> Iterator[RingWarning]:
     """Warn about each member that cannot receive from others although the ring works."""
-    for nodeid in sorted({listener for _, listener in cuts}):
-        unheard = sorted(speaker for speaker, listener in cuts if listener == nodeid)
+    for nodeid in sorted({receiver for _, receiver in cuts}):
+        unheard = sorted(sender for sender, receiver in cuts if receiver == nodeid)
         text = f"node {nodeid} does not hear node {_listed(unheard)}"
         later = "the ring works, but one of them may be excluded at the next membership change"
         yield RingWarning(LATENT, (nodeid, *unheard), f"{text}: {later}; {LOOK_AT}")

@@ -10,8 +10,9 @@ Way: TypeAlias = tuple[NodeId, NodeId]
 """A (sender, receiver) pair."""
 
 LOSS: Final = "loss"
-"""The kind of the warning about high packet loss. It blames the first node named or, if only two are named, the path
-between them."""
+"""The `kind` value of the status warning about high packet loss. The warning's first node is the suspect; with only
+two nodes, either may be at fault.
+"""
 
 MUCH: Final = 0.1
 """The fraction of lost packets that triggers a warning. A ring tolerates a tenth of this loss without noticeable

@@ -40,7 +40,7 @@ TURN_S: Final = 0.25
 member's history events and does not repeat them."""
 
 WARNINGS_MAX: Final = 1000
-"""Maximum number of other nodes' warnings to remember."""
+"""Maximum number of other nodes' active warnings that are remembered to avoid duplicate history events."""
 
 _LINKS: Final = "history links"
 _WARNINGS: Final = "history warnings"
@@ -67,7 +67,7 @@ class Reporter:
         self._changes = changes
         self._warnings = warnings
         self._boot = boot
-        self.history = History(host, lambda: context.now + context.clock_ahead_s(), self._takes_part)
+        self.history = History(host, lambda: context.now + context.clock_ahead_s(), self._supports_history)
         self.history.on_stored = lambda error: self.disk("write", error)
         self._repetitions = Repetitions(host)
         self._ring.core.membership.announce(FEATURE_HISTORY)
@@ -81,9 +81,9 @@ class Reporter:
         self._links: dict[tuple[NodeId, int], tuple[Link, bool]] = {}
         """Links whose state change is not in the history yet, each with whether another link to the same node is up."""
         self._down: set[tuple[NodeId, int]] = set()
-        """Links recorded as down."""
+        """The links, as (node id, link number), whose latest event in the cluster history is "link down"."""
         self._file_is_refused = False
-        """Whether the last configuration event was a rejected file."""
+        """Whether the latest reload failed because the configuration file was rejected."""
         self._disk: dict[str, str] = {}
         """Current disk problems, keyed by how they were detected."""
         self._warned: dict[object, RingWarning] = {}
@@ -92,7 +92,7 @@ class Reporter:
         """The node that recorded each active warning."""
         self.history.watch(self)
 
-    def _takes_part(self, nodeid: NodeId) -> bool:
+    def _supports_history(self, nodeid: NodeId) -> bool:
         return bool(self._ring.core.membership.features.get(nodeid, 0) & FEATURE_HISTORY)
 
     def _note(
@@ -126,7 +126,7 @@ class Reporter:
         details = {"version": __version__, "machine": machine, "boot": self._boot, "first": last is None}
         self.history.note(EventKind.STARTED, f"the daemon of node {me} started (totemd {__version__})", (me,), details)
         # By then most nodes know their position in the ring.
-        self._context.timers.set(_WARNINGS, self._context.now + LOOK_S, self._look_later)
+        self._context.timers.set(_WARNINGS, self._context.now + LOOK_S, self._schedule_warning_check)
 
     def stops(self, reason: str, exit_status: int) -> None:
         """Record that the daemon is stopping, and why."""
@@ -154,7 +154,7 @@ class Reporter:
         joined, left, cuts = self._joined, self._left, self._cuts
         self._cause, self._joined, self._left, self._cuts = None, set(), {}, []
         quorate, self._quorate = self._quorate, self._host.has_quorum
-        if self._speaks() and cause is not None:
+        if self._records_for_ring() and cause is not None:
             members = membership.members
             joined = joined.intersection(members)
             text = membership_text(members, joined, left, cuts, str(cause))
@@ -172,13 +172,15 @@ class Reporter:
                 self._note_quorum()
         self.history.synchronized()
 
-    def _speaks(self) -> bool:
+    def _records_for_ring(self) -> bool:
         """Return whether this node is the one member chosen to record ring-wide events, such as membership changes, in
         the history."""
         membership = self._context.membership
         if membership is None:
             return False
-        known = [nodeid for nodeid in membership.members if nodeid == self._context.nodeid or self._takes_part(nodeid)]
+        known = [
+            nodeid for nodeid in membership.members if nodeid == self._context.nodeid or self._supports_history(nodeid)
+        ]
         return self._context.nodeid == min([each for each in known if each in membership.largest_part] or known)
 
     def quorum_changed(self) -> None:
@@ -189,9 +191,9 @@ class Reporter:
         self._quorate = self._host.has_quorum
         votequorum = self._votequorum
         if votequorum is not None and votequorum.electorate.quorate and not self._quorate:
-            text = f"node {context.nodeid} lost quorum: it hears too few other nodes, which may continue without it"
+            text = f"node {context.nodeid} lost quorum: it reaches too few nodes, which may continue without it"
             self._note("quorum", EventKind.QUORUM_LOST, text, (context.nodeid,), {"alone": True})
-        elif self._speaks():
+        elif self._records_for_ring():
             self._note_quorum()
 
     def _note_quorum(self) -> None:
@@ -203,7 +205,9 @@ class Reporter:
         self._note("quorum", EventKind.QUORUM_GAINED if self._quorate else EventKind.QUORUM_LOST, text, (), details)
 
     def pauses(self, nodeid: NodeId, seconds: int) -> None:
-        """Record in the history that this node has announced a pause. Other nodes record their own pauses."""
+        """Record in the history that this node has announced a planned stall, as for a VM snapshot. Other nodes
+        record their own announcements.
+        """
         if nodeid == self._context.nodeid:
             text = f"node {nodeid} announced a pause of up to {seconds} s"
             self._note("pause", EventKind.PAUSE, text, (nodeid,), {"seconds": seconds})
@@ -223,7 +227,7 @@ class Reporter:
             if keys:
                 text = f"node {context.nodeid} reloaded its configuration: {', '.join(sorted(keys)[:10])} changed"
                 self._note("configuration", EventKind.CONFIGURATION, text, (context.nodeid,), details)
-        elif self._speaks():
+        elif self._records_for_ring():
             change = self._changes.active()
             text = f"version {change.version} of the configuration is in effect: {change.what or change.kind}"
             details |= {"who": change.who, "kind": change.kind}
@@ -240,8 +244,8 @@ class Reporter:
 
     def link_changed(self, link: "Link", links: "Collection[Link]") -> None:
         """Queue an event for a link that went down or up. `links` are all links to the same node."""
-        goes_on = any(other.up for other in links if other is not link)
-        self._links[link.nodeid, link.number] = link, goes_on
+        has_other_link = any(other.up for other in links if other is not link)
+        self._links[link.nodeid, link.number] = link, has_other_link
         if len(self._links) == 1:
             self._context.timers.set(_LINKS, self._context.now + LINKS_S, self._note_links)
 
@@ -249,11 +253,11 @@ class Reporter:
         """Record the queued link changes. A node that is down on all links is covered by the membership event."""
         changed, self._links = self._links, {}
         events: dict[tuple[EventKind, int, str], list[NodeId]] = {}
-        for place, (link, goes_on) in changed.items():
+        for place, (link, has_other_link) in changed.items():
             if link.up and place in self._down:
                 self._down.remove(place)
                 events.setdefault((EventKind.LINK_UP, link.number, ""), []).append(link.nodeid)
-            elif not link.up and goes_on and place not in self._down:
+            elif not link.up and has_other_link and place not in self._down:
                 self._down.add(place)
                 events.setdefault((EventKind.LINK_DOWN, link.number, link.reason), []).append(link.nodeid)
         for (kind, number, reason), nodes in events.items():
@@ -301,13 +305,13 @@ class Reporter:
             elif event.kind == EventKind.WARNING_OVER:
                 self._known_warnings.pop(key, None)
 
-    def _look_later(self) -> None:
+    def _schedule_warning_check(self) -> None:
         context = self._context
         members = context.members
         turn = members.index(context.nodeid) if context.nodeid in members else 0
-        context.timers.set(_WARNINGS, context.now + LOOK_S + TURN_S * turn, self._look_at_warnings)
+        context.timers.set(_WARNINGS, context.now + LOOK_S + TURN_S * turn, self._check_warnings)
 
-    def _look_at_warnings(self) -> None:
+    def _check_warnings(self) -> None:
         """Record new warnings and those that have cleared."""
         context = self._context
         if self._ring.state is State.OPERATIONAL and not context.synchronizing:
@@ -316,13 +320,13 @@ class Reporter:
                 warning = self._warned.pop(key)
                 self._note_warning(EventKind.WARNING_OVER, f"resolved: {warning.text}", warning)
             for key, warning in found.items():
-                teller = self._known_warnings.get(key)
+                recorder = self._known_warnings.get(key)
                 if key not in self._warned and (
-                    teller is None or teller == context.nodeid or not context.in_ring(teller)
+                    recorder is None or recorder == context.nodeid or not context.in_ring(recorder)
                 ):
                     self._warned[key] = warning
                     self._note_warning(EventKind.WARNING, warning.text, warning)
-        self._look_later()
+        self._schedule_warning_check()
 
     def _note_warning(self, kind: EventKind, text: str, warning: RingWarning) -> None:
         details = {"warning": warning.kind, "text": warning.text}

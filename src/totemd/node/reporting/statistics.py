@@ -52,7 +52,7 @@ class MetricsSource:
         value = metric.read(self._node)
         if isinstance(value, Mapping):
             return sum(value.values())
-        assert isinstance(value, int), "others have no key"
+        assert isinstance(value, int), "only integer metrics have a key in the statistics map"
         return value
 
 
