@@ -43,7 +43,7 @@ HOT: Final = (
     "daemon/{batching,driver,emitter,fast_path,stalls}.py",
     "daemon/net/{knet_transport,receiver,segments,sender,transport}.py",
     "daemon/clients/{native,output,qb_connection,qb_datagrams,qb_dispatcher,qb_memory}.py",
-    "node/{fast_path,held_effects,host,keys,node,timers,unicast,upcalls}.py",
+    "node/{context,fast_path,held_effects,host,keys,node,registry,timers,unicast,upcalls}.py",
     "node/links/{arrival,encryption,envelope,gate,knet_links,networks}.py",
     "files/core/{effects,entry,fragments,leases,locks,messages,operation_bytes,pending,replica,round,state,tree}.py",
     "files/store/{arguments,change_times,daemon,disk,disk_worker,journal,kernel_writes,readiness,store}.py",

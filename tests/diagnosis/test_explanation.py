@@ -173,7 +173,7 @@ def test_a_changed_key(cluster):
     cluster.leave(3)
     cluster.run(5.0)
     status, nodes = cluster.seen(1)
-    warning = ClusterWarning("neighbour", (3,), "packets that cannot be opened come from 10.0.0.3; give all nodes …")
+    warning = ClusterWarning("neighbour", (3,), "packets that cannot be decrypted come from 10.0.0.3; give all nodes …")
     (found,) = explain(replace(status, warnings=(warning,)), nodes, (), 0.0)
     assert found.sentence == "node 3 uses a different key: its packets cannot be decrypted here"
     # Who cannot open anybody's packets is the one with the other key.

@@ -197,7 +197,7 @@ def _no_second_sending(patch: pytest.MonkeyPatch) -> None:
 def _not_held(patch: pytest.MonkeyPatch) -> None:
     """The groups layer does not hold back what comes during synchronization: that nothing comes is up to cpg."""
     host = totemd.node.host.ServiceHost
-    mutated = rewritten(host.multicast, "after_sync=not node.sync.collecting", "after_sync=False")
+    mutated = rewritten(host.multicast, "after_sync=not self._registry.sync.collecting", "after_sync=False")
     patch.setattr(host, "multicast", mutated)
 
 
@@ -627,8 +627,8 @@ MUTATIONS = (
         "the stored bound is ignored at a restart",
         totemd.node.voting.NodeVoting,
         "start",
-        "max(self._stored_s, node.configuration.totem.silence_s)",
-        "node.configuration.totem.silence_s",
+        "max(self._stored_s, context.configuration.totem.silence_s)",
+        "context.configuration.totem.silence_s",
         OVERLAP,
         schedule="planted/restart-during-pause.txt",
         environment=_no_verdicts,
@@ -1143,8 +1143,8 @@ MUTATIONS = (
         "a lock is extended in a ring without a lease",
         totemd.node.presence.Presence,
         "grants_changed",
-        "node.ring.core.detector.lease.members",
-        "node.ring.members",
+        "self._ring.core.detector.lease.members",
+        "self._ring.members",
         TWO_HOLDERS,
         faults=LOCKS,
         schedule="planted/holder-without-a-lease.txt",

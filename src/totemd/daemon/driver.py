@@ -244,7 +244,7 @@ class Driver:
         """Read ring messages and pass them to the node, in the common case that no token, client or timer needs
         attention."""
         node, qb = self._node, self._qb
-        alone = now - self._read_at > TOGETHER_S and not node.stale_joins
+        alone = now - self._read_at > TOGETHER_S and not node.context.stale_joins
         self._read_at = now
         datagrams, exhausted = self._transport.receive_messages(1 if alone else BATCH_MAX)
         if len(datagrams) == 1:

@@ -9,13 +9,14 @@ from totemd.config.reload import compare
 from totemd.daemon.managed.cluster import ClusterFront
 from totemd.errors import OperatorError
 from totemd.managed.link_changes import plan_link, without_link
+from totemd.node.links.envelope import Plain
 from totemd.services.changes.api import Outcome
 from worlds.joining_world import cluster, loaded
 
 SECOND = (1, "198.51.100.1")
 
 
-def front(text, members, sealing):
+def front(text, members, sealing, envelope=None):
     """What answers the commands of a node, of which nothing else is there."""
     made = ClusterFront.__new__(ClusterFront)
     made._node = SimpleNamespace(
@@ -23,6 +24,7 @@ def front(text, members, sealing):
         nodeid=1,
         quorum=SimpleNamespace(membership=SimpleNamespace(members=members)),
         sealing=sealing,
+        envelope=envelope or Plain(),
     )
     made._random_bytes = bytes
     return made
@@ -58,10 +60,10 @@ def test_concurrent_link_removals_leave_a_working_link(gone, told):
     """Link 0 is out of order. When the other one's change was made first, ours is looked at anew."""
     text = cluster(SECOND, (2, "203.0.113.1"), nodes=2)
 
-    def report(nodeid):
-        return [{"number": number, "up": number > 0 or nodeid == 1} for number in range(3)]
+    def reaches(nodeid, numbers):
+        return any(number > 0 or nodeid == 1 for number in numbers)
 
-    made = front(text, (1, 2), SimpleNamespace(networks=SimpleNamespace(report=report)))
+    made = front(text, (1, 2), None, SimpleNamespace(reaches=reaches))
     made._answer = lambda work, done: done(work)
 
     async def check_quorum():

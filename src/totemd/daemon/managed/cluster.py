@@ -227,15 +227,8 @@ class ClusterFront:
 
     def _not_reached_over(self, numbers: Collection[int]) -> list[str]:
         """Return the names of the members that this node currently cannot reach over any of these links."""
-        if self._node.sealing is None:
-            # An unencrypted ring uses only the first link.
-            return []
-        networks = self._node.sealing.networks
-        return [
-            self._name_of(nodeid)
-            for nodeid in self._listed_members()
-            if not any(link["up"] for link in networks.report(nodeid) if link["number"] in numbers)
-        ]
+        reaches = self._node.envelope.reaches
+        return [self._name_of(nodeid) for nodeid in self._listed_members() if not reaches(nodeid, numbers)]
 
     async def _end(self) -> None:
         """Leave the ring. The other members remove this node from the configuration once it is gone."""
@@ -331,9 +324,7 @@ class ClusterFront:
 
     def key_ring(self) -> bytes:
         """Return the content of the joiner's key file; empty in an unencrypted cluster."""
-        if self._node.sealing is None:
-            return b""
-        return self._node.sealing.seal.keys.for_newcomer().to_bytes()
+        return self._node.envelope.keys.file_for_joiner()
 
     def probe_order(self, address: str) -> tuple[ProbeOrder, Proofs]:
         """Return instructions for the joining node at `address` to test its connectivity to the online members.
@@ -468,10 +459,7 @@ class ClusterFront:
         return f"node {nodeid}" if node is None or not node.name else node.name
 
     def _secrets(self) -> list[bytes]:
-        if self._node.sealing is None:
-            return []
-        keys = self._node.sealing.seal.keys
-        return [key.secret for key in (keys.sending, *keys.accepted)]
+        return self._node.envelope.keys.secrets()
 
     def _stranger(self, data: bytes, source: str) -> bool:
         """Answer a datagram from a non-member if it is a valid connectivity probe. Return whether it was a probe, valid
