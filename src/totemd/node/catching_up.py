@@ -1,108 +1,123 @@
-"""Configuration catch-up for a managed, encrypted node: connects the control messages to the "changes" service.
+"""Lets a node of an encrypted, managed cluster fetch configuration changes that it missed.
 
-When admission shows that this node's configuration is outdated, `CatchUp` fetches the newer one from a member and
+When the handshake with a member shows that this node's configuration is outdated, `CatchUp` fetches the newer one and
 passes it to `ReplicatedConfiguration.catch_up`.
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
 from totemd.managed.catchup import CatchUp
 from totemd.managed.handover import Handover
 from totemd.managed.identity import Identity
+from totemd.node.context import NodeContext
 from totemd.seal import Credentials, Reason, Verdict
 from totemd.services.changes.api import Outcome
 
 if TYPE_CHECKING:
-    from totemd.node.node import Node
+    from totemd.node.links.encryption import Sealing
+    from totemd.services.changes.service import ReplicatedConfiguration
 
 _TIMER: Final = "catching up"
+
+
+class ManagedNode(Protocol):
+    """The parts of a node that are needed to fetch a newer configuration from a member."""
+
+    @property
+    def context(self) -> NodeContext: ...
+
+    @property
+    def sealing(self) -> "Sealing | None": ...
+
+    @property
+    def changes(self) -> "ReplicatedConfiguration | None": ...
 
 
 class CatchingUp:
     """Gives the `CatchUp` state machine, which fetches a newer configuration from a member, access to this node. The
     node must be encrypted (`sealing`) and managed (`changes`)."""
 
-    def __init__(self, node: "Node", identity: Identity | None, random_bytes: Callable[[int], bytes]) -> None:
+    def __init__(self, node: ManagedNode, identity: Identity | None, random_bytes: Callable[[int], bytes]) -> None:
         sealing, changes = node.sealing, node.changes
         assert sealing is not None
         assert changes is not None
-        self._node = node
+        self._context = node.context
         self._sealing = sealing
         self._changes = changes
         self.machine = CatchUp(
             self,
             cluster_id=sealing.admission.cluster_id,
-            nodeid=node.nodeid,
+            nodeid=node.context.nodeid,
             identity=identity,
             random_bytes=random_bytes,
         )
         self._refused = sealing.seal.on_refused
         self._judged = sealing.seal.on_judged
-        sealing.seal.on_control = self._heard
+        sealing.seal.on_control = self._control_received
         sealing.seal.on_refused = self._was_refused
         sealing.seal.on_judged = self._has_judged
 
     # Callbacks from the encryption layer
 
-    def _heard(self, nodeid: NodeId, body: bytes, shown: Credentials) -> None:
+    def _control_received(self, nodeid: NodeId, body: bytes, credentials: Credentials) -> None:
         if self._sealing.networks.hear(nodeid, body):
             return
         try:
-            self.machine.hear(nodeid, body, self._node.now)
+            self.machine.hear(nodeid, body, self._context.now)
         except BadPacket as problem:
             self._sealing.dropped[problem.reason] += 1
-        self._wait()
+        self._schedule()
 
     def _was_refused(self, nodeid: NodeId, verdict: Verdict) -> None:
         self._refused(nodeid, verdict)
         if verdict.reason is Reason.STALE:
             # The peer will report its actual version itself.
-            self.machine.behind(nodeid, self.version + 1, self._node.now)
-            self._wait()
+            self.machine.behind(nodeid, self.version + 1, self._context.now)
+            self._schedule()
 
-    def _has_judged(self, nodeid: NodeId, shown: Credentials, verdict: Verdict) -> None:
-        self._judged(nodeid, shown, verdict)
+    def _has_judged(self, nodeid: NodeId, credentials: Credentials, verdict: Verdict) -> None:
+        self._judged(nodeid, credentials, verdict)
         if verdict.reason is Reason.NEWER:
-            self.machine.behind(nodeid, shown.config_version, self._node.now)
-            self._wait()
+            self.machine.behind(nodeid, credentials.config_version, self._context.now)
+            self._schedule()
 
-    def _wait(self) -> None:
-        self._node.timers.set(_TIMER, self.machine.next_deadline(), self._due)
+    def _schedule(self) -> None:
+        self._context.timers.set(_TIMER, self.machine.next_deadline(), self._handle_timer)
 
-    def _due(self) -> None:
-        self.machine.handle_timer(self._node.now)
-        self._wait()
+    def _handle_timer(self) -> None:
+        self.machine.handle_timer(self._context.now)
+        self._schedule()
 
-    # cluster.catchup.Environment
+    # managed.catchup.Environment
 
     @property
     def version(self) -> int:
         # Not the ledger's version: an adopted version is not announced until it is active.
-        return self._node.configuration.config_version
+        return self._context.configuration.config_version
 
     def send(self, nodeid: NodeId, body: bytes) -> None:
         self._sealing.send_control(nodeid, body)
 
     def public_key(self, nodeid: NodeId) -> bytes | None:
-        entry = self._node.configuration.node(nodeid)
+        entry = self._context.configuration.node(nodeid)
         return None if entry is None else entry.public_key
 
     def handover(self) -> Handover | None:
-        return Handover(self._changes.record_for(0), self._sealing.seal.keys.for_newcomer().to_bytes())
+        return Handover(self._changes.record_for(0), self._sealing.keys.file_for_joiner())
 
     def take(self, nodeid: NodeId, handed: Handover) -> int:
         def done(outcome: Outcome) -> None:
             if not outcome.accepted:
-                self.log("err", f"the state received from node {nodeid} was rejected: {outcome.why}")
+                self.log("err", f"the configuration received from node {nodeid} was rejected: {outcome.why}")
 
         try:
             return self._changes.catch_up(handed.record, handed.key_ring, done)
         except BadPacket as problem:
-            self.log("err", f"the state received from node {nodeid} cannot be used: {problem}")
+            self.log("err", f"the configuration received from node {nodeid} cannot be used: {problem}")
             return 0
 
     def log(self, level: str, text: str) -> None:
-        self._node.log(level, "CHANGES", text)
+        self._context.log(level, "CHANGES", text)

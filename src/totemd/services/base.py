@@ -53,7 +53,9 @@ class Host(Protocol):
 
     @property
     def sync_at_once(self) -> bool:
-        """Whether all members support the shortened synchronization, which corosync and older totemd do not."""
+        """Whether all members can synchronize all services together instead of one after another. corosync and older
+        totemd cannot.
+        """
 
     @property
     def between_rings(self) -> bool:
@@ -77,7 +79,7 @@ class Host(Protocol):
         """Whether this node's ring has quorum."""
 
     def load(self, name: str) -> bytes | None:
-        """Return the state file `name` as the previous incarnation stored it; None if there is none."""
+        """Return the content of the state file `name` from before the daemon's restart; None if there is none."""
 
     def persist(self, name: str, data: bytes, stored: Callable[[str | None], None] | None = None) -> None:
         """Atomically write the file `name`, of at most STATE_FILE_BYTES_MAX, in the state directory.
@@ -99,18 +101,35 @@ class BatchHost(Host, Protocol):
     """The extended host interface for cpg, which carries clients' messages."""
 
     def multicast_all(self, heads: Sequence[bytes], data: Sequence[Buffer], *, fill: bool) -> int:
-        """Queue service messages of one kind, each a head plus data, in agreed order. Return how many were queued.
+        """Queue a batch of service messages of one type for agreed delivery; message i is `heads[i]` followed by
+        `data[i]`. Return how many were queued, counting from the first.
 
-        Messages are queued from the first on, and none during synchronization. Without `fill`, some queue space is left
-        free. To learn why a message was not queued, pass it to `multicast`.
+        None are queued during synchronization. Without `fill`, some queue space is left free. To learn why a message
+        was not queued, pass it to `multicast`.
         """
 
     def whisper(self, nodeid: NodeId, group: bytes, pid: int, data: bytes) -> bool:
         """Send a process's message as an unordered, unreliable unicast. Return False if that is not possible."""
 
 
-class Service(Protocol):
-    """The interface that a service offers to the node. Messages are passed whole, including the 16-byte header.
+class MessageHandler(Protocol):
+    """The calls that every service receives from the node. Messages are passed whole, with their 16-byte header."""
+
+    def receive(self, function: int, sender: NodeId, message: bytes) -> None:
+        """Handle a message, own ones included, in total order. Raise BadPacket if it is invalid."""
+
+    def membership_changed(self, change: RingMembership) -> None:
+        """Handle a transitional or regular configuration. Called before synchronization."""
+
+    def retry_pending(self) -> bool | None:
+        """Multicast messages that could not be queued earlier. The node ignores the result.
+
+        Called when the send queue has room again and after synchronization.
+        """
+
+
+class Service(MessageHandler, Protocol):
+    """A service that the cmap lists by name, with counters for each of its message types.
 
     A service with state that all members must agree on also implements `sync.api.Synchronizable`.
     """
@@ -126,18 +145,6 @@ class Service(Protocol):
     @property
     def message_kinds(self) -> int:
         """The number of message types (functions), which are numbered from 0."""
-
-    def receive(self, function: int, sender: NodeId, message: bytes) -> None:
-        """Handle a message, own ones included, in total order. Raise BadPacket if it is invalid."""
-
-    def membership_changed(self, change: RingMembership) -> None:
-        """Handle a transitional or regular configuration. Called before synchronization."""
-
-    def retry_pending(self) -> bool:
-        """Multicast messages that could not be queued earlier. Return False if some are still pending.
-
-        Called when the send queue has room again and after synchronization.
-        """
 
 
 class ServiceMaker(Protocol):

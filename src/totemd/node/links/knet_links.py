@@ -1,35 +1,40 @@
-"""The knet envelope: sits between the sockets of a node's links and the rest of the node.
+"""The knet transport layer, between the sockets of a node's links and the rest of the node.
 
 corosync nodes consider a link up only after several seconds. The ring therefore starts only when the other nodes are
 reachable; otherwise it would first form alone and then again.
 """
 
 from collections import deque
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from math import inf
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from totemd.config.model import Configuration, KnetSettings
+from totemd.groups.layer import Groups
 from totemd.ids import NodeId
 from totemd.knet import Knet
 from totemd.knet.cipher import Protection
 from totemd.knet.link import Link
+from totemd.node.context import NodeContext
 from totemd.node.effects import LookForKey, SendNow
-from totemd.node.links.envelope import Datagram
-from totemd.node.links.gate import UNLISTED_SOURCE
-from totemd.node.links.link_messages import down_warnings, link_map, tell_change
+from totemd.node.links.envelope import Datagram, Envelope, MonitoredLinks
+from totemd.node.links.gate import UNLISTED_SOURCE, Gate
+from totemd.node.links.knet_network import KnetNetwork
+from totemd.node.links.knet_statistics import KnetSource
+from totemd.node.links.link_messages import LinkChanged, down_warnings, link_map, tell_change
 from totemd.node.links.rekeying import Rekeying
-from totemd.node.links.unlisted_peers import OTHER_PROTECTION
+from totemd.node.links.unlisted_peers import OTHER_PROTECTION, UnlistedPeers
 from totemd.node.nodelist.report import RingWarning
-
-if TYPE_CHECKING:
-    from totemd.node.node import Node
+from totemd.services.cfg import Cfg
+from totemd.services.cmap import Cmap, Statistics
+from totemd.services.links import Network
+from totemd.totem.ring import Ring
 
 FIRST_SIGN_S: Final = 1.0
 """At startup, a node not heard from within this time is considered down."""
 FIRST_LINKS_S: Final = 5.0
 """At startup, how long to wait for nodes that were heard from but do not accept our packets yet."""
-_LOOK_S: Final = 0.05
+_CHECK_INTERVAL_S: Final = 0.05
 _TIMER: Final = "first links"
 
 STRANGE_MAX: Final = 256
@@ -46,34 +51,54 @@ class KnetMaker(Protocol):
     def __call__(self, nodeid: NodeId, changed: Callable[[Link], None]) -> Knet: ...
 
 
-class KnetLinks:
+class KnetLinks(Envelope):
     """Connects a node to the knet transport: wraps and unwraps its packets, and manages link state and key changes."""
 
-    overhead_bytes = 0
-    """The number of bytes to reserve in each ring packet for knet: zero, because knet fragments large packets
-    itself."""
-
-    def __init__(self, node: "Node", make: KnetMaker) -> None:
-        self._node = node
-        self.knet = make(node.nodeid, self._changed)
+    def __init__(
+        self,
+        context: NodeContext,
+        gate: Gate,
+        unlisted_peers: UnlistedPeers,
+        record_change: LinkChanged,
+        make: KnetMaker,
+    ) -> None:
+        super().__init__()
+        self.fragments = True
+        self._context = context
+        self._gate = gate
+        self._unlisted_peers = unlisted_peers
+        self._record_change = record_change
+        self.knet = make(context.nodeid, self._changed)
         self._begin: Callable[[float], None] | None = None
-        self._begun_at = node.now
+        self._begun_at = context.now
         self.links_changed: Callable[[], None] = _nothing
         """Callback for when the set of links may have changed."""
-        self._configure(node.configuration)
-        self.rekeying = Rekeying(node, self.knet, self._look_for_key)
-        self.knet.on_strange = self._is_strange
-        self.knet.on_unlisted = self._is_unlisted
-        self._strange: deque[tuple[bytes, str, int]] = deque(maxlen=STRANGE_MAX)
+        self._configure(context.configuration)
+        self.knet.on_strange = self._on_undecryptable
+        self.knet.on_unlisted = self._on_unlisted
+        self._undecryptable: deque[tuple[bytes, str, int]] = deque(maxlen=STRANGE_MAX)
         self._suspects: set[str] = set()
         """Addresses whose datagrams could not be decrypted even after rereading the key."""
         self._other_protection: set[str] = set()
         """Addresses whose datagrams still could not be decrypted after the key file was reread twice. Packets in flight
         during a key change are gone by then, so these nodes use a different key or algorithm."""
-        self._look_for_key_at = -inf
-        self._look_again_s = LOOK_FOR_KEY_S
+        self._reread_key_at = -inf
+        self._reread_interval_s = LOOK_FOR_KEY_S
 
     # The Envelope interface
+
+    def network(self, single_link: Network) -> Network:
+        return KnetNetwork(self._context, self.knet)
+
+    def attach(self, ring: Ring, groups: Groups, cfg: Cfg) -> None:
+        self.rekeying = Rekeying(self._context, ring, groups, self.knet, self._reread_key)
+        cfg.on_crypto_reconfig = self.rekeying.ordered
+
+    def publish_defaults(self, cmap: Cmap, token_ms: int) -> None:
+        """Publish no knet defaults in the cmap: on knet, the configuration supplies the actual values."""
+
+    def add_statistics(self, statistics: Statistics) -> None:
+        self.links_changed = KnetSource(self.knet, statistics).links_changed
 
     def start(self, now: float) -> None:
         """Start probing the links."""
@@ -98,16 +123,19 @@ class KnetLinks:
 
     def ring_formed(self) -> None:
         """Drop the links to members of the previous ring that were removed from the nodelist."""
-        heard = self._node.gate.node_of
+        heard = self._gate.node_of
         if any(heard(nodeid) is None for nodeid in self.knet.peers):
             self._configure(self._configuration)
             self.links_changed()
             self._send()
 
-    def left(self, nodeid: NodeId) -> None:
-        """Ignore a node's clean leave: knet's link monitoring detects by itself that the node is gone."""
+    def synchronized(self) -> None:
+        self.rekeying.ring_begins()
 
-    def statistics(self) -> dict[str, int]:
+    def monitored_links(self) -> MonitoredLinks | None:
+        return self
+
+    def statistics(self) -> Mapping[str, int]:
         return dict(self.knet.dropped)
 
     # Datagrams
@@ -127,52 +155,54 @@ class KnetLinks:
             self._send()
         return wrapped
 
-    def _is_strange(self, data: bytes, source: str, number: int) -> None:
+    def _on_undecryptable(self, data: bytes, source: str, number: int) -> None:
         """Buffer an undecryptable datagram from a listed node, and check for a new key on disk."""
         links = [link for link in self.knet.links(number) if link.address == source]
         if not links:
             return
-        self._strange.append((data, source, number))
+        self._undecryptable.append((data, source, number))
         if source in self._other_protection and not any(link.up for link in links):
             # If a link were up, the mismatch would have been fixed and this would be another key change.
-            self._node.unlisted_peers.dropped(source, OTHER_PROTECTION)
+            self._unlisted_peers.dropped(source, OTHER_PROTECTION)
             for link in links:
-                link.reason = link.obstacle = f"what it sends is {OTHER_PROTECTION}"
-        self._look_for_key()
+                link.reason = link.obstacle = f"its packets are {OTHER_PROTECTION}"
+        self._reread_key()
 
-    def _is_unlisted(self, source: str, number: int, nodeid: NodeId) -> None:
+    def _on_unlisted(self, source: str, number: int, nodeid: NodeId) -> None:
         """Report a datagram whose sender is not in the nodelist, or is listed with another address."""
         if nodeid in self.knet.peers:
             reason = f"node {nodeid} has another address on link {number}"
-        elif self._node.configuration.node(nodeid) is None:
+        elif self._context.configuration.node(nodeid) is None:
             reason = UNLISTED_SOURCE
         else:
             # The node is listed but currently excluded from the ring.
             return
-        self._node.unlisted_peers.dropped(source, reason)
+        self._unlisted_peers.dropped(source, reason)
 
-    def _look_for_key(self) -> None:
+    def _reread_key(self) -> None:
         """Request that the key be reread from disk, with exponential backoff between requests."""
-        now = self._node.now
-        if now >= self._look_for_key_at:
-            self._look_for_key_at = now + self._look_again_s
-            self._look_again_s = min(2 * self._look_again_s, LOOK_FOR_KEY_MAX_S)
-            self._node.emit(LookForKey())
+        now = self._context.now
+        if now >= self._reread_key_at:
+            self._reread_key_at = now + self._reread_interval_s
+            self._reread_interval_s = min(2 * self._reread_interval_s, LOOK_FOR_KEY_MAX_S)
+            self._context.emit(LookForKey())
 
     def key_found(self, settings: KnetSettings, now: float) -> list[Datagram]:
-        """Apply the settings read from disk, and return the buffered datagrams that they decrypt."""
+        """Apply the knet encryption settings reread from disk, and return the buffered datagrams that can now be
+        decrypted.
+        """
         protection = Protection(settings.cipher, settings.hash, settings.key)
-        strange, self._strange = self._strange, deque(maxlen=STRANGE_MAX)
+        undecryptable, self._undecryptable = self._undecryptable, deque(maxlen=STRANGE_MAX)
         if protection == self.knet.protection:
-            sources = {source for _, source, _ in strange}
+            sources = {source for _, source, _ in undecryptable}
             self._other_protection |= sources & self._suspects
             self._suspects = sources
             return []
         self._suspects.clear()
         self._other_protection.clear()
-        self._look_again_s = LOOK_FOR_KEY_S
+        self._reread_interval_s = LOOK_FOR_KEY_S
         self.rekeying.want(protection)
-        opened = (self.open(data, source, number, now) for data, source, number in strange)
+        opened = (self.open(data, source, number, now) for data, source, number in undecryptable)
         return [datagram for datagram in opened if datagram is not None]
 
     def cannot_send(self, number: int, address: str, reason: str, count: int = 1) -> None:
@@ -201,31 +231,29 @@ class KnetLinks:
     def _send(self) -> None:
         outbox, self.knet.outbox = self.knet.outbox, []
         for link, data in outbox:
-            self._node.emit(SendNow(link.address, data, link.number))
+            self._context.emit(SendNow(link.address, data, link.number))
 
     # Startup
 
-    def begin_when_heard(self, begin: Callable[[float], None]) -> None:
-        """Call `begin` with the current time once every other node is reachable or considered down."""
-        self._begin, self._begun_at = begin, self._node.now
-        self._look()
+    def start_ring_when_ready(self, start_ring: Callable[[float], None], now: float) -> None:
+        """Call `start_ring` with the current time once every other node is reachable or considered down."""
+        self._begin, self._begun_at = start_ring, now
+        self._check_links()
 
-    @property
-    def waits_to_begin(self) -> bool:
-        """Whether the ring is still waiting to start."""
+    def delays_ring_start(self) -> bool:
         return self._begin is not None
 
-    def _look(self) -> None:
-        now = self._node.now
+    def _check_links(self) -> None:
+        now = self._context.now
         if self._waits(now):
-            self._node.timers.set(_TIMER, now + _LOOK_S, self._look)
+            self._context.timers.set(_TIMER, now + _CHECK_INTERVAL_S, self._check_links)
         else:
-            self._go()
+            self._start_ring()
 
-    def _go(self) -> None:
+    def _start_ring(self) -> None:
         begin, self._begin = self._begin, None
-        if begin is not None and not self._node.stopping:
-            begin(self._node.now)
+        if begin is not None and not self._context.stopping:
+            begin(self._context.now)
 
     def _waits(self, now: float) -> bool:
         waited_s = now - self._begun_at
@@ -241,13 +269,13 @@ class KnetLinks:
     # Status reporting
 
     def _changed(self, link: Link) -> None:
-        tell_change(self._node, "KNET", link, self.knet.peers[link.nodeid].links.values())
+        tell_change(self._context, self._record_change, "KNET", link, self.knet.peers[link.nodeid].links.values())
 
     def report(self, nodeid: NodeId) -> list[dict[str, object]]:
         """Return the state of each link to a node; for this node, its local endpoints."""
-        if nodeid == self._node.nodeid:
-            return [link_map(number, address) for number, address in self._node.configuration.local.links]
-        return [link_map(link.number, link.address, link, self._node.now) for link in self.links_to(nodeid)]
+        if nodeid == self._context.nodeid:
+            return [link_map(number, address) for number, address in self._context.configuration.local.links]
+        return [link_map(link.number, link.address, link, self._context.now) for link in self.links_to(nodeid)]
 
     def links_to(self, nodeid: NodeId) -> Collection[Link]:
         """Return the links to a node, sorted by number."""
@@ -256,7 +284,7 @@ class KnetLinks:
 
     def warnings(self) -> Iterator[RingWarning]:
         """Return warnings for links that are down while another link to the same node is up."""
-        return down_warnings(self._node.nodeid, [peer.links.values() for peer in self.knet.others()])
+        return down_warnings(self._context.nodeid, [peer.links.values() for peer in self.knet.others()])
 
     def _configure(self, configuration: Configuration) -> None:
         settings = configuration.transport.knet
@@ -269,16 +297,18 @@ class KnetLinks:
             node.nodeid: {
                 number: address for number, address in node.links or ((first, node.address),) if number in self._ports
             }
-            for node in (*self._node.configuration.nodes, *configuration.nodes)
+            for node in (*self._context.configuration.nodes, *configuration.nodes)
         }
         # A removed member still exchanges tokens until the next ring forms.
         nodes |= {
             nodeid: {number: link.address for number, link in peer.links.items() if number in self._ports}
             for nodeid, peer in self.knet.peers.items()
-            if nodeid not in nodes and self._node.gate.node_of(nodeid) is not None
+            if nodeid not in nodes and self._gate.node_of(nodeid) is not None
         }
         self._configuration = configuration
-        self.knet.configure(settings, nodes, self._node.now, checks_sources=configuration.transport.block_unlisted_ips)
+        self.knet.configure(
+            settings, nodes, self._context.now, checks_sources=configuration.transport.block_unlisted_ips
+        )
 
 
 def _nothing() -> None:

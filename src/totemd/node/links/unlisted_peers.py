@@ -1,13 +1,12 @@
 """Reports datagrams from foreign senders: the first drop is logged at once, later ones hourly with a count."""
 
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Final
 
 from totemd.ids import NodeId
+from totemd.node.context import NodeContext
 from totemd.node.links.gate import UNLISTED_SOURCE
 from totemd.node.nodelist.report import RingWarning
-
-if TYPE_CHECKING:
-    from totemd.node.node import Node
 
 PERIOD_S: Final = 3600.0
 HEARD_S: Final = 60.0
@@ -25,12 +24,12 @@ differs."""
 _SHOWN: Final = {
     UNLISTED_SOURCE: "packets of another ring",
     OTHER_KEY: "packets of another ring",
-    OTHER_PROTECTION: "packets that cannot be opened",
+    OTHER_PROTECTION: "packets that cannot be decrypted",
 }
 """The drop reasons that `status` shows, with their descriptions."""
 
 
-class _Heard:
+class _Drops:
     """The number and latest time of dropped datagrams for one source address and drop reason."""
 
     def __init__(self) -> None:
@@ -41,36 +40,37 @@ class _Heard:
 class UnlistedPeers:
     """Tracks and logs one node's dropped datagrams by source."""
 
-    def __init__(self, node: "Node") -> None:
-        self._node = node
-        self._heard: dict[tuple[str, str], _Heard] = {}
+    def __init__(self, context: NodeContext, is_rejected_by: Callable[[NodeId], bool]) -> None:
+        self._context = context
+        self._is_rejected_by = is_rejected_by
+        self._drops: dict[tuple[str, str], _Drops] = {}
         self._period_ends = 0.0
 
     def dropped(self, source: str, reason: str) -> None:
         """Record a dropped datagram from `source`."""
-        now = self._node.now
+        now = self._context.now
         if now >= self._period_ends:
             self._end_period()
             self._period_ends = now + PERIOD_S
-        heard = self._heard.get((source, reason))
-        if heard is None:
-            if len(self._heard) >= KNOWN_MAX:
+        drops = self._drops.get((source, reason))
+        if drops is None:
+            if len(self._drops) >= KNOWN_MAX:
                 return
-            heard = self._heard[source, reason] = _Heard()
+            drops = self._drops[source, reason] = _Drops()
             self._log(f"datagram from {source} dropped: {reason}{self._cause(reason)}")
-        heard.count += 1
-        heard.last = now
+        drops.count += 1
+        drops.last = now
 
     def warnings(self) -> list[RingWarning]:
         """Return status warnings about another ring that uses the same address and port."""
-        since = self._node.now - HEARD_S
+        since = self._context.now - HEARD_S
         found = []
         for wanted, what in _SHOWN.items():
             sources = [
                 source
-                for (source, reason), heard in self._heard.items()
+                for (source, reason), drops in self._drops.items()
                 # A few packets may come from a node that was just removed, or from a member during a key change.
-                if reason == wanted and heard.last >= since and heard.count > 2 and not self._is_explained(source)
+                if reason == wanted and drops.last >= since and drops.count > 2 and not self._is_explained(source)
             ]
             if sources:
                 text = f"{what} come from {', '.join(sorted(sources)[:8])}{self._cause(wanted)}"
@@ -80,28 +80,26 @@ class UnlistedPeers:
     def _is_explained(self, source: str) -> bool:
         """Return whether undecryptable packets from this address need no warning, because they come from a ring member
         or from a node that has rejected this node."""
-        sealing = self._node.sealing
-        refusing = {} if sealing is None else sealing.refusals
-        return any(self._node.in_ring(nodeid) or nodeid in refusing for nodeid in self._listed([source]))
+        return any(self._context.in_ring(nodeid) or self._is_rejected_by(nodeid) for nodeid in self._listed([source]))
 
     def _listed(self, sources: list[str]) -> tuple[NodeId, ...]:
         """Return the listed nodes that have these addresses."""
-        nodes = self._node.configuration.nodes
+        nodes = self._context.configuration.nodes
         return tuple(
             node.nodeid for node in nodes if not {node.address, *dict(node.links).values()}.isdisjoint(sources)
         )
 
     def _end_period(self) -> None:
-        for (source, reason), heard in list(self._heard.items()):
-            if heard.count > 1:
-                times = f"{heard.count} times in the last hour"
+        for (source, reason), drops in list(self._drops.items()):
+            if drops.count > 1:
+                times = f"{drops.count} times in the last hour"
                 self._log(f"datagrams from {source} dropped {times}: {reason}{self._cause(reason)}")
-                heard.count = 0
+                drops.count = 0
             else:
-                del self._heard[source, reason]
+                del self._drops[source, reason]
 
     def _log(self, text: str) -> None:
-        self._node.log("warning", "TOTEM", text)
+        self._context.log("warning", "TOTEM", text)
 
     def _cause(self, reason: str) -> str:
         """Return the probable cause and remedy for a drop reason, as text to append to the log message or warning."""
@@ -109,16 +107,16 @@ class UnlistedPeers:
             return "; give all nodes the same key file, crypto_cipher, crypto_hash and transport"
         if reason not in (UNLISTED_SOURCE, OTHER_KEY):
             return ""
-        configuration = self._node.configuration
+        configuration = self._context.configuration
         name = configuration.cluster_name
         if configuration.transport.mcast_address is None:
             return "; that host lists this node but is not listed here: add it, or remove this node from its file"
         if configuration.cluster_id is None:
             return (
-                "; a node that this file lacks, or another cluster with the same multicast address and port: add the "
-                f"node, or give one cluster another name than {name}, or another mcastport"
+                "; the sender is missing from the nodelist, or its cluster uses the same multicast address and port: "
+                f"add the node, or give one cluster a name other than {name}, or another mcastport"
             )
         return (
-            f"; another cluster {name}, or one with the same multicast address and port. If that host is to belong "
-            "to this cluster: totemctl cluster join --replace there; if not, give one of them another name"
+            f"; another cluster uses the name {name}, or the same multicast address and port. To add that host "
+            "to this cluster, run totemctl cluster join --replace there; otherwise rename one of the clusters"
         )

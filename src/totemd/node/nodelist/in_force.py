@@ -8,13 +8,16 @@ members agree on another list. Without a quorate ring, one announced list is cho
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.config.model import Configuration, NodeEntry, QuorumSettings, TieBreaker, TransportKind
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
 from totemd.limits import PROCESSOR_COUNT_MAX
-from totemd.node.effects import SendNow
+from totemd.node.context import NodeContext
+from totemd.node.effects import SendNow, UseNodelist
+from totemd.node.links.envelope import Envelope
+from totemd.node.links.gate import Gate
 from totemd.node.nodelist.choice import nodes_to_follow
 from totemd.node.nodelist.report import (
     Difference,
@@ -26,8 +29,10 @@ from totemd.node.nodelist.report import (
     ties_warning,
     transport_warning,
 )
+from totemd.services.votequorum.service import VoteQuorum
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import State
+from totemd.totem.ring import Ring
 from totemd.wire.nodelists import (
     RING_MASK,
     Nodelist,
@@ -39,9 +44,6 @@ from totemd.wire.nodelists import (
     fnv1a,
     stated_node,
 )
-
-if TYPE_CHECKING:
-    from totemd.node.node import Node
 
 TRANSPORTS: Final = {TransportKind.UDP: 1, TransportKind.UDPU: 2, TransportKind.KNET: 3}
 TRANSPORT_WORDS: Final = {number: kind.value for kind, number in TRANSPORTS.items()}
@@ -56,7 +58,9 @@ JOIN_ROOM: Final = 160
 """Size of a join in bytes, including the UDP and IP headers but excluding its lists and its nodelist."""
 
 REPORT_AFTER_S: Final = 1.0
-"""Time allowed for the members of a new ring to announce their files' nodelists."""
+"""Delay before differences between the members' nodelists are logged, so that all members of a new ring can announce
+theirs first.
+"""
 
 TAKEN_OUT_S: Final = 0.1
 """Delay between removing a member from the nodelist and forming a ring without it. It gives all members time to learn
@@ -102,45 +106,57 @@ def _digest(nodes: list[NodeEntry], quorum: QuorumSettings) -> bytes:
 class Nodelists:
     """Compares announced nodelists, chooses the active one, and applies it to the node."""
 
-    def __init__(self, node: "Node", agree: Callable[[bool], None]) -> None:
-        """Start with the nodelist in this node's file. The callback `agree` is told whether all listed nodes have the
-        same nodelist and quorum options."""
-        self._node = node
-        self._agree = agree
-        self._configuration = node.configuration
-        self._managed = node.configuration.cluster_id is not None
-        self._own = stated_by(node.configuration)
-        self.in_force = node.configuration
+    def __init__(
+        self,
+        context: NodeContext,
+        ring: Ring,
+        gate: Gate,
+        envelope: Envelope,
+        votequorum: VoteQuorum | None,
+        has_quorum: Callable[[], bool],
+        multicast: Callable[[bytes], bool],
+    ) -> None:
+        self._context = context
+        self._ring = ring
+        self._gate = gate
+        self._envelope = envelope
+        self._votequorum = votequorum
+        self._has_quorum = has_quorum
+        self._multicast = multicast
+        self._configuration = context.configuration
+        self._managed = context.configuration.cluster_id is not None
+        self._own = stated_by(context.configuration)
+        self.in_force = context.configuration
         """The configuration with the active nodelist: the nodes that may be in the ring."""
-        self._stated: dict[NodeId, tuple[Nodelist, float]] = {}
+        self._announced: dict[NodeId, tuple[Nodelist, float]] = {}
         """The latest nodelist that each node appended to a packet, and when it arrived."""
         self._raw: dict[NodeId, bytes] = {}
         """The latest nodelist that each node appended to a packet, still encoded, to detect an unchanged list
         quickly."""
-        self._others: set[NodeId] = set()
+        self._differing: set[NodeId] = set()
         """Nodes that announced a different nodelist or transport."""
-        self._told: dict[NodeId, Nodelist] = {}
+        self._member_lists: dict[NodeId, Nodelist] = {}
         """The nodelists that members have multicast from their files in this ring."""
         self._files: dict[NodeId, Nodelist] = {}
         """The nodelist in each node's configuration file, if known. It cannot be learned from the joins of a quorate
         ring, which carry the ring's list instead."""
-        self._unable: set[NodeId] = set()
+        self._unsupported: set[NodeId] = set()
         """Nodes that send joins without a nodelist."""
         self._ring_nodes: tuple[StatedNode, ...] = ()
         """The nodelist with which the current ring was formed, including non-members."""
         self._members: tuple[NodeId, ...] = ()
-        self._kept_out_by: tuple[NodeId, ...] = ()
+        self._excluded_by: tuple[NodeId, ...] = ()
         """The nodes listed by a quorate ring that excludes this node. Cleared when this node is in a ring with one of
         them."""
         self._must_confirm = False
         self._confirmed: dict[NodeId, bytes] = {}
         """The latest digest of nodelist and quorum options that each node has announced."""
-        self._has_spoken = False
+        self._own_list_sent = False
         """Whether this node's nodelist has been multicast in this ring, or is waiting for queue space."""
         self._unsent = False
         self._unsent_ring_list = False
-        self._ring_list_told = False
-        self._shown_at = 0.0
+        self._ring_list_adopted = False
+        self._notified_at = 0.0
         self._reported: tuple[Difference, ...] = ()
         self._refresh_statement()
 
@@ -150,41 +166,41 @@ class Nodelists:
         """Handle the nodelist that a known node appended to a join or merge detect."""
         if self._managed:
             return
-        if self._raw.get(sender) == data and sender in self._stated and not self._differ():
+        if self._raw.get(sender) == data and sender in self._announced and not self._differ():
             # Fast path for an unchanged list: 32 nodes that start together announce theirs thousands of times.
-            self._stated[sender] = self._stated[sender][0], self._node.now
+            self._announced[sender] = self._announced[sender][0], self._context.now
             return
         try:
             nodelist = decode_nodelist(data)
         except BadPacket as error:
-            self._node.gate.dropped[error.reason] += 1
+            self._gate.dropped[error.reason] += 1
             return
-        if sender not in self._stated and len(self._stated) >= PROCESSOR_COUNT_MAX:
+        if sender not in self._announced and len(self._announced) >= PROCESSOR_COUNT_MAX:
             return
         self._raw[sender] = data
-        self._stated[sender] = nodelist, self._node.now
+        self._announced[sender] = nodelist, self._context.now
         if self._is_other(nodelist):
-            self._others.add(sender)
+            self._differing.add(sender)
         else:
-            self._others.discard(sender)
+            self._differing.discard(sender)
         if not nodelist.quorate:
             self._note_file(sender, nodelist)
-        self._unable.discard(sender)
+        self._unsupported.discard(sender)
         self._confirm(sender, nodelist)
-        if nodelist.quorate and not nodelist.lists(self._node.nodeid) and not self._kept_out_by:
-            self._kept_out_by = _ids(nodelist.nodes)
-            self._node.log("warning", "CONFIG", kept_out_warning(self._node.nodeid, self._kept_out_by).text)
-            self._look_whether_agreed()
+        if nodelist.quorate and not nodelist.lists(self._context.nodeid) and not self._excluded_by:
+            self._excluded_by = _ids(nodelist.nodes)
+            self._context.log("warning", "CONFIG", kept_out_warning(self._context.nodeid, self._excluded_by).text)
+            self._update_agreement()
         if self._differ():
             # Members of an installed ring are still heard until that ring ends.
-            self._choose(at_once=self._node.ring.state is State.GATHER)
+            self._choose(at_once=self._ring.state is State.GATHER)
 
     def heard_nothing(self, sender: NodeId) -> None:
         """Handle a join that carries no nodelist."""
         if not self._managed:
-            self._unable.add(sender)
-            self._forget([sender] if sender in self._stated else [])
-            self._look_whether_agreed()
+            self._unsupported.add(sender)
+            self._forget([sender] if sender in self._announced else [])
+            self._update_agreement()
 
     def receive(self, sender: NodeId, message: bytes) -> None:
         """Handle a nodelist that a member multicast to the ring, in total order."""
@@ -196,7 +212,7 @@ class Nodelists:
             if nodelist.ring == self._ring_number:
                 self._adopt_ring_list(nodelist)
         else:
-            self._note_told(sender, nodelist)
+            self._record_member_list(sender, nodelist)
 
     # --- local events
 
@@ -207,10 +223,10 @@ class Nodelists:
         self._configuration = configuration
         self._own = stated_by(configuration)
         # Other nodes' files may have changed too, and a node excluded from an encrypted ring would not learn that.
-        ring = self._node.membership
+        ring = self._context.membership
         here = {*self._members, *(() if ring is None else ring.members)}
-        self._forget([nodeid for nodeid in self._stated if nodeid not in here])
-        self._others = {nodeid for nodeid, (nodelist, _) in self._stated.items() if self._is_other(nodelist)}
+        self._forget([nodeid for nodeid in self._announced if nodeid not in here])
+        self._differing = {nodeid for nodeid, (nodelist, _) in self._announced.items() if self._is_other(nodelist)}
         if self._own.digest != before.digest:
             self._must_confirm = True
             if self._managed:
@@ -223,12 +239,12 @@ class Nodelists:
             self._put_in_force(configuration)
         else:
             if self._own.digest != before.digest or self._own.nodes != before.nodes or self._differ():
-                self._tell()
+                self._announce()
             self._choose()
         quorum = configuration.quorum
-        eases = quorum.two_node or quorum.breaks_ties or former.breaks_ties
-        if eases or quorum.device_votes < former.device_votes:
-            self._look_whether_agreed()
+        relaxes = quorum.two_node or quorum.breaks_ties or former.breaks_ties
+        if relaxes or quorum.device_votes < former.device_votes:
+            self._update_agreement()
         # Otherwise, options that relaxed quorum must end when the new options apply, and no earlier.
 
     def ring_begins(self, members: tuple[NodeId, ...]) -> None:
@@ -238,33 +254,35 @@ class Nodelists:
         completes for a while.
         """
         self._members = tuple(member for member in self._members if member in members)
-        self._told = {}
-        self._ring_list_told = self._unsent_ring_list = self._has_spoken = False
+        self._member_lists = {}
+        self._ring_list_adopted = self._unsent_ring_list = self._own_list_sent = False
 
     def synchronized(self, members: tuple[NodeId, ...]) -> None:
         """Compare the members' nodelists after a new ring has synchronized and its quorum state is known. If they
         differ, multicast this node's list and choose the active one again."""
         self._members = members
-        if not set(members).isdisjoint(self._kept_out_by):
-            self._kept_out_by = ()
-            self._look_whether_agreed()
+        if not set(members).isdisjoint(self._excluded_by):
+            self._excluded_by = ()
+            self._update_agreement()
         if self._managed:
             self._confirmed.update(dict.fromkeys(members, self._own.digest))
-            self._look_whether_agreed()
+            self._update_agreement()
             return
         self._ring_nodes = _stated_nodes(self.in_force.nodes)
         if self._quorate():
             # Forget other quorate rings, which have ended: their list would win as soon as this ring loses quorum.
-            self._forget([each for each, (said, _) in self._stated.items() if said.quorate and each not in members])
+            self._forget(
+                [each for each, (announced, _) in self._announced.items() if announced.quorate and each not in members]
+            )
         self._refresh_statement()
         files = [self._files[member] for member in members if member in self._files]
         if self._differ() or any(nodelist.nodes != self._own.nodes for nodelist in files):
-            self._tell()
+            self._announce()
             # Without quorum a different list may win. Defer the choice, because the ring is delivering.
-            self._node.timers.set(_AGREED, self._node.now, self._choose)
+            self._context.timers.set(_AGREED, self._context.now, self._choose)
         if self._differ() or self._reported:
             self._report_soon()
-        self._look_whether_agreed()
+        self._update_agreement()
 
     def unlisted_votes(self, members: tuple[NodeId, ...]) -> int:
         """Return the total votes of nodes that are missing from this node's file but could help form a majority
@@ -285,7 +303,7 @@ class Nodelists:
 
     def retry_pending(self) -> bool:
         """Multicast pending nodelist announcements. Return False if the send queue is still full."""
-        send = self._node.multicast_to_services
+        send = self._multicast
         if self._unsent:
             self._unsent = not send(encode_statement(self._own.stated(unconfirmed=self._must_confirm)))
         if self._unsent_ring_list and not self._unsent:
@@ -295,46 +313,46 @@ class Nodelists:
     def refused(self, nodeid: NodeId) -> None:
         """Send the ring's nodelist to a known node whose packets are dropped because it is excluded, so that it stops
         trying to join."""
-        now = self._node.now
-        stated = self._stated.get(nodeid)
+        now = self._context.now
+        stated = self._announced.get(nodeid)
         if stated is not None and stated[0].transport != self._own.transport:
             # That node cannot receive from this ring. Keep its announcement valid while its packets keep arriving.
-            self._stated[nodeid] = stated[0], now
+            self._announced[nodeid] = stated[0], now
             return
-        if self._node.ring.core.membership.nodelist and now - self._shown_at >= SHOW_AGAIN_S:
-            self._shown_at = now
-            address = next((where for where, known in self._node.gate.known.items() if known == nodeid), None)
-            packet = self._node.ring.shown()
+        if self._ring.core.membership.nodelist and now - self._notified_at >= SHOW_AGAIN_S:
+            self._notified_at = now
+            address = next((where for where, known in self._gate.known.items() if known == nodeid), None)
+            packet = self._ring.shown()
             if address is not None and packet is not None:
-                self._node.emit(SendNow(address, packet))
+                self._context.emit(SendNow(address, packet))
 
     def can_tell(self, nodeid: NodeId) -> bool:
         """Return whether the node supports the messages that totemd adds to corosync's."""
-        return nodeid not in self._unable
+        return nodeid not in self._unsupported
 
     # --- status
 
     def warnings(self) -> list[RingWarning]:
         """Return warnings about excluded nodes and disabled quorum options."""
         found = [RingWarning("nodelist", (each.nodeid,), str(each)) for each in self._differences()]
-        if self._kept_out_by:
-            found.append(kept_out_warning(self._node.nodeid, self._kept_out_by))
+        if self._excluded_by:
+            found.append(kept_out_warning(self._context.nodeid, self._excluded_by))
         own = TRANSPORT_WORDS[self._own.transport]
         found += [transport_warning(nodeid, other, own) for nodeid, other in self.other_transports().items()]
         waits_for = self.waits_for
         if not waits_for:
             return found
-        quorum, votequorum = self._configuration.quorum, self._node.votequorum
-        if self._easing:
-            found.append(options_warning(self._easing, waits_for))
-        elif quorum.breaks_ties and not quorum.wait_for_all and not self._node.has_quorum:
+        quorum, votequorum = self._configuration.quorum, self._votequorum
+        if self._relaxing_option:
+            found.append(options_warning(self._relaxing_option, waits_for))
+        elif quorum.breaks_ties and not quorum.wait_for_all and not self._has_quorum():
             found.append(ties_warning(waits_for))
         if votequorum is not None and votequorum.keeps_device_votes:
             found.append(device_warning(waits_for))
         return found
 
     @property
-    def _easing(self) -> str:
+    def _relaxing_option(self) -> str:
         """The configured option that relaxes quorum and needs all nodes' agreement; "" if there is none."""
         quorum = self._configuration.quorum
         if quorum.tie_breaker is not TieBreaker.NONE:
@@ -343,7 +361,7 @@ class Nodelists:
 
     def _differences(self) -> tuple[Difference, ...]:
         in_force = [node.nodeid for node in self.in_force.nodes]
-        return tuple(differences(self._members, self._told, _ids(self._ring_nodes), in_force))
+        return tuple(differences(self._members, self._member_lists, _ids(self._ring_nodes), in_force))
 
     @property
     def waits_for(self) -> tuple[NodeId, ...]:
@@ -354,7 +372,7 @@ class Nodelists:
         """Return the nodes that use a different transport, with its name."""
         return {
             nodeid: TRANSPORT_WORDS.get(nodelist.transport, "an unknown transport")
-            for nodeid, (nodelist, _) in sorted(self._stated.items())
+            for nodeid, (nodelist, _) in sorted(self._announced.items())
             if nodelist.transport != self._own.transport
         }
 
@@ -362,136 +380,140 @@ class Nodelists:
 
     def _differ(self) -> bool:
         """Return whether any active or announced nodelist or transport differs from this node's."""
-        return self.in_force is not self._configuration or bool(self._others)
+        return self.in_force is not self._configuration or bool(self._differing)
 
     def _is_other(self, nodelist: Nodelist) -> bool:
         """Return whether an announced nodelist has other nodes or another transport than this node's file. This is slow
         in large clusters, so call it once per announcement."""
         return nodelist.transport != self._own.transport or nodelist.nodes != self._own.nodes
 
-    def _tell(self) -> None:
+    def _announce(self) -> None:
         """Multicast this node's nodelist. It takes effect locally at the same point in the total order."""
         if len(self._members) > 1:
-            self._unsent = self._has_spoken = True
+            self._unsent = self._own_list_sent = True
             self.retry_pending()
         else:
-            self._note_told(self._node.nodeid, self._own)
+            self._record_member_list(self._context.nodeid, self._own)
 
     def _forget(self, nodes: Iterable[NodeId]) -> None:
         """Discard the nodelists that these nodes have announced."""
         for nodeid in nodes:
-            del self._stated[nodeid], self._raw[nodeid]
-            self._others.discard(nodeid)
+            del self._announced[nodeid], self._raw[nodeid]
+            self._differing.discard(nodeid)
 
     def _note_file(self, nodeid: NodeId, nodelist: Nodelist) -> None:
         if nodeid in self._files or len(self._files) < PROCESSOR_COUNT_MAX:
             self._files[nodeid] = nodelist
 
     def _answer(self) -> None:
-        """Multicast this node's nodelist in reply to another member's, unless it was already sent in this ring. Which
-        nodes are admitted depends on all members' files."""
-        if not self._has_spoken:
-            self._tell()
+        """Multicast this node's nodelist in reply to another member's, unless it was already sent in this ring. The
+        members need each other's nodelists to decide which nodes may join.
+        """
+        if not self._own_list_sent:
+            self._announce()
 
-    def _note_told(self, member: NodeId, nodelist: Nodelist) -> None:
-        self._told[member] = nodelist
+    def _record_member_list(self, member: NodeId, nodelist: Nodelist) -> None:
+        self._member_lists[member] = nodelist
         self._note_file(member, nodelist)
-        if self._node.votequorum is not None:
-            self._node.votequorum.nodelists_changed()
-        speaker = next((other for other in self._members if other not in self._unable), None)
-        if not self._ring_list_told and speaker == self._node.nodeid and len(self._members) > 1:
-            # Members may have arrived with different active lists, so the speaker's list is made binding.
+        if self._votequorum is not None:
+            self._votequorum.nodelists_changed()
+        announcer = next((other for other in self._members if other not in self._unsupported), None)
+        if not self._ring_list_adopted and announcer == self._context.nodeid and len(self._members) > 1:
+            # Members may have arrived with different active lists, so one member's list is made binding.
             self._unsent_ring_list = True
             self.retry_pending()
         if self.in_force is not self._configuration:
             # The active list was chosen by this member's old file. Defer the new choice: the ring is delivering.
-            self._node.timers.set(_FOLLOWED, self._node.now, self._choose)
+            self._context.timers.set(_FOLLOWED, self._context.now, self._choose)
         self._follow_members()
         self._report_soon()
-        if member != self._node.nodeid:
+        if member != self._context.nodeid:
             self._answer()
 
     def _adopt_ring_list(self, nodelist: Nodelist) -> None:
         """Adopt the first active nodelist that a member multicasts in this ring. All members do so at the same point in
         the total order, so they end up with the same list."""
-        if not self._ring_list_told:
-            self._ring_list_told = True
+        if not self._ring_list_adopted:
+            self._ring_list_adopted = True
             self._ring_nodes = nodelist.nodes
             self._answer()
             self._follow_members()
-            self._node.timers.set(_AGREED, self._node.now, self._use_agreed)
+            self._context.timers.set(_AGREED, self._context.now, self._use_agreed)
 
     def _quorate(self) -> bool:
-        node = self._node
-        return bool(self._ring_nodes) and node.has_quorum
+        return bool(self._ring_nodes) and self._has_quorum()
 
     def _follow_members(self) -> None:
         """Update a quorate ring's nodelist: add nodes that all members list, and drop those no other member lists."""
         ring = {node.nodeid: node for node in self._ring_nodes}
-        lists = {member: self._told.get(member) for member in self._members}
+        lists = {member: self._member_lists.get(member) for member in self._members}
         stated = {node.nodeid: node for nodelist in lists.values() if nodelist is not None for node in nodelist.nodes}
         for nodeid, entry in {**stated, **ring}.items():
             others = {member: nodelist for member, nodelist in lists.items() if member != nodeid}
-            said = [nodelist.lists(nodeid) for nodelist in others.values() if nodelist is not None]
-            silent = [member for member, nodelist in others.items() if nodelist is None and member not in self._unable]
-            if nodeid not in ring and all(said) and not silent:
+            announced = [nodelist.lists(nodeid) for nodelist in others.values() if nodelist is not None]
+            silent = [
+                member for member, nodelist in others.items() if nodelist is None and member not in self._unsupported
+            ]
+            if nodeid not in ring and all(announced) and not silent:
                 ring[nodeid] = entry
-            elif nodeid in ring and said and not any(said) and not silent and self._can_spare(nodeid, ring):
+            elif nodeid in ring and announced and not any(announced) and not silent and self._can_spare(nodeid, ring):
                 del ring[nodeid]
         nodes = tuple(ring[nodeid] for nodeid in sorted(ring))
         if _ids(nodes) != _ids(self._ring_nodes):
             self._ring_nodes = nodes
             # Defer this, because the ring is delivering.
-            self._node.timers.set(_AGREED, self._node.now, self._use_agreed)
+            self._context.timers.set(_AGREED, self._context.now, self._use_agreed)
 
     def _can_spare(self, nodeid: NodeId, ring: Mapping[NodeId, StatedNode]) -> bool:
-        """Return whether a node that no file lists can be dropped. A member is dropped only if the other members hold a
-        majority of the remaining votes in `ring`."""
+        """Return whether a node that was deleted from the members' configuration files can be dropped from the
+        ring's nodelist. A current member is dropped only if the other members hold a majority of the remaining
+        votes.
+        """
         left = {other: node.votes for other, node in ring.items() if other != nodeid}
         if nodeid not in self._members:
             return True
-        if any(member in self._unable for member in self._members if member != nodeid):
+        if any(member in self._unsupported for member in self._members if member != nodeid):
             # corosync nodes keep an unlisted member until it leaves.
             return False
         return 2 * sum(left.get(member, 0) for member in self._members) > sum(left.values())
 
     def _use_agreed(self) -> None:
-        node = self._node
         gone = set(self._members) - set(_ids(self._ring_nodes))
-        if node.nodeid in gone:
+        if self._context.nodeid in gone:
             # Do this while packets still reach the others, or they would wait for the grants to expire.
-            node.ring.renounce_grants(node.now)
+            self._ring.renounce_grants(self._context.now)
         self._choose()
         if gone:
             # The removed node gets no more tokens or is ignored, so do not wait for a token that it holds.
             self.leave_behind_soon()
         else:
             # Announce the ring, so that newly admitted nodes learn of their admission.
-            node.ring.show()
+            self._ring.show()
 
     def leave_behind_soon(self) -> None:
         """After `TAKEN_OUT_S`, start ignoring the removed members and form a ring without them."""
-        self._node.timers.set(_TAKEN_OUT, self._node.now + TAKEN_OUT_S, self._leave_behind)
+        self._context.timers.set(_TAKEN_OUT, self._context.now + TAKEN_OUT_S, self._drop_removed)
 
-    def _leave_behind(self) -> None:
-        node = self._node
-        node.envelope.configure(self.in_force)
+    def _drop_removed(self) -> None:
+        self._envelope.configure(self.in_force)
         listed = self.in_force.votes if self._managed else _ids(self._ring_nodes)
-        gone = set(node.ring.members) - set(listed)
-        if gone or node.ring.core.detector.renounced:
+        gone = set(self._ring.members) - set(listed)
+        if gone or self._ring.core.detector.renounced:
             # A node that is listed again needs a new ring to be granted leases.
-            node.ring.gather_again(Cause(CauseKind.UNLISTED, tuple(sorted(gone or {node.nodeid}))), node.now)
+            self._ring.gather_again(
+                Cause(CauseKind.UNLISTED, tuple(sorted(gone or {self._context.nodeid}))), self._context.now
+            )
 
     def _choose(self, *, at_once: bool = False) -> None:
         """Recompute which nodes may be in the ring."""
         self._refresh_statement()
-        now, me = self._node.now, self._node.nodeid
+        now, me = self._context.now, self._context.nodeid
         kept_s = KEPT_CONSENSUS_TIMEOUTS * self._configuration.totem.consensus_timeout_s
         past = now - kept_s
-        self._forget([each for each, (_, at) in self._stated.items() if at < past and each not in self._members])
+        self._forget([each for each, (_, at) in self._announced.items() if at < past and each not in self._members])
         stated = {
-            nodeid: self._told.get(nodeid, nodelist)
-            for nodeid, (nodelist, _) in self._stated.items()
+            nodeid: self._member_lists.get(nodeid, nodelist)
+            for nodeid, (nodelist, _) in self._announced.items()
             if nodelist.transport == self._own.transport and nodelist.lists(nodeid)
         }
         if self._quorate():
@@ -499,14 +521,14 @@ class Nodelists:
             stated |= dict.fromkeys(self._members, self._ring_statement())
         stated[me] = self._statement
         nodes = nodes_to_follow(me, stated)
-        apart = self.other_transports()
-        wanted = [node for node in nodes if node.nodeid not in apart]
-        self._node.gate.known = {
+        incompatible = self.other_transports()
+        wanted = [node for node in nodes if node.nodeid not in incompatible]
+        self._gate.known = {
             node.address: node.nodeid for nodelist in (self._own, *stated.values()) for node in nodelist.nodes
         }
         self._put_in_force(self._with_nodes(wanted), at_once=at_once)
-        if self._stated.keys() - set(self._members):
-            self._node.timers.set(_EXPIRY, now + kept_s, self._choose)
+        if self._announced.keys() - set(self._members):
+            self._context.timers.set(_EXPIRY, now + kept_s, self._choose)
 
     def _with_nodes(self, nodes: Iterable[StatedNode]) -> Configuration:
         wanted = {node.nodeid: node for node in nodes}
@@ -521,11 +543,38 @@ class Nodelists:
     def _put_in_force(self, configuration: Configuration, *, at_once: bool = False) -> None:
         before, self.in_force = self.in_force, configuration
         if configuration != before:
-            self._node.use_nodelist(configuration, before, at_once=at_once)
+            self.apply(configuration, before, at_once=at_once)
+
+    def apply(self, configuration: Configuration, before: Configuration, *, at_once: bool) -> None:
+        """Switch the packet filter, the transport and the ring from the nodelist of `before` to that of
+        `configuration`. Unless `at_once` is set, removed members' packets are accepted until the current ring ends."""
+        listed = {node.nodeid for node in configuration.nodes}
+        removed = {node.nodeid for node in before.nodes} - listed
+        added = listed - {node.nodeid for node in before.nodes}
+        members = self._context.members
+        self._gate.configure(configuration, () if at_once else members)
+        if not at_once and not added and self._ring.notices_silence and not listed.issuperset(members):
+            # A removed member first returns its lease grants, and an encrypted ring would drop that packet.
+            self.leave_behind_soon()
+        else:
+            self._envelope.configure(configuration)
+        if added:
+            # This node and the added ones may have rejected each other earlier.
+            self._envelope.start(self._context.now)
+        self._context.emit(UseNodelist(configuration))
+        barred = sorted(removed.union(members) - listed)
+        if at_once or not barred:
+            self._context.timers.cancel("nodelist")
+            self._ring.exclude(barred, self._context.now)
+        else:
+            # Defer this, because the ring may be delivering messages right now.
+            self._context.timers.set(
+                "nodelist", self._context.now, lambda: self._ring.exclude(barred, self._context.now)
+            )
 
     @property
     def _ring_number(self) -> int:
-        membership = self._node.membership
+        membership = self._context.membership
         return 0 if membership is None else membership.ring.seq & RING_MASK
 
     def _ring_statement(self, ring: int = 0) -> Nodelist:
@@ -535,12 +584,12 @@ class Nodelists:
     def _refresh_statement(self) -> None:
         """Update the nodelist that this node appends to its joins."""
         self._statement = self._own
-        if self._quorate() and self._node.nodeid in _ids(self._ring_nodes):
+        if self._quorate() and self._context.nodeid in _ids(self._ring_nodes):
             self._statement = self._ring_statement()
         self._statement = self._statement.stated(unconfirmed=self._must_confirm)
         data = b"" if self._managed else encode_nodelist(self._statement)
         room = self._configuration.totem.netmtu_bytes - JOIN_ROOM - 8 * len(self._statement.nodes)
-        self._node.ring.core.membership.state_nodelist(data if len(data) <= room else b"")
+        self._ring.core.membership.state_nodelist(data if len(data) <= room else b"")
 
     def _confirm(self, nodeid: NodeId, nodelist: Nodelist) -> None:
         digest, listed = nodelist.digest, self._configuration.node(nodeid) is not None
@@ -549,24 +598,25 @@ class Nodelists:
         if listed and (nodelist.unconfirmed or digest != self._own.digest):
             # A node that has just started has no reason of its own to require confirmation.
             self._must_confirm = True
-        self._look_whether_agreed()
+        self._update_agreement()
 
     def _agrees(self, node: NodeEntry) -> bool:
         nodeid = node.nodeid
-        if nodeid == self._node.nodeid or (nodeid in self._unable and nodeid in self._members):
+        if nodeid == self._context.nodeid or (nodeid in self._unsupported and nodeid in self._members):
             return True
         return self._confirmed.get(nodeid) == self._own.digest
 
-    def _look_whether_agreed(self) -> None:
+    def _update_agreement(self) -> None:
         if self._must_confirm and not self.waits_for:
             self._must_confirm = False
         if self._statement.unconfirmed != self._must_confirm:
             self._refresh_statement()
         # Even if every node confirmed this list at some point, they may now be running with another one.
-        self._agree(not self._must_confirm and not self._kept_out_by)
+        if self._votequorum is not None:
+            self._votequorum.set_agreed(not self._must_confirm and not self._excluded_by)
 
     def _report_soon(self) -> None:
-        self._node.timers.set(_REPORT, self._node.now + REPORT_AFTER_S, self._report)
+        self._context.timers.set(_REPORT, self._context.now + REPORT_AFTER_S, self._report)
 
     def _report(self) -> None:
         """Log each new difference between the files once, and log when they agree again."""
@@ -575,9 +625,9 @@ class Nodelists:
             return
         for difference in found:
             if difference not in self._reported:
-                self._node.log("warning", "CONFIG", str(difference))
+                self._context.log("warning", "CONFIG", str(difference))
         if not found:
-            self._node.log("notice", "CONFIG", "the nodelists of all members are the same again")
+            self._context.log("notice", "CONFIG", "the nodelists of all members are the same again")
         self._reported = found
 
 
