@@ -4,50 +4,18 @@ The daemon carries them out through `ClusterPort`.
 """
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
+from typing import Final
 
 from totemd.errors import Code, ServiceError
 from totemd.ipc.native.arguments import BOOLEAN, Argument, Arguments, Kind, integer, text
+from totemd.ipc.native.client import Client
+from totemd.ipc.native.ports import ClusterPort
+from totemd.ipc.native.ports import Done as Done
+from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import LATER, Request
 from totemd.limits import LINKS_MAX, PROCESSOR_COUNT_MAX, TICKET_TTL_MAX_S, VOTES_MAX
 
-if TYPE_CHECKING:
-    from totemd.ipc.native.session import Session
-
 NAME_CHARACTERS_MAX: Final = 255
-
-Done: TypeAlias = Callable[[Mapping[str, object] | ServiceError], None]
-"""A callback that completes a client's request. It is called once, with the reply's value or the error."""
-
-
-class ClusterPort(Protocol):
-    """The interface through which the daemon carries out cluster administration requests: invite, remove, leave and
-    links.
-
-    `who` identifies the caller in the configuration history. A method rejects a request by raising ServiceError or
-    passing one to `done`.
-    """
-
-    def invite(self, ttl_s: int, node_name: str | None, votes: int, done: Done) -> None:
-        """Create a ticket for a node with at most `votes` votes. Reply: {ticket, id, expires, contacts}."""
-
-    def tickets(self, done: Done) -> None:
-        """List the tickets that this node has issued, and who used them. Reply: {tickets}."""
-
-    def revoke(self, ticket: str, done: Done) -> None:
-        """Revoke the ticket with this id, or all open tickets. Reply: {tickets}."""
-
-    def remove(self, node: str, force: bool, who: str, done: Done) -> None:
-        """Remove another node from the cluster. Reply: {nodeid, name, version}."""
-
-    def leave(self, who: str, done: Done) -> None:
-        """Remove this node from the cluster and stop it. Reply: {nodeid, name, version}."""
-
-    def add_link(self, addresses: Mapping[str, str], force: bool, who: str, done: Done) -> None:
-        """Add a network, given each node's address by name or id. Reply: {number, version, problems}."""
-
-    def remove_link(self, number: int, force: bool, who: str, done: Done) -> None:
-        """Remove a network from all nodes. Reply: {number, version}."""
 
 
 def not_managed(then: str) -> ServiceError:
@@ -60,76 +28,78 @@ def not_managed(then: str) -> ServiceError:
     )
 
 
-def who_asks(session: "Session") -> str:
+def who_asks(services: Services, client: Client) -> str:
     """Return the client's uid and node as text, to record in the configuration history who requested a change."""
-    return f"uid {session.credentials.uid} on node {session.services.node.nodeid}"
+    return f"uid {client.credentials.uid} on node {services.node.nodeid}"
 
 
 class Answer:
     """A `Done` callback that replies to the request `ident` and can report that the client has disconnected."""
 
-    def __init__(self, session: "Session", ident: int) -> None:
-        self._session = session
+    def __init__(self, client: Client, ident: int) -> None:
+        self._client = client
         self._ident = ident
 
     def __call__(self, result: Mapping[str, object] | ServiceError) -> None:
         if isinstance(result, ServiceError):
-            self._session.refuse_later(self._ident, result.code, str(result))
+            self._client.refuse_later(self._ident, result.code, str(result))
         else:
-            self._session.answer_later(self._ident, result)
+            self._client.answer_later(self._ident, result)
 
     def when_gone(self, end: Callable[[], None]) -> None:
         """Call `end` if the client disconnects before the reply."""
-        self._session.when_gone(self._ident, end)
+        self._client.when_gone(self._ident, end)
 
 
-def answer_by(session: "Session", ident: int) -> Answer:
+def answer_by(client: Client, ident: int) -> Answer:
     """Defer the reply to the request `ident`, and return the callback that sends it."""
-    session.begin_later(ident)
-    return Answer(session, ident)
+    client.begin_later(ident)
+    return Answer(client, ident)
 
 
-def _cluster(session: "Session") -> ClusterPort:
+def _cluster(services: Services) -> ClusterPort:
     """Return the daemon's handler for cluster administration. Raise ServiceError (NOT_SUPPORTED) if the cluster is not
     managed."""
-    if session.services.cluster is None:
+    if services.cluster is None:
         raise not_managed(" instead")
-    return session.services.cluster
+    return services.cluster
 
 
-def _invite(session: "Session", ident: int, given: Arguments) -> object:
-    _cluster(session).invite(given["ttl_s"], given["node_name"], given["votes"], answer_by(session, ident))
+def _invite(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    _cluster(services).invite(given["ttl_s"], given["node_name"], given["votes"], answer_by(client, ident))
     return LATER
 
 
-def _tickets(session: "Session", ident: int, given: Arguments) -> object:
-    _cluster(session).tickets(answer_by(session, ident))
+def _tickets(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    _cluster(services).tickets(answer_by(client, ident))
     return LATER
 
 
-def _revoke(session: "Session", ident: int, given: Arguments) -> object:
-    _cluster(session).revoke(given["ticket"], answer_by(session, ident))
+def _revoke(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    _cluster(services).revoke(given["ticket"], answer_by(client, ident))
     return LATER
 
 
-def _remove(session: "Session", ident: int, given: Arguments) -> object:
-    _cluster(session).remove(given["node"], given["force"], who_asks(session), answer_by(session, ident))
+def _remove(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    _cluster(services).remove(given["node"], given["force"], who_asks(services, client), answer_by(client, ident))
     return LATER
 
 
-def _leave(session: "Session", ident: int, given: Arguments) -> object:
-    _cluster(session).leave(who_asks(session), answer_by(session, ident))
+def _leave(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    _cluster(services).leave(who_asks(services, client), answer_by(client, ident))
     return LATER
 
 
-def _add_link(session: "Session", ident: int, given: Arguments) -> object:
-    port = _cluster(session)
-    port.add_link(given["addresses"], given["force"], who_asks(session), answer_by(session, ident))
+def _add_link(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    port = _cluster(services)
+    port.add_link(given["addresses"], given["force"], who_asks(services, client), answer_by(client, ident))
     return LATER
 
 
-def _remove_link(session: "Session", ident: int, given: Arguments) -> object:
-    _cluster(session).remove_link(given["number"], given["force"], who_asks(session), answer_by(session, ident))
+def _remove_link(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    _cluster(services).remove_link(
+        given["number"], given["force"], who_asks(services, client), answer_by(client, ident)
+    )
     return LATER
 
 

@@ -1,17 +1,16 @@
 """Requests about the configuration map: cmap_get, cmap_set, cmap_delete, cmap_adjust, cmap_list, cmap_track."""
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.config.model import CmapEntry
 from totemd.ipc.native.arguments import BOOLEAN, SCALAR, Argument, Arguments, choice, integer, text
+from totemd.ipc.native.client import Client
 from totemd.ipc.native.events import CMAP_TYPES, entry_map
+from totemd.ipc.native.services import Services
 from totemd.ipc.native.subscriptions import CmapSubscription
 from totemd.ipc.native.table import Request
 from totemd.limits import CMAP_KEY_MAX
 from totemd.services.cmap import Cmap, Statistics
-
-if TYPE_CHECKING:
-    from totemd.ipc.native.session import Session
 
 # Allow one extra character, so that the service reports an overlong key in its own words.
 _KEY = Argument("key", text(CMAP_KEY_MAX + 1))
@@ -20,47 +19,47 @@ _STATISTICS: Final = "stats"
 _MAP = Argument("map", choice("icmap", _STATISTICS), False, "icmap")
 
 
-def _chosen(session: "Session", given: Arguments) -> Cmap | Statistics:
-    cmap = session.services.cmap
+def _chosen(services: Services, given: Arguments) -> Cmap | Statistics:
+    cmap = services.cmap
     return cmap.statistics if given["map"] == _STATISTICS else cmap
 
 
-def _get(session: "Session", ident: int, given: Arguments) -> object:
-    return {"key": given["key"], **entry_map(_chosen(session, given).get(given["key"]))}
+def _get(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    return {"key": given["key"], **entry_map(_chosen(services, given).get(given["key"]))}
 
 
-def _set(session: "Session", ident: int, given: Arguments) -> object:
-    session.services.access.check_key(session.credentials, given["key"])
+def _set(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    services.access.check_key(client.credentials, given["key"])
     if given["type"] is None:
-        session.services.cmap.set_value(given["key"], given["value"])
+        services.cmap.set_value(given["key"], given["value"])
     else:
-        session.services.cmap.set(given["key"], CmapEntry(CMAP_TYPES[given["type"]], given["value"]))
+        services.cmap.set(given["key"], CmapEntry(CMAP_TYPES[given["type"]], given["value"]))
     return {}
 
 
-def _delete(session: "Session", ident: int, given: Arguments) -> object:
-    session.services.access.check_key(session.credentials, given["key"])
-    session.services.cmap.delete(given["key"])
+def _delete(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    services.access.check_key(client.credentials, given["key"])
+    services.cmap.delete(given["key"])
     return {}
 
 
-def _adjust(session: "Session", ident: int, given: Arguments) -> object:
-    session.services.access.check_key(session.credentials, given["key"])
-    session.services.cmap.adjust(given["key"], given["step"])
+def _adjust(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    services.access.check_key(client.credentials, given["key"])
+    services.cmap.adjust(given["key"], given["step"])
     return {}
 
 
-def _list(session: "Session", ident: int, given: Arguments) -> object:
-    entries = _chosen(session, given).iterate(given["prefix"])
+def _list(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    entries = _chosen(services, given).iterate(given["prefix"])
     return {"entries": [{"key": key, **entry_map(entry)} for key, entry in entries]}
 
 
-def _track(session: "Session", ident: int, given: Arguments) -> object:
-    session.check_subscription(ident)
-    chosen = _chosen(session, given)
-    subscription = CmapSubscription(session, ident, chosen)
+def _track(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    client.check_subscription(ident)
+    chosen = _chosen(services, given)
+    subscription = CmapSubscription(client, ident, chosen)
     chosen.track(subscription, given["prefix"], prefix=not given["exact"])
-    session.subscriptions[ident] = subscription
+    client.subscriptions[ident] = subscription
     return {}
 
 

@@ -1,56 +1,55 @@
 """Requests about process groups: cpg_join, cpg_leave, cpg_multicast, cpg_members, cpg_groups."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from totemd.errors import Code, ServiceError
 from totemd.ipc.native.arguments import BOOLEAN, BYTES, U32_MAX, Argument, Arguments, choice, integer
+from totemd.ipc.native.client import Client
 from totemd.ipc.native.events import member_map
 from totemd.ipc.native.frames import Frame
+from totemd.ipc.native.services import Services
 from totemd.ipc.native.subscriptions import GroupSubscription
 from totemd.ipc.native.table import Request
 from totemd.limits import CPG_DATA_MAX
+from totemd.services.base import Listener
 from totemd.services.cpg import EndpointState
-
-if TYPE_CHECKING:
-    from totemd.ipc.native.session import Session
 
 _GROUP = Argument("group", BYTES)
 
 
-def _join(session: "Session", ident: int, given: Arguments) -> object:
+def _join(services: Services, client: Client, ident: int, given: Arguments) -> object:
     group: bytes = given["group"]
-    session.services.access.check_group(session.credentials, group, reads_only=session.reads_only)
-    pid = session.credentials.pid if given["pid"] is None else given["pid"]
-    cpg = session.services.cpg
-    present = session.groups.get(group)
+    services.access.check_group(client.credentials, group, reads_only=client.reads_only)
+    pid = client.credentials.pid if given["pid"] is None else given["pid"]
+    cpg = services.cpg
+    present = client.groups.get(group)
     if present is not None and cpg.state(present) is not EndpointState.LEAVE_STARTED:
         raise ServiceError(Code.EXIST, "this connection is in the group already")
-    endpoint = GroupSubscription(session, ident, group, pid)
-    session.check_subscription(ident)
+    endpoint = GroupSubscription(services, client, ident, group, pid)
+    client.check_subscription(ident)
     cpg.join(endpoint, group, pid)
-    session.subscriptions[ident] = endpoint
-    if not session.reads_only:
+    client.subscriptions[ident] = endpoint
+    if not client.reads_only:
         # A read-only client sees the group's membership but cannot send.
-        session.groups[group] = endpoint
+        client.groups[group] = endpoint
     return {}
 
 
-def _leave(session: "Session", ident: int, given: Arguments) -> object:
-    session.services.cpg.leave(_endpoint(session, given["group"]), while_joining=True)
+def _leave(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    services.cpg.leave(_endpoint(services, client, given["group"]), while_joining=True)
     return {}
 
 
-def _multicast(session: "Session", ident: int, given: Arguments) -> object:
-    endpoint = _endpoint(session, given["group"])
+def _multicast(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    endpoint = _endpoint(services, client, given["group"])
     if given["only"] is None:
-        session.services.cpg.multicast(endpoint, given["data"], safe=given["guarantee"] == "safe")
+        services.cpg.multicast(endpoint, given["data"], safe=given["guarantee"] == "safe")
     else:
-        session.services.cpg.whisper(endpoint, given["only"], given["data"])
+        services.cpg.whisper(endpoint, given["only"], given["data"])
     return {}
 
 
-def multicast_at_once(session: "Session", frame: Frame) -> bool:
+def multicast_at_once(services: Services, client: Client, frame: Frame) -> bool:
     """Handle an ordinary cpg_multicast request without the general argument validation, for speed, and return True.
 
     If the request is unusual, do nothing and return False; the normal path then validates it and reports any error.
@@ -62,21 +61,21 @@ def multicast_at_once(session: "Session", frame: Frame) -> bool:
     group = given.get("group")
     if type(data) is not bytes or type(group) is not bytes:
         return False
-    endpoint = session.groups.get(group)
+    endpoint = client.groups.get(group)
     if endpoint is None:
         return False
     guarantee = given.get("guarantee")
     if guarantee == "agreed" and len(given) == 3:
-        session.services.cpg.multicast(endpoint, data)
+        services.cpg.multicast(endpoint, data)
         return True
     if guarantee == "safe" and len(given) == 3:
-        session.services.cpg.multicast(endpoint, data, safe=True)
+        services.cpg.multicast(endpoint, data, safe=True)
         return True
     only = given.get("only")
     if guarantee == "agreed" and type(only) is int and 0 < only <= U32_MAX and given.get("quiet") is True:
         if len(given) != 5:
             return False
-        session.services.cpg.whisper(endpoint, only, data)
+        services.cpg.whisper(endpoint, only, data)
         return True
     return False
 
@@ -87,14 +86,14 @@ def is_quiet(frame: Frame) -> bool:
     return type(given) is dict and given.get("quiet") is True and frame.get("do") == "cpg_multicast"
 
 
-def multicast_together(session: "Session", frames: Sequence[Frame]) -> int:
+def multicast_together(services: Services, client: Client, frames: Sequence[Frame]) -> int:
     """Queue consecutive multicast requests from the start of `frames` in one call, and return how many were queued.
 
     This covers valid requests to the same group that use agreed order and ask for no reply ("quiet"), as long as the
     send queue has room. The next frame must take the normal path, which reports errors.
     """
     group = frames[0]["with"].get("group")
-    endpoint = session.groups.get(group) if type(group) is bytes else None
+    endpoint = client.groups.get(group) if type(group) is bytes else None
     if endpoint is None:
         return 0
     found = []
@@ -103,7 +102,7 @@ def multicast_together(session: "Session", frames: Sequence[Frame]) -> int:
         if type(given) is not dict or not _is_plain(frame, given) or given.get("group") != group:
             break
         found.append(given["data"])
-    return session.services.cpg.multicast_all(endpoint, found) if found else 0
+    return services.cpg.multicast_all(endpoint, found) if found else 0
 
 
 def _is_plain(frame: Frame, given: Frame) -> bool:
@@ -122,23 +121,23 @@ def _is_plain(frame: Frame, given: Frame) -> bool:
     )
 
 
-def _members(session: "Session", ident: int, given: Arguments) -> object:
-    return {"members": [member_map(member) for member in session.services.cpg.members(given["group"])]}
+def _members(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    return {"members": [member_map(member) for member in services.cpg.members(given["group"])]}
 
 
-def _groups(session: "Session", ident: int, given: Arguments) -> object:
+def _groups(services: Services, client: Client, ident: int, given: Arguments) -> object:
     return {
         "groups": [
             {"group": group.group, "members": [member_map(member) for member in group.members]}
-            for group in session.services.cpg.groups()
+            for group in services.cpg.groups()
         ]
     }
 
 
-def _endpoint(session: "Session", group: bytes) -> GroupSubscription:
-    endpoint = session.groups.get(group)
+def _endpoint(services: Services, client: Client, group: bytes) -> Listener:
+    endpoint = client.groups.get(group)
     if endpoint is None:
-        session.services.access.check_group(session.credentials, group)
+        services.access.check_group(client.credentials, group)
         raise ServiceError(Code.NOT_EXIST, "this connection is not in the group; join it with cpg_join")
     return endpoint
 

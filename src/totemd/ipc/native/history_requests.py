@@ -1,17 +1,16 @@
 """Requests about the cluster's history: history, history_track, history_note."""
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.errors import Code, ServiceError
 from totemd.ipc.native.arguments import NODE_ID, Argument, Arguments, Kind, integer, text
+from totemd.ipc.native.client import Client
 from totemd.ipc.native.events import history_map
+from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import Request
 from totemd.limits import PROCESSOR_COUNT_MAX
 from totemd.services.history.event import TEXT_MAX, TIME_MAX, EventKind, HistoryEvent
 from totemd.services.history.service import History
-
-if TYPE_CHECKING:
-    from totemd.ipc.native.session import Session
 
 EVENTS_MAX: Final = 1000
 """Maximum number of events in one reply."""
@@ -19,15 +18,15 @@ EVENTS_MAX: Final = 1000
 _LIST_CHARACTERS_MAX: Final = 11 * PROCESSOR_COUNT_MAX
 
 
-def _history(session: "Session") -> History:
+def _history(services: Services) -> History:
     """Return the history. ServiceError: NOT_SUPPORTED (this node keeps none)."""
-    if session.services.history is None:
+    if services.history is None:
         raise ServiceError(Code.NOT_SUPPORTED, "this node keeps no history")
-    return session.services.history
+    return services.history
 
 
-def _find(session: "Session", ident: int, given: Arguments) -> object:
-    events = _history(session).find(
+def _find(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    events = _history(services).find(
         since=given["since"], until=given["until"], nodes=given["nodes"], kinds=given["kinds"], limit=given["limit"]
     )
     return {"events": [history_map(event) for event in events]}
@@ -36,8 +35,8 @@ def _find(session: "Session", ident: int, given: Arguments) -> object:
 class HistorySubscription:
     """A client's subscription to new history events."""
 
-    def __init__(self, session: "Session", ident: int, history: History) -> None:
-        self._session = session
+    def __init__(self, client: Client, ident: int, history: History) -> None:
+        self._client = client
         self._ident = ident
         self._history = history
         history.watch(self)
@@ -45,21 +44,21 @@ class HistorySubscription:
     def push(self, event: object) -> None:
         """Queue an event for the client."""
         if isinstance(event, HistoryEvent):
-            self._session.event(self._ident, "history", history_map(event))
+            self._client.event(self._ident, "history", history_map(event))
 
     def disconnect(self) -> None:
         """End the subscription."""
         self._history.forget(self)
 
 
-def _track(session: "Session", ident: int, given: Arguments) -> object:
-    session.check_subscription(ident)
-    session.subscriptions[ident] = HistorySubscription(session, ident, _history(session))
+def _track(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    client.check_subscription(ident)
+    client.subscriptions[ident] = HistorySubscription(client, ident, _history(services))
     return {}
 
 
-def _note(session: "Session", ident: int, given: Arguments) -> object:
-    history = _history(session)
+def _note(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    history = _history(services)
     history.note(given["kind"], f"node {history.own.node} {given['text']}", (history.own.node,))
     return {}
 

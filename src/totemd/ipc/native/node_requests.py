@@ -1,69 +1,66 @@
 """Requests that the node answers itself, such as ping, status, nodes, stats, metrics, track and untrack."""
 
-from typing import TYPE_CHECKING
-
 from totemd.errors import Code, ServiceError
 from totemd.ipc.native.arguments import BOOLEAN, IDENT, Argument, Arguments
+from totemd.ipc.native.client import Client
 from totemd.ipc.native.events import membership_map
+from totemd.ipc.native.services import Services
 from totemd.ipc.native.subscriptions import GroupSubscription
 from totemd.ipc.native.table import Request
 from totemd.ipc.native.track import TrackSubscription, quorum_now
 
-if TYPE_CHECKING:
-    from totemd.ipc.native.session import Session
+
+def _ping(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    return {"time": services.node.now}
 
 
-def _ping(session: "Session", ident: int, given: Arguments) -> object:
-    return {"time": session.services.node.now}
+def _status(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    return services.node.status()
 
 
-def _status(session: "Session", ident: int, given: Arguments) -> object:
-    return session.services.node.status()
+def _nodes(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    return {"nodes": services.node.nodes()}
 
 
-def _nodes(session: "Session", ident: int, given: Arguments) -> object:
-    return {"nodes": session.services.node.nodes()}
+def _stats(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    return services.node.stats()
 
 
-def _stats(session: "Session", ident: int, given: Arguments) -> object:
-    return session.services.node.stats()
+def _metrics(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    return {"metrics": services.node.metrics()}
 
 
-def _metrics(session: "Session", ident: int, given: Arguments) -> object:
-    return {"metrics": session.services.node.metrics()}
+def _flight_record(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    return {"seconds": services.node.flight_record()}
 
 
-def _flight_record(session: "Session", ident: int, given: Arguments) -> object:
-    return {"seconds": session.services.node.flight_record()}
-
-
-def _renew_session(session: "Session", ident: int, given: Arguments) -> object:
-    session.services.renew_session()
+def _renew_session(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    services.renew_session()
     return {}
 
 
-def _track(session: "Session", ident: int, given: Arguments) -> object:
-    session.check_subscription(ident)
-    subscription = TrackSubscription(session, ident)
+def _track(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    client.check_subscription(ident)
+    subscription = TrackSubscription(services, client, ident)
     subscription.start()
-    session.subscriptions[ident] = subscription
+    client.subscriptions[ident] = subscription
     if not given["current"]:
         return {"membership": None, "quorum": None}
-    membership = session.services.node.current_membership()
+    membership = services.node.current_membership()
     return {
         "membership": None if membership is None else membership_map(membership),
-        "quorum": quorum_now(session.services),
+        "quorum": quorum_now(services),
     }
 
 
-def _untrack(session: "Session", ident: int, given: Arguments) -> object:
-    subscription = session.subscriptions.get(given["id"])
+def _untrack(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    subscription = client.subscriptions.get(given["id"])
     if subscription is None:
         raise ServiceError(Code.NOT_EXIST, f"this connection has no subscription with the id {given['id']}")
     if isinstance(subscription, GroupSubscription):
         raise ServiceError(Code.INVALID_PARAM, f"the subscription {given['id']} is a group; leave it with cpg_leave")
     subscription.disconnect()
-    del session.subscriptions[given["id"]]
+    del client.subscriptions[given["id"]]
     return {}
 
 

@@ -1,12 +1,13 @@
-"""The interfaces that a session of the native socket needs from the node, and the peer's credentials.
+"""The interfaces that request handlers need from the node and the daemon, and the peer's credentials.
 
 The node implements `NodePort`; sessions call it synchronously while the node handles their input. Everything it returns
 is plain data (dict, list, str, int, float, bool, bytes, None) in the formats of protocol/, chapter "Native socket".
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Protocol
+from typing import Protocol, TypeAlias
 
+from totemd.errors import ServiceError
 from totemd.ids import NodeId, RingId
 from totemd.record import record
 from totemd.services.base import Listener
@@ -111,3 +112,67 @@ class NodePort(Protocol):
 
     def unsubscribe_membership(self, listener: Listener) -> None:
         """Stop pushing events to `listener`, if it is subscribed."""
+
+
+Done: TypeAlias = Callable[[Mapping[str, object] | ServiceError], None]
+"""A callback that completes a client's request. It is called once, with the reply's value or the error."""
+
+
+class ClusterPort(Protocol):
+    """The interface through which the daemon carries out cluster administration requests: invite, remove, leave and
+    links.
+
+    `who` identifies the caller in the configuration history. A method rejects a request by raising ServiceError or
+    passing one to `done`.
+    """
+
+    def invite(self, ttl_s: int, node_name: str | None, votes: int, done: Done) -> None:
+        """Create a ticket for a node with at most `votes` votes. Reply: {ticket, id, expires, contacts}."""
+
+    def tickets(self, done: Done) -> None:
+        """List the tickets that this node has issued, and who used them. Reply: {tickets}."""
+
+    def revoke(self, ticket: str, done: Done) -> None:
+        """Revoke the ticket with this id, or all open tickets. Reply: {tickets}."""
+
+    def remove(self, node: str, force: bool, who: str, done: Done) -> None:
+        """Remove another node from the cluster. Reply: {nodeid, name, version}."""
+
+    def leave(self, who: str, done: Done) -> None:
+        """Remove this node from the cluster and stop it. Reply: {nodeid, name, version}."""
+
+    def add_link(self, addresses: Mapping[str, str], force: bool, who: str, done: Done) -> None:
+        """Add a network, given each node's address by name or id. Reply: {number, version, problems}."""
+
+    def remove_link(self, number: int, force: bool, who: str, done: Done) -> None:
+        """Remove a network from all nodes. Reply: {number, version}."""
+
+
+class ConfigurationPort(Protocol):
+    """The interface through which the daemon carries out requests that show or change the replicated configuration.
+
+    `who` identifies the caller in the configuration history. A ServiceError, raised or passed to `done`, means that the
+    request was rejected before any node was asked. The outcome of a change is in the reply's value.
+    """
+
+    def show(self, version: int | None) -> Mapping[str, object]:
+        """Return the text and details of the configuration with this `version`, or of the active one if `version` is
+        None."""
+
+    def history(self) -> Mapping[str, object]:
+        """Return the latest changes, oldest first."""
+
+    def validate(self, text: str, done: Done) -> None:
+        """Check whether every member would accept `text` as the cluster's configuration, without applying it."""
+
+    def propose(
+        self, text: str, base_version: int | None, rollback_after_s: int, who: str, what: str, done: Done
+    ) -> None:
+        """Propose `text` as the next version of the cluster's configuration. `base_version` is the version that the
+        text was derived from."""
+
+    def roll_back(self, version: int | None, who: str, done: Done) -> None:
+        """Propose the text of an earlier version (None: the previous one) as the next version."""
+
+    def rotate_key(self, who: str, done: Done) -> None:
+        """Switch the ring's encryption to a new key."""

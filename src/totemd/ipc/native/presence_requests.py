@@ -1,15 +1,14 @@
 """Requests with which the local file store checks that the cluster still counts it as present: presence_watch and
 presence_confirm."""
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.errors import Code, ServiceError
 from totemd.ipc.native.arguments import Argument, Arguments, integer
+from totemd.ipc.native.client import Client
 from totemd.ipc.native.ports import PresencePort
+from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import Request
-
-if TYPE_CHECKING:
-    from totemd.ipc.native.session import Session
 
 _TIMEOUT: Final = Argument("timeout_ms", integer(1, 3_600_000))
 
@@ -25,23 +24,23 @@ class _Watch:
         self._presence.unwatch(self._pid)
 
 
-def _presence(session: "Session") -> PresencePort:
-    if session.services.presence is None:
+def _presence(services: Services) -> PresencePort:
+    if services.presence is None:
         raise ServiceError(Code.NOT_SUPPORTED, "this node has no failure detector")
-    return session.services.presence
+    return services.presence
 
 
-def _watch(session: "Session", ident: int, given: Arguments) -> object:
-    session.check_subscription(ident)
-    presence, pid = _presence(session), session.credentials.pid
-    if not presence.watch(pid, given["timeout_ms"] / 1000, lambda: session.close("presence_confirm was overdue")):
+def _watch(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    client.check_subscription(ident)
+    presence, pid = _presence(services), client.credentials.pid
+    if not presence.watch(pid, given["timeout_ms"] / 1000, lambda: client.close("presence_confirm was overdue")):
         raise ServiceError(Code.EXIST, f"process {pid} is watched already")
-    session.subscriptions[ident] = _Watch(presence, pid)
+    client.subscriptions[ident] = _Watch(presence, pid)
     return {}
 
 
-def _confirm(session: "Session", ident: int, given: Arguments) -> object:
-    term, nodes = _presence(session).confirm(session.credentials.pid, given["timeout_ms"] / 1000)
+def _confirm(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    term, nodes = _presence(services).confirm(client.credentials.pid, given["timeout_ms"] / 1000)
     return {"term": term, "nodes": list(nodes)}
 
 

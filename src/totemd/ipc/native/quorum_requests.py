@@ -1,20 +1,17 @@
 """Requests that change votes: expected, force_expected, votes, cancel_wait_for_all."""
 
-from typing import TYPE_CHECKING
-
 from totemd.errors import Code, ServiceError
 from totemd.ipc.native.arguments import BOOLEAN, NODE_ID, U32_MAX, Argument, Arguments, integer
+from totemd.ipc.native.client import Client
+from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import Request
 from totemd.services.votequorum.forced import FORCED_S_MAX
 from totemd.services.votequorum.service import VoteQuorum
 
-if TYPE_CHECKING:
-    from totemd.ipc.native.session import Session
 
-
-def _provider(session: "Session") -> VoteQuorum:
+def _provider(services: Services) -> VoteQuorum:
     """Return the quorum provider. ServiceError: NOT_SUPPORTED (none is configured)."""
-    provider = session.services.votequorum
+    provider = services.votequorum
     if provider is None:
         raise ServiceError(
             Code.NOT_SUPPORTED,
@@ -23,23 +20,23 @@ def _provider(session: "Session") -> VoteQuorum:
     return provider
 
 
-def _expected(session: "Session", ident: int, given: Arguments) -> object:
-    _provider(session).set_expected(given["votes"])
+def _expected(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    _provider(services).set_expected(given["votes"])
     return {}
 
 
-def _force_expected(session: "Session", ident: int, given: Arguments) -> object:
-    _provider(session).force_expected(given["votes"], given["seconds"], yes=given["yes"])
+def _force_expected(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    _provider(services).force_expected(given["votes"], given["seconds"], yes=given["yes"])
     return {}
 
 
-def _votes(session: "Session", ident: int, given: Arguments) -> object:
-    _provider(session).set_votes(given["nodeid"], given["votes"])
+def _votes(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    _provider(services).set_votes(given["nodeid"], given["votes"])
     return {}
 
 
-def _cancel_wait_for_all(session: "Session", ident: int, given: Arguments) -> object:
-    _provider(session).cancel_wait_for_all()
+def _cancel_wait_for_all(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    _provider(services).cancel_wait_for_all()
     return {}
 
 

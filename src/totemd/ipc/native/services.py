@@ -2,15 +2,22 @@
 send queue."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from totemd.errors import Code, ServiceError
 from totemd.ipc.native.access import AccessPolicy
 from totemd.ipc.native.backlog import Backlog
-from totemd.ipc.native.cluster_requests import ClusterPort
-from totemd.ipc.native.config_requests import ConfigurationPort
+from totemd.ipc.native.client import Client
 from totemd.ipc.native.events import GroupEventEncoder
-from totemd.ipc.native.ports import Credentials, NodePort, PresencePort, SharedBuffer, SharedBuffers
+from totemd.ipc.native.ports import (
+    ClusterPort,
+    ConfigurationPort,
+    Credentials,
+    NodePort,
+    PresencePort,
+    SharedBuffer,
+    SharedBuffers,
+)
 from totemd.limits import READERS_MAX
 from totemd.services.cfg import Cfg
 from totemd.services.cmap import Cmap
@@ -21,8 +28,11 @@ from totemd.services.quorum import Quorum
 from totemd.services.readmissions import Readmissions
 from totemd.services.votequorum.service import VoteQuorum
 
-if TYPE_CHECKING:
-    from totemd.ipc.native.session import Session
+
+class QueueWaiter(Protocol):
+    """A client session that waits for the send queue to accept messages again."""
+
+    def queue_became_ready(self) -> None: ...
 
 
 class NoSharedBuffers:
@@ -81,13 +91,13 @@ class Services:
         self.group_events = GroupEventEncoder()
         self.readers: dict[object, None] = {}
         """The connections of read-only users, on both the native and the libqb sockets."""
-        self.waiting: dict[Session, None] = {}
+        self.waiting: dict[QueueWaiter, None] = {}
         """The clients that wait for the send queue to accept messages again after a try_again error, in request
         order."""
-        self.resumable: dict[Session, None] = {}
+        self.resumable: dict[Client, None] = {}
         """The clients whose requests were blocked by a full send queue and can now be retried. The daemon's socket code
         removes them from this set."""
-        self.with_output: dict[Session, None] = {}
+        self.with_output: dict[Client, None] = {}
         """The clients that have new output to be written. The daemon's socket code removes them from this set."""
 
     def has_room_for(self, *, reader: bool) -> bool:

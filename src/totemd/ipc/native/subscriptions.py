@@ -1,14 +1,18 @@
-"""Subscriptions: listeners that a request creates on a session, whose events carry that request's id.
+"""Subscriptions: listeners that a request creates for a client, whose events carry that request's id.
 
 A service pushes records to a subscription synchronously, and the subscription immediately queues them in the native
 socket's format. It never calls a service from within `push`.
 """
 
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final
 
 from totemd.ids import NodeId
+from totemd.ipc.native.client import Client
+from totemd.ipc.native.client import ShutdownCaller as ShutdownCaller
+from totemd.ipc.native.client import Subscription as Subscription
 from totemd.ipc.native.events import cmap_map, deliver_head, event_prefix, fragment_map, whisper_map
 from totemd.ipc.native.frames import frame_head
+from totemd.ipc.native.services import Services
 from totemd.limits import FRAME_SIZE_MAX
 from totemd.services.cmap import Cmap, CmapChanged, Statistics
 from totemd.services.cpg import (
@@ -21,9 +25,6 @@ from totemd.services.cpg import (
 )
 from totemd.wire.cpg import MCAST_OVERHEAD
 
-if TYPE_CHECKING:
-    from totemd.ipc.native.session import Session
-
 JOINED_BYTES_MAX: Final = 16384
 """The size up to which an event's header and data are joined into one buffer. Up to this size, the extra copy is
 cheaper than writing two buffers."""
@@ -33,21 +34,15 @@ SHARED_BYTES_MIN: Final = 256
 for each."""
 
 
-class Subscription(Protocol):
-    """A subscription, which `untrack`, `cpg_leave` or a disconnect ends."""
-
-    def disconnect(self) -> None:
-        """Stop receiving events, because the client has disconnected or unsubscribed."""
-
-
 class GroupSubscription:
     """A client's membership in one group; the cpg service calls it an endpoint."""
 
-    def __init__(self, session: "Session", ident: int, group: bytes, pid: int) -> None:
-        self._session = session
+    def __init__(self, services: Services, client: Client, ident: int, group: bytes, pid: int) -> None:
+        self._services = services
+        self._client = client
         self._ident = ident
         self.group = group
-        self._self = (session.services.node.nodeid, pid)
+        self._self = (services.node.nodeid, pid)
         self._deliver_prefix = event_prefix("deliver", ident)
         self._members_prefix = event_prefix("members", ident)
 
@@ -57,14 +52,14 @@ class GroupSubscription:
         if type(event) is CpgDelivered:
             self._deliver(event)
         elif type(event) is CpgMembershipChanged:
-            encoded = self._session.services.group_events.encode(event)
+            encoded = self._services.group_events.encode(event)
             self._put(self._members_prefix, encoded, joined_max=SHARED_BYTES_MIN)
             if any((change.nodeid, change.pid) == self._self for change in event.left):
-                self._session.end_group(self._ident, self)
+                self._client.end_group(self._ident, self.group, self)
         elif type(event) is CpgWhispered:
-            self._session.event(self._ident, "whisper", whisper_map(event))
+            self._client.event(self._ident, "whisper", whisper_map(event))
         elif type(event) is CpgPartialDelivered:
-            self._session.event(self._ident, "fragment", fragment_map(event))
+            self._client.event(self._ident, "fragment", fragment_map(event))
 
     def push_run(self, run: CpgRun) -> None:
         """Queue the events for a batch of messages."""
@@ -79,7 +74,7 @@ class GroupSubscription:
                 last, begin = head, self._beginning(head, run.nodeid)
             parts.append(begin)
             parts.append(body[MCAST_OVERHEAD:])
-        self._session.send_chunks(b"".join(parts))
+        self._client.send_chunks(b"".join(parts))
 
     def _beginning(self, head: McastHead, nodeid: NodeId) -> bytes:
         """Return the bytes that precede the payload in a frame."""
@@ -88,22 +83,22 @@ class GroupSubscription:
 
     def disconnect(self) -> None:
         """Make the process leave its group after a disconnect."""
-        self._session.services.cpg.disconnect(self)
+        self._services.cpg.disconnect(self)
 
     def _deliver(self, event: CpgDelivered) -> None:
-        self._put(self._deliver_prefix, self._session.services.group_events.encode(event), joined_max=JOINED_BYTES_MAX)
+        self._put(self._deliver_prefix, self._services.group_events.encode(event), joined_max=JOINED_BYTES_MAX)
 
     def _put(self, prefix: bytes, encoded: bytes, *, joined_max: int) -> None:
-        """Queue an event whose encoded data may be shared with other sessions."""
+        """Queue an event whose encoded data may be shared with other clients."""
         size_bytes = len(prefix) + len(encoded)
         if size_bytes > FRAME_SIZE_MAX:
-            self._session.close(f"an event of {size_bytes} bytes does not fit into a frame")
+            self._client.close(f"an event of {size_bytes} bytes does not fit into a frame")
             return
         head = frame_head(size_bytes) + prefix
         if size_bytes <= joined_max:
-            self._session.send_chunks(head + encoded)
+            self._client.send_chunks(head + encoded)
         else:
-            self._session.send_chunks(head, encoded)
+            self._client.send_chunks(head, encoded)
 
 
 def _mapped(head: McastHead, nodeid: NodeId) -> bytes:
@@ -115,23 +110,16 @@ def _mapped(head: McastHead, nodeid: NodeId) -> bytes:
 class CmapSubscription:
     """A client's subscription to cmap keys."""
 
-    def __init__(self, session: "Session", ident: int, tracked: Cmap | Statistics) -> None:
-        self._session = session
+    def __init__(self, client: Client, ident: int, tracked: Cmap | Statistics) -> None:
+        self._client = client
         self._ident = ident
         self._tracked = tracked
 
     def push(self, event: object) -> None:
         """Queue a key's change event."""
         if type(event) is CmapChanged:
-            self._session.event(self._ident, "cmap", cmap_map(event))
+            self._client.event(self._ident, "cmap", cmap_map(event))
 
     def disconnect(self) -> None:
         """End the subscription."""
         self._tracked.disconnect(self)
-
-
-class ShutdownCaller:
-    """The object that identifies a client to the cfg service when that client requests a shutdown."""
-
-    def push(self, event: object) -> None:
-        """Ignore an event from the cfg service. Only clients that track cfg events are asked to agree to a shutdown."""

@@ -2,19 +2,18 @@
 collected in `ipc.native.requests`."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from totemd.ipc.native.arguments import Argument, Arguments
+from totemd.ipc.native.client import Client
+from totemd.ipc.native.services import Services
 from totemd.record import record
 
-if TYPE_CHECKING:
-    from totemd.ipc.native.session import Session
-
-Handler: TypeAlias = "Callable[[Session, int, Arguments], object]"
+Handler: TypeAlias = Callable[[Services, Client, int, Arguments], object]
 """A function that handles one kind of client request.
 
-It receives the client's session, the request's id and the validated arguments, and returns the reply's value, or LATER
-to reply later. It may raise ServiceError or BadRequest, which become the error reply.
+It receives the node's services, the client, the request's id and the validated arguments, and returns the reply's
+value, or LATER to reply later. It may raise ServiceError or BadRequest, which become the error reply.
 """
 
 
@@ -37,4 +36,4 @@ class _Later:
 
 
 LATER: Final = _Later()
-"""Returned by a handler that defers its reply to `Session.answer_later` or `refuse_later`."""
+"""Returned by a handler that defers its reply to `Client.answer_later` or `refuse_later`."""

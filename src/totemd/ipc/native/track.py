@@ -1,7 +1,8 @@
 """Tracking of membership and quorum: the reply to `track`, and the events that follow."""
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from totemd.ipc.native.client import Client
 from totemd.ipc.native.events import membership_map, ring_map
 from totemd.ipc.native.ports import Synchronized
 from totemd.ipc.native.services import Services
@@ -9,29 +10,27 @@ from totemd.services.votequorum.electorate import VoterState
 from totemd.services.votequorum.events import ExpectedVotesChanged, NodeStanding, QuorumChanged
 from totemd.totem.api import RingMembership
 
-if TYPE_CHECKING:
-    from totemd.ipc.native.session import Session
-
 _STATE_WORDS: Final = {VoterState.MEMBER: "member", VoterState.DEAD: "dead", VoterState.LEAVING: "leaving"}
 
 
 class TrackSubscription:
     """A subscription to membership changes and, if there is a quorum provider, to quorum changes."""
 
-    def __init__(self, session: "Session", ident: int) -> None:
-        self._session = session
+    def __init__(self, services: Services, client: Client, ident: int) -> None:
+        self._services = services
+        self._client = client
         self._ident = ident
 
     def start(self) -> None:
         """Subscribe to all future membership changes and, if there is a quorum provider, quorum changes."""
-        services = self._session.services
+        services = self._services
         services.node.subscribe_membership(self)
         if services.votequorum is not None:
             services.votequorum.track_start(self, current=False, changes=True)
 
     def disconnect(self) -> None:
         """End the subscription."""
-        services = self._session.services
+        services = self._services
         services.node.unsubscribe_membership(self)
         if services.votequorum is not None:
             services.votequorum.track_stop(self)
@@ -39,14 +38,14 @@ class TrackSubscription:
     def push(self, event: object) -> None:
         """Queue a membership or quorum event. votequorum's nodelist events are redundant and ignored."""
         if type(event) is RingMembership:
-            self._session.event(self._ident, "membership", membership_map(event))
+            self._client.event(self._ident, "membership", membership_map(event))
         elif type(event) is Synchronized:
-            self._session.event(self._ident, "synchronized", {"ring": ring_map(event.ring)})
+            self._client.event(self._ident, "synchronized", {"ring": ring_map(event.ring)})
         elif type(event) is QuorumChanged:
-            quorum = _quorum_map(self._session.services, event.quorate, event.nodes)
-            self._session.event(self._ident, "quorum", quorum)
+            quorum = _quorum_map(self._services, event.quorate, event.nodes)
+            self._client.event(self._ident, "quorum", quorum)
         elif type(event) is ExpectedVotesChanged:
-            self._session.event(self._ident, "expected_votes", {"expected_votes": event.expected_votes})
+            self._client.event(self._ident, "expected_votes", {"expected_votes": event.expected_votes})
 
 
 def quorum_now(services: Services) -> dict[str, object]:

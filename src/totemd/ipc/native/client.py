@@ -1,0 +1,155 @@
+"""A client of the native socket as request handlers see it: its credentials, subscriptions and queued output.
+
+`session.Session` adds the input side, which decodes requests and calls the handlers.
+"""
+
+from collections.abc import Callable
+from typing import Final, Protocol
+
+from totemd.errors import BadFrame, Code, ServiceError
+from totemd.ipc.native.arguments import BadRequest
+from totemd.ipc.native.backlog import Account, Backlog
+from totemd.ipc.native.frames import Frame, encode_frame
+from totemd.ipc.native.outbox import Outbox
+from totemd.ipc.native.ports import Credentials
+from totemd.limits import READER_SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_MAX
+from totemd.services.base import Listener
+
+LATER_MAX: Final = 16
+"""Maximum number of one client's requests with a deferred reply (such as reload or shutdown)."""
+
+_CODE_WORDS: Final = {code: code.name.lower() for code in Code}
+
+
+class Subscription(Protocol):
+    """A subscription, which `untrack`, `cpg_leave` or a disconnect ends."""
+
+    def disconnect(self) -> None:
+        """Stop receiving events, because the client has disconnected or unsubscribed."""
+
+
+class ShutdownCaller:
+    """The object that identifies a client to the cfg service when that client requests a shutdown."""
+
+    def push(self, event: object) -> None:
+        """Ignore an event from the cfg service. Only clients that track cfg events are asked to agree to a shutdown."""
+
+
+class Client:
+    """A connected client, to which request handlers and subscriptions send replies and events."""
+
+    def __init__(
+        self, credentials: Credentials, backlog: Backlog, with_output: dict["Client", None], reads_only: bool
+    ) -> None:
+        """Create the state of a new client. It adds itself to the shared set `with_output` when it queues output."""
+        self.credentials = credentials
+        self.reads_only = reads_only
+        self._with_output = with_output
+        self.closing: str | None = None
+        """If set, the reason for closing this connection once its output has been written or cannot be."""
+        self.subscriptions: dict[int, Subscription] = {}
+        """Subscriptions by the id of the request that created them, including those in `groups`."""
+        self.groups: dict[bytes, Listener] = {}
+        self.shutdown_caller = ShutdownCaller()
+        self._later: dict[int, Callable[[], None]] = {}
+        """Requests with a deferred reply, each with the callback that cancels it if the client disconnects."""
+        self._account = Account(backlog, credentials.uid, self.close)
+        self._outbox = Outbox(self._account)
+        self._gone = False
+
+    @property
+    def backlog_bytes(self) -> int:
+        """The number of output bytes not yet reported as written."""
+        return self._account.queued_bytes
+
+    def take_output(self) -> list[bytes]:
+        """Return the chunks to write, in order. Report the writes with `written`."""
+        return self._outbox.take()
+
+    def written(self, count_bytes: int) -> None:
+        """Record that `count_bytes` bytes of output have been written."""
+        self._outbox.written(count_bytes)
+
+    def close(self, reason: str) -> None:
+        """Close the connection from the daemon's side, and tell the client why."""
+        if self.closing is None:
+            self._put(encode_frame({"event": "closing", "of": 0, "data": {"reason": reason}}))
+            self.closing = reason
+
+    # -- the handlers' and subscriptions' side -----------------------------------------------------------------------
+
+    def event(self, ident: int, name: str, data: object) -> None:
+        """Queue an event for the subscription `ident` (0: for the connection itself)."""
+        self._send({"event": name, "of": ident, "data": data})
+
+    def send_chunks(self, *chunks: bytes) -> None:
+        """Queue an encoded frame."""
+        if self.closing is None:
+            self._put(*chunks)
+
+    def answer(self, ident: int, value: object) -> None:
+        """Send `value` as the successful reply to the request with the id `ident`, or a too_big error if it does not
+        fit into a frame."""
+        try:
+            self._send({"id": ident, "ok": value})
+        except BadFrame as error:
+            self.refuse(ident, "too_big", f"the reply does not fit into one frame: {error}")
+
+    def refuse(self, ident: int, code: str, message: str) -> None:
+        """Send an error reply to the request with the id `ident`."""
+        self._send({"id": ident, "error": {"code": code, "message": message}})
+
+    def begin_later(self, ident: int) -> None:
+        """Record that the request with the id `ident` will be answered later. Raise ServiceError (BUSY) if too many
+        replies are pending."""
+        if ident in self._later:
+            raise BadRequest(f"request id {ident} is still waiting for its answer; use another id")
+        if len(self._later) >= LATER_MAX:
+            raise ServiceError(Code.BUSY, f"too many pending requests on this connection: the limit is {LATER_MAX}")
+        self._later[ident] = lambda: None
+
+    def when_gone(self, ident: int, end: Callable[[], None]) -> None:
+        """Register `end` to be called if the client disconnects before the request with the id `ident` is answered.
+        Call it immediately if the client is already gone."""
+        if self._gone:
+            end()
+        elif ident in self._later:
+            self._later[ident] = end
+
+    def answer_later(self, ident: int, value: object) -> None:
+        """Send a reply that `begin_later` deferred."""
+        self._later.pop(ident, None)
+        self.answer(ident, value)
+
+    def refuse_later(self, ident: int, code: Code, message: str) -> None:
+        """Send an error as the reply that `begin_later` deferred."""
+        self._later.pop(ident, None)
+        self.refuse(ident, _CODE_WORDS[code], message)
+
+    def check_subscription(self, ident: int) -> None:
+        """Check that the request with the id `ident` may create a subscription. Raise BadRequest if the id is 0, and
+        ServiceError if it is in use or the client has too many subscriptions."""
+        if ident == 0:
+            raise BadRequest("a request that subscribes needs an id other than 0")
+        if ident in self.subscriptions:
+            raise ServiceError(Code.EXIST, f"request id {ident} has a subscription already; use another id")
+        most = READER_SUBSCRIPTIONS_MAX if self.reads_only else SUBSCRIPTIONS_MAX
+        if len(self.subscriptions) >= most:
+            raise ServiceError(
+                Code.NO_RESOURCES, f"this connection has {most} groups and subscriptions, the most allowed"
+            )
+
+    def end_group(self, ident: int, group: bytes, endpoint: Listener) -> None:
+        """Remove the client's subscription to a process group once it has left the group, so that the id `ident` can be
+        reused."""
+        self.subscriptions.pop(ident, None)
+        if self.groups.get(group) is endpoint:
+            del self.groups[group]
+
+    def _send(self, frame: Frame) -> None:
+        if self.closing is None:
+            self._put(encode_frame(frame))
+
+    def _put(self, *chunks: bytes) -> None:
+        self._outbox.put(*chunks)
+        self._with_output[self] = None
