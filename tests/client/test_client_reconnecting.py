@@ -20,7 +20,7 @@ QUORUM = {"quorate": True, "ring": RING, "expected_votes": 3, "total_votes": 3, 
 @pytest.fixture(autouse=True)
 def hurry(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_reconnecting, "DELAY_MIN_S", 0.001)
-    monkeypatch.setattr(_reconnecting.ReconnectingClient, "_delay_s", 0.001)
+    monkeypatch.setattr(_reconnecting.ReconnectingConnection, "_delay_s", 0.001)
     monkeypatch.setattr(_reconnecting, "DELAY_MAX_S", 0.01)
 
 

@@ -11,8 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, Self, TypeVar
 
-from totemd.client._blocking_connection import READY_POLL_S, Subscription, open_socket
-from totemd.client.blocking import BlockingClient
+from totemd.client._blocking_connection import READY_POLL_S, BlockingConnection, Subscription, open_socket
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused, TotemdClientError, TryAgain
 from totemd.client.protocol import ClientProtocol, socket_path
 from totemd.client.records import DaemonRestarted
@@ -25,11 +24,8 @@ DELAY_MAX_S: Final = 2.0
 """The delay between reconnection attempts doubles from the minimum up to this maximum."""
 
 
-class ReconnectingClient(BlockingClient):
-    """A blocking client that reconnects and renews its subscriptions after losing the connection to the daemon.
-
-    Created by `blocking.connect(reconnect=True)`.
-    """
+class ReconnectingConnection(BlockingConnection):
+    """A blocking connection to the daemon that is reopened, with all its subscriptions, after it has been lost."""
 
     _path = ""
     _closed = False

@@ -24,6 +24,7 @@ from typing import Any
 from totemd.client import requests
 from totemd.client._blocking_connection import BlockingConnection, Subscription
 from totemd.client._methods import answered
+from totemd.client._reconnecting import ReconnectingConnection
 from totemd.client.errors import (
     CannotConnect,
     ConnectionLost,
@@ -86,9 +87,7 @@ def connect(
     Raises CannotConnect, ProtocolError or Refused ("access").
     """
     if reconnect:
-        from totemd.client._reconnecting import ReconnectingClient
-
-        return ReconnectingClient.connected(path, ClientProtocol(name), timeout_s)
+        return _ReconnectingClient.connected(path, ClientProtocol(name), timeout_s)
     return BlockingClient.connected(path, ClientProtocol(name), timeout_s)
 
 
@@ -264,3 +263,7 @@ class BlockingClient(BlockingConnection):
         subscription: Subscription[HistoryEvent] = Subscription(self)
         self.call(requests.history_track(), subscription)
         return subscription
+
+
+class _ReconnectingClient(ReconnectingConnection, BlockingClient):
+    """The blocking client that `connect(reconnect=True)` returns."""
