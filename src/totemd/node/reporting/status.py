@@ -1,28 +1,112 @@
 """The replies to `status` and `nodes` (protocol/, chapter "Native socket")."""
 
-from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from collections.abc import Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING, Protocol
 
 from totemd.config.model import Configuration, NodeEntry
+from totemd.ids import NodeId
 from totemd.ipc.native.events import cause_map, ring_map
 from totemd.node.nodelist.report import RingWarning
 from totemd.node.reporting import detector_report
 from totemd.node.reporting.link_report import latent_warnings
 from totemd.node.reporting.timeout_report import silence_warnings
+from totemd.services.quorum import Quorum
+from totemd.services.versions import Versions
 from totemd.services.votequorum.forced import Forced
+from totemd.services.votequorum.service import VoteQuorum
+from totemd.sync.engine import SyncEngine
+from totemd.totem.api import RingMembership
+from totemd.totem.ring import Ring
 
 if TYPE_CHECKING:
-    from totemd.node.node import Node
+    # A node with an unencrypted ring never loads this module.
+    from totemd.seal.verdict import Verdict
 
 
-def status(node: "Node") -> dict[str, object]:
-    """Return the reply to `status`: quorum state, votes, members, and the cause of the last membership change."""
+class _Monitor(Protocol):
+    def warnings(self) -> Iterable[RingWarning]: ...
+
+
+class _PeerMonitor(_Monitor, Protocol):
+    def report(self, nodeid: NodeId, /) -> object: ...
+
+
+class _CpuMonitor(Protocol):
+    def warnings(self, nodeid: NodeId, /) -> Iterable[RingWarning]: ...
+
+
+class _SelfExclusion(Protocol):
+    def status(self) -> dict[str, object] | None: ...
+
+
+class _Encryption(Protocol):
+    @property
+    def refusals(self) -> Mapping[NodeId, "Verdict"]: ...
+
+
+class WarningSources(Protocol):
+    """The parts of a node that report problems: warnings, and rejections by other nodes."""
+
+    @property
+    def nodeid(self) -> NodeId: ...
+    @property
+    def now(self) -> float: ...
+    @property
+    def ring(self) -> Ring: ...
+    @property
+    def nodelists(self) -> _Monitor: ...
+    @property
+    def unlisted_peers(self) -> _Monitor: ...
+    @property
+    def links(self) -> _PeerMonitor | None: ...
+    @property
+    def beats(self) -> _PeerMonitor: ...
+    @property
+    def processor(self) -> _CpuMonitor: ...
+    @property
+    def sealing(self) -> _Encryption | None: ...
+
+
+class StatusSources(WarningSources, Protocol):
+    """The parts of a node from which the replies to `status` and `nodes` are built."""
+
+    @property
+    def configuration(self) -> Configuration: ...
+    @property
+    def version(self) -> str: ...
+    @property
+    def incarnation(self) -> str: ...
+    @property
+    def started_at(self) -> float: ...
+    @property
+    def membership(self) -> RingMembership | None: ...
+    @property
+    def membership_at(self) -> float: ...
+    @property
+    def synchronizing(self) -> bool: ...
+    @property
+    def sync(self) -> SyncEngine: ...
+    @property
+    def quorum(self) -> Quorum: ...
+    @property
+    def votequorum(self) -> VoteQuorum | None: ...
+    @property
+    def versions(self) -> Versions: ...
+    @property
+    def kept_out(self) -> _SelfExclusion: ...
+
+
+def status(node: StatusSources) -> dict[str, object]:
+    """Return the reply to `status`: quorum state, votes, members, and the cause of the last membership change.
+
+    Each key supplies the field of that name in `totemd.client.Status`, which defines its type and meaning.
+    """
     membership = node.membership
     votequorum = node.votequorum
     members = membership.members if membership is not None else ()
     own = votequorum.get_info() if votequorum is not None else None
     return {
-        "cluster_name": node.cluster_name,
+        "cluster_name": node.configuration.cluster_name,
         "nodeid": node.nodeid,
         "name": node.configuration.local.name,
         "version": node.version,
@@ -66,38 +150,33 @@ def status(node: "Node") -> dict[str, object]:
     }
 
 
-def _lease_blocks_quorum(node: "Node") -> str | None:
+def _lease_blocks_quorum(node: StatusSources) -> str | None:
     """Return an explanation if only missing quorum lease grants keep this node from having quorum; otherwise None."""
     if node.votequorum is None or node.quorum.get_quorate() or not node.votequorum.electorate.quorate:
         return None
     return detector_report.missing_grants(node.ring.core, node.now)
 
 
-def warnings(node: "Node") -> Iterator[RingWarning]:
+def warnings(node: WarningSources) -> Iterator[RingWarning]:
     """Yield all warnings about problems that do not stop the ring."""
     yield from node.nodelists.warnings()
     yield from node.unlisted_peers.warnings()
-    yield from _links(node)
-    yield from _silences(node)
+    yield from _link_warnings(node)
+    yield from silence_warnings(node.ring.core.detector.timeouts)
     if node.links is not None:
         yield from node.links.warnings()
     yield from node.beats.warnings()
     yield from node.processor.warnings(node.nodeid)
 
 
-def _links(node: "Node") -> Iterator[RingWarning]:
+def _link_warnings(node: WarningSources) -> Iterator[RingWarning]:
     """Yield warnings about broken links that exclude nodes or may do so."""
     core = node.ring.core
     yield from detector_report.warnings(core, node.now)
     yield from latent_warnings(core.detector.roll_call.cuts(node.now))
 
 
-def _silences(node: "Node") -> Iterator[RingWarning]:
-    """Return warnings about members with different failure timeouts."""
-    return silence_warnings(node.ring.core.detector.timeouts)
-
-
-def refusals(node: "Node", members: tuple[int, ...]) -> list[dict[str, object]]:
+def refusals(node: WarningSources, members: tuple[int, ...]) -> list[dict[str, object]]:
     """Return the reasons that other nodes gave for rejecting this one, omitting nodes that are now members."""
     if node.sealing is None:
         return []
@@ -161,7 +240,7 @@ def _forced(forced: Forced | None) -> dict[str, object] | None:
     }
 
 
-def _member(node: "Node", nodeid: int) -> dict[str, object]:
+def _member(node: StatusSources, nodeid: int) -> dict[str, object]:
     entry = node.configuration.node(nodeid)
     votes = entry.quorum_votes if entry is not None else 1
     if node.votequorum is not None:
@@ -179,7 +258,7 @@ def _member(node: "Node", nodeid: int) -> dict[str, object]:
     }
 
 
-def summary(node: "Node") -> str:
+def summary(node: StatusSources) -> str:
     """Return a one-line, human-readable summary of quorum and membership."""
     membership = node.membership
     if membership is None:
@@ -205,7 +284,7 @@ def summary(node: "Node") -> str:
     return f"no quorum: {who}; votes: {own.total_votes}, needed: {own.quorum}{why}"
 
 
-def nodes(node: "Node") -> list[dict[str, object]]:
+def nodes(node: StatusSources) -> list[dict[str, object]]:
     """Return the reply to `nodes`: the nodelist and every node ever seen, ascending. A managed cluster shows only the
     nodes that belong to it, so that an incomplete join leaves no trace."""
     members = node.membership.members if node.membership is not None else ()
