@@ -1,8 +1,6 @@
 """Records for the daemon's replies about the replicated configuration."""
 
-from typing import Any
-
-from totemd.client.records import _get, _ids, _list, _map, _text
+from totemd.client._decoding import decode, decode_list
 from totemd.ids import NodeId
 from totemd.record import record
 
@@ -99,73 +97,12 @@ class HistoryEntry:
 
 
 def decode_version(value: object) -> ConfigurationVersion:
-    fields = _map(value, "configuration")
-    return ConfigurationVersion(
-        version=_get(fields, "version", int),
-        kind=_text(fields, "kind"),
-        who=_text(fields, "who"),
-        when=_get(fields, "when", int),
-        what=_text(fields, "what"),
-        text=None if fields.get("text") is None else str(_get(fields, "text", str)),
-        digest=_text(fields, "digest"),
-        committed_version=_get(fields, "committed_version", int),
-        confirmed=_get(fields, "confirmed", bool),
-        file=_text(fields, "file"),
-        edited=_get(fields, "edited", bool),
-        problem=_text(fields, "problem"),
-        pending=_pending(fields.get("pending")),
-    )
+    return decode(ConfigurationVersion, value)
 
 
 def decode_outcome(value: object) -> ChangeOutcome:
-    fields = _map(value, "outcome")
-    return ChangeOutcome(
-        accepted=_get(fields, "accepted", bool),
-        version=_get(fields, "version", int),
-        reasons=_reasons(fields, "reasons"),
-        why=_text(fields, "why"),
-        undecided=_get(fields, "undecided", bool),
-        quorate=_get(fields, "quorate", bool),
-        after_restart=tuple(map(str, _list(fields, "after_restart"))),
-    )
+    return decode(ChangeOutcome, value)
 
 
 def decode_history(value: object) -> tuple[HistoryEntry, ...]:
-    return tuple(_entry(_map(entry, "entry")) for entry in _list(_map(value, "history"), "entries"))
-
-
-def _entry(fields: dict[str, Any]) -> HistoryEntry:
-    return HistoryEntry(
-        version=_get(fields, "version", int),
-        base_version=_get(fields, "base_version", int),
-        kind=_text(fields, "kind"),
-        who=_text(fields, "who"),
-        when=_get(fields, "when", int),
-        what=_text(fields, "what"),
-        outcome=_text(fields, "outcome"),
-        reasons=_reasons(fields, "reasons"),
-        has_text=_get(fields, "has_text", bool),
-        why=_text(fields, "why"),
-    )
-
-
-def _pending(value: object) -> ChangeProgress | None:
-    if value is None:
-        return None
-    fields = _map(value, "pending")
-    return ChangeProgress(
-        version=_get(fields, "version", int),
-        kind=_text(fields, "kind"),
-        who=_text(fields, "who"),
-        what=_text(fields, "what"),
-        withdrawn=_get(fields, "withdrawn", bool),
-        prepared=_ids(fields, "prepared"),
-        waiting=_ids(fields, "waiting"),
-        refused=_reasons(fields, "refused"),
-        unable=_reasons(fields, "unable"),
-    )
-
-
-def _reasons(fields: dict[str, Any], key: str) -> tuple[NodeReason, ...]:
-    reasons = [_map(item, "reason") for item in _list(fields, key)]
-    return tuple(NodeReason(_get(item, "nodeid", int), _text(item, "name"), _text(item, "reason")) for item in reasons)
+    return decode_list(HistoryEntry, value, "entries")

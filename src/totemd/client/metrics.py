@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from totemd.client import records
+from totemd.client._decoding import decode
 from totemd.client.errors import ProtocolError
 from totemd.record import record
 
@@ -31,11 +32,11 @@ def decode_metrics(value: object) -> tuple[Metric, ...]:
 
 
 def _metric(fields: dict[str, Any]) -> Metric:
-    words = {word: fields.get(word) or "" for word in ("name", "kind", "help", "unit", "by")}
     value = fields.get("value")
-    several = value.values() if isinstance(value, dict) else () if value is None else (value,)
-    if not all(isinstance(word, str) for word in words.values()) or not words["name"]:
-        raise ProtocolError("malformed metric")
-    if not all(isinstance(one, int | float | str) for one in several):
-        raise ProtocolError(f"metric {words['name']!r}: a value of an unexpected type")
-    return Metric(**words, value=value)
+    metric = decode(Metric, fields, value=value)
+    if not metric.name:
+        raise ProtocolError("invalid message from the server: a metric has no name")
+    samples = value.values() if isinstance(value, dict) else () if value is None else (value,)
+    if not all(isinstance(sample, int | float | str) for sample in samples):
+        raise ProtocolError(f"invalid value of metric {metric.name!r}: expected a number, a string or a map of numbers")
+    return metric

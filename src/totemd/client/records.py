@@ -1,15 +1,16 @@
 """Replies and events of the native socket as typed records (protocol/, chapter "native socket").
 
 Each `decode_<name>(value)` takes an unpacked message from the daemon and raises ProtocolError if its shape does not
-match that chapter. Unknown keys are ignored, so that newer daemons can add fields.
+match that chapter. Decoding follows the field definitions; `_decoding` has the rules for missing and unknown keys.
 """
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final, TypeAlias
+from functools import partial
+from typing import Annotated, Any, TypeAlias, TypeVar
 
-from totemd.client.errors import ProtocolError
+from totemd.client._decoding import REQUIRED, IfEmpty, decode, decode_list, expect_map
 from totemd.ids import NO_RING, NodeId, RingId
-from totemd.record import record
+from totemd.record import record, replace
 
 Scalar: TypeAlias = "int | float | str | bytes"
 
@@ -21,7 +22,7 @@ class Welcome:
     version: str
     nodeid: NodeId
     cluster_name: str
-    incarnation: str
+    incarnation: Annotated[str, REQUIRED]
     features: tuple[str, ...] = ()
     """The names of the optional protocol features that this daemon supports.
 
@@ -80,7 +81,7 @@ class Member:
 
     None for the local node, for non-members, and if any node of the ring runs corosync or an older totemd.
     """
-    version: str | None = None
+    version: Annotated[str | None, IfEmpty(None)] = None
     """The member's totemd version. None: unknown, because it runs corosync or a totemd that announces none."""
 
 
@@ -96,7 +97,7 @@ class Node:
     state: str
     links: tuple[NodeLink, ...] = ()
     hearing: Hearing | None = None
-    version: str | None = None
+    version: Annotated[str | None, IfEmpty(None)] = None
     """The totemd version that the node runs; None if it is not a member, runs corosync, or announces no version."""
 
 
@@ -139,13 +140,13 @@ class ConfigurationInForce:
 
     file: str
     version: int
-    cluster_id: str | None
+    cluster_id: Annotated[str | None, IfEmpty(None)]
     """The cluster's id, as 32 hex digits. None for an unmanaged cluster, whose configuration is synchronized by
     hand."""
     transport: str
-    address: str | None
+    address: Annotated[str | None, IfEmpty(None)]
     port: int
-    sealed: str | None
+    sealed: Annotated[str | None, IfEmpty(None)]
     """The cipher suite that protects packets (totemd's own or knet's), or None if they are unencrypted."""
     joining: tuple[NodeId, ...]
     """Nodes that are listed without votes because they have not finished joining."""
@@ -256,7 +257,7 @@ class LastChange:
     """The reason for the last membership change and its age in seconds. Older daemons report no `cause`."""
 
     reason: str
-    ring: RingId
+    ring: Annotated[RingId, IfEmpty(NO_RING)]
     time_ago_s: float
     cause: Cause | None = None
 
@@ -272,10 +273,11 @@ class Status:
     incarnation: str
     ring: RingId | None
     ring_state: str
-    syncing: bool
-    provider: str | None
+    syncing: Annotated[bool, IfEmpty(False)]
+    provider: Annotated[str | None, IfEmpty(None)]
     quorate: bool
-    votes: Votes
+    votes: Annotated[Votes, IfEmpty(Votes(0, 0, 0, 0))]
+    """The vote counts; all 0 without a quorum provider, in which case older daemons send nil."""
     flags: tuple[str, ...]
     members: tuple[Member, ...]
     last_change: LastChange | None
@@ -311,7 +313,7 @@ class Membership:
     `cause`.
     """
 
-    kind: str
+    kind: Annotated[str, IfEmpty("regular")]
     ring: RingId
     members: tuple[NodeId, ...]
     joined: tuple[NodeId, ...]
@@ -334,7 +336,7 @@ class QuorumStatus:
     confirmed."""
 
     quorate: bool
-    ring: RingId
+    ring: Annotated[RingId, IfEmpty(NO_RING)]
     expected_votes: int
     total_votes: int
     quorum: int
@@ -424,8 +426,8 @@ class GroupInfo:
 class CmapValue:
     """One key of the configuration map. `type` is corosync's type name, such as "u32", "str" or "bin"."""
 
-    key: str
-    type: str
+    key: Annotated[str, REQUIRED]
+    type: Annotated[str, REQUIRED]
     value: Scalar
 
 
@@ -434,7 +436,7 @@ class CmapChanged:
     """An event that reports a change of a cmap key. `event` is "add", "modify" or "delete"."""
 
     event: str
-    key: str
+    key: Annotated[str, REQUIRED]
     new: CmapValue | None
     old: CmapValue | None
 
@@ -447,7 +449,7 @@ class HistoryEvent:
     number: int
     time: float
     """Unix time, by the clock of the recording node."""
-    kind: str
+    kind: Annotated[str, REQUIRED]
     """The type of event: a stable name such as "membership" or "quorum_lost". The protocol's chapter "History" lists
     them."""
     nodes: tuple[NodeId, ...]
@@ -485,420 +487,108 @@ Event: TypeAlias = (
     | CmapChanged
     | HistoryEvent
 )
+_Message = TypeVar("_Message", Delivered, Whispered)
+
+
+@record
+class _TrackReply:
+    membership: Membership | None
+    quorum: QuorumStatus | None
 
 
 def items(value: object, name: str) -> list[dict[str, Any]]:
     """Return the list of maps stored under `name` in a reply."""
-    return [_map(item, name) for item in _list(_map(value, name), name)]
-
-
-def _map(value: object, what: str) -> dict[str, Any]:
-    if not isinstance(value, dict):
-        raise ProtocolError(f"{what}: expected a map, got {type(value).__name__}")
-    return value
-
-
-def _get(value: dict[str, Any], key: str, kind: type | tuple[type, ...]) -> Any:
-    """Return `value[key]`, checking that it is a `kind`. A bool is never accepted as a number."""
-    found = value.get(key)
-    if not isinstance(found, kind) or (isinstance(found, bool) and kind is not bool):
-        raise ProtocolError(f"field {key!r}: missing or of an unexpected type ({type(found).__name__})")
-    return found
-
-
-def _text(value: dict[str, Any], key: str) -> str:
-    """Return a string field, or "" if it is null or missing (a node without a name, a change without a reason)."""
-    return "" if value.get(key) is None else str(_get(value, key, str))
-
-
-def _list(value: dict[str, Any], key: str) -> list[Any]:
-    """Return a list field, or an empty list if it is missing."""
-    return [] if value.get(key) is None else list(_get(value, key, (list, tuple)))
-
-
-def _ids(value: dict[str, Any], key: str) -> tuple[NodeId, ...]:
-    ids = _list(value, key)
-    if not all(isinstance(item, int) for item in ids):
-        raise ProtocolError(f"field {key!r}: expected node ids")
-    return tuple(ids)
-
-
-def _ring(value: object) -> RingId:
-    fields = _map(value, "ring")
-    return RingId(_get(fields, "rep", int), _get(fields, "seq", int))
-
-
-def _ring_or_none(value: object) -> RingId | None:
-    return None if value is None else _ring(value)
+    return list(decode_list(dict, value, name))
 
 
 def decode_welcome(value: object) -> Welcome:
-    fields = _map(value, "hello")
-    return Welcome(
-        version=_text(fields, "version"),
-        nodeid=_get(fields, "nodeid", int),
-        cluster_name=_text(fields, "cluster_name"),
-        incarnation=_get(fields, "incarnation", str),
-        features=tuple(map(str, _list(fields, "features"))),
-    )
+    return decode(Welcome, value)
 
 
 def decode_member(value: object) -> Member:
-    fields = _map(value, "member")
-    return Member(
-        nodeid=_get(fields, "nodeid", int),
-        name=_text(fields, "name"),
-        address=_text(fields, "address"),
-        votes=_get(fields, "votes", int),
-        local=_get(fields, "local", bool),
-        links=tuple(_link(_map(item, "link")) for item in _list(fields, "links")),
-        hearing=_hearing(fields.get("hearing")),
-        version=_text(fields, "version") or None,
-    )
-
-
-def _hearing(value: object) -> Hearing | None:
-    if value is None:
-        return None
-    fields = _map(value, "hearing")
-    return Hearing(
-        latency_ms=_figure(fields, "latency_ms"),
-        lost_from_percent=_figure(fields, "lost_from_percent"),
-        lost_to_percent=_figure(fields, "lost_to_percent"),
-        heard_ago_s=float(_get(fields, "heard_ago_s", (int, float))),
-        asked_again=_get(fields, "asked_again", int),
-    )
-
-
-def _link(fields: dict[str, Any]) -> NodeLink:
-    mtu_bytes = fields.get("mtu_bytes")
-    return NodeLink(
-        number=_get(fields, "number", int),
-        address=_text(fields, "address"),
-        up=_get(fields, "up", bool),
-        reason=_text(fields, "reason"),
-        latency_ms=_figure(fields, "latency_ms"),
-        mtu_bytes=None if mtu_bytes is None else _get(fields, "mtu_bytes", int),
-        loss_percent=_figure(fields, "loss_percent"),
-        heard_ago_s=_figure(fields, "heard_ago_s"),
-    )
-
-
-def _figure(fields: dict[str, Any], name: str) -> float | None:
-    return None if fields.get(name) is None else float(_get(fields, name, (int, float)))
-
-
-_VOTES: Final = ("expected", "highest", "total", "quorum")
+    return decode(Member, value)
 
 
 def decode_status(value: object) -> Status:
-    fields = _map(value, "status")
-    # Older daemons send nil if there is no quorum provider.
-    votes = _map(fields.get("votes") or dict.fromkeys(_VOTES, 0), "votes")
-    return Status(
-        cluster_name=_text(fields, "cluster_name"),
-        nodeid=_get(fields, "nodeid", int),
-        name=_text(fields, "name"),
-        version=_text(fields, "version"),
-        incarnation=_text(fields, "incarnation"),
-        ring=_ring_or_none(fields.get("ring")),
-        ring_state=_text(fields, "ring_state"),
-        syncing=bool(fields.get("syncing", False)),
-        provider=_text(fields, "provider") or None,
-        quorate=_get(fields, "quorate", bool),
-        votes=Votes(*(_get(votes, key, int) for key in _VOTES)),
-        flags=tuple(str(flag) for flag in _list(fields, "flags")),
-        members=tuple(decode_member(member) for member in _list(fields, "members")),
-        last_change=_last_change(fields.get("last_change")),
-        forced=_forced(fields.get("forced")),
-        configuration=_configuration(fields.get("configuration")),
-        refused_by=tuple(_refusal(_map(item, "refusal")) for item in _list(fields, "refused_by")),
-        warnings=tuple(_warning(_map(item, "warning")) for item in _list(fields, "warnings")),
-        kept_out=_kept_out(fields.get("kept_out")),
-        failure_timeout=_failure_timeout(fields.get("failure_timeout")),
-        lease=_lease(fields.get("lease")),
-        quarantined=tuple(_quarantined(_map(item, "quarantined")) for item in _list(fields, "quarantined")),
-        excluded_by=_ids(fields, "excluded_by"),
-        uptime_s=_figure(fields, "uptime_s"),
-        sync_phase=_text(fields, "sync_phase"),
-        sync_waits_for=_ids(fields, "sync_waits_for"),
-    )
-
-
-def _seconds(fields: dict[str, Any], name: str) -> float:
-    return float(_get(fields, name, (int, float)))
-
-
-def _failure_timeout(value: object) -> FailureTimeout | None:
-    if value is None:
-        return None
-    fields = _map(value, "failure_timeout")
-    return FailureTimeout(
-        seconds=_seconds(fields, "seconds"),
-        source=_text(fields, "source"),
-        ring_seconds=_figure(fields, "ring_seconds"),
-        failover_seconds=_seconds(fields, "failover_seconds"),
-        without_lease=_ids(fields, "without_lease"),
-    )
-
-
-def _lease(value: object) -> QuorumLease | None:
-    if value is None:
-        return None
-    fields = _map(value, "lease")
-    return QuorumLease(
-        granted_by=_ids(fields, "granted_by"),
-        withheld_by=_ids(fields, "withheld_by"),
-        own_vote_in_s=_seconds(fields, "own_vote_in_s"),
-        blocks_quorum=_text(fields, "blocks_quorum"),
-    )
-
-
-def _quarantined(fields: dict[str, Any]) -> QuarantinedNode:
-    return QuarantinedNode(
-        nodeid=_get(fields, "nodeid", int),
-        reason=_text(fields, "reason"),
-        evidence=_text(fields, "evidence"),
-        strikes=_get(fields, "strikes", int),
-        since_s=_seconds(fields, "since_s"),
-        state=_text(fields, "state"),
-        next_attempt_in_s=_seconds(fields, "next_attempt_in_s"),
-        probation_s=_seconds(fields, "probation_s"),
-    )
-
-
-def _forced(value: object) -> ForcedVotes | None:
-    if value is None:
-        return None
-    fields = _map(value, "forced")
-    left_s = float(_get(fields, "seconds_left", (int, float)))
-    return ForcedVotes(
-        _get(fields, "votes", int), _get(fields, "configured", int), left_s, bool(fields.get("timed", True))
-    )
-
-
-def _warning(fields: dict[str, Any]) -> ClusterWarning:
-    nodes = tuple(nodeid for nodeid in _list(fields, "nodes") if isinstance(nodeid, int))
-    return ClusterWarning(_text(fields, "kind"), nodes, _text(fields, "text"))
-
-
-def _kept_out(value: object) -> KeptOut | None:
-    if value is None:
-        return None
-    fields = _map(value, "kept_out")
-    again_in_s = float(_get(fields, "again_in_s", (int, float)))
-    return KeptOut(_text(fields, "reason"), _text(fields, "text"), _text(fields, "remedy"), again_in_s)
-
-
-def _refusal(fields: dict[str, Any]) -> Refusal:
-    words = (_text(fields, key) for key in ("reason", "text", "remedy"))
-    return Refusal(_get(fields, "nodeid", int), *words)
-
-
-def _configuration(value: object) -> ConfigurationInForce | None:
-    if value is None:
-        return None
-    fields = _map(value, "configuration")
-    removed = [_map(item, "removed") for item in _list(fields, "removed")]
-    return ConfigurationInForce(
-        file=_text(fields, "file"),
-        version=_get(fields, "version", int),
-        cluster_id=_text(fields, "cluster_id") or None,
-        transport=_text(fields, "transport"),
-        address=_text(fields, "address") or None,
-        port=_get(fields, "port", int),
-        sealed=_text(fields, "sealed") or None,
-        joining=_ids(fields, "joining"),
-        removed=tuple(
-            RemovedNode(_get(item, "nodeid", int), _text(item, "name"), _get(item, "version", int)) for item in removed
-        ),
-        after_restart=tuple(map(str, _list(fields, "after_restart"))),
-        all_at_once=tuple(map(str, _list(fields, "all_at_once"))),
-    )
-
-
-def _last_change(value: object) -> LastChange | None:
-    if value is None:
-        return None
-    fields = _map(value, "last_change")
-    ring = _ring_or_none(fields.get("ring")) or NO_RING
-    time_ago_s = float(_get(fields, "time_ago_s", (int, float)))
-    return LastChange(_text(fields, "reason"), ring, time_ago_s, _cause(fields.get("cause")))
-
-
-def _cause(value: object) -> Cause | None:
-    if value is None:
-        return None
-    fields = _map(value, "cause")
-    return Cause(_text(fields, "kind"), _ids(fields, "nodes"))
-
-
-def decode_nodes(value: object) -> tuple[Node, ...]:
-    return tuple(_node(node) for node in _list(_map(value, "nodes"), "nodes"))
-
-
-def _node(value: object) -> Node:
-    member = decode_member(value)
-    state = _text(_map(value, "node"), "state")
-    return Node(
-        member.nodeid,
-        member.name,
-        member.address,
-        member.votes,
-        member.local,
-        state,
-        member.links,
-        member.hearing,
-        member.version,
-    )
+    return decode(Status, value)
 
 
 def decode_membership(value: object) -> Membership:
-    fields = _map(value, "membership")
-    return Membership(
-        kind=_text(fields, "kind") or "regular",
-        ring=_ring(fields.get("ring")),
-        members=_ids(fields, "members"),
-        joined=_ids(fields, "joined"),
-        left=_ids(fields, "left"),
-        reason=_text(fields, "reason"),
-        cause=_cause(fields.get("cause")),
-    )
+    return decode(Membership, value)
 
 
 def decode_quorum(value: object) -> QuorumStatus:
-    fields = _map(value, "quorum")
-    return QuorumStatus(
-        quorate=_get(fields, "quorate", bool),
-        ring=_ring_or_none(fields.get("ring")) or NO_RING,
-        expected_votes=_get(fields, "expected_votes", int),
-        total_votes=_get(fields, "total_votes", int),
-        quorum=_get(fields, "quorum", int),
-        nodes=tuple(_node_state(node) for node in _list(fields, "nodes")),
-    )
+    return decode(QuorumStatus, value)
 
 
-def _node_state(value: object) -> NodeState:
-    fields = _map(value, "node")
-    return NodeState(_get(fields, "nodeid", int), _text(fields, "state"))
+def decode_members_changed(value: object) -> MembersChanged:
+    return decode(MembersChanged, value)
+
+
+def decode_history_event(value: object) -> HistoryEvent:
+    return decode(HistoryEvent, value)
+
+
+def decode_nodes(value: object) -> tuple[Node, ...]:
+    return decode_list(Node, value, "nodes")
+
+
+def decode_group_members(value: object) -> tuple[GroupMember, ...]:
+    return decode_list(GroupMember, value, "members")
+
+
+def decode_groups(value: object) -> tuple[GroupInfo, ...]:
+    return decode_list(GroupInfo, value, "groups")
+
+
+def decode_cmap_list(value: object) -> tuple[CmapValue, ...]:
+    return decode_list(CmapValue, value, "entries")
+
+
+def decode_events(value: object) -> tuple[HistoryEvent, ...]:
+    return decode_list(HistoryEvent, value, "events")
 
 
 def decode_current(value: object) -> tuple[Membership | QuorumStatus, ...]:
     """Decode the reply to `track`: the state at the time of subscribing, expressed as events."""
-    fields = _map(value, "track")
-    known: list[Membership | QuorumStatus] = []
-    if fields.get("membership") is not None:
-        known.append(decode_membership(fields["membership"]))
-    if fields.get("quorum") is not None:
-        known.append(decode_quorum(fields["quorum"]))
-    return tuple(known)
-
-
-def _bytes(value: dict[str, Any], key: str) -> bytes:
-    found = _get(value, key, (bytes, str))
-    return found.encode() if isinstance(found, str) else bytes(found)
-
-
-def _group_member(value: object) -> GroupMember:
-    fields = _map(value, "group member")
-    return GroupMember(_get(fields, "nodeid", int), _get(fields, "pid", int))
-
-
-def _group_change(value: object) -> GroupChange:
-    fields = _map(value, "group change")
-    return GroupChange(_get(fields, "nodeid", int), _get(fields, "pid", int), _text(fields, "reason"))
-
-
-def _group_members(value: dict[str, Any]) -> tuple[GroupMember, ...]:
-    return tuple(_group_member(member) for member in _list(value, "members"))
+    current = decode(_TrackReply, value)
+    return tuple(event for event in (current.membership, current.quorum) if event is not None)
 
 
 def decode_delivered(value: object) -> Delivered:
-    return Delivered(*_message(value, "deliver"))
+    return _decode_message(Delivered, value)
 
 
-def _decode_whispered(value: object) -> Whispered:
-    return Whispered(*_message(value, "whisper"))
-
-
-def _message(value: object, event: str) -> tuple[bytes, NodeId, int, bytes]:
-    fields = _map(value, event)
-    group, nodeid, pid, data = fields.get("group"), fields.get("nodeid"), fields.get("pid"), fields.get("data")
-    # Fast path for nearly all messages; it takes a third of the time.
-    if type(group) is bytes and type(nodeid) is int and type(pid) is int and type(data) is bytes:
-        return group, nodeid, pid, data
-    return _bytes(fields, "group"), _get(fields, "nodeid", int), _get(fields, "pid", int), _bytes(fields, "data")
-
-
-def decode_members_changed(value: object) -> MembersChanged:
-    fields = _map(value, "members")
-    return MembersChanged(
-        group=_bytes(fields, "group"),
-        members=_group_members(fields),
-        joined=tuple(_group_change(change) for change in _list(fields, "joined")),
-        left=tuple(_group_change(change) for change in _list(fields, "left")),
-    )
-
-
-def decode_group_members(value: object) -> tuple[GroupMember, ...]:
-    return _group_members(_map(value, "cpg_members"))
-
-
-def decode_groups(value: object) -> tuple[GroupInfo, ...]:
-    groups = [_map(group, "group") for group in _list(_map(value, "cpg_groups"), "groups")]
-    return tuple(GroupInfo(_bytes(group, "group"), _group_members(group)) for group in groups)
+def _decode_message(kind: type[_Message], value: object) -> _Message:
+    # Fast path for nearly all messages: the general decoder takes several times as long.
+    if type(value) is dict:
+        group, nodeid, pid, data = value.get("group"), value.get("nodeid"), value.get("pid"), value.get("data")
+        if type(group) is bytes and type(nodeid) is int and type(pid) is int and type(data) is bytes:
+            return kind(group, nodeid, pid, data)
+    return decode(kind, value)
 
 
 def decode_cmap_value(value: object, key: str = "") -> CmapValue:
-    fields = _map(value, "cmap value")
-    scalar = _get(fields, "value", (int, float, str, bytes))
-    return CmapValue(key or _get(fields, "key", str), _get(fields, "type", str), scalar)
-
-
-def decode_cmap_list(value: object) -> tuple[CmapValue, ...]:
-    return tuple(decode_cmap_value(entry) for entry in _list(_map(value, "cmap_list"), "entries"))
+    return decode(CmapValue, value, key=key) if key else decode(CmapValue, value)
 
 
 def decode_cmap_changed(value: object) -> CmapChanged:
-    fields = _map(value, "cmap")
-    key = str(_get(fields, "key", str))
-    new, old = (None if fields.get(side) is None else decode_cmap_value(fields[side], key) for side in ("new", "old"))
-    return CmapChanged(_text(fields, "event"), key, new, old)
-
-
-def decode_history_event(value: object) -> HistoryEvent:
-    fields = _map(value, "history event")
-    return HistoryEvent(
-        node=_get(fields, "node", int),
-        number=_get(fields, "number", int),
-        time=float(_get(fields, "time", (int, float))),
-        kind=_get(fields, "kind", str),
-        nodes=_ids(fields, "nodes"),
-        text=_text(fields, "text"),
-        details=_map(fields.get("details", {}), "details"),
+    # The old and the new value do not repeat the event's key.
+    change, sent = decode(CmapChanged, value, new=None, old=None), as_map(value)
+    new, old = (
+        None if sent.get(side) is None else decode_cmap_value(sent[side], change.key) for side in ("new", "old")
     )
-
-
-def decode_events(value: object) -> tuple[HistoryEvent, ...]:
-    return tuple(map(decode_history_event, items(value, "events")))
-
-
-def _decode_expected_votes(value: object) -> ExpectedVotes:
-    return ExpectedVotes(_get(_map(value, "expected_votes"), "expected_votes", int))
-
-
-def _decode_synchronized(value: object) -> Synchronized:
-    return Synchronized(_ring(_map(value, "synchronized").get("ring")))
+    return replace(change, new=new, old=old)
 
 
 _EVENTS: dict[str, Callable[[object], "Event"]] = {
     "deliver": decode_delivered,
-    "whisper": _decode_whispered,
+    "whisper": lambda value: _decode_message(Whispered, value),
     "members": decode_members_changed,
     "membership": decode_membership,
     "quorum": decode_quorum,
-    "expected_votes": _decode_expected_votes,
-    "synchronized": _decode_synchronized,
+    "expected_votes": partial(decode, ExpectedVotes),
+    "synchronized": partial(decode, Synchronized),
     "cmap": decode_cmap_changed,
     "history": decode_history_event,
 }
@@ -906,18 +596,14 @@ _EVENTS: dict[str, Callable[[object], "Event"]] = {
 
 def decode_event(name: str, data: object) -> Event | None:
     """Decode the event `name`. Return None if this version does not know the name."""
-    decode = _EVENTS.get(name)
-    return decode(data) if decode else None
+    decoder = _EVENTS.get(name)
+    return decoder(data) if decoder else None
 
 
 def decode_reloaded(value: object) -> Reloaded:
     """Decode the reply to `reload`. Daemons of version 0.1.0 do not report on the other members."""
-    fields = _map(value, "reload")
-    refused = [_map(item, "refusal") for item in _list(fields, "refused")]
-    return Reloaded(
-        refused=tuple((_get(item, "nodeid", int), _text(item, "reason")) for item in refused),
-        silent=_ids(fields, "silent"),
-    )
+    refusals = decode_list(Refusal, value, "refused")
+    return decode(Reloaded, value, refused=tuple((refusal.nodeid, refusal.reason) for refusal in refusals))
 
 
 def nothing(value: object) -> None:
@@ -926,4 +612,4 @@ def nothing(value: object) -> None:
 
 def as_map(value: object) -> dict[str, Any]:
     """Decode a reply that is passed to the caller as a plain map, such as `stats`."""
-    return _map(value, "reply")
+    return expect_map(value, "the reply")

@@ -1,0 +1,124 @@
+"""Decoding of the daemon's replies and events, driven by the field definitions of the record classes.
+
+Each field is read from the key of the same name, and checked against its annotation. Unknown keys are ignored, so that
+newer daemons can add some. A key that is missing or nil, as from an older daemon, gives the field's default. A field
+without a default gets None, "", () or {} if its type allows that, and is required otherwise.
+
+msgspec and cattrs would need hooks for these rules, and importing either slows down the start of every command.
+"""
+
+from collections.abc import Callable, Mapping
+from dataclasses import MISSING, fields, is_dataclass
+from functools import cache, partial
+from types import NoneType, UnionType
+from typing import Annotated, Any, Final, TypeAlias, TypeVar, get_args, get_origin, get_type_hints
+
+from totemd.client.errors import ProtocolError
+
+T = TypeVar("T")
+
+_Decoder: TypeAlias = Callable[[Any], Any]
+
+REQUIRED: Final = "required"
+"""An `Annotated` marker for a string field that the daemon must send."""
+
+
+class IfEmpty:
+    """An `Annotated` marker with the value of a field whose key is missing, nil, "" or an empty map.
+
+    Unlike a default, it does not make the argument of the record's constructor optional.
+    """
+
+    def __init__(self, value: object) -> None:
+        self.value = value
+
+    def __repr__(self) -> str:
+        return f"IfEmpty({self.value!r})"
+
+
+def decode(kind: type[T], value: object, /, **decoded: object) -> T:
+    """Build a record of class `kind` from a map that the daemon sent. Raise ProtocolError if the map does not fit.
+
+    `decoded` holds the fields that the caller has decoded itself.
+    """
+    sent = expect_map(value, kind.__name__)
+    record_class: type = kind
+    for name, default, decoder in _field_decoders(record_class, tuple(decoded)):
+        item = sent.get(name)
+        decoded[name] = default if item is None and default is not MISSING else decoder(item)
+    return kind(**decoded)
+
+
+def decode_list(kind: type[T], reply: object, key: str) -> tuple[T, ...]:
+    """Decode the list under `key` in a reply, whose items have the type `kind`. A missing list counts as empty."""
+    return _tuple(_decoder(kind, key), key, expect_map(reply, "the reply").get(key))
+
+
+def expect_map(value: object, where: str) -> dict[str, Any]:
+    """Return `value` if it is a map. Otherwise raise a ProtocolError that calls the value `where`."""
+    if not isinstance(value, dict):
+        raise _mismatch(where, "a map", value)
+    return value
+
+
+@cache
+def _field_decoders(kind: type, skipped: tuple[str, ...]) -> list[tuple[str, object, _Decoder]]:
+    """Return the name, default and decoder of each field of a record class, except for the `skipped` fields."""
+    hints = get_type_hints(kind, include_extras=True)
+    return [
+        (field.name, field.default, _decoder(hints[field.name], f"{kind.__name__}.{field.name}"))
+        for field in fields(kind)
+        if field.name not in skipped
+    ]
+
+
+def _decoder(hint: Any, where: str) -> _Decoder:
+    """Return a function that checks a received value and converts it to the type `hint`. Its errors name `where`."""
+    origin, arguments = get_origin(hint), get_args(hint)
+    if origin is Annotated:
+        if arguments[1] == REQUIRED:
+            return partial(_scalar, arguments[:1], where)
+        inner = _decoder(arguments[0], where)
+        return lambda value: arguments[1].value if value in (None, "", {}) else inner(value)
+    if origin is UnionType and arguments[1:] == (NoneType,):
+        inner = _decoder(arguments[0], where)
+        return lambda value: None if value is None else inner(value)
+    if origin is UnionType and set(arguments) <= {int, float, str, bytes}:
+        return partial(_scalar, arguments, where)
+    if origin is tuple and arguments[1:] == (...,):
+        return partial(_tuple, _decoder(arguments[0], f"an item of {where}"), where)
+    if origin is Mapping:
+        return lambda value: {} if value is None else expect_map(value, where)
+    if hint is dict:
+        return lambda value: expect_map(value, where)
+    if hint is str:
+        return lambda value: "" if value is None else str(_scalar((str,), where, value))
+    if hint is bytes:
+        return lambda value: value.encode() if isinstance(value, str) else _scalar((bytes,), where, value)
+    if hint is float:
+        return lambda value: float(_scalar((float, int), where, value))
+    if hint in (int, bool):
+        return partial(_scalar, (hint,), where)
+    if isinstance(hint, type) and is_dataclass(hint):
+        return lambda value: decode(hint, expect_map(value, where))
+    raise TypeError(f"cannot decode {where}: the type {hint} is not supported in reply records")
+
+
+def _scalar(types: tuple[type, ...], where: str, value: object) -> Any:
+    """Return `value` if it has one of `types`, else raise ProtocolError. A bool does not count as a number."""
+    if not isinstance(value, types) or (isinstance(value, bool) and bool not in types):
+        raise _mismatch(where, " or ".join(kind.__name__ for kind in types), value)
+    return value
+
+
+def _tuple(decode_item: _Decoder, where: str, value: object) -> tuple[Any, ...]:
+    if value is None:
+        return ()
+    if not isinstance(value, list | tuple):
+        raise _mismatch(where, "a list", value)
+    return tuple(map(decode_item, value))
+
+
+def _mismatch(where: str, expected: str, value: object) -> ProtocolError:
+    found = "is missing" if value is None else f"has type {type(value).__name__}"
+    return ProtocolError(f"invalid message from the server: {where} {found}, expected {expected}")
