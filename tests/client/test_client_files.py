@@ -219,7 +219,7 @@ def test_exceptions_under_a_lock_are_not_wrapped(lonely, run):
 
 
 def test_leaving_a_lock_does_not_wait_long_for_a_frozen_store(tmp_path, monkeypatch):
-    monkeypatch.setattr(_files, "GOODBYE_S", 0.05)
+    monkeypatch.setattr(_files, "RELEASE_TIMEOUT_S", 0.05)
     with FakeDaemon(tmp_path / "s") as store, socket.socket(socket.AF_UNIX) as frozen:
         store.on("lock_acquire", {"token": 1})
         with open_files(store.path, timeout_s=30) as files, files.lock("web", lease_s=600):

@@ -161,17 +161,17 @@ __all__ = [
     "open_files_async",
 ]
 
-_HOMES = ("errors", "records", "config_records", "metrics", "files", "_plans", "_async", "_files_async")
+_DEFINING_MODULES = ("errors", "records", "config_records", "metrics", "files", "_plans", "_async", "_files_async")
 """The modules that define the exported names. Those that need anyio come last."""
 
-_FOR_SCRIPTS = ("Files", "Lock", "open_files")
+_BLOCKING_FILES_NAMES = ("Files", "Lock", "open_files")
 """Names defined in `_files`, a module that async clients do not need to load."""
 
 
 def __getattr__(name: str) -> object:
     if name in __all__:
-        for home in ("_files",) if name in _FOR_SCRIPTS else _HOMES:
-            module = import_module(f"{__name__}.{home}")
+        for module_name in ("_files",) if name in _BLOCKING_FILES_NAMES else _DEFINING_MODULES:
+            module = import_module(f"{__name__}.{module_name}")
             if hasattr(module, name):
                 return getattr(module, name)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

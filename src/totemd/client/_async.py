@@ -67,9 +67,9 @@ class Subscription(Generic[E]):
         self._end = end
         self._backlog = backlog
         self._queue: deque[tuple[Any, int]] = deque()
-        self._bell = anyio.Event()
+        self._wakeup = anyio.Event()
         self._failure: TotemdClientError | None = None
-        self._hear: Callable[[E], object] | None = None
+        self._callback: Callable[[E], object] | None = None
 
     @property
     def end(self) -> Request[None]:
@@ -85,16 +85,16 @@ class Subscription(Generic[E]):
     def put(self, event: Any, cost_bytes: int) -> None:
         """Append an event to this subscription's queue, or pass it to the `listen` callback. Called by the
         connection."""
-        if self._hear is not None:
-            self._hear(event)
+        if self._callback is not None:
+            self._callback(event)
             return
         if isinstance(event, DaemonRestarted) and self._queue and isinstance(self._queue[-1][0], DaemonRestarted):
             # No event arrived between two connection losses, so report them as one.
-            _, spent = self._queue.pop()
-            self._backlog.remove(spent)
+            _, merged_bytes = self._queue.pop()
+            self._backlog.remove(merged_bytes)
         self._queue.append((event, cost_bytes))
         self._backlog.add(cost_bytes)
-        self._bell.set()
+        self._wakeup.set()
 
     def listen(self, hear: Callable[[E], object]) -> None:
         """Pass each event to the callback `hear` as it arrives, instead of queueing it.
@@ -105,12 +105,14 @@ class Subscription(Generic[E]):
             event, cost_bytes = self._queue.popleft()
             self._backlog.remove(cost_bytes)
             hear(event)
-        self._hear = hear
+        self._callback = hear
 
     def fail(self, failure: TotemdClientError) -> None:
-        """End the stream: deliver the queued events, then raise `failure`. Called by the connection."""
+        """End the subscription: its reader gets the events that are already queued, and then the exception
+        `failure`.
+        """
         self._failure = failure
-        self._bell.set()
+        self._wakeup.set()
 
     def drop(self) -> None:
         """Discard the queued events. Called by the connection."""
@@ -126,16 +128,16 @@ class Subscription(Generic[E]):
         while not self._queue:
             if self._failure is not None:
                 raise self._failure
-            if self._bell.is_set():
+            if self._wakeup.is_set():
                 # Never replace an unset event: another task may be waiting on it.
-                self._bell = anyio.Event()
-            await self._bell.wait()
+                self._wakeup = anyio.Event()
+            await self._wakeup.wait()
         event, cost_bytes = self._queue.popleft()
         self._backlog.remove(cost_bytes)
-        self._took(event)
+        self._on_event_taken(event)
         return event  # type: ignore[no-any-return]
 
-    def _took(self, event: object) -> None:
+    def _on_event_taken(self, event: object) -> None:
         """Hook called with each event that the application takes from the queue, so that subclasses can update their
         state."""
 
@@ -195,7 +197,7 @@ class Group(Subscription[GroupEvent]):
         """
         return self._client._subscribed(Among[TrackEvent](self._client._backlog, requests.track(), self))
 
-    def _took(self, event: object) -> None:
+    def _on_event_taken(self, event: object) -> None:
         if isinstance(event, MembersChanged):
             self.members = event.members
 
@@ -230,8 +232,10 @@ class BaseClient:
         self._backlog = Backlog()
         self._connection: Connection | None = None
         self._posted_on: Connection | None = None
-        """The connection on which multicasts were sent that `settle` has not confirmed yet, if any."""
-        self._link_changed = anyio.Event()
+        """The connection on which `Group.post` has sent multicasts whose acceptance the daemon has not confirmed
+        yet, if any.
+        """
+        self._connection_changed = anyio.Event()
         self._failure: TotemdClientError | None = None
         self._subscriptions: set[Subscription[Any]] = set()
         self.welcome: Welcome
@@ -249,7 +253,7 @@ class BaseClient:
         while self._connection is None or self._connection.failure is not None:
             if self._failure is not None:
                 raise self._failure
-            await self._link_changed.wait()
+            await self._connection_changed.wait()
         return self._connection
 
     @asynccontextmanager
@@ -286,7 +290,7 @@ class BaseClient:
                 failure = await self._serve(connection)
                 if not self._reconnect or isinstance(failure, ProtocolError):
                     break
-                connection = await self._open_again(connection.welcome, failure)
+                connection = await self._reopen(connection.welcome, failure)
         except TotemdClientError as error:
             failure = error
         finally:
@@ -325,7 +329,7 @@ class BaseClient:
                 sink.drop()
         self._set_connection(connection)
 
-    async def _open_again(self, previous: Welcome, failure: TotemdClientError) -> Connection:
+    async def _reopen(self, previous: Welcome, failure: TotemdClientError) -> Connection:
         """Reconnect, retrying indefinitely, and send DaemonRestarted to all subscriptions."""
         delay_s = RECONNECT_DELAY_MIN_S
         while True:
@@ -347,8 +351,8 @@ class BaseClient:
 
     def _set_connection(self, connection: Connection | None) -> None:
         self._connection = connection
-        self._link_changed.set()
-        self._link_changed = anyio.Event()
+        self._connection_changed.set()
+        self._connection_changed = anyio.Event()
 
 
 class Client(BaseClient):

@@ -91,7 +91,7 @@ class Subscription(Closing, Generic[E]):
         self.begin: Request[Any] | None = None
         """The request that started this subscription. Set by the connection."""
 
-    def _begun(self, value: object) -> None:
+    def _queue_initial_events(self, value: object) -> None:
         for event in self._first(value) if self._first else ():
             self._put(event, 0)
 
@@ -100,11 +100,11 @@ class Subscription(Closing, Generic[E]):
         self._queue.append((event, cost_bytes, self._client._arrived))
 
     @property
-    def _has_news(self) -> bool:
+    def _has_pending(self) -> bool:
         return bool(self._queue) or self._refusal is not None
 
     @property
-    def _place(self) -> int:
+    def _arrival_order(self) -> int:
         """The position of this subscription's next event in the arrival order of all subscriptions. An error sorts
         last."""
         return self._queue[0][2] if self._queue else self._client._arrived + 1
@@ -121,7 +121,7 @@ class Subscription(Closing, Generic[E]):
 
     def next_event(self, timeout_s: float | None = None) -> E | None:
         """Return the next event, or None if none arrives within `timeout_s`. By default, wait indefinitely."""
-        if not self._has_news and not self._client._wait_for_events(lambda: self._has_news, timeout_s):
+        if not self._has_pending and not self._client._wait_for_events(lambda: self._has_pending, timeout_s):
             return None
         event: E = self._take()
         return event
@@ -167,8 +167,9 @@ class BlockingConnection(Closing):
         self._refused: Refused | None = None
         """The error with which the daemon rejected an earlier `post` (an unconfirmed multicast), until it is raised."""
         self._posted_on: ClientProtocol | None = None
-        """The protocol state of the connection on which multicasts were sent that `settle` has not confirmed yet, if
-        any."""
+        """The connection on which multicasts were sent without waiting for a reply, until the daemon confirms that
+        it has accepted them; otherwise None.
+        """
         self._poll: select.epoll | None = None
         """An epoll object that watches the current socket, for callers that use `select`."""
         self._use(connection, protocol)
@@ -203,10 +204,10 @@ class BlockingConnection(Closing):
     ) -> T:
         """Send a request and return its reply. `timeout_s` defaults to the connection's timeout."""
         timeout_s = self._timeout_s if timeout_s is None else timeout_s
-        self._have_connection(timeout_s)
-        return self._ask(request, subscription, timeout_s)
+        self._ensure_connected(timeout_s)
+        return self._round_trip(request, subscription, timeout_s)
 
-    def _ask(self, request: Request[T], subscription: Subscription[Any] | None, timeout_s: float) -> T:
+    def _round_trip(self, request: Request[T], subscription: Subscription[Any] | None, timeout_s: float) -> T:
         request_id, frame = self._protocol.request(request)
         if subscription is not None:
             subscription.id, subscription.begin = request_id, request
@@ -228,7 +229,7 @@ class BlockingConnection(Closing):
         finally:
             self._awaited.discard(request_id)
 
-    def _have_connection(self, timeout_s: float | None) -> None:
+    def _ensure_connected(self, timeout_s: float | None) -> None:
         """Check that the connection is usable, and raise the error that ended it if not.
 
         A reconnecting client overrides this to wait up to `timeout_s` for a new connection.
@@ -252,7 +253,7 @@ class BlockingConnection(Closing):
             return error
         return None
 
-    def _when_ready(
+    def _call_with_retry(
         self, request: Request[None], timeout_s: float | None, subscription: Subscription[Any] | None = None
     ) -> None:
         """Send a request, retrying while the daemon is busy. Raise TryAgain if it is still busy after `timeout_s`."""
@@ -278,11 +279,11 @@ class BlockingConnection(Closing):
             except BlockingIOError:
                 if deadline is not None and time.monotonic() >= deadline and len(rest) == len(frame):
                     raise TryAgain("try_again", "the daemon is not accepting more messages for now") from None
-                self._exchange(None if len(rest) < len(frame) else deadline)
+                self._wait_writable(None if len(rest) < len(frame) else deadline)
             except OSError:
                 raise self._end() from None
 
-    def _exchange(self, deadline: float | None) -> None:
+    def _wait_writable(self, deadline: float | None) -> None:
         """Wait until the socket is writable, reading meanwhile: the daemon disconnects clients that do not read."""
         poll = select.poll()
         poll.register(self._socket, select.POLLIN | select.POLLOUT)
@@ -291,7 +292,7 @@ class BlockingConnection(Closing):
             self._wait(lambda: False, 0.0, at_least_once=True)
             self._socket.settimeout(0.0)
 
-    def _tell_refusal(self) -> None:
+    def _raise_rejected_post(self) -> None:
         refused, self._refused = self._refused, None
         if refused is not None:
             raise refused
@@ -330,7 +331,7 @@ class BlockingConnection(Closing):
         while True:
             try:
                 while (incoming := self._protocol.take()) is not None:
-                    self._sort(incoming)
+                    self._dispatch(incoming)
             except TotemdClientError as error:
                 raise self._fail(error) from None
             if done():
@@ -360,7 +361,7 @@ class BlockingConnection(Closing):
             self._fail(self._protocol.ended())
         return bool(data)
 
-    def _sort(self, incoming: Incoming) -> None:
+    def _dispatch(self, incoming: Incoming) -> None:
         if isinstance(incoming, Reply):
             if incoming.id in self._awaited:
                 self._replies[incoming.id] = incoming
@@ -368,7 +369,7 @@ class BlockingConnection(Closing):
                 self._refused = self._refused or incoming.error
             subscription = self._subscriptions.get(incoming.id)
             if subscription is not None and incoming.error is None:
-                subscription._begun(incoming.value)
+                subscription._queue_initial_events(incoming.value)
         elif isinstance(incoming, Ready):
             self._ready = True
         elif isinstance(incoming, Pushed):

@@ -53,26 +53,30 @@ class Backlog:
 
     def __init__(self) -> None:
         self.queued_bytes = 0
-        self._bell: anyio.Event | None = None
+        self._wakeup: anyio.Event | None = None
 
     def add(self, cost_bytes: int) -> None:
         self.queued_bytes += cost_bytes
 
     def remove(self, cost_bytes: int) -> None:
         self.queued_bytes -= cost_bytes
-        if self._bell is not None and self.queued_bytes <= QUEUED_BYTES_PAUSE:
+        if self._wakeup is not None and self.queued_bytes <= QUEUED_BYTES_PAUSE:
             self.ring()
 
     def ring(self) -> None:
-        """Wake the read task so that it checks the backlog again."""
-        if self._bell is not None:
-            self._bell.set()
-            self._bell = None
+        """Wake the task that reads the socket, which pauses while too many received events are waiting for the
+        application.
+        """
+        if self._wakeup is not None:
+            self._wakeup.set()
+            self._wakeup = None
 
     async def wait(self) -> None:
-        """Wait until `ring` signals that reading the socket may be able to resume. Only one task may wait at a time."""
-        self._bell = anyio.Event()
-        await self._bell.wait()
+        """Pause the task that reads the socket until the application takes queued events or needs a reply. Only one
+        task may wait at a time.
+        """
+        self._wakeup = anyio.Event()
+        await self._wakeup.wait()
 
 
 class Sink(Protocol):
@@ -81,7 +85,7 @@ class Sink(Protocol):
     id: int
 
     def begun(self, value: object) -> None:
-        """Handle `value`, the reply to the subscribe request. Events follow."""
+        """Handle the daemon's reply to the request that created this subscription."""
 
     def put(self, event: Any, cost_bytes: int) -> None:
         """Accept one event for the subscription. `cost_bytes` is the memory that it takes while queued."""
@@ -90,10 +94,10 @@ class Sink(Protocol):
 class _Waiter:
     """A caller that awaits a reply. A wake-up without a reply means that the connection has failed."""
 
-    __slots__ = ("bell", "reply")
+    __slots__ = ("done", "reply")
 
     def __init__(self) -> None:
-        self.bell = anyio.Event()
+        self.done = anyio.Event()
         self.reply: Reply | None = None
 
 
@@ -115,7 +119,7 @@ class Connection:
         self.refused: Refused | None = None
         """The error with which the daemon rejected an earlier `post` (an unconfirmed multicast), until it is raised."""
         self._waiters: dict[int, _Waiter] = {}
-        self._impatient = 0
+        self._reads_required = 0
         self._outbox: list[bytes] = []
         self._filled = anyio.Event()
         """An event that wakes the write task when frames are queued for the socket."""
@@ -141,7 +145,7 @@ class Connection:
             return
         self.failure = failure
         for waiter in self._waiters.values():
-            waiter.bell.set()
+            waiter.done.set()
         self.ready.set()
         self._emptied.set()
 
@@ -228,7 +232,7 @@ class Connection:
 
     async def _exchange(self, frame: bytes, waiter: _Waiter) -> None:
         await self._send(frame)
-        await waiter.bell.wait()
+        await waiter.done.wait()
         if waiter.reply is None:
             assert self.failure is not None
             raise self.failure
@@ -236,12 +240,12 @@ class Connection:
     @contextmanager
     def reading(self) -> Iterator[None]:
         """Keep reading the socket during this block, even if events pile up."""
-        self._impatient += 1
+        self._reads_required += 1
         self._backlog.ring()
         try:
             yield
         finally:
-            self._impatient -= 1
+            self._reads_required -= 1
 
     async def _write(self) -> None:
         # Ignore write errors: the read task sees the close too, and has the daemon's reason for it.
@@ -260,14 +264,14 @@ class Connection:
         try:
             while True:
                 while (incoming := self._protocol.take()) is not None:
-                    self._sort(incoming)
-                while self._backlog.queued_bytes > QUEUED_BYTES_PAUSE and not self._impatient:
+                    self._dispatch(incoming)
+                while self._backlog.queued_bytes > QUEUED_BYTES_PAUSE and not self._reads_required:
                     await self._backlog.wait()
                 await _receive(self._stream, self._protocol)
         except TotemdClientError as error:
             return error
 
-    def _sort(self, incoming: Incoming) -> None:
+    def _dispatch(self, incoming: Incoming) -> None:
         if isinstance(incoming, Reply):
             sink = self.sinks.get(incoming.id)
             if sink is not None and incoming.error is None:
@@ -275,7 +279,7 @@ class Connection:
             waiter = self._waiters.get(incoming.id)
             if waiter is not None:
                 waiter.reply = incoming
-                waiter.bell.set()
+                waiter.done.set()
             elif incoming.id == POST and incoming.error is not None:
                 self.refused = self.refused or incoming.error
         elif isinstance(incoming, Pushed):

@@ -13,7 +13,7 @@ from typing import Any, Self, TypeVar
 from totemd.client import _plans, files
 from totemd.client._blocking_connection import BlockingConnection, Closing, Subscription
 from totemd.client._methods import answered
-from totemd.client._plans import AGAIN_S, ANSWER_S, GOODBYE_S, LEASE_S, Lease, Plan, patience_s
+from totemd.client._plans import AGAIN_S, ANSWER_S, LEASE_S, RELEASE_TIMEOUT_S, Lease, Plan, patience_s
 from totemd.client.errors import CannotConnect, ConnectionLost, LockLost, Refused, TotemdClientError
 from totemd.client.files import TOTEMD_FILES, FileChange, FileEntry, HeldLock, OldVersion
 from totemd.client.protocol import ClientProtocol
@@ -54,14 +54,14 @@ def carry_out(plan: Plan[T], call: Callable[[Request[Any]], Any], sleep: Callabl
     """Run a multi-request operation from `_plans`: send each request or sleep each delay it yields, and return its
     result."""
     try:
-        wanted = next(plan)
+        step = next(plan)
         while True:
             try:
-                answer = call(wanted) if isinstance(wanted, Request) else sleep(wanted)
+                answer = call(step) if isinstance(step, Request) else sleep(step)
             except TotemdClientError as error:
-                wanted = plan.throw(error)
+                step = plan.throw(error)
             else:
-                wanted = plan.send(answer)
+                step = plan.send(answer)
     except StopIteration as end:
         result: T = end.value
         return result
@@ -145,7 +145,7 @@ class Files(Closing):
         more = True
         while more:
             part, more = self.call(files.copy_entries(begin=not found))
-            found.update((entry.ident, (entry, above)) for entry, above in part)
+            found.update((entry.ident, (entry, parent)) for entry, parent in part)
         paths: dict[int, str] = {}
         for ident in found:
             _find_path(ident, found, paths)
@@ -194,15 +194,15 @@ class Files(Closing):
 
 def _find_path(ident: int, found: Mapping[int, tuple[FileEntry, int]], paths: dict[int, str]) -> None:
     """Add the paths of an entry and of all its ancestors to `paths`."""
-    way = []
+    ancestors = []
     while ident in found and ident not in paths:
-        way.append(ident)
+        ancestors.append(ident)
         ident = found[ident][1]
-    above = paths.get(ident, "")
-    for one in reversed(way):
+    parent = paths.get(ident, "")
+    for one in reversed(ancestors):
         name = found[one][0].path
         # The root directory has an empty name.
-        above = paths[one] = f"{above.rstrip('/')}/{name}"
+        parent = paths[one] = f"{parent.rstrip('/')}/{name}"
 
 
 class Watch(Closing):
@@ -266,7 +266,7 @@ class Lock:
         self._lease_s = lease_s
         self._wait_s = wait_s
         self._lease: Lease | None = None
-        self._ends = threading.Event()
+        self._released = threading.Event()
 
     @property
     def lease(self) -> Lease:
@@ -285,34 +285,36 @@ class Lock:
             raise LockLost(f"lock {self._name!r} is lost: {self.lease.lost}")
 
     def __enter__(self) -> Self:
-        line = Files(self._connect, self._lease_s / 4)
+        store = Files(self._connect, self._lease_s / 4)
         try:
-            self._lease = carry_out(_plans.acquire(self._name, self._lease_s, self._wait_s), line.call)
+            self._lease = carry_out(_plans.acquire(self._name, self._lease_s, self._wait_s), store.call)
         except BaseException:
-            line.close()
+            store.close()
             raise
-        threading.Thread(target=self._keep, args=(line, self._lease), name=f"lock {self._name}", daemon=True).start()
+        threading.Thread(
+            target=self._renew_lease, args=(store, self._lease), name=f"lock {self._name}", daemon=True
+        ).start()
         return self
 
-    def _keep(self, line: Files, lease: Lease) -> None:
+    def _renew_lease(self, store: Files, lease: Lease) -> None:
         # Leave signals to the application's own threads.
         signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
         with suppress(_Ended):
-            carry_out(_plans.keep(lease), line.call, self._pause)
-        line.close()
+            carry_out(_plans.keep(lease), store.call, self._pause)
+        store.close()
 
     def _pause(self, seconds: float) -> None:
-        if self._ends.wait(seconds):
+        if self._released.wait(seconds):
             raise _Ended
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._ends.set()
+        self._released.set()
         is_held = self.lease.is_held()
         # Use a new connection: the renewal thread may be waiting for a reply on its own.
-        with suppress(TotemdClientError), Files(lambda: self._connect(GOODBYE_S), GOODBYE_S) as line:
-            line.call(files.lock_release(self._name, self.token, timeout_s=GOODBYE_S))
+        with suppress(TotemdClientError), Files(lambda: self._connect(RELEASE_TIMEOUT_S), RELEASE_TIMEOUT_S) as store:
+            store.call(files.lock_release(self._name, self.token, timeout_s=RELEASE_TIMEOUT_S))
         if not is_held and error is None:
             self.check()
 

@@ -10,7 +10,7 @@ import anyio
 from totemd.client import _plans, files
 from totemd.client._async import BaseClient, Subscription, connected
 from totemd.client._methods import awaited
-from totemd.client._plans import GOODBYE_S, LEASE_S, Lease, Plan, patience_s
+from totemd.client._plans import LEASE_S, RELEASE_TIMEOUT_S, Lease, Plan, patience_s
 from totemd.client.errors import ConnectionLost, LockLost, TotemdClientError
 from totemd.client.files import TOTEMD_FILES, FileChange, FileEntry, HeldLock, OldVersion
 from totemd.client.protocol import socket_path
@@ -41,15 +41,15 @@ class Watch(Subscription[FileChange]):
         """Record the version in the reply to the watch request, to resume from after a reconnect. Called by the
         connection."""
         # Any missed changes arrived before this reply.
-        self._go_on_from(self.begin.decode(value))
+        self._resume_from(self.begin.decode(value))
 
     def put(self, event: Any, cost_bytes: int) -> None:
         """Queue a file change, and record its version to resume from after a reconnect. Called by the connection."""
         if not isinstance(event, DaemonRestarted):
             super().put(event, cost_bytes)
-            self._go_on_from(event.version)
+            self._resume_from(event.version)
 
-    def _go_on_from(self, version: int) -> None:
+    def _resume_from(self, version: int) -> None:
         self.begin = files.watch(self._path, since=version)
 
 
@@ -68,18 +68,18 @@ class AsyncFiles(BaseClient):
             return await super().call(request)
         raise ConnectionLost(f"{self.end.called} did not answer {request.do!r} within {patience_s(request):g} s")
 
-    async def _carry_out(self, plan: Plan[T]) -> T:
+    async def _run_plan(self, plan: Plan[T]) -> T:
         """Run a multi-request operation from `_plans`: send each request or sleep each delay it yields, and return its
         result."""
         try:
-            wanted = next(plan)
+            step = next(plan)
             while True:
                 try:
-                    answer = await (self.call(wanted) if isinstance(wanted, Request) else anyio.sleep(wanted))
+                    answer = await (self.call(step) if isinstance(step, Request) else anyio.sleep(step))
                 except TotemdClientError as error:
-                    wanted = plan.throw(error)
+                    step = plan.throw(error)
                 else:
-                    wanted = plan.send(answer)
+                    step = plan.send(answer)
         except StopIteration as end:
             result: T = end.value
             return result
@@ -110,18 +110,18 @@ class AsyncFiles(BaseClient):
 
     async def list(self, path: str | int = "/", *, whole: bool = False) -> tuple[FileEntry, ...]:
         """Return the entries of a directory, sorted by path. With `whole`, include subdirectories recursively."""
-        return await self._carry_out(_plans.entries(path, whole=whole))
+        return await self._run_plan(_plans.entries(path, whole=whole))
 
     async def old_at(self, path: str, time_ns: int) -> tuple[OldVersion, ...]:
         """Return the old versions that the entries at or below `path` had at the wall-clock time `time_ns`.
 
         Only entries that have since changed or been removed are included. Requires root.
         """
-        return await self._carry_out(_plans.old_at(path, time_ns))
+        return await self._run_plan(_plans.old_at(path, time_ns))
 
     async def locks(self) -> tuple[HeldLock, ...]:
         """Return the locks that are currently held."""
-        return await self._carry_out(_plans.locks())
+        return await self._run_plan(_plans.locks())
 
     def watch(self, path: str = "/", *, since: int | None = None) -> AbstractAsyncContextManager[Watch]:
         """Watch for changes at or below `path`, from now on or after version `since`.
@@ -142,11 +142,11 @@ class AsyncFiles(BaseClient):
         renewed until the block ends. If renewal fails for `lease_s`, the block is cancelled and LockLost is raised
         before another client can acquire the lock.
         """
-        lease = await self._carry_out(_plans.acquire(name, lease_s, wait_s))
+        lease = await self._run_plan(_plans.acquire(name, lease_s, wait_s))
         failure: Exception | None = None
         try:
             async with anyio.create_task_group() as tasks:
-                tasks.start_soon(self._carry_out, _plans.keep(lease))
+                tasks.start_soon(self._run_plan, _plans.keep(lease))
                 tasks.start_soon(_cancel_when_lost, lease, tasks.cancel_scope)
                 try:
                     yield lease
@@ -157,8 +157,8 @@ class AsyncFiles(BaseClient):
                     tasks.cancel_scope.cancel()
         finally:
             is_held = lease.is_held()
-            with anyio.move_on_after(GOODBYE_S, shield=True), suppress(TotemdClientError):
-                await self.call(files.lock_release(name, lease.token, timeout_s=GOODBYE_S))
+            with anyio.move_on_after(RELEASE_TIMEOUT_S, shield=True), suppress(TotemdClientError):
+                await self.call(files.lock_release(name, lease.token, timeout_s=RELEASE_TIMEOUT_S))
         if failure is not None:
             raise failure
         if not is_held:

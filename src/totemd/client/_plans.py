@@ -21,7 +21,7 @@ Plan: TypeAlias = Generator[Request[Any] | float, Any, T]
 LEASE_S: Final = 20.0
 """The default lease of a lock: another client can acquire the lock this long after its holder has failed."""
 
-GOODBYE_S: Final = 2.0
+RELEASE_TIMEOUT_S: Final = 2.0
 """Timeout for releasing a lock."""
 
 AGAIN_S: Final = 0.5
@@ -31,7 +31,9 @@ PASSING: Final = frozenset({"locked", "busy", "no_quorum", "open"})
 """The error codes after which acquiring or renewing a lock is retried, because they are transient."""
 
 ANSWER_S: Final = 10.0
-"""Time allowed for a reply on top of the request's own timeout. A healthy store replies within milliseconds."""
+"""Seconds allowed for a reply from totemd-files on top of the request's own timeout. It normally replies within
+milliseconds.
+"""
 
 
 def patience_s(request: Request[Any], answer_s: float = ANSWER_S) -> float:
@@ -54,7 +56,7 @@ def entries(path: str | int, *, whole: bool) -> Plan[tuple[FileEntry, ...]]:
 
 
 def old_at(path: str, time_ns: int) -> Plan[tuple[OldVersion, ...]]:
-    """Fetch all versions that were current at `time_ns` and have since changed or been removed."""
+    """Fetch all pages of the shared files' old versions at or below `path` that were current at the time `time_ns`."""
     found: list[OldVersion] = []
     after, more = "", True
     while more:
@@ -139,7 +141,7 @@ def _renew_first(name: str, token: int, lease_s: float) -> Plan[None]:
     except TotemdClientError as error:
         with suppress(TotemdClientError):
             yield files.lock_release(name, token)
-        raise Refused("locked", f"lock {name!r} was granted, but could not be kept: {error}") from None
+        raise Refused("locked", f"lock {name!r} was granted, but its lease could not be renewed: {error}") from None
 
 
 def keep(lease: Lease, now: Callable[[], float] = clock) -> Plan[None]:

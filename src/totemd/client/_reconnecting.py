@@ -33,7 +33,7 @@ class ReconnectingConnection(BlockingConnection):
     _next_attempt = 0.0
     _lost: TotemdClientError | None = None
     """The error that ended the last established connection, until recovery is complete."""
-    _hindrance: TotemdClientError | None = None
+    _reconnect_error: TotemdClientError | None = None
     """The error of the latest failed reconnection attempt."""
 
     @classmethod
@@ -53,10 +53,10 @@ class ReconnectingConnection(BlockingConnection):
     ) -> T:
         """Send a request and return its reply, reconnecting first if necessary."""
         if self._failure is None:
-            self._look()
+            self._detect_disconnect()
         return super().call(request, subscription, timeout_s=timeout_s)
 
-    def _look(self) -> None:
+    def _detect_disconnect(self) -> None:
         """Detect a connection that closed between calls, when no request was in flight."""
         with suppress(ConnectionLost):
             while self._receive(0.0):
@@ -64,9 +64,9 @@ class ReconnectingConnection(BlockingConnection):
         if self._protocol.is_closing:
             self._fail(self._protocol.ended())
 
-    def _have_connection(self, timeout_s: float | None) -> None:
+    def _ensure_connected(self, timeout_s: float | None) -> None:
         if not self._restore(_deadline(timeout_s)):
-            raise self._hindrance or ConnectionLost(f"not reconnected to {self._protocol.end.called} yet")
+            raise self._reconnect_error or ConnectionLost(f"not reconnected to {self._protocol.end.called} yet")
 
     def _wait_for_events(self, done: Callable[[], bool], timeout_s: float | None) -> bool:
         deadline = _deadline(timeout_s)
@@ -87,19 +87,19 @@ class ReconnectingConnection(BlockingConnection):
                 assert self._failure is not None
                 raise self._failure
             try:
-                if not (self._open_again(deadline) and self._greeted(deadline) and self._begun_again(deadline)):
+                if not (self._reopen(deadline) and self._await_hello(deadline) and self._resubscribe_all(deadline)):
                     return False
                 self._lost = None
                 self._delay_s = DELAY_MIN_S
             except ConnectionLost as error:
-                self._hindrance = self._fail(error)
+                self._reconnect_error = self._fail(error)
             except Refused as refusal:
-                self._hindrance = refusal
+                self._reconnect_error = refusal
                 if refusal.code != "no_resources":
                     raise
         return True
 
-    def _open_again(self, deadline: float | None) -> bool:
+    def _reopen(self, deadline: float | None) -> bool:
         """Open a new socket, retrying with backoff. Return False if the deadline passes first."""
         while self._failure is not None:
             if self._protocol.welcome is self.welcome:
@@ -113,12 +113,12 @@ class ReconnectingConnection(BlockingConnection):
             self._delay_s = min(2 * self._delay_s, DELAY_MAX_S)
             try:
                 self._use(open_socket(self._path, self._protocol.end, 0.0), self._protocol.successor())
-                self._hindrance = None
+                self._reconnect_error = None
             except CannotConnect as error:
-                self._hindrance = error
+                self._reconnect_error = error
         return True
 
-    def _greeted(self, deadline: float | None) -> bool:
+    def _await_hello(self, deadline: float | None) -> bool:
         """Wait for the daemon's hello, then send DaemonRestarted to all subscriptions."""
         if not self._wait(lambda: self._protocol.welcome is not None, _left_s(deadline), at_least_once=True):
             return False
@@ -131,19 +131,19 @@ class ReconnectingConnection(BlockingConnection):
                 subscription._put(gap, 0)
         return True
 
-    def _begun_again(self, deadline: float | None) -> bool:
+    def _resubscribe_all(self, deadline: float | None) -> bool:
         """Renew all subscriptions that belong to an earlier connection."""
         earlier = [ident for ident in self._subscriptions if ident < self._protocol.first_id]
         for ident in earlier:
             subscription = self._subscriptions[ident]
-            while not self._begins(ident, subscription):
+            while not self._resubscribe(ident, subscription):
                 left_s = _left_s(deadline)
                 if left_s == 0.0:
                     return False
                 self._wait(lambda: self._ready, READY_POLL_S if left_s is None else min(READY_POLL_S, left_s))
         return True
 
-    def _begins(self, ident: int, subscription: Subscription[Any]) -> bool:
+    def _resubscribe(self, ident: int, subscription: Subscription[Any]) -> bool:
         """Renew a subscription on the new connection, or record its rejection. Return False if the daemon is busy.
 
         `ident` is the id that the subscription had on the old connection.
@@ -151,7 +151,7 @@ class ReconnectingConnection(BlockingConnection):
         assert subscription.begin is not None
         self._ready = False
         try:
-            self._ask(subscription.begin, subscription, self._timeout_s)
+            self._round_trip(subscription.begin, subscription, self._timeout_s)
         except TotemdClientError as error:
             subscription.id = ident
             if isinstance(error, TryAgain):

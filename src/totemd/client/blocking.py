@@ -106,7 +106,7 @@ class BlockingGroup(Subscription[Delivered | MembersChanged]):
         Returns when the daemon has queued the message. Blocks while the daemon's queue is full, and raises TryAgain
         after `timeout_s`.
         """
-        self._client._when_ready(requests.cpg_multicast(self.name, data, safe=safe), timeout_s)
+        self._client._call_with_retry(requests.cpg_multicast(self.name, data, safe=safe), timeout_s)
 
     def post(self, data: bytes, *, safe: bool = False, timeout_s: float | None = None) -> None:
         """Send `data` to all group members in total order, without waiting for the daemon to confirm that it is queued.
@@ -118,8 +118,8 @@ class BlockingGroup(Subscription[Delivered | MembersChanged]):
         Raises Refused if an earlier post was rejected; call `BlockingClient.settle` to confirm all posts.
         """
         client = self._client
-        client._tell_refusal()
-        client._have_connection(timeout_s)
+        client._raise_rejected_post()
+        client._ensure_connected(timeout_s)
         if client._protocol.may_post:
             client._posted_on = client._posted_on or client._protocol
             client._push(client._protocol.post(requests.cpg_post(self.name, data, safe=safe)), timeout_s)
@@ -181,7 +181,7 @@ class BlockingClient(BlockingConnection):
         Raises TryAgain after `timeout_s`, Refused if the daemon rejected any post, and ConnectionLost if some posts may
         have been lost with a connection.
         """
-        self._have_connection(timeout_s)
+        self._ensure_connected(timeout_s)
         posted_on, self._posted_on = self._posted_on, None
         if posted_on not in (None, self._protocol):
             raise ConnectionLost("the connection was lost, and some posted messages may have been lost with it")
@@ -197,7 +197,7 @@ class BlockingClient(BlockingConnection):
             raise
         finally:
             self._awaited.discard(request_id)
-        self._tell_refusal()
+        self._raise_rejected_post()
 
     def next_event(
         self, *subscriptions: Subscription[Any], timeout_s: float | None = None
@@ -210,7 +210,7 @@ class BlockingClient(BlockingConnection):
 
         def first() -> Subscription[Any] | None:
             known = subscriptions or self._subscriptions.values()
-            return min((one for one in known if one._has_news), key=lambda one: one._place, default=None)
+            return min((one for one in known if one._has_pending), key=lambda one: one._arrival_order, default=None)
 
         self._wait_for_events(lambda: first() is not None, timeout_s)
         found = first()
@@ -246,7 +246,7 @@ class BlockingClient(BlockingConnection):
         """
         name = group.encode() if isinstance(group, str) else group
         joined = BlockingGroup(self, name)
-        self._when_ready(requests.cpg_join(name), timeout_s, joined)
+        self._call_with_retry(requests.cpg_join(name), timeout_s, joined)
         return joined
 
     def cmap_track(self, prefix: str, *, exact: bool = False, map_name: str = "icmap") -> Subscription[CmapChanged]:

@@ -27,7 +27,9 @@ class ChangeProgress:
     waiting: tuple[NodeId, ...]
     refused: tuple[NodeReason, ...]
     unable: tuple[NodeReason, ...] = ()
-    """Nodes that cannot store the change. They have no vote on changes until they have stored it."""
+    """Nodes that cannot write the configuration change to disk. They have no vote on changes until they have written
+    it.
+    """
 
 
 @record
@@ -49,7 +51,7 @@ class ConfigurationVersion:
     It is higher than the active version while this node has rolled back on its own.
     """
     confirmed: bool
-    """Whether a quorate ring has run with the latest configuration version."""
+    """Whether the cluster has had quorum with the latest configuration version active."""
     file: str
     """The path of this node's corosync.conf."""
     edited: bool

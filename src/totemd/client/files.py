@@ -119,7 +119,7 @@ class OldVersion:
 
 @record
 class OldPart:
-    """One page of earlier versions. Pass `after` to get the next page."""
+    """One page of a list of earlier file versions. If `more` is true, request the next page with the path `after`."""
 
     versions: tuple[OldVersion, ...]
     after: str
@@ -128,7 +128,7 @@ class OldPart:
 
 @record
 class PastEntry:
-    """A history record: an entry as it was before the change with the version `until_version`.
+    """The state of a file, directory or link before it was modified by the change with the version `until_version`.
 
     `ident` is the entry's permanent id, and `parent` is that of its directory. If the entry still has this content,
     `same_as` is its current version, otherwise 0.
@@ -164,9 +164,10 @@ class HistoryGap:
 
 @record
 class HistoryPart:
-    """One page of the entries that have changed since a given time. `after` continues the list; 0 marks its end.
+    """One page of the former states of the files that have changed since a given time.
 
-    In the first page, `version` is the last version known to have been applied by that time.
+    `after` is the cursor for the next page, or 0 on the last page. In the first page, `version` identifies the last
+    change known to have been applied by that time.
     """
 
     entries: tuple[PastEntry, ...]
@@ -233,29 +234,29 @@ class LockPart:
     more: bool
 
 
-def _made(made: type[T], value: object) -> T:
+def _record(record_class: type[T], value: object) -> T:
     """Build a record from a map. Raise ProtocolError if required fields are missing."""
     fields = records.as_map(value)
-    names: Any = made
+    names: Any = record_class
     try:
-        return made(**{name: fields[name] for name in names.__slots__ if name in fields})
+        return record_class(**{name: fields[name] for name in names.__slots__ if name in fields})
     except TypeError as error:
-        raise ProtocolError(f"malformed reply: {error}") from None
+        raise ProtocolError(f"malformed reply from totemd-files: {error}") from None
 
 
-def _all(made: type[T], value: object, name: str) -> tuple[T, ...]:
-    return tuple(_made(made, one) for one in records.as_map(value).get(name, ()))
+def _records(record_class: type[T], value: object, name: str) -> tuple[T, ...]:
+    return tuple(_record(record_class, one) for one in records.as_map(value).get(name, ()))
 
 
 def _field(value: object, name: str) -> Any:
     try:
         return records.as_map(value)[name]
     except KeyError:
-        raise ProtocolError(f"the reply has no {name}") from None
+        raise ProtocolError(f"malformed reply from totemd-files: the key {name!r} is missing") from None
 
 
 def _entry(value: object) -> FileEntry:
-    return _made(FileEntry, value)
+    return _record(FileEntry, value)
 
 
 def _version(value: object) -> int:
@@ -267,7 +268,7 @@ def _token(value: object) -> int:
 
 
 def _decode_event(name: str, data: object) -> FileChange | None:
-    return _made(FileChange, data) if name == "file" else None
+    return _record(FileChange, data) if name == "file" else None
 
 
 TOTEMD_FILES: Final = OtherEnd(
@@ -309,7 +310,7 @@ def entries(path: str | int = "/", *, whole: bool = False, after: str = "") -> R
     """Return one page of a directory listing, starting after the path `after`. With `whole`, list recursively."""
 
     def decode(value: object) -> Part:
-        return Part(_all(FileEntry, value, "entries"), _version(value), bool(_field(value, "more")))
+        return Part(_records(FileEntry, value, "entries"), _version(value), bool(_field(value, "more")))
 
     return Request("files_list", {"path": path, "whole": whole, "after": after}, decode)
 
@@ -407,7 +408,7 @@ def barrier(*, timeout_s: float = TIMEOUT_S) -> Request[int]:
 
 def outcome(change: str, *, timeout_s: float = TIMEOUT_S) -> Request[ChangeState]:
     """Return the outcome of a write that raised `Undecided`. `change` is that exception's `change` attribute."""
-    return Request("files_outcome", {"name": change, "timeout_s": timeout_s}, lambda value: _made(ChangeState, value))
+    return Request("files_outcome", {"name": change, "timeout_s": timeout_s}, lambda value: _record(ChangeState, value))
 
 
 def watch(path: str = "/", *, since: int | None = None) -> Request[int]:
@@ -423,7 +424,7 @@ def old_versions(path: str) -> Request[tuple[OldVersion, ...]]:
 
     Each node keeps its own history, for two weeks.
     """
-    return Request("files_old", {"path": path}, lambda value: _all(OldVersion, value, "versions"))
+    return Request("files_old", {"path": path}, lambda value: _records(OldVersion, value, "versions"))
 
 
 def old_at(path: str, time_ns: int, after: str = "") -> Request[OldPart]:
@@ -433,7 +434,9 @@ def old_at(path: str, time_ns: int, after: str = "") -> Request[OldPart]:
     """
 
     def decode(value: object) -> OldPart:
-        return OldPart(_all(OldVersion, value, "versions"), str(_field(value, "after")), bool(_field(value, "more")))
+        return OldPart(
+            _records(OldVersion, value, "versions"), str(_field(value, "after")), bool(_field(value, "more"))
+        )
 
     return Request("files_old_at", {"path": path, "time_ns": time_ns, "after": after}, decode)
 
@@ -450,7 +453,7 @@ def history(time_ns: int, after: int = 0, *, timeout_s: float = HISTORY_S) -> Re
     """
 
     def decode(value: object) -> HistoryPart:
-        entries, gaps = _all(PastEntry, value, "entries"), _all(HistoryGap, value, "gaps")
+        entries, gaps = _records(PastEntry, value, "entries"), _records(HistoryGap, value, "gaps")
         return HistoryPart(entries, _version(value), gaps, int(_field(value, "after")))
 
     return Request("files_history", {"time_ns": time_ns, "after": after, "timeout_s": timeout_s}, decode)
@@ -492,12 +495,12 @@ def verify(*, timeout_s: float = VERIFY_S) -> Request[tuple[VerifiedCopy, ...]]:
 
     The replicas are identical if all report the same digest and no problem.
     """
-    return Request("files_verify", {"timeout_s": timeout_s}, lambda value: _all(VerifiedCopy, value, "copies"))
+    return Request("files_verify", {"timeout_s": timeout_s}, lambda value: _records(VerifiedCopy, value, "copies"))
 
 
 def log() -> Request[tuple[LogEntry, ...]]:
     """Return the cluster log (lines broadcast to all nodes), oldest first. Works without quorum."""
-    return Request("files_log", {}, lambda value: _all(LogEntry, value, "entries"))
+    return Request("files_log", {}, lambda value: _records(LogEntry, value, "entries"))
 
 
 def say(text: str, *, severity: str = "notice") -> Request[None]:
@@ -538,6 +541,6 @@ def lock_list(after: str = "") -> Request[LockPart]:
     """Return one page of the held locks, sorted by name and starting after the name `after`."""
 
     def decode(value: object) -> LockPart:
-        return LockPart(_all(HeldLock, value, "locks"), bool(_field(value, "more")))
+        return LockPart(_records(HeldLock, value, "locks"), bool(_field(value, "more")))
 
     return Request("lock_list", {"after": after}, decode)

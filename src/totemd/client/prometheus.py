@@ -31,7 +31,9 @@ _Values: TypeAlias = GaugeMetricFamily | CounterMetricFamily
 
 @record
 class Family:
-    """A family of gauges derived from the node's view of the ring. The daemon's counters are handled separately."""
+    """The definition of one Prometheus gauge: its name, labels and help text, and the function that computes its
+    samples from the node's status.
+    """
 
     name: str
     labels: tuple[str, ...]
@@ -49,13 +51,13 @@ def text(status: Status | None, metrics: Iterable[Metric] = (), nodes: Sequence[
     ]
     if status is not None:
         found += [_gauge(family.name, family.help, family.labels, family.read(status, nodes)) for family in FAMILIES]
-        found += [_counted(metric) for metric in metrics if metric.value is not None]
+        found += [_daemon_family(metric) for metric in metrics if metric.value is not None]
     registry = CollectorRegistry()
-    registry.register(_Found(found))
+    registry.register(_StaticCollector(found))
     return generate_latest(registry)
 
 
-class _Found(Collector):
+class _StaticCollector(Collector):
     """A collector that hands precomputed metric families to prometheus_client."""
 
     def __init__(self, families: Sequence[_Values]) -> None:
@@ -94,7 +96,7 @@ def labels_of(metric: Metric) -> tuple[str, ...]:
     return (metric.by,) if metric.by else ()
 
 
-def _counted(metric: Metric) -> _Values:
+def _daemon_family(metric: Metric) -> _Values:
     make = CounterMetricFamily if metric.kind == "counter" else GaugeMetricFamily
     family = make(name_of(metric), metric.help, labels=labels_of(metric))
     scale = _SECONDS.get(metric.unit, 1)
@@ -131,13 +133,13 @@ def _member_votes(status: Status, nodes: Sequence[Node]) -> Iterable[Sample]:
 def _rings(status: Status, nodes: Sequence[Node]) -> Iterable[Sample]:
     """Report for each of this node's links whether it reaches all other members."""
     for member in status.members:
-        for link in _ends(member) if member.local else ():
-            there = [way for other in status.members if not other.local for way in other.links]
-            works = all(way.up for way in there if way.number == link.number)
+        for link in _links_of(member) if member.local else ():
+            remote_links = [way for other in status.members if not other.local for way in other.links]
+            works = all(way.up for way in remote_links if way.number == link.number)
             yield (str(status.ring), str(status.nodeid), str(link.number), link.address), works
 
 
-def _ends(member: Member) -> Sequence[NodeLink]:
+def _links_of(member: Member) -> Sequence[NodeLink]:
     """Return a member's links. A single unmonitored link counts as up while its node is a member."""
     return member.links or (NodeLink(0, member.address, up=True),)
 

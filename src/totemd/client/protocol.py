@@ -185,7 +185,7 @@ class ClientProtocol:
             return Reply(frame["id"], frame.get("ok"), error)
         if "error" in frame:
             raise CutOff(str(_error(frame["error"])))
-        raise ProtocolError(f"a frame of an unknown kind: {', '.join(sorted(frame)) or 'empty'}")
+        raise ProtocolError(f"{self.end.called} sent a frame of an unknown kind, with the keys {sorted(frame)}")
 
     def _read_welcome(self, frame: dict[str, Any]) -> Welcome:
         if "error" in frame:
@@ -230,7 +230,7 @@ def _encode(request_id: int, request: Request[Any]) -> bytes:
 
 def _error(value: object) -> Refused:
     if not isinstance(value, dict):
-        raise ProtocolError("malformed error reply")
+        raise ProtocolError(f"malformed error reply: expected a map, got {type(value).__name__}")
     return refusal(str(value.get("code", "unknown")), str(value.get("message", "")), value.get("change"))
 
 

@@ -180,7 +180,9 @@ class ClusterWarning:
 
 @record
 class KeptOut:
-    """The reason why this node excludes itself from the others' ring, the remedy, and the seconds until it retries."""
+    """Why this node deliberately stays out of the other nodes' ring, how to fix that, and the seconds until it tries
+    to join again.
+    """
 
     reason: str
     text: str
@@ -209,12 +211,15 @@ class FailureTimeout:
 
 @record
 class QuorumLease:
-    """The state of the quorum lease, which determines whose votes this node may count."""
+    """The state of the quorum lease: a member's vote counts on this node only while that member keeps renewing a
+    time-limited promise not to vote in a ring without this node.
+    """
 
     granted_by: tuple[NodeId, ...]
     withheld_by: tuple[NodeId, ...]
-    """Members whose votes this node cannot count yet, because their quorum lease to nodes outside the ring is still
-    running."""
+    """Members whose votes do not count yet, because they promised them to nodes outside this ring and those promises
+    have not expired.
+    """
     own_vote_in_s: float
     """Seconds until this node's own vote counts again. It is withheld while still promised to nodes outside the
     ring."""
@@ -296,7 +301,7 @@ class Status:
     lease."""
     quarantined: tuple[QuarantinedNode, ...] = ()
     excluded_by: tuple[NodeId, ...] = ()
-    """Nodes of another ring that keep this node in quarantine."""
+    """Nodes that have quarantined this node, that is, temporarily refuse to let it rejoin their ring."""
     uptime_s: float | None = None
     """Seconds since the daemon started. None if the daemon does not report it."""
     sync_phase: str = ""

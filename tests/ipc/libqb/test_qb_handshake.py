@@ -23,7 +23,7 @@ def test_arbitrary_bytes_give_a_bounded_request_or_an_error(data: bytes) -> None
     if (ident, size) == (-1, 24):
         assert 12328 <= handshake.decode_request(data) <= 1048576
     else:
-        with pytest.raises(BadRing, match="the connection begins with message"):
+        with pytest.raises(BadRing, match="invalid libqb handshake: got message id"):
             handshake.decode_request(data)
 
 

@@ -76,7 +76,7 @@ def test_clients_that_do_not_read_are_disconnected_one_by_one(monkeypatch: pytes
         assert world.services.backlog.total_bytes <= 500_000
     ended = [client.session.closing for client in others if client.session.closing is not None]
     assert ended
-    assert all("the most of" in reason for reason in ended)
+    assert all("the total for all clients" in reason for reason in ended)
     assert reader.session.closing is None
     for client in others:
         client.session.closed()

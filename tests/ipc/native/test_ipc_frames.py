@@ -58,7 +58,7 @@ def test_arbitrary_bytes_decode_or_are_bad_frames(data: bytes, cuts: list[int], 
 @pytest.mark.parametrize(
     ("body", "text"),
     [
-        (b"", "a frame of 0 bytes"),
+        (b"", "invalid frame length: 0 bytes"),
         (b"\x01", "must be a map, not int"),
         (msgpack.packb([1]), "max_array_len"),
         (msgpack.packb([]), "must be a map, not list"),
@@ -86,7 +86,7 @@ def test_an_invalid_frame_breaks_the_stream_permanently(body: bytes, text: str) 
 
 def test_a_length_above_the_limit_is_refused_before_its_bytes_arrive() -> None:
     decoder = FrameDecoder()
-    with pytest.raises(BadFrame, match=f"{FRAME_SIZE_MAX + 1} bytes is announced; 1 to {FRAME_SIZE_MAX} are allowed"):
+    with pytest.raises(BadFrame, match=f"{FRAME_SIZE_MAX + 1} bytes, expected 1 to {FRAME_SIZE_MAX}"):
         decoder.feed(struct.pack(">I", FRAME_SIZE_MAX + 1))
 
 

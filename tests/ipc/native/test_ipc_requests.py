@@ -215,7 +215,7 @@ def test_join_is_refused_with_the_service_s_codes(world: World, client: Client) 
     assert client.refused("cpg_join", group=b"g", pid=-1)[0] == "bad_request"
     assert client.session.subscriptions == {}
     client.joined(b"g")
-    assert client.refused("cpg_join", group=b"g") == ("exist", "this connection is in the group already")
+    assert client.refused("cpg_join", group=b"g") == ("exist", "this connection has already joined the process group")
     assert client.refused("cpg_join", group=b"g", pid=5)[0] == "exist"
     assert world.client().refused("cpg_join", group=b"g")[0] == "exist"
 

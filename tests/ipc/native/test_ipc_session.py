@@ -43,10 +43,10 @@ def test_hello_identifies_the_daemon() -> None:
         ({"id": 1, "do": "ping"}, "first frame must be"),
         ({"hello": 1}, "first frame must be"),
         ({"hello": {"protocol": 1}, "id": 1}, "first frame must be"),
-        ({"hello": {}}, "protocol is null; this server speaks 1"),
-        ({"hello": {"protocol": 2, "client": "x"}}, "protocol is the number 2; this server speaks 1"),
-        ({"hello": {"protocol": True, "client": "x"}}, "protocol is true"),
-        ({"hello": {"protocol": 1, "client": 5}}, "client is the number 5"),
+        ({"hello": {}}, "unsupported protocol version: null; this server speaks 1"),
+        ({"hello": {"protocol": 2, "client": "x"}}, "unsupported protocol version: the number 2; this server speaks 1"),
+        ({"hello": {"protocol": True, "client": "x"}}, "unsupported protocol version: true"),
+        ({"hello": {"protocol": 1, "client": 5}}, "invalid client name in the hello: the number 5"),
     ],
 )
 def test_a_wrong_hello_gets_the_supported_versions_and_is_closed(frame: dict[str, object], text: str) -> None:
@@ -89,9 +89,9 @@ def test_a_request_without_an_id_is_no_frame(ident: object) -> None:
         ({"do": "x" * 500}, 'unknown request "' + "x" * 80 + '..."'),
         ({"do": 5}, "unknown request the number 5"),
         ({"do": {}}, "unknown request a map of 0 entries"),
-        ({}, 'the request has no "do"; it names what to do, for example "ping"'),
+        ({}, 'the request has no "do" key: set it to a request name, for example "ping"'),
         ({"do": "ping", "with": "x"}, 'ping: "with" is "x"; it must be a map of arguments'),
-        ({"do": "ping", "args": {}}, 'ping: a request has id, do and with, but no "args"'),
+        ({"do": "ping", "args": {}}, 'ping: unknown key "args" in the request; expected "id", "do" or "with"'),
         ({"do": "ping", "with": {"x": 1}}, 'ping: unknown argument "x"; it takes none'),
         (
             {"do": "cpg_join", "with": {"group": "g", "pit": 1}},

@@ -70,7 +70,7 @@ class QbService:
     """The name of the abstract socket."""
     service_id: int
     functions: int
-    """The number of request ids, which start at 0."""
+    """The number of request types that the service has. Their ids start at 0."""
     flow_controlled: frozenset[int]
     """Requests that are rejected with TRY_AGAIN while the ring synchronizes or its queue is full."""
     unanswered: frozenset[int]

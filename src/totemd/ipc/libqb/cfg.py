@@ -171,7 +171,10 @@ class CfgFront:
     def _kill_node(self, message: bytes) -> bytes:
         nodeid, length, value = fields(_KILLNODE, message)
         if length > len(value):
-            raise ServiceError(Code.INVALID_PARAM, f"a reason of {length} bytes does not fit into its field")
+            raise ServiceError(
+                Code.INVALID_PARAM,
+                f"the reason for killing node {nodeid} is too long: {length} bytes, limit {len(value)}",
+            )
         reason = value[:length].partition(b"\0")[0].decode("utf-8", "replace")
         self._cfg.kill_node(nodeid, reason)
         return response(Reply.KILLNODE)

@@ -35,7 +35,7 @@ _SIZE: Final = Struct("=Q")
 _STEP: Final = Struct("=i4x")
 _TRACK: Final = Struct("=i4xQ")
 _MAP: Final = Struct("=i4x")
-_GOT: Final = Struct("=QB7x")
+_VALUE_HEADER: Final = Struct("=QB7x")
 _NOTIFIED: Final = Struct("=i4xB7xB7xQQ")
 
 
@@ -68,11 +68,11 @@ class _Tracker:
 
     def push(self, event: object) -> None:
         """Send a key's change to the client, if it may see the key."""
-        if type(event) is CmapChanged and _is_shown(self._port, event.key):
+        if type(event) is CmapChanged and _may_read(self._port, event.key):
             self._port.send_event(encode_notification(self.client_handle, event))
 
 
-def _is_shown(port: Port, key: str) -> bool:
+def _may_read(port: Port, key: str) -> bool:
     """Return whether the client may read the key."""
     return not port.reads_only or is_public(key)
 
@@ -114,25 +114,27 @@ class CmapFront:
     def close(self) -> None:
         """Release the client's iterators and trackers."""
         self._iterators.clear()
-        for there, _ in self._trackers.values():
-            self._map.untrack(there)
+        for service_handle, _ in self._trackers.values():
+            self._map.untrack(service_handle)
         self._trackers.clear()
 
     def _set(self, message: bytes) -> bytes:
         size, kind = _SET.unpack_from(message, _FIELDS_AT)
         start = _FIELDS_AT + _SET.size
         if size > len(message) - start:
-            raise ServiceError(Code.INVALID_PARAM, "the request ends before its value")
-        key = self._permitted(message)
+            raise ServiceError(
+                Code.INVALID_PARAM, f"truncated cmap set request: the value of {size} bytes is incomplete"
+            )
+        key = self._writable_key(message)
         self._map.check_writable(key)  # a read-only key must be reported before an invalid value
         self._map.set(key, decode_value(kind, message[start : start + size]))
         return b""
 
     def _delete(self, message: bytes) -> bytes:
-        self._map.delete(self._permitted(message))
+        self._map.delete(self._writable_key(message))
         return b""
 
-    def _permitted(self, message: bytes) -> str:
+    def _writable_key(self, message: bytes) -> str:
         """Return the cmap key that a request wants to change. Raise ServiceError (ACCESS) if the client may not change
         it."""
         key = decode_name(message, _NAME_AT)
@@ -140,26 +142,31 @@ class CmapFront:
         return key
 
     def _get(self, message: bytes) -> bytes:
-        (room,) = _SIZE.unpack_from(message, _FIELDS_AT)
+        (buffer_size,) = _SIZE.unpack_from(message, _FIELDS_AT)
         key = decode_name(message, _NAME_AT)
-        if not _is_shown(self._port, key):
-            raise ServiceError(Code.ACCESS, f"read-only users may not read {key}")
+        if not _may_read(self._port, key):
+            raise ServiceError(Code.ACCESS, f"read-only users may not read cmap key {key}")
         entry = self._map.get(key)
         value = encode_value(entry)
-        if room == 0:  # the client wants only the type and length
-            return _GOT.pack(len(value), entry.type.value)
-        if room < len(value):
-            raise ServiceError(Code.INVALID_PARAM, f"the value has {len(value)} bytes")
-        return _GOT.pack(len(value), entry.type.value) + value.ljust(min(room, QB_REPLY_VALUE_MAX), b"\0")
+        if buffer_size == 0:  # the client wants only the type and length
+            return _VALUE_HEADER.pack(len(value), entry.type.value)
+        if buffer_size < len(value):
+            raise ServiceError(
+                Code.INVALID_PARAM,
+                f"buffer of {buffer_size} bytes is too small for cmap key {key}: {len(value)} needed",
+            )
+        return _VALUE_HEADER.pack(len(value), entry.type.value) + value.ljust(
+            min(buffer_size, QB_REPLY_VALUE_MAX), b"\0"
+        )
 
     def _adjust(self, message: bytes) -> bytes:
         (step,) = _STEP.unpack_from(message, _FIELDS_AT)
-        self._map.adjust(self._permitted(message), step)
+        self._map.adjust(self._writable_key(message), step)
         return b""
 
     def _iterator_init(self, message: bytes) -> bytes:
         if len(self._iterators) >= QB_ITERATORS_MAX:
-            raise ServiceError(Code.NO_SECTIONS, f"too many iterators: the limit is {QB_ITERATORS_MAX}")
+            raise ServiceError(Code.NO_SECTIONS, f"too many cmap iterators: the limit is {QB_ITERATORS_MAX}")
         iterator = self._map.walk(decode_name(message, _NAME_AT))
         if self._port.reads_only:
             # Not a generator expression: when compiled, that would read all keys eagerly.
@@ -171,8 +178,8 @@ class CmapFront:
     def _iterator_next(self, message: bytes) -> bytes:
         key, entry = next(self._iterator(message), (None, None))
         if key is None or entry is None:
-            raise ServiceError(Code.NO_SECTIONS, "there are no more keys")
-        return encode_name(key) + _GOT.pack(value_size(entry), entry.type.value)
+            raise ServiceError(Code.NO_SECTIONS, "the cmap iterator has no more keys")
+        return encode_name(key) + _VALUE_HEADER.pack(value_size(entry), entry.type.value)
 
     def _iterator_finalize(self, message: bytes) -> bytes:
         self._iterator(message)
@@ -182,38 +189,40 @@ class CmapFront:
     def _iterator(self, message: bytes) -> Iterator[tuple[str, CmapEntry]]:
         iterator = self._iterators.get(_handle_of(message))
         if iterator is None:
-            raise ServiceError(Code.BAD_HANDLE, "there is no such iterator")
+            raise ServiceError(Code.BAD_HANDLE, f"unknown cmap iterator handle {_handle_of(message)}")
         return iterator
 
     def _track_add(self, message: bytes) -> bytes:
         bits, client_handle = _TRACK.unpack_from(message, _FIELDS_AT)
         if bits & ~(TRACK_PREFIX | 7):
-            raise ServiceError(Code.INVALID_PARAM, f"track type {bits} has unknown bits")
-        most = READER_SUBSCRIPTIONS_MAX if self._port.reads_only else QB_TRACKERS_MAX
-        if len(self._trackers) >= most:
-            raise ServiceError(Code.NO_RESOURCES, f"too many trackers: the limit is {most}")
+            raise ServiceError(Code.INVALID_PARAM, f"invalid cmap track type {bits:#x}: unknown flags are set")
+        limit = READER_SUBSCRIPTIONS_MAX if self._port.reads_only else QB_TRACKERS_MAX
+        if len(self._trackers) >= limit:
+            raise ServiceError(Code.NO_RESOURCES, f"too many cmap trackers: the limit is {limit}")
         key = decode_name(message, _NAME_AT)
         tracker = _Tracker(self._port, client_handle)
         kinds = TrackKind(bits & ~TRACK_PREFIX)
-        there = self._map.track(tracker, key, kinds, prefix=bool(bits & TRACK_PREFIX))
+        service_handle = self._map.track(tracker, key, kinds, prefix=bool(bits & TRACK_PREFIX))
         handle = self._new_handle()
-        self._trackers[handle] = there, tracker
+        self._trackers[handle] = service_handle, tracker
         return _HANDLE.pack(handle)
 
     def _track_delete(self, message: bytes) -> bytes:
         handle = _handle_of(message)
         if handle not in self._trackers:
-            raise ServiceError(Code.BAD_HANDLE, "there is no such tracker")
-        there, tracker = self._trackers.pop(handle)
-        self._map.untrack(there)
+            raise ServiceError(Code.BAD_HANDLE, f"unknown cmap tracker handle {handle}")
+        service_handle, tracker = self._trackers.pop(handle)
+        self._map.untrack(service_handle)
         return _HANDLE.pack(tracker.client_handle)
 
     def _set_current_map(self, message: bytes) -> bytes:
         if self._iterators or self._trackers:
-            raise ServiceError(Code.BUSY, "iterators or trackers are open")
+            raise ServiceError(
+                Code.BUSY, "cannot switch cmap maps: close this connection's iterators and trackers first"
+            )
         (number,) = _MAP.unpack_from(message, _NAME_AT)
         if not 0 <= number < len(self._maps):
-            raise ServiceError(Code.NOT_EXIST, f"there is no map {number}")
+            raise ServiceError(Code.NOT_EXIST, f"unknown cmap map {number}: expected 0 (icmap) or 1 (stats)")
         self._map = self._maps[number]
         return b""
 
@@ -241,10 +250,10 @@ _BY_HANDLE: Final = REQUEST_HEADER.size + _HANDLE.size
 _REQUESTS: Final = (
     _Request(_FIELDS_AT + _SET.size, 0, 0, CmapFront._set),
     _Request(_FIELDS_AT, 1, 0, CmapFront._delete),
-    _Request(_FIELDS_AT + _SIZE.size, 2, _GOT.size, CmapFront._get, for_readers=True),
+    _Request(_FIELDS_AT + _SIZE.size, 2, _VALUE_HEADER.size, CmapFront._get, for_readers=True),
     _Request(_FIELDS_AT + _STEP.size, 3, 0, CmapFront._adjust),
     _Request(_FIELDS_AT, 4, _HANDLE.size, CmapFront._iterator_init, for_readers=True),
-    _Request(_BY_HANDLE, 5, NAME.size + _GOT.size, CmapFront._iterator_next, for_readers=True),
+    _Request(_BY_HANDLE, 5, NAME.size + _VALUE_HEADER.size, CmapFront._iterator_next, for_readers=True),
     _Request(_BY_HANDLE, 6, 0, CmapFront._iterator_finalize, for_readers=True),
     _Request(_FIELDS_AT + _TRACK.size, 7, _HANDLE.size, CmapFront._track_add, for_readers=True),
     _Request(_BY_HANDLE, 8, _HANDLE.size, CmapFront._track_delete, for_readers=True),

@@ -52,25 +52,27 @@ def decode_value(kind: int, data: bytes) -> CmapEntry:
     """
     known = _TYPES.get(kind)
     if known is None:
-        raise ServiceError(Code.INVALID_PARAM, f"there is no type {kind}")
+        raise ServiceError(Code.INVALID_PARAM, f"unknown cmap value type {kind}")
     if known is CmapType.BINARY:
         return CmapEntry(known, data)
     if known is CmapType.STRING:
         return CmapEntry(known, _text(data))
     number = _NUMBERS[known]
     if len(data) != number.size:
-        raise ServiceError(Code.INVALID_PARAM, f"a {known.name} has {number.size} bytes, not {len(data)}")
+        raise ServiceError(
+            Code.INVALID_PARAM, f"invalid cmap value of type {known.name}: {len(data)} bytes, expected {number.size}"
+        )
     return CmapEntry(known, number.unpack(data)[0])
 
 
 def _text(data: bytes) -> str:
     text = data[:-1] if data.endswith(b"\0") else data
     if b"\0" in text:
-        raise ServiceError(Code.INVALID_PARAM, "a string contains a NUL byte")
+        raise ServiceError(Code.INVALID_PARAM, "invalid cmap string value: it contains a NUL byte")
     try:
         return text.decode()
     except UnicodeDecodeError:
-        raise ServiceError(Code.INVALID_PARAM, "a string is not UTF-8") from None
+        raise ServiceError(Code.INVALID_PARAM, "invalid cmap string value: it is not UTF-8") from None
 
 
 def encode_name(key: str) -> bytes:
@@ -86,6 +88,6 @@ def decode_name(message: bytes, offset: int) -> str:
     """
     length, room = NAME.unpack_from(message, offset)
     if length > CMAP_KEY_MAX:
-        raise ServiceError(Code.NAME_TOO_LONG, f"a key has at most {CMAP_KEY_MAX} characters, not {length}")
+        raise ServiceError(Code.NAME_TOO_LONG, f"cmap key is too long: {length} characters, limit {CMAP_KEY_MAX}")
     name: bytes = room[:length]
     return name.partition(b"\0")[0].decode("latin-1")

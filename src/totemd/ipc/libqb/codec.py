@@ -10,9 +10,9 @@ from totemd.errors import Code
 from totemd.ids import RingId
 
 REQUEST_HEADER: Final = Struct("=i4xi4x")
-"""The request id and the size of the whole message."""
+"""The header of a libqb request: the request id and the size of the whole message."""
 RESPONSE_HEADER: Final = Struct("=i4xi4xi4x")
-"""The id, the size of the whole message, and a `Code`. Events use this header too."""
+"""The header of a libqb response or event: its id, the size of the whole message, and the error code."""
 RING_ID: Final = Struct("=I4xQ")
 """The representative's node id and the ring's number."""
 

@@ -82,8 +82,8 @@ class CpgFront:
             size = len(message)
             if size < _MULTICAST_SIZE:
                 break
-            ident, said, guarantee, count = unpack(message)
-            if ident != _MULTICAST or said != size or guarantee == _SAFE or count > size - _MULTICAST_SIZE:
+            ident, declared_size, guarantee, count = unpack(message)
+            if ident != _MULTICAST or declared_size != size or guarantee == _SAFE or count > size - _MULTICAST_SIZE:
                 break
             if count <= _SMALL:
                 found.append(message[_MULTICAST_SIZE : _MULTICAST_SIZE + count])
@@ -122,7 +122,7 @@ class CpgFront:
     def _leave(self, answer: int, message: bytes) -> bytes:
         length, name, pid = messages.LEAVE.unpack_from(message)
         if (messages.group_name(length, name), pid) != self._process:
-            raise ServiceError(Code.NOT_EXIST, "this connection is not in that group")
+            raise ServiceError(Code.NOT_EXIST, "cannot leave a process group that this connection has not joined")
         self._cpg.leave(self)
         return response(answer)
 
@@ -144,7 +144,9 @@ class CpgFront:
         guarantee, size = messages.MULTICAST.unpack_from(message)
         data = message[_MULTICAST_SIZE : _MULTICAST_SIZE + size]
         if len(data) < size:
-            raise ServiceError(Code.INVALID_PARAM, f"a multicast declares {size} bytes but has {len(data)}")
+            raise ServiceError(
+                Code.INVALID_PARAM, f"truncated cpg multicast: {len(data)} bytes of data, expected {size}"
+            )
         self._cpg.multicast(self, data, safe=guarantee == _SAFE)
 
     def _report(self, error: ServiceError) -> None:
@@ -161,7 +163,8 @@ class CpgFront:
         kind = _FRAGMENTS.get(part)
         if len(fragment) < size or kind is None:
             raise ServiceError(
-                Code.INVALID_PARAM, f"a fragment of kind {part} declares {size} bytes but has {len(fragment)}"
+                Code.INVALID_PARAM,
+                f"invalid cpg message fragment: type {part}, {len(fragment)} of {size} declared bytes",
             )
         self._cpg.partial_multicast(self, fragment, kind, total, safe=guarantee == _SAFE)
         return response(answer)
@@ -188,7 +191,7 @@ class CpgFront:
         # For the other iteration types, libcpg leaves the name uninitialized.
         group = messages.group_name(length, name) if kind == IterationType.ONE_GROUP else b""
         if len(self._iterations) >= ITERATIONS_MAX:
-            raise ServiceError(Code.NO_RESOURCES, f"this connection has {ITERATIONS_MAX} iterations, the most allowed")
+            raise ServiceError(Code.NO_RESOURCES, f"too many open cpg iterations: the limit is {ITERATIONS_MAX}")
         self._last_handle += 1
         self._iterations[self._last_handle] = self._snapshot(kind, group)
         return messages.handle_response(answer, self._last_handle)
@@ -201,12 +204,12 @@ class CpgFront:
                 return _processes((CpgGroup(group, self._cpg.members(group)),))
             case IterationType.ALL:
                 return _processes(_in_order(self._cpg.groups(by_age=True)))
-        raise ServiceError(Code.INVALID_PARAM, f"there is no iteration of type {kind}")
+        raise ServiceError(Code.INVALID_PARAM, f"unknown cpg iteration type {kind}: expected 1 to 3")
 
     def _iteration_next(self, answer: int, message: bytes) -> bytes:
         entry = next(self._iteration(message), None)
         if entry is None:
-            raise ServiceError(Code.NO_SECTIONS, "the iteration is at its end")
+            raise ServiceError(Code.NO_SECTIONS, "the cpg iteration has no more entries")
         return messages.entry_response(answer, *entry)
 
     def _iteration_finalize(self, answer: int, message: bytes) -> bytes:
@@ -219,17 +222,21 @@ class CpgFront:
         (handle,) = messages.HANDLE.unpack_from(message)
         entries = self._iterations.get(handle)
         if entries is None:
-            raise ServiceError(Code.LIBRARY, f"this connection has no iteration {handle}")
+            raise ServiceError(Code.LIBRARY, f"unknown cpg iteration handle {handle}")
         return entries
 
 
 def _in_order(groups: tuple[CpgGroup, ...]) -> list[CpgGroup]:
-    """Sort groups as corosync does [LIB-303]: descending by their first process, and newest first on a tie."""
+    """Sort process groups in corosync's iteration order [LIB-303]: descending by the node id and pid of each group's
+    first member, and newest first on a tie.
+    """
     return sorted(groups, key=lambda known: (known.members[0].nodeid, known.members[0].pid))[::-1]
 
 
 def _processes(groups: Sequence[CpgGroup]) -> _Entries:
-    """Return each group's first process and then the others in descending order, as corosync does."""
+    """List the members of process groups in corosync's iteration order: each group's first member, then the others
+    in descending order.
+    """
     return (
         (known.group, member.nodeid, member.pid)
         for known in groups

@@ -103,7 +103,7 @@ _DELIVERED_ID: Final = int(CpgEvent.DELIVERED)
 def group_name(length: int, padded: bytes) -> bytes:
     """Extract a group name from its field. ServiceError: NAME_TOO_LONG."""
     if length > CPG_NAME_MAX:
-        raise ServiceError(Code.NAME_TOO_LONG, f"a group's name has at most {CPG_NAME_MAX} bytes, not {length}")
+        raise ServiceError(Code.NAME_TOO_LONG, f"process group name is too long: {length} bytes, limit {CPG_NAME_MAX}")
     return padded[:length]
 
 

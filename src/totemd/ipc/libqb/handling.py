@@ -10,7 +10,9 @@ from totemd.ipc.libqb.api import Port
 def demand_size(message: bytes, size: int) -> None:
     """Raise ServiceError (INVALID_PARAM) if the request is shorter than `size` bytes."""
     if len(message) < size:
-        raise ServiceError(Code.INVALID_PARAM, f"the request has {len(message)} bytes; its fields need {size}")
+        raise ServiceError(
+            Code.INVALID_PARAM, f"truncated libqb request: {len(message)} bytes, expected at least {size}"
+        )
 
 
 def fields(layout: Struct, message: bytes) -> tuple[Any, ...]:
@@ -23,7 +25,7 @@ def c_string(field: bytes) -> bytes:
     """Return a field's bytes up to the first NUL. ServiceError: INVALID_PARAM (there is no NUL)."""
     text, end, _ = field.partition(b"\0")
     if not end:
-        raise ServiceError(Code.INVALID_PARAM, "a name is not terminated within its field")
+        raise ServiceError(Code.INVALID_PARAM, "invalid name in a libqb request: it is not NUL-terminated")
     return text
 
 
@@ -36,8 +38,10 @@ class Later:
         self._answer: bytes | None = None
 
     def give(self, message: bytes) -> None:
-        """Supply the response: send it now if the request's handler has already returned, else keep it for
-        `leave_open`. Call this once."""
+        """Supply the response to a libqb request. Call this once.
+
+        If the request's handler has already returned, the response is sent now; otherwise the handler returns it.
+        """
         if self._open:
             self._port.respond(message)
         else:

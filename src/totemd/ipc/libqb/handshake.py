@@ -33,7 +33,7 @@ def decode_request(data: bytes) -> int:
     """
     ident, size, wanted = _REQUEST.unpack(data)
     if ident != AUTHENTICATE or size != REQUEST_SIZE:
-        raise BadRing(f"the connection begins with message {ident} of {size} bytes")
+        raise BadRing(f"invalid libqb handshake: got message id {ident} of {size} bytes, expected a connection request")
     message_max: int = wanted
     return min(max(message_max, REPLY_SIZE), MESSAGE_SIZE_MAX)
 

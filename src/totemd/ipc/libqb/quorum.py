@@ -83,19 +83,19 @@ class QuorumFront:
     def _choose_model(self, message: bytes) -> bytes:
         (model,) = _VALUE.unpack_from(message)
         if model not in (MODEL_NOTIFICATION, MODEL_MEMBERSHIP):
-            raise ServiceError(Code.INVALID_PARAM, f"libquorum's models are 0 and 1, not {model}")
+            raise ServiceError(Code.INVALID_PARAM, f"unknown libquorum model {model}: expected 0 or 1")
         self._model = model
         return _U32.pack(self._quorum.get_type())
 
 
 def notification(event: QuorumNotification) -> bytes:
-    """Encode the quorum state for model 0."""
+    """Encode a quorum notification for a client that uses libquorum's model 0."""
     body = _I32.pack(event.quorate) + _U64.pack(event.ring.seq) + _list((len(event.members),), event.members)
     return response(EVENT_NOTIFICATION, body=body)
 
 
 def quorum(event: QuorumNotification) -> bytes:
-    """Encode the quorum state for model 1."""
+    """Encode a quorum notification for a client that uses libquorum's model 1."""
     body = _I32.pack(event.quorate) + ring_id(event.ring) + _list((len(event.members),), event.members)
     return response(EVENT_QUORUM, body=body)
 

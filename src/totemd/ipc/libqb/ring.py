@@ -13,14 +13,14 @@ from typing import Final, Protocol
 from totemd.errors import BadRing
 
 WORD: Final = 4
-"""Size in bytes of the unit in which positions are counted."""
+"""The size in bytes of a word, the unit of the read and write positions in a libqb ring buffer."""
 CHUNK_COMMITTED: Final = 0xA1A1A1A1
 CHUNK_HEADER: Final = Struct("=II")
 """The header of a chunk (one message in the ring buffer): the payload's length in bytes, and a magic number that marks
 the chunk as completely written."""
 CHUNK_HEADER_SIZE: Final = CHUNK_HEADER.size
 CHUNK_SPARE: Final = 12
-"""Bytes that must be free in addition to a chunk's payload."""
+"""The free bytes that a libqb ring buffer needs, in addition to a message's length, to accept the message."""
 
 READ_PLACE: Final = 4
 """Header offset of the read position, in words."""
@@ -34,7 +34,7 @@ FLOW: Final = 8240
 HEADER_SIZE: Final = 8252
 
 _HEADER_START: Final = Struct("=III4096s4096si")
-_PLACE: Final = Struct("=I")
+_POSITION: Final = Struct("=I")
 _read_chunk_header: Final = CHUNK_HEADER.unpack_from
 
 READ_AT_ONCE: Final = 65536
@@ -51,7 +51,7 @@ WRITE_AT_ONCE: Final = 65536
 _PADDING: Final = tuple(bytes(-size % WORD) for size in range(WORD))
 
 
-ABANDONED: Final[tuple[tuple[int, bytes], ...]] = ((REFERENCES, _PLACE.pack(1)), (FLOW, _PLACE.pack(0)))
+ABANDONED: Final[tuple[tuple[int, bytes], ...]] = ((REFERENCES, _POSITION.pack(1)), (FLOW, _POSITION.pack(0)))
 """The (offset, bytes) writes to a request ring buffer's header that tell the client that the daemon is gone.
 
 They lower the reference count, which the client checks before sending, and lift flow control, which would otherwise
@@ -110,7 +110,7 @@ class RingReader:
         """The number of messages read from the ring buffer whose space `release` has not freed yet."""
         self._available = 0
         """The number of unread messages in the ring buffer, as of the last time the semaphore was read."""
-        self._guess = GUESS
+        self._size_estimate = GUESS
         """The estimated size in bytes of the next request, which determines how much is read at once. It is the size of
         the previous request, but at least GUESS."""
 
@@ -151,18 +151,18 @@ class RingReader:
             if begin > len(data):
                 # Read enough for about `left` chunks.
                 room = self._size - self._at
-                ahead = self._guess
+                ahead = self._size_estimate
                 if left > 1:
                     ahead *= min(left, READ_AT_ONCE // ahead or 1)
                 data = self._data.read(self._at, ahead if ahead < room else room)
                 if len(data) < CHUNK_HEADER_SIZE:
                     data = self._read(self._at, CHUNK_HEADER_SIZE)
                 at, begin = 0, CHUNK_HEADER_SIZE
-            length, mark = _read_chunk_header(data, at)
-            if mark != CHUNK_COMMITTED:
-                raise BadRing(f"a request's mark is {mark:#x}")
+            length, magic = _read_chunk_header(data, at)
+            if magic != CHUNK_COMMITTED:
+                raise BadRing(f"corrupt request ring buffer: chunk magic is {magic:#x}, expected {CHUNK_COMMITTED:#x}")
             if length > self._message_max:
-                raise BadRing(f"a request of {length} bytes, more than {self._message_max}")
+                raise BadRing(f"libqb request is too large: {length} bytes, more than the limit of {self._message_max}")
             if length >= LARGE and messages:
                 return
             end = begin + length
@@ -172,7 +172,7 @@ class RingReader:
                 messages.append(self._read(self._at, CHUNK_HEADER_SIZE + length)[CHUNK_HEADER_SIZE:])
                 data = b""
             chunk = CHUNK_HEADER_SIZE + -(-length // WORD) * WORD
-            self._guess = chunk if chunk > GUESS else GUESS
+            self._size_estimate = chunk if chunk > GUESS else GUESS
             self._at = (self._at + chunk) % self._size
             at += chunk
             taken += chunk
@@ -205,11 +205,13 @@ class RingReader:
         if self._taken:
             self._semaphore.take(self._taken)
             self._taken = 0
-            self._header.write(READ_PLACE, _PLACE.pack(self._at // WORD))
+            self._header.write(READ_PLACE, _POSITION.pack(self._at // WORD))
 
 
 class RingWriter:
-    """Writes messages to a ring buffer. The client sees them only after `announce`."""
+    """Writes messages to a client's shared-memory ring buffer. The client sees them only after `announce` has posted
+    the buffer's semaphore.
+    """
 
     def __init__(self, header: File, data: File, semaphore: Semaphore, size: int) -> None:
         self._header = header
@@ -242,7 +244,7 @@ class RingWriter:
         for message in messages:
             length = len(message)
             if free < length + CHUNK_SPARE:
-                self._look()
+                self._refresh_read_position()
                 free = self._free()
                 if free < length + CHUNK_SPARE:
                     break
@@ -286,7 +288,7 @@ class RingWriter:
         if self.unannounced:
             return None
         if self._free() < READ_AHEAD:
-            self._look()
+            self._refresh_read_position()
         free = self._free()
         if free == self._size:
             free -= WORD
@@ -294,7 +296,7 @@ class RingWriter:
 
     def has_unread(self) -> bool:
         """Return whether the client has unread messages. May raise BadRing."""
-        self._look()
+        self._refresh_read_position()
         return self._read_at != self._at
 
     def went_on(self, at: int, unannounced: int) -> None:
@@ -328,11 +330,11 @@ class RingWriter:
             return self._size
         return (self._read_at - self._at) % self._size - WORD
 
-    def _look(self) -> None:
-        place = self._header.read(READ_PLACE, _PLACE.size)
-        if len(place) < _PLACE.size:
+    def _refresh_read_position(self) -> None:
+        place = self._header.read(READ_PLACE, _POSITION.size)
+        if len(place) < _POSITION.size:
             raise BadRing("a ring buffer's header was truncated")
-        words = _PLACE.unpack(place)[0]
+        words = _POSITION.unpack(place)[0]
         if words >= self._size // WORD:
-            raise BadRing(f"the client reads at word {words} of {self._size // WORD}")
+            raise BadRing(f"corrupt ring buffer: read position {words} is outside its {self._size // WORD} words")
         self._read_at = words * WORD

@@ -80,7 +80,7 @@ class Counters:
         self.dispatched = 0
         """Events queued for the client, whether written or not."""
         self.sent = 0
-        """Events written."""
+        """The number of events written to the client."""
         self.retries = 0
         """Events that had to be queued for lack of room."""
         self.overload = 0
@@ -91,7 +91,7 @@ class Counters:
 
 
 class Room(Protocol):
-    """The node state that a session needs."""
+    """The node state that flow control of a libqb client needs: the time, and whether multicasts are accepted."""
 
     @property
     def now(self) -> float:
@@ -132,19 +132,19 @@ class QbSession:
         self._account = Account(services.backlog, credentials.uid, self.cut)
         self._unread_bytes = 0
         """The number of bytes of queued output that a throttled client must read before its next request is accepted.
-        The throttling also ends at `_patience_until`."""
-        self._patience_until = 0.0
+        The throttling also ends at `_throttled_until`."""
+        self._throttled_until = 0.0
         self.goes_on = False
         """Whether more output can be written right away, because the last `flush` stopped at its limit of FLUSH_MAX
         messages and not for lack of room."""
         self._credentials = credentials
         self._reads_only = reads_only
         self.channel = channel
-        self._room = room
+        self._node = room
         self._with_work = with_work
         self._functions = service.functions
         self._flow_controlled = service.flow_controlled
-        self._held: bytes | None = None
+        self._postponed: bytes | None = None
         self._responses: deque[bytes] = deque()
         self._events: deque[bytes] = deque()
         self._front = service.make(services, self)
@@ -159,12 +159,12 @@ class QbSession:
     @property
     def accepts(self) -> bool:
         """Whether the next request may be passed to `receive`."""
-        return self.flow == RUN and self._held is None and self.closing is None and not self._unread_bytes
+        return self.flow == RUN and self._postponed is None and self.closing is None and not self._unread_bytes
 
     @property
     def holds(self) -> bool:
         """Whether a multicast from the client has been postponed until the ring accepts messages again."""
-        return self._held is not None
+        return self._postponed is not None
 
     @property
     def has_queued(self) -> bool:
@@ -186,7 +186,7 @@ class QbSession:
         counters = self.counters
         counters.requests += 1
         if len(message) < REQUEST_HEADER.size:
-            return self.cut(f"a request of {len(message)} bytes has no header")
+            return self.cut(f"truncated libqb request: {len(message)} bytes, too short for a header")
         ident, size = REQUEST_HEADER.unpack_from(message)
         if size != len(message):
             if not REQUEST_HEADER.size <= size < len(message):
@@ -212,7 +212,7 @@ class QbSession:
             if not self.accepts:
                 break
         if self._backlog.total_bytes > QB_UNREAD_BYTES and self.service.unanswered:
-            self._slow_down(sum(map(len, messages[:done])))
+            self._throttle(sum(map(len, messages[:done])))
         return done
 
     def flush(self) -> bool:
@@ -223,8 +223,8 @@ class QbSession:
         self.goes_on = False
         if self.closing is not None:
             return False
-        if self._held is not None and self._room.queue_ready:
-            message, self._held = self._held, None
+        if self._postponed is not None and self._node.queue_ready:
+            message, self._postponed = self._postponed, None
             self._serve(REQUEST_HEADER.unpack_from(message)[0], message)
         left, queued_bytes = FLUSH_MAX, self._account.queued_bytes
         try:
@@ -240,9 +240,9 @@ class QbSession:
             self.cut(str(error))
         if self._unread_bytes:
             read_bytes = queued_bytes - self._account.queued_bytes
-            done = read_bytes >= self._unread_bytes or self._room.now >= self._patience_until
+            done = read_bytes >= self._unread_bytes or self._node.now >= self._throttled_until
             self._unread_bytes = 0 if done else self._unread_bytes - read_bytes
-        return self._held is None and not self.has_queued and self.closing is None and not self._unread_bytes
+        return self._postponed is None and not self.has_queued and self.closing is None and not self._unread_bytes
 
     def set_flow(self, *, synchronizing: bool, critical: bool) -> None:
         """Tell the client to stop or resume sending multicasts, through its flow control word.
@@ -272,7 +272,7 @@ class QbSession:
         if self.closing is None:
             self.closing = ""
         self._with_work.pop(self, None)
-        self._held = None
+        self._postponed = None
         self._account.close()
         self._responses.clear()
         self._events.clear()
@@ -341,7 +341,7 @@ class QbSession:
             raise ServiceError(Code.ACCESS, "this user has read-only access")
         return self._front.handle(function, message)
 
-    def _slow_down(self, sent_bytes: int) -> None:
+    def _throttle(self, sent_bytes: int) -> None:
         """Throttle a client that has just sent `sent_bytes` while much output is queued: pause its requests until it
         has read some.
 
@@ -351,11 +351,11 @@ class QbSession:
         times = self._account.queued_bytes // QB_UNREAD_BYTES + self._backlog.total_bytes // QB_UNREAD_TOGETHER_BYTES
         if times:
             self._unread_bytes = sent_bytes * times
-            self._patience_until = self._room.now + PATIENCE_S
+            self._throttled_until = self._node.now + PATIENCE_S
             self._with_work[self] = None
 
     def _serve(self, ident: int, message: bytes) -> None:
-        if ident in self._flow_controlled and not self._room.queue_ready:
+        if ident in self._flow_controlled and not self._node.queue_ready:
             return self._try_later(ident, message)
         try:
             answer = self._handle(ident, message)
@@ -376,7 +376,7 @@ class QbSession:
         """
         self.counters.overload += 1
         if ident in self.service.unanswered:
-            self._held = message
+            self._postponed = message
             self._with_work[self] = None
         else:
             self.respond(response(_REFUSED, Code.TRY_AGAIN))

@@ -12,7 +12,7 @@ from totemd.ipc.native.services import Services
 
 
 class NodeState(Protocol):
-    """The node state that the sessions need."""
+    """The node state that decides whether libqb clients may connect and send."""
 
     synchronizing: bool
     served: bool
@@ -37,7 +37,7 @@ class QbSessions:
     def __init__(self, services: Services, node: NodeState) -> None:
         self._services = services
         self._node = node
-        self._told = (True, False)
+        self._flow_state = (True, False)
         self.sessions: dict[QbSession, None] = {}
         self._statistics = ConnectionsSource(services.cmap.statistics)
         self.with_work: dict[QbSession, None] = {}
@@ -74,7 +74,7 @@ class QbSessions:
         )
         if reads_only:
             self._services.readers[session] = None
-        session.set_flow(synchronizing=False, critical=self._told[1])
+        session.set_flow(synchronizing=False, critical=self._flow_state[1])
         self.sessions[session] = None
         self._statistics.opened(session, process_name)
         return session
@@ -89,9 +89,9 @@ class QbSessions:
     def tell_flow(self) -> bool:
         """Update all sessions' flow control, and return whether it changed. Call this after each input to the node."""
         state = (self._node.synchronizing, self._node.queue_critical)
-        if state == self._told:
+        if state == self._flow_state:
             return False
-        self._told = state
+        self._flow_state = state
         for session in self.sessions:
             session.set_flow(synchronizing=state[0], critical=state[1])
         return True

@@ -55,7 +55,7 @@ class Track(IntFlag):
     CHANGES_ONLY = 4
 
 
-_LOOKING: Final = (Request.GETINFO, Request.TRACKSTART, Request.TRACKSTOP)
+_READ_ONLY: Final = (Request.GETINFO, Request.TRACKSTART, Request.TRACKSTOP)
 """The read-only requests."""
 
 _GETINFO: Final = Struct("=16xI")
@@ -68,7 +68,7 @@ _UPDATE: Final = Struct("=16x255s255s")
 _POLL: Final = Struct("=16x255sxi4xI4xQ")
 _MASTER_WINS: Final = Struct("=16x255sxI")
 _QUORUM: Final = Struct("=I4xQI4x")
-_STANDING: Final = Struct("=II")
+_NODE_STATE: Final = Struct("=II")
 _EXPECTED_VOTES: Final = Struct("=QI4x")
 _NODE_COUNT: Final = Struct("=I4x")
 _CONTEXT: Final = Struct("=Q")
@@ -107,7 +107,7 @@ class VotequorumFront:
 
         Raises ServiceError (ACCESS) if the request changes votes or the quorum device and the client may not do that.
         """
-        if function not in _LOOKING:
+        if function not in _READ_ONLY:
             self._access.check_library_votes(self._port.credentials)
         return self._handlers[function](message)
 
@@ -122,7 +122,7 @@ class VotequorumFront:
         """Queue a votequorum event."""
         if isinstance(event, QuorumChanged):
             body = _QUORUM.pack(event.quorate, self._context, len(event.nodes))
-            body += b"".join(map(_standing, event.nodes))
+            body += b"".join(map(_encode_node_state, event.nodes))
             self._port.send_event(response(Reply.QUORUM, body=body))
         elif isinstance(event, NodelistChanged):
             body = _CONTEXT.pack(self._context) + ring_id(event.ring) + _NODE_COUNT.pack(len(event.nodes))
@@ -217,9 +217,9 @@ class VotequorumFront:
         return _DONE
 
 
-def _standing(node: NodeStanding) -> bytes:
+def _encode_node_state(node: NodeStanding) -> bytes:
     # As in corosync, the quorum device has no state here; a GETINFO flag shows whether it is alive.
-    return _STANDING.pack(node.nodeid, 0 if node.nodeid == DEVICE_NODEID else node.state)
+    return _NODE_STATE.pack(node.nodeid, 0 if node.nodeid == DEVICE_NODEID else node.state)
 
 
 SERVICE: Final[QbService] = QbService(
@@ -229,5 +229,5 @@ SERVICE: Final[QbService] = QbService(
     flow_controlled=frozenset(),
     unanswered=frozenset(),
     make=VotequorumFront,
-    for_readers=frozenset(_LOOKING),
+    for_readers=frozenset(_READ_ONLY),
 )

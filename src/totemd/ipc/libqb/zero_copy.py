@@ -31,14 +31,16 @@ class ZeroCopyBuffers:
     def allocate(self, path: bytes, size_bytes: int) -> None:
         """Open a client's file as a buffer. ServiceError: INVALID_PARAM, ACCESS, NO_RESOURCES."""
         if size_bytes < _HEADER_SIZE + MULTICAST.size:
-            raise ServiceError(Code.INVALID_PARAM, f"a buffer of {size_bytes} bytes is too small for a request")
+            raise ServiceError(
+                Code.INVALID_PARAM, f"a zero-copy buffer of {size_bytes} bytes is too small for a request"
+            )
         # Open the file even if there are too many buffers, because the client relies on us to unlink it.
         buffer = self._buffers.open(path, size_bytes, self._owner)
         address = self._last_address + 1
         try:
             if len(self._open) >= ZERO_COPY_BUFFERS_MAX:
                 raise ServiceError(
-                    Code.NO_RESOURCES, f"this connection has too many buffers: the limit is {ZERO_COPY_BUFFERS_MAX}"
+                    Code.NO_RESOURCES, f"too many zero-copy buffers: the limit is {ZERO_COPY_BUFFERS_MAX}"
                 )
             buffer.write(_ADDRESS_OFFSET, _ADDRESS.pack(address))
         except ServiceError:
@@ -61,11 +63,13 @@ class ZeroCopyBuffers:
             raise _unknown(address)
         head = buffer.read(_HEADER_SIZE, MULTICAST.size)
         if len(head) < MULTICAST.size:
-            raise ServiceError(Code.INVALID_PARAM, "the buffer has been truncated")
+            raise ServiceError(Code.INVALID_PARAM, "the client has truncated its zero-copy buffer")
         guarantee, size_bytes = MULTICAST.unpack(head)
         data = buffer.read(_HEADER_SIZE + MULTICAST.size, size_bytes)
         if len(data) < size_bytes:
-            raise ServiceError(Code.INVALID_PARAM, f"a message of {size_bytes} bytes is not in the buffer")
+            raise ServiceError(
+                Code.INVALID_PARAM, f"truncated zero-copy multicast: {len(data)} bytes of data, expected {size_bytes}"
+            )
         return guarantee, data
 
     def close(self) -> None:
@@ -76,4 +80,4 @@ class ZeroCopyBuffers:
 
 
 def _unknown(address: int) -> ServiceError:
-    return ServiceError(Code.NOT_EXIST, f"this connection has no buffer {address}")
+    return ServiceError(Code.NOT_EXIST, f"unknown zero-copy buffer handle {address}")

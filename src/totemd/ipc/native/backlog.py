@@ -41,10 +41,11 @@ class Backlog:
             for account in self._waiting:
                 by_user[account.uid] += account.queued_bytes
             uid, _ = by_user.most_common(1)[0]
-            worst = max((account for account in self._waiting if account.uid == uid), key=_guilt)
+            worst = max((account for account in self._waiting if account.uid == uid), key=_disconnect_priority)
             total_bytes = self.total_bytes
             worst.cut_off(
-                f"client does not read: {worst.queued_bytes} bytes queued, the most of {total_bytes} for all clients"
+                f"client does not read: {worst.queued_bytes} bytes queued, and the total for all clients "
+                f"({total_bytes} bytes) is over the limit"
             )
 
     def add(self, account: "Account", size_bytes: int) -> None:
@@ -67,7 +68,7 @@ class Backlog:
 class Account:
     """The count of output bytes queued for one client, which runs as user `uid`."""
 
-    __slots__ = ("_backlog", "_closed", "_cut", "_silent_since", "queued_bytes", "uid")
+    __slots__ = ("_backlog", "_closed", "_cut", "_stalled_since", "queued_bytes", "uid")
 
     def __init__(self, backlog: Backlog, uid: int, cut: Callable[[str], None]) -> None:
         """Start counting a client's queued output towards the total in `backlog`.
@@ -77,7 +78,7 @@ class Account:
         self._backlog = backlog
         self._cut = cut
         self._closed = False
-        self._silent_since: float | None = None
+        self._stalled_since: float | None = None
         """The time since which the client's queued output has been over the per-client limit without the client reading
         anything; otherwise None."""
         self.uid = uid
@@ -86,7 +87,7 @@ class Account:
     @property
     def silent_s(self) -> float:
         """How long the client has read nothing while its backlog is over the limit."""
-        return 0.0 if self._silent_since is None else self._backlog.clock() - self._silent_since
+        return 0.0 if self._stalled_since is None else self._backlog.clock() - self._stalled_since
 
     def add(self, size_bytes: int) -> None:
         """Count newly queued bytes, and disconnect the client if it is over the limit and not reading."""
@@ -94,8 +95,8 @@ class Account:
         if self._closed:
             return
         if self.queued_bytes > CLIENT_BACKLOG_BYTES_MAX:
-            if self._silent_since is None:
-                self._silent_since = self._backlog.clock()
+            if self._stalled_since is None:
+                self._stalled_since = self._backlog.clock()
             if self.silent_s > CLIENT_SILENCE_MAX_S:
                 self.cut_off(f"client does not read: {self.queued_bytes} bytes queued", added_bytes=size_bytes)
                 return
@@ -105,7 +106,7 @@ class Account:
         """Subtract bytes that were written to the client from its queued output, and note that the client is
         reading."""
         self.queued_bytes -= size_bytes
-        self._silent_since = None
+        self._stalled_since = None
         if not self._closed:
             self._backlog.remove(self, size_bytes)
 
@@ -127,5 +128,5 @@ class Account:
             self._backlog.forget(self)
 
 
-def _guilt(account: Account) -> tuple[bool, int]:
+def _disconnect_priority(account: Account) -> tuple[bool, int]:
     return account.silent_s > PAUSE_S, account.queued_bytes

@@ -51,11 +51,11 @@ class Client:
         """Subscriptions by the id of the request that created them, including those in `groups`."""
         self.groups: dict[bytes, Listener] = {}
         self.shutdown_caller = ShutdownCaller()
-        self._later: dict[int, Callable[[], None]] = {}
+        self._deferred: dict[int, Callable[[], None]] = {}
         """Requests with a deferred reply, each with the callback that cancels it if the client disconnects."""
         self._account = Account(backlog, credentials.uid, self.close)
         self._outbox = Outbox(self._account)
-        self._gone = False
+        self._disconnected = False
 
     @property
     def backlog_bytes(self) -> int:
@@ -102,41 +102,41 @@ class Client:
     def begin_later(self, ident: int) -> None:
         """Record that the request with the id `ident` will be answered later. Raise ServiceError (BUSY) if too many
         replies are pending."""
-        if ident in self._later:
+        if ident in self._deferred:
             raise BadRequest(f"request id {ident} is still waiting for its answer; use another id")
-        if len(self._later) >= LATER_MAX:
+        if len(self._deferred) >= LATER_MAX:
             raise ServiceError(Code.BUSY, f"too many pending requests on this connection: the limit is {LATER_MAX}")
-        self._later[ident] = lambda: None
+        self._deferred[ident] = lambda: None
 
     def when_gone(self, ident: int, end: Callable[[], None]) -> None:
         """Register `end` to be called if the client disconnects before the request with the id `ident` is answered.
         Call it immediately if the client is already gone."""
-        if self._gone:
+        if self._disconnected:
             end()
-        elif ident in self._later:
-            self._later[ident] = end
+        elif ident in self._deferred:
+            self._deferred[ident] = end
 
     def answer_later(self, ident: int, value: object) -> None:
         """Send a reply that `begin_later` deferred."""
-        self._later.pop(ident, None)
+        self._deferred.pop(ident, None)
         self.answer(ident, value)
 
     def refuse_later(self, ident: int, code: Code, message: str) -> None:
         """Send an error as the reply that `begin_later` deferred."""
-        self._later.pop(ident, None)
+        self._deferred.pop(ident, None)
         self.refuse(ident, _CODE_WORDS[code], message)
 
     def check_subscription(self, ident: int) -> None:
         """Check that the request with the id `ident` may create a subscription. Raise BadRequest if the id is 0, and
         ServiceError if it is in use or the client has too many subscriptions."""
         if ident == 0:
-            raise BadRequest("a request that subscribes needs an id other than 0")
+            raise BadRequest("a subscription request needs an id other than 0")
         if ident in self.subscriptions:
             raise ServiceError(Code.EXIST, f"request id {ident} has a subscription already; use another id")
-        most = READER_SUBSCRIPTIONS_MAX if self.reads_only else SUBSCRIPTIONS_MAX
-        if len(self.subscriptions) >= most:
+        limit = READER_SUBSCRIPTIONS_MAX if self.reads_only else SUBSCRIPTIONS_MAX
+        if len(self.subscriptions) >= limit:
             raise ServiceError(
-                Code.NO_RESOURCES, f"this connection has {most} groups and subscriptions, the most allowed"
+                Code.NO_RESOURCES, f"too many groups and subscriptions on this connection: the limit is {limit}"
             )
 
     def end_group(self, ident: int, group: bytes, endpoint: Listener) -> None:

@@ -34,7 +34,7 @@ def who_asks(services: Services, client: Client) -> str:
 
 
 class Answer:
-    """A `Done` callback that replies to the request `ident` and can report that the client has disconnected."""
+    """A callback that sends the deferred reply to one client request: either a result or an error."""
 
     def __init__(self, client: Client, ident: int) -> None:
         self._client = client

@@ -51,7 +51,7 @@ class FrameDecoder:
     def __init__(self, bounds: FrameBounds = REQUEST_BOUNDS) -> None:
         self._bounds = bounds
         self._buffer: bytes | bytearray = b""
-        """The input, copied only if pieces had to be joined: most frames arrive whole."""
+        """The received bytes. They are copied only if a frame arrives in several pieces, which is rare."""
         self._start = 0
         self._broken: str | None = None
 
@@ -102,7 +102,7 @@ class FrameDecoder:
             return None
         length = self._next_length()
         if not 0 < length <= FRAME_SIZE_MAX:
-            raise self._break(f"a frame of {length} bytes is announced; 1 to {FRAME_SIZE_MAX} are allowed")
+            raise self._break(f"invalid frame length: {length} bytes, expected 1 to {FRAME_SIZE_MAX}")
         if available < length:
             return None
         begin = self._start + LENGTH_SIZE

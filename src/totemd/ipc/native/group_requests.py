@@ -24,7 +24,7 @@ def _join(services: Services, client: Client, ident: int, given: Arguments) -> o
     cpg = services.cpg
     present = client.groups.get(group)
     if present is not None and cpg.state(present) is not EndpointState.LEAVE_STARTED:
-        raise ServiceError(Code.EXIST, "this connection is in the group already")
+        raise ServiceError(Code.EXIST, "this connection has already joined the process group")
     endpoint = GroupSubscription(services, client, ident, group, pid)
     client.check_subscription(ident)
     cpg.join(endpoint, group, pid)
@@ -99,13 +99,13 @@ def multicast_together(services: Services, client: Client, frames: Sequence[Fram
     found = []
     for frame in frames:
         given = frame.get("with")
-        if type(given) is not dict or not _is_plain(frame, given) or given.get("group") != group:
+        if type(given) is not dict or not _can_batch(frame, given) or given.get("group") != group:
             break
         found.append(given["data"])
     return services.cpg.multicast_all(endpoint, found) if found else 0
 
 
-def _is_plain(frame: Frame, given: Frame) -> bool:
+def _can_batch(frame: Frame, given: Frame) -> bool:
     """Return whether a request is a valid multicast that uses agreed order and asks for no reply ("quiet")."""
     ident, data = frame.get("id"), given.get("data")
     return (

@@ -19,7 +19,7 @@ _LIST_CHARACTERS_MAX: Final = 11 * PROCESSOR_COUNT_MAX
 
 
 def _history(services: Services) -> History:
-    """Return the history. ServiceError: NOT_SUPPORTED (this node keeps none)."""
+    """Return the service that records cluster events. Raise ServiceError (NOT_SUPPORTED) if this node has none."""
     if services.history is None:
         raise ServiceError(Code.NOT_SUPPORTED, "this node keeps no history")
     return services.history

@@ -58,7 +58,10 @@ def _untrack(services: Services, client: Client, ident: int, given: Arguments) -
     if subscription is None:
         raise ServiceError(Code.NOT_EXIST, f"this connection has no subscription with the id {given['id']}")
     if isinstance(subscription, GroupSubscription):
-        raise ServiceError(Code.INVALID_PARAM, f"the subscription {given['id']} is a group; leave it with cpg_leave")
+        raise ServiceError(
+            Code.INVALID_PARAM,
+            f"cannot untrack subscription {given['id']}: it is a process group; leave it with cpg_leave",
+        )
     subscription.disconnect()
     del client.subscriptions[given["id"]]
     return {}

@@ -55,8 +55,9 @@ class SharedBuffers(Protocol):
 
 
 class PresencePort(Protocol):
-    """The interface through which the local file store (the process that holds this node's replica of the shared files)
-    confirms that the cluster still counts it as present. Implemented in `node.presence`."""
+    """The interface through which the local totemd-files process reports that it is alive, and checks that a
+    majority of the nodes still counts it as a member. Implemented in `node.presence`.
+    """
 
     def watch(self, pid: int, timeout_s: float, evict: Callable[[], None]) -> bool: ...
 
@@ -127,7 +128,9 @@ class ClusterPort(Protocol):
     """
 
     def invite(self, ttl_s: int, node_name: str | None, votes: int, done: Done) -> None:
-        """Create a ticket for a node with at most `votes` votes. Reply: {ticket, id, expires, contacts}."""
+        """Create a one-time ticket with which a new node with at most `votes` votes can join. Reply: {ticket, id,
+        expires, contacts}.
+        """
 
     def tickets(self, done: Done) -> None:
         """List the tickets that this node has issued, and who used them. Reply: {tickets}."""
@@ -160,7 +163,7 @@ class ConfigurationPort(Protocol):
         None."""
 
     def history(self) -> Mapping[str, object]:
-        """Return the latest changes, oldest first."""
+        """Return the latest changes of the cluster's configuration, oldest first."""
 
     def validate(self, text: str, done: Done) -> None:
         """Check whether every member would accept `text` as the cluster's configuration, without applying it."""

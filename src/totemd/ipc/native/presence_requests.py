@@ -33,8 +33,10 @@ def _presence(services: Services) -> PresencePort:
 def _watch(services: Services, client: Client, ident: int, given: Arguments) -> object:
     client.check_subscription(ident)
     presence, pid = _presence(services), client.credentials.pid
-    if not presence.watch(pid, given["timeout_ms"] / 1000, lambda: client.close("presence_confirm was overdue")):
-        raise ServiceError(Code.EXIST, f"process {pid} is watched already")
+    if not presence.watch(
+        pid, given["timeout_ms"] / 1000, lambda: client.close("the client sent no presence_confirm request in time")
+    ):
+        raise ServiceError(Code.EXIST, f"presence_watch is already active for process {pid}")
     client.subscriptions[ident] = _Watch(presence, pid)
     return {}
 

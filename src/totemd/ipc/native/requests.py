@@ -35,6 +35,6 @@ def find_request(name: object) -> Request:
     request = REQUESTS.get(name) if type(name) is str else None
     if request is None:
         if name is None:
-            raise BadRequest('the request has no "do"; it names what to do, for example "ping"')
+            raise BadRequest('the request has no "do" key: set it to a request name, for example "ping"')
         raise BadRequest(f"unknown request {shown(name)}{suggestion(name, REQUESTS)}")
     return request

@@ -42,7 +42,7 @@ class NoSharedBuffers:
         raise ServiceError(Code.NOT_SUPPORTED, "this node does not support buffers shared with clients")
 
 
-def _not_sealed() -> None:
+def _reject_unencrypted() -> None:
     raise ServiceError(Code.NOT_SUPPORTED, "this ring is unencrypted: there is no session to renew")
 
 
@@ -84,7 +84,7 @@ class Services:
         self.replicated: ConfigurationPort | None = None
         """The handler for replicated configuration requests. The daemon sets it in a managed cluster; otherwise it is
         None."""
-        self.renew_session: Callable[[], None] = _not_sealed
+        self.renew_session: Callable[[], None] = _reject_unencrypted
         """A callback that switches the ring's encryption to a new session id. The daemon replaces the default, which
         raises NOT_SUPPORTED."""
         self.backlog = Backlog(lambda: node.now)

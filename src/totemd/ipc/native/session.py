@@ -57,7 +57,7 @@ class Session(Client):
         super().__init__(credentials, services.backlog, services.with_output, services.access.reads_only(credentials))
         self.services = services
         self.client_name = ""
-        self._held: deque[Frame] = deque()
+        self._postponed: deque[Frame] = deque()
         """The requests that are postponed because the send queue is full: a multicast that asks for no reply, and all
         requests after it."""
         self._owes_ready = False
@@ -78,13 +78,13 @@ class Session(Client):
     @property
     def has_pending_input(self) -> bool:
         """Whether complete requests are buffered that a call to `resume` can handle now."""
-        return self.closing is None and not self._held and self._decoder.has_frame
+        return self.closing is None and not self._postponed and self._decoder.has_frame
 
     @property
     def blocked(self) -> bool:
         """Whether the client's requests are suspended because a multicast that asks for no reply is waiting for room in
         the send queue."""
-        return bool(self._held)
+        return bool(self._postponed)
 
     @property
     def greeted(self) -> bool:
@@ -92,52 +92,54 @@ class Session(Client):
         return self._greeted
 
     def receive(self, data: bytes) -> None:
-        """Buffer bytes from the client, and handle as many requests as one turn allows."""
+        """Buffer bytes from the client and handle its requests, up to a limit per call so that it cannot starve
+        others.
+        """
         if self.closing is None:
             self._decoder.append(data)
-            if not self._held:
+            if not self._postponed:
                 self.resume()
 
     def resume(self) -> None:
-        """Handle the client's buffered requests, as many as one turn allows."""
-        frames, self._held = self._held, deque()
+        """Handle the client's buffered requests, up to a limit per call so that it cannot starve others."""
+        frames, self._postponed = self._postponed, deque()
         error: BadFrame | None = None
-        most = READERS_FRAMES_PER_TURN_MAX if self.reads_only else FRAMES_PER_TURN_MAX
+        limit = READERS_FRAMES_PER_TURN_MAX if self.reads_only else FRAMES_PER_TURN_MAX
         try:
-            while len(frames) < most and (frame := self._decoder.take()) is not None:
+            while len(frames) < limit and (frame := self._decoder.take()) is not None:
                 frames.append(frame)
         except BadFrame as broken:
             error = broken
         while frames and self.closing is None:
             if not self._greeted:
                 self._greet(frames.popleft())
-            elif not self._take_some(frames):
+            elif not self._handle_next(frames):
                 # The decoder raises any later error again on the next call.
-                self._held = frames
+                self._postponed = frames
                 return
         if error is not None and self.closing is None:
             self._fail("bad_frame", str(error))
 
     def closed(self) -> None:
         """Clean up after a disconnect: leave all groups and end all subscriptions. Safe to call twice."""
-        if self._gone:
+        if self._disconnected:
             return
-        self._gone = True
+        self._disconnected = True
         if self.closing is None:
             self.closing = "the client closed the connection"
         self.services.waiting.pop(self, None)
         self.services.with_output.pop(self, None)
         self.services.resumable.pop(self, None)
         self.services.readers.pop(self, None)
-        self._held.clear()
+        self._postponed.clear()
         self._account.close()
         for subscription in list(self.subscriptions.values()):
             subscription.disconnect()
         self.subscriptions.clear()
         self.groups.clear()
         self.services.cfg.disconnect(self.shutdown_caller)
-        later, self._later = self._later, {}
-        for end in later.values():
+        deferred, self._deferred = self._deferred, {}
+        for end in deferred.values():
             end()
 
     def queue_became_ready(self) -> None:
@@ -149,7 +151,7 @@ class Session(Client):
         if self._owes_ready:
             self._owes_ready = False
             self.event(0, "ready", {})
-        if self._held:
+        if self._postponed:
             self.services.resumable[self] = None
             # Wake the daemon, so that it checks `resumable`.
             self.services.with_output[self] = None
@@ -162,10 +164,12 @@ class Session(Client):
             return self._refuse_protocol('the first frame must be {"hello": {"protocol": 1, "client": name}}')
         protocol = hello.get("protocol")
         if type(protocol) is not int or protocol != PROTOCOL_VERSION:
-            return self._refuse_protocol(f"protocol is {shown(protocol)}; this server speaks {PROTOCOL_VERSION}")
+            return self._refuse_protocol(
+                f"unsupported protocol version: {shown(protocol)}; this server speaks {PROTOCOL_VERSION}"
+            )
         name = hello.get("client", "")
         if type(name) is not str:
-            return self._refuse_protocol(f"client is {shown(name)}; it must be a name")
+            return self._refuse_protocol(f"invalid client name in the hello: {shown(name)}; it must be a string")
         self.client_name = name[:255]
         self._greeted = True
         node = self.services.node
@@ -183,7 +187,7 @@ class Session(Client):
     def _refuse_protocol(self, message: str) -> None:
         self._fail("protocol", message, supported=[PROTOCOL_VERSION])
 
-    def _take_some(self, frames: deque[Frame]) -> bool:
+    def _handle_next(self, frames: deque[Frame]) -> bool:
         """Handle the first request in `frames`, or several consecutive multicasts that ask for no reply, and remove
         them.
 
@@ -235,7 +239,9 @@ class Session(Client):
         request = find_request(frame.get("do"))
         if not _REQUEST_KEYS.issuperset(frame):
             unknown = next(key for key in frame if key not in _REQUEST_KEYS)
-            raise BadRequest(f"{request.name}: a request has id, do and with, but no {shown(unknown)}")
+            raise BadRequest(
+                f'{request.name}: unknown key {shown(unknown)} in the request; expected "id", "do" or "with"'
+            )
         given = frame.get("with")
         if given is None:
             given = {}

@@ -42,7 +42,7 @@ class GroupSubscription:
         self._client = client
         self._ident = ident
         self.group = group
-        self._self = (services.node.nodeid, pid)
+        self._own_process = (services.node.nodeid, pid)
         self._deliver_prefix = event_prefix("deliver", ident)
         self._members_prefix = event_prefix("members", ident)
 
@@ -54,7 +54,7 @@ class GroupSubscription:
         elif type(event) is CpgMembershipChanged:
             encoded = self._services.group_events.encode(event)
             self._put(self._members_prefix, encoded, joined_max=SHARED_BYTES_MIN)
-            if any((change.nodeid, change.pid) == self._self for change in event.left):
+            if any((change.nodeid, change.pid) == self._own_process for change in event.left):
                 self._client.end_group(self._ident, self.group, self)
         elif type(event) is CpgWhispered:
             self._client.event(self._ident, "whisper", whisper_map(event))
@@ -65,20 +65,20 @@ class GroupSubscription:
         """Queue the events for a batch of messages."""
         if run.heads[0].size > JOINED_BYTES_MAX:
             for head, data in zip(run.heads, run.data(), strict=True):
-                self._put(self._deliver_prefix + _mapped(head, run.nodeid), data, joined_max=0)
+                self._put(self._deliver_prefix + _encoded_head(head, run.nodeid), data, joined_max=0)
             return
         parts = []
         last, begin = None, b""
         for head, body in zip(run.heads, run.bodies, strict=True):
             if head is not last:
-                last, begin = head, self._beginning(head, run.nodeid)
+                last, begin = head, self._frame_start(head, run.nodeid)
             parts.append(begin)
             parts.append(body[MCAST_OVERHEAD:])
         self._client.send_chunks(b"".join(parts))
 
-    def _beginning(self, head: McastHead, nodeid: NodeId) -> bytes:
+    def _frame_start(self, head: McastHead, nodeid: NodeId) -> bytes:
         """Return the bytes that precede the payload in a frame."""
-        prefix = self._deliver_prefix + _mapped(head, nodeid)
+        prefix = self._deliver_prefix + _encoded_head(head, nodeid)
         return frame_head(len(prefix) + head.size) + prefix
 
     def disconnect(self) -> None:
@@ -101,7 +101,7 @@ class GroupSubscription:
             self._client.send_chunks(head, encoded)
 
 
-def _mapped(head: McastHead, nodeid: NodeId) -> bytes:
+def _encoded_head(head: McastHead, nodeid: NodeId) -> bytes:
     if not head.mapped:
         head.mapped = deliver_head(head.group, nodeid, head.pid, head.size)
     return head.mapped

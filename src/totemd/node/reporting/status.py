@@ -151,7 +151,9 @@ def status(node: StatusSources) -> dict[str, object]:
 
 
 def _lease_blocks_quorum(node: StatusSources) -> str | None:
-    """Return an explanation if only missing quorum lease grants keep this node from having quorum; otherwise None."""
+    """Return an explanation if enough votes are present for quorum, but some do not count because their members have
+    not granted this node a quorum lease; otherwise None.
+    """
     if node.votequorum is None or node.quorum.get_quorate() or not node.votequorum.electorate.quorate:
         return None
     return detector_report.missing_grants(node.ring.core, node.now)
