@@ -38,7 +38,7 @@ HOT: Final = (
     "knet/*.py",
     "services/base.py",
     "services/cpg/*.py",
-    "ipc/native/{arguments,backlog,events,frames,group_requests,outbox,ports,services,session,subscriptions}.py",
+    "ipc/native/{arguments,backlog,client,events,frames,group_requests,outbox,ports,services,session,subscriptions}.py",
     "ipc/libqb/{api,codec,cpg,cpg_messages,handling,ring,session,sessions}.py",
     "daemon/{batching,driver,emitter,fast_path,stalls}.py",
     "daemon/net/{knet_transport,receiver,segments,sender,transport}.py",

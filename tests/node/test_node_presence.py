@@ -125,5 +125,5 @@ def test_a_frozen_store_is_disconnected_but_not_for_a_stall_of_the_daemon(daemon
     world.run(daemon_stalls_s + 1.4)
     assert client.session.closing is None
     world.run(0.7)
-    assert client.session.closing == "presence_confirm was overdue"
+    assert client.session.closing == "the client sent no presence_confirm request in time"
     assert Client(world, 1).confirm() == (0, [])

@@ -99,7 +99,7 @@ class Clients:
         """The connections that are registered in the epoll."""
         self._unfinished: dict[Connection, None] = {}
         """The connections with buffered requests that have not been handled yet."""
-        self._by_session: dict[Session, Connection] = {}
+        self._by_session: dict[object, Connection] = {}
         self._pump = pump
         self._connections: set[Connection] = set()
         self._connections_max = connections_max(CLIENTS_MAX)
