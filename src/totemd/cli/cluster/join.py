@@ -20,7 +20,7 @@ from totemd.cli.cluster import files_copy
 from totemd.cli.cluster import probing as cluster_probing
 from totemd.cli.cluster.files import NodeFiles, default_node_name, given_addresses
 from totemd.cli.command import CommandError, NoQuorumError, progress, say
-from totemd.cli.command_line import EXIT_USAGE
+from totemd.cli.command_line import WrongUsage
 from totemd.cli.interrupted import telling
 from totemd.cli.secret_words import secret_word
 from totemd.cli.service_units import daemon_unit, has_unit, systemctl
@@ -67,12 +67,6 @@ class JoinFailed(CommandError):
 
 class JoinLacksQuorum(JoinFailed, NoQuorumError):
     """The cluster has no quorum."""
-
-
-class WrongUsage(CommandError):
-    """The given options are invalid."""
-
-    exit_status = EXIT_USAGE
 
 
 def join(arguments: Namespace) -> int:
