@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import fields, is_dataclass
 from typing import Any, Final, TypeAlias
 
+from totemd.cli.table import Table
 from totemd.client.records import (
     CmapValue,
     ConfigurationInForce,
@@ -22,8 +23,12 @@ from totemd.client.records import (
 from totemd.errors import printable
 from totemd.ids import NO_RING, RingId
 
-_LABEL_WIDTH: Final = 18
-_CELL_WIDTH: Final = 10
+_FIELDS: Final = Table({"Label": "<17", "Value": ""})
+_MEMBERS: Final = Table({"Nodeid": ">10", "Votes": ">10", "Name": ""})
+NODES_TABLE: Final = Table({"Nodeid": ">10", "Votes": ">10", "State": ">10", "Address": "<15", "Name": ""})
+_LINKS: Final = Table(
+    {"Nodeid": ">10", "Link": ">10", "State": ">10", "Latency": ">10", "Loss": ">10", "MTU": ">10", "Address": ""}
+)
 
 Way: TypeAlias = tuple[Node, NodeLink]
 """A node, paired with the state of one network link from the local node to it."""
@@ -83,12 +88,12 @@ def members_text(members: Iterable[Member]) -> str:
 def all_nodes_text(nodes: Iterable[Node]) -> str:
     """Format the table of `totemctl nodes --all`, followed by a table of links if there are several."""
     known = list(nodes)
-    lines = [f"{'Nodeid':>10} {'Votes':>10} {'State':>10} {'Address':<15} Name"]
+    lines = [NODES_TABLE.header()]
     for node in known:
         local = " (local)" if node.local else ""
-        lines.append(f"{node.nodeid:>10} {node.votes:>10} {node.state:>10} {node.address:<15} {node.name}{local}")
+        lines.append(NODES_TABLE.row(node.nodeid, node.votes, node.state, node.address, f"{node.name}{local}"))
     if any(len(node.links) > 1 for node in known):
-        lines += ["", f"{'Nodeid':>10} {'Link':>10} {'State':>10} {'Latency':>10} {'Loss':>10} {'MTU':>10} Address"]
+        lines += ["", _LINKS.header()]
         lines += [_link_row(node.nodeid, link) for node in known if not node.local for link in node.links]
     return "\n".join(lines) + "\n"
 
@@ -97,8 +102,7 @@ def _link_row(nodeid: int, link: NodeLink) -> str:
     latency = "-" if link.latency_ms is None else latency_text(link.latency_ms)
     loss = "-" if link.loss_percent is None else loss_text(link.loss_percent)
     state, why = ("up", "") if link.up else ("down", f": {printable(link.reason)}")
-    figures = f"{latency:>10} {loss:>10} {link.mtu_bytes or '-':>10}"
-    return f"{nodeid:>10} {link.number:>10} {state:>10} {figures} {link.address}{why}"
+    return _LINKS.row(nodeid, link.number, state, latency, loss, link.mtu_bytes or "-", f"{link.address}{why}")
 
 
 def link_lines(members: Iterable[Member]) -> Iterable[str]:
@@ -171,20 +175,21 @@ def _heading(text: str) -> str:
     return f"{text}\n{'-' * len(text)}\n"
 
 
-def _field(label: str, value: object) -> str:
-    return f"{label + ':':<{_LABEL_WIDTH}}{value}\n"
+def field_line(label: str, value: object) -> str:
+    """Format one `Label: value` line in the layout of corosync-quorumtool."""
+    return _FIELDS.row(f"{label}:", value) + "\n"
 
 
 def _quorum_block(status: Status, date: str) -> str:
     ring = status.ring or NO_RING
     return (
         _heading("Quorum information")
-        + _field("Date", date)
-        + _field("Quorum provider", status.provider or NOT_CONFIGURED)
-        + _field("Nodes", len(status.members))
-        + _field("Node ID", f"0x{status.nodeid:08x}")
-        + _field("Ring ID", ring if status.provider is not None else f"{ring.seq:x}")
-        + _field("Quorate", "Yes" if status.quorate else "No")
+        + field_line("Date", date)
+        + field_line("Quorum provider", status.provider or NOT_CONFIGURED)
+        + field_line("Nodes", len(status.members))
+        + field_line("Node ID", f"0x{status.nodeid:08x}")
+        + field_line("Ring ID", ring if status.provider is not None else f"{ring.seq:x}")
+        + field_line("Quorate", "Yes" if status.quorate else "No")
     )
 
 
@@ -192,19 +197,17 @@ def _votequorum_block(status: Status) -> str:
     votes = status.votes
     return (
         _heading("Votequorum information")
-        + _field("Expected votes", votes.expected)
-        + _field("Highest expected", votes.highest)
-        + _field("Total votes", votes.total)
-        + _field("Quorum", f"{votes.quorum} {' ' if status.quorate else 'Activity blocked'}")
-        + _field("Flags", "".join(f"{flag} " for flag in status.flags))
+        + field_line("Expected votes", votes.expected)
+        + field_line("Highest expected", votes.highest)
+        + field_line("Total votes", votes.total)
+        + field_line("Quorum", f"{votes.quorum} {' ' if status.quorate else 'Activity blocked'}")
+        + field_line("Flags", "".join(f"{flag} " for flag in status.flags))
     )
 
 
 def _membership_block(rows: Iterable[tuple[str, int, str, bool]]) -> str:
-    lines = [f"{'Nodeid':>{_CELL_WIDTH}} {'Votes':>{_CELL_WIDTH}} Name\n"]
-    for nodeid, votes, name, local in rows:
-        lines.append(f"{nodeid:>{_CELL_WIDTH}} {votes:>{_CELL_WIDTH}} {name}{' (local)' if local else ''}\n")
-    return _heading("Membership information") + "".join(lines)
+    lines = [_MEMBERS.row(nodeid, votes, f"{name} (local)" if local else name) for nodeid, votes, name, local in rows]
+    return _heading("Membership information") + "\n".join([_MEMBERS.header(), *lines]) + "\n"
 
 
 def escape(data: bytes) -> str:

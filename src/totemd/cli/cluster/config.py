@@ -11,6 +11,7 @@ from typing import Final
 
 from totemd.cli.command import CommandError, connect, print_json
 from totemd.cli.machine_configuration import read_configuration
+from totemd.cli.table import Table
 from totemd.client.blocking import BlockingClient
 from totemd.client.config_records import ChangeOutcome, ConfigurationVersion, HistoryEntry
 from totemd.config.document import Document
@@ -26,6 +27,8 @@ SAME: Final = 0
 DIFFERENT: Final = 1
 REFUSED: Final = 1
 NOT_QUORATE: Final = 2
+
+_HISTORY: Final = Table({"Version": ">7", "When": "<19", "Kind": "<10", "Outcome": "<11", "What": ""}, "  ")
 
 KEY_SIZE: Final = 256
 """The size of a new key file in bytes. As with corosync-keygen, the file holds only random data."""
@@ -103,12 +106,12 @@ def history(arguments: Namespace) -> int:
 
 def history_text(entries: tuple[HistoryEntry, ...], now: ConfigurationVersion) -> str:
     """Format the configuration history as one line per change, oldest first, with the reasons for any rejection."""
-    lines = [f"{'Version':>7}  {'When':<19}  {'Kind':<10}  {'Outcome':<11}  What"]
+    lines = [_HISTORY.header()]
     for entry in entries:
         when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(entry.when)) if entry.when else ""
         mark = "*" if entry.version == now.version and entry.outcome == "committed" else " "
         what = printable(entry.what) + (f" ({printable(entry.who)})" if entry.who else "")
-        lines.append(f"{mark}{entry.version:>6}  {when:<19}  {entry.kind:<10}  {entry.outcome:<11}  {what}")
+        lines.append(_HISTORY.row(f"{mark}{entry.version:>6}", when, entry.kind, entry.outcome, what))
         lines += [f"{'':>9}{printable(entry.why)}"] if entry.why else []
         lines += [f"{'':>9}{printable(r.name or f'node {r.nodeid}')}: {printable(r.reason)}" for r in entry.reasons]
     lines.append("* current" if now.confirmed else "* current, not confirmed yet")

@@ -10,6 +10,7 @@ from totemd.cli.cluster.members import ask
 from totemd.cli.command import connect, progress, say
 from totemd.cli.command_line import WrongUsage
 from totemd.cli.interrupted import telling_what_goes_on
+from totemd.cli.table import Table
 from totemd.client.errors import TotemdClientError
 from totemd.client.records import Node, NodeLink
 from totemd.errors import printable
@@ -17,6 +18,7 @@ from totemd.errors import printable
 SEEN_S: Final = 5.0
 """How long to wait for a new link to come up. After a successful probe, pings are answered within a second."""
 LOOK_S: Final = 0.1
+_NODES: Final = Table({"Name": "<15", "Address": "<15"})
 
 
 def show(arguments: Namespace) -> int:
@@ -27,7 +29,7 @@ def show(arguments: Namespace) -> int:
     lines = []
     for number, there in networks.items():
         lines.append(f"Link {number}")
-        lines += [f"  {printable(node.name):<15} {link.address:<15}  {_state(node, link)}" for node, link in there]
+        lines += [f"  {_NODES.row(printable(node.name), link.address)}  {_state(node, link)}" for node, link in there]
     if len(networks) == 1:
         lines.append(
             "This is the only link: if it fails, so does the cluster. Add one: totemctl cluster link add "

@@ -4,12 +4,14 @@ import sys
 from argparse import Namespace
 from collections import defaultdict
 from collections.abc import Iterable
+from typing import Final
 
 from totemd.cli import render
 from totemd.cli.command import NOT_QUORATE, QUORATE, connect, counted, forced_text, names_of, print_json
 from totemd.cli.failure_timeout import timeout_lines
 from totemd.cli.monitoring.history import reason_text, with_names
 from totemd.cli.monitoring.top_page import ago
+from totemd.cli.table import Table
 from totemd.client import requests
 from totemd.client.blocking import BlockingClient
 from totemd.client.config_records import ConfigurationVersion
@@ -18,7 +20,7 @@ from totemd.client.records import ConfigurationInForce, Node, Status
 from totemd.diagnosis.detector_messages import lease_text, warning_texts
 from totemd.record import replace
 
-_LABEL_WIDTH = 16
+_FIELDS: Final = Table({"Label": "<15", "Value": ""})
 
 
 def status(arguments: Namespace) -> int:
@@ -65,7 +67,7 @@ def compat_text(status: Status, date: str | None = None) -> str:
             ("Secure auth", "off" if configuration.sealed is None else "on"),
         )
         block = "Cluster information\n-------------------\n"
-        block += "".join(f"{label + ':':<17} {value}\n" for label, value in fields) + "\n"
+        block += "".join(render.field_line(label, value) for label, value in fields) + "\n"
     return block + render.status_text(status, date)
 
 
@@ -79,13 +81,12 @@ def status_text(status: Status, nodes: Iterable[Node], version: ConfigurationVer
         ("" if number else "Excluded", line) for number, line in enumerate(render.kept_out_lines(status.kept_out))
     ]
     lines += [*_refusal_lines(status), *_ring_lines(status, known), *detector_lines(status), *_version_lines(status)]
-    text = "".join(f"{label + ':' if label else '':<{_LABEL_WIDTH}}{value}\n" for label, value in lines)
     absent = [node for node in known if node.state != "member"]
     if absent:
         names = names_of(absent)
         listed = ", ".join(f"{render.node_label(node.nodeid, names)} {node.state}" for node in absent)
-        text += f"{'Absent:':<{_LABEL_WIDTH}}{listed}\n"
-    return text
+        lines.append(("Absent", listed))
+    return "".join(_FIELDS.row(f"{label}:" if label else "", value) + "\n" for label, value in lines)
 
 
 def change_lines(version: ConfigurationVersion | None, *, quorate: bool) -> Iterable[tuple[str, str]]:
@@ -218,6 +219,6 @@ def _removed_text(configuration: ConfigurationInForce | None) -> str:
     if configuration is None:
         return ""
     return "".join(
-        f"{node.nodeid:>10} {0:>10} {'removed':>10} {'-':<15} {node.name} (in version {node.version})\n"
+        render.NODES_TABLE.row(node.nodeid, 0, "removed", "-", f"{node.name} (in version {node.version})") + "\n"
         for node in configuration.removed
     )

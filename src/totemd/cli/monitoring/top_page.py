@@ -9,6 +9,7 @@ from totemd.cli import render
 from totemd.cli.colours import Colour
 from totemd.cli.command import counted, names_of
 from totemd.cli.monitoring.history import reason_text, with_names
+from totemd.cli.table import Table
 from totemd.client.records import Node, Status
 from totemd.diagnosis.detector_messages import lease_text, warning_texts
 from totemd.errors import printable
@@ -63,8 +64,18 @@ def _count(stats: Mapping[str, Any], section: str, name: str | None) -> int:
     return sum(found.values()) if name is None else found.get(name, 0)
 
 
-_TITLES: Final = (
-    f"{'NODE':<16}{'ID':>6}  {'STATE':<8}{'VOTES':>5}{'LATENCY':>11}{'LOSS':>6}{'HEARD':>8}{'LACKED':>8}  LINKS"
+_NODES: Final = Table(
+    {
+        "NODE": "<16",
+        "ID  ": ">8",
+        "STATE": "<8",
+        "VOTES": ">5",
+        "LATENCY": ">11",
+        "LOSS": ">6",
+        "HEARD": ">8",
+        "LACKED": ">8",
+    },
+    separator="",
 )
 
 
@@ -73,7 +84,7 @@ def page(now: Sample, before: Sample | None) -> list[Line]:
     status = now.status
     names = names_of(now.nodes)
     lines = [_heading(now), *_last_change(status, names), []]
-    lines += [[(_TITLES, Colour.HEADING)]]
+    lines += [[(f"{_NODES.header()}  LINKS", Colour.HEADING)]]
     lines += [_row(node) for node in now.nodes]
     lines += [[], *_traffic(rates(now, before))]
     for warning in _warnings(status, names):
@@ -119,16 +130,22 @@ def _row(node: Node) -> Line:
     is_member = node.state == "member"
     state = "here" if node.local else "absent" if node.state in ("dead", "never") else node.state
     latency_ms, loss_percent, heard_ago_s = figures(node)
-    lacked = "-" if node.hearing is None else str(node.hearing.asked_again)
+    name, nodeid, state, votes, latency, loss, heard, lacked = _NODES.cells(
+        _cut(printable(node.name or node.address), 15),
+        f"{node.nodeid}  ",
+        state,
+        node.votes,
+        "-" if latency_ms is None else render.latency_text(latency_ms),
+        "-" if loss_percent is None else render.loss_text(loss_percent),
+        "-" if heard_ago_s is None else f"{heard_ago_s:.1f} s",
+        "-" if node.hearing is None else node.hearing.asked_again,
+    )
     line: Line = [
-        (f"{_cut(printable(node.name or node.address), 15):<16}{node.nodeid:>6}  ", Colour.PLAIN),
-        (f"{state:<8}", Colour.PLAIN if is_member else Colour.BAD),
-        (f"{node.votes:>5}{'-' if latency_ms is None else render.latency_text(latency_ms):>11}", Colour.PLAIN),
-        (
-            f"{'-' if loss_percent is None else render.loss_text(loss_percent):>6}",
-            Colour.BAD if (loss_percent or 0.0) >= LOSS_PERCENT else Colour.PLAIN,
-        ),
-        (f"{'-' if heard_ago_s is None else f'{heard_ago_s:.1f} s':>8}{lacked:>8}  ", Colour.PLAIN),
+        (name + nodeid, Colour.PLAIN),
+        (state, Colour.PLAIN if is_member else Colour.BAD),
+        (votes + latency, Colour.PLAIN),
+        (loss, Colour.BAD if (loss_percent or 0.0) >= LOSS_PERCENT else Colour.PLAIN),
+        (f"{heard}{lacked}  ", Colour.PLAIN),
     ]
     if node.links and not node.local:
         up = sum(link.up for link in node.links)

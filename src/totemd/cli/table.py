@@ -1,0 +1,28 @@
+"""Text tables with fixed column widths, for the output of `totemctl`."""
+
+from collections.abc import Mapping
+
+
+class Table:
+    """The column layout of a text table.
+
+    Widths do not depend on the content, because scripts parse the output and some commands print rows as they arrive.
+    A value that is wider than its column is printed in full.
+    """
+
+    def __init__(self, columns: Mapping[str, str], separator: str = " ") -> None:
+        """`columns` maps each column's title to its alignment and width, such as ">10", or to "" for no padding."""
+        self._columns = columns
+        self._separator = separator
+
+    def header(self) -> str:
+        """Format the line of column titles."""
+        return self.row(*self._columns)
+
+    def row(self, *values: object) -> str:
+        """Format one line of the table from one value per column."""
+        return self._separator.join(self.cells(*values))
+
+    def cells(self, *values: object) -> list[str]:
+        """Pad each value to the width of its column, for callers that colour the cells separately."""
+        return [format(str(value), layout) for value, layout in zip(values, self._columns.values(), strict=True)]
