@@ -216,6 +216,27 @@ def test_nodes(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
     assert found["removed"] == CONFIGURATION["removed"]
 
 
+def test_nodes_shows_versions(run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
+    nodes = [
+        {"nodeid": 1, "name": "n1", "local": True, "state": "member"},
+        {"nodeid": 2, "name": "n2", "local": False, "state": "member", "version": "0.3.1"},
+        {"nodeid": 3, "name": "n3", "local": False, "state": "dead"},
+    ]
+    daemon.on("nodes", {"nodes": [{**node, "address": "192.0.2.1", "votes": 1} for node in nodes]})
+    daemon.on("status", {**STATUS, "version": "0.2.0", "configuration": CONFIGURATION})
+    expected = [
+        "    Nodeid      Votes      State Version         Name",
+        "         1          1     member 0.2.0           n1 (local)",
+        "         2          1     member 0.3.1           n2",
+        "         3          1       dead unknown         n3",
+        "         5          0    removed -               pike (in version 6)",
+    ]
+    assert run("nodes", "--versions") == 0
+    assert capsys.readouterr().out.splitlines() == expected[:3]
+    assert run("nodes", "--versions", "--all") == 0
+    assert capsys.readouterr().out.splitlines() == expected
+
+
 # --- expected votes
 
 

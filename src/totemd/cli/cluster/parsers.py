@@ -46,9 +46,12 @@ example:
         "List the members by name. --all includes absent and removed nodes.",
         """\
 States: member, leaving, dead (seen since this daemon started, now absent), never (configured, not seen since then),
-joining (listed without votes until its join completes), removed (cannot return with its old identity).""",
+joining (listed without votes until its join completes), removed (cannot return with its old identity).
+The version is unknown for absent nodes, and for those that run corosync or a totemd before 0.2.0. --json always
+includes the versions.""",
     )
     nodes.add_argument("--all", action="store_true", help="include absent and removed nodes")
+    nodes.add_argument("--versions", action="store_true", help="show the totemd version that each member runs")
 
 
 def _add_quorum(commands: Commands) -> None:

@@ -18,9 +18,11 @@ from totemd.client.config_records import ConfigurationVersion
 from totemd.client.errors import Refused
 from totemd.client.records import ConfigurationInForce, Node, Status
 from totemd.diagnosis.detector_messages import lease_text, warning_texts
+from totemd.errors import printable
 from totemd.record import replace
 
 _FIELDS: Final = Table({"Label": "<15", "Value": ""})
+_VERSIONS: Final = Table({"Nodeid": ">10", "Votes": ">10", "State": ">10", "Version": "<15", "Name": ""})
 
 
 def status(arguments: Namespace) -> int:
@@ -195,18 +197,30 @@ def nodes(arguments: Namespace) -> int:
     """Run `totemctl cluster nodes`."""
     with connect(arguments) as client:
         found = client.status()
-        known = client.nodes() if arguments.all or arguments.json else ()
+        known = client.nodes() if arguments.all or arguments.json or arguments.versions else ()
     configuration = found.configuration
     rows = [_with_join(node, configuration) for node in known]
+    shown = [row for row in rows if arguments.all or row.state in ("member", "leaving", "joining")]
     if arguments.json:
-        shown = [row for row in rows if arguments.all or row.state in ("member", "leaving", "joining")]
         removed = configuration.removed if arguments.all and configuration is not None else ()
         print_json({"nodes": shown, **({"removed": removed} if arguments.all else {})})
+    elif arguments.versions:
+        sys.stdout.write(_versions_text(shown, found.version) + (_removed_text(configuration) if arguments.all else ""))
     elif arguments.all:
         sys.stdout.write(render.all_nodes_text(rows) + _removed_text(configuration))
     else:
         sys.stdout.write(render.members_text(found.members))
     return 0
+
+
+def _versions_text(nodes: Iterable[Node], local_version: str) -> str:
+    """Format the table of `totemctl cluster nodes --versions`. An older daemon reports only its own `local_version`."""
+    lines = [_VERSIONS.header()]
+    for node in nodes:
+        version = printable((local_version if node.local else node.version) or "unknown")
+        name = (node.name or node.address) + (" (local)" if node.local else "")
+        lines.append(_VERSIONS.row(node.nodeid, node.votes, node.state, version, name))
+    return "\n".join(lines) + "\n"
 
 
 def _with_join(node: Node, configuration: ConfigurationInForce | None) -> Node:
