@@ -541,6 +541,13 @@ def test_help_lists_every_command_once_with_developer_tools_last(monkeypatch):
     assert listed[-3:] == ["demo", "simulate", "decode"]
 
 
+@pytest.mark.parametrize("name", ["status", "nodes", "expected"])
+def test_an_alias_names_the_documented_command(name):
+    (alias,) = (child for child in manuals.programs()["totemctl"].children if child.words[-1] == name)
+    assert alias.brief.startswith(f"`cluster {name}`")
+    assert alias.parser.description.startswith(f"Alias of `totemctl cluster {name}`")
+
+
 def test_version(capsys):
     with pytest.raises(SystemExit) as ended:
         ctl.main(["--version"])

@@ -38,8 +38,8 @@ from totemd.errors import TotemdError
 
 _EPILOG: Final = f"""\
 examples:
-  totemctl status                  membership, votes and quorum of this node
-  totemctl --json status | jq .quorate
+  totemctl cluster status          membership, votes and quorum of this node
+  totemctl --json cluster status | jq .quorate
   totemctl watch                   follow nodes that come and go, until Ctrl-C
   totemctl cpg send chat 'hello'   send a message to the group "chat"
   totemctl demo                    run a three-node cluster on this host
@@ -113,10 +113,11 @@ examples:
 
 
 _COMMAND_GROUPS: Final = {
-    "monitoring": ("status", "nodes", "why", "top", "watch", "history", "stats", "alerts", "web", "report"),
-    "cluster management": ("cluster", "reload", "expected", "votes", "replace-corosync"),
+    "cluster management": ("cluster", "reload", "votes", "replace-corosync"),
+    "monitoring": ("why", "top", "watch", "history", "stats", "alerts", "web", "report"),
     "node control": ("shutdown", "kill", "pause"),
     "shared data": ("files", "lock", "cpg", "cmap"),
+    "aliases (each keeps its own options and output)": ("status", "nodes", "expected"),
     "developer tools": ("demo", "simulate", "decode"),
 }
 """The headings under which `totemctl --help` lists the commands."""
@@ -169,10 +170,11 @@ def _add_ring_commands(commands: Commands) -> None:
     commands.add(
         "status",
         "cli.commands_ring:status",
-        "show membership, votes and quorum",
-        "Show this node's ring, its votes and its members, in the layout of `corosync-quorumtool -siH`.",
+        "`cluster status` in corosync-quorumtool's layout",
+        "Alias of `totemctl cluster status` for scripts and health checks: show this node's ring, its votes and its\n"
+        "members, in the layout of `corosync-quorumtool -siH`.",
         """\
-"Nodes" and the table list the current members of the ring; use `nodes --all` to include nodes that are down.
+"Nodes" and the table list the current members of the ring; `cluster nodes --all` includes nodes that are down.
 "Ring ID" changes with every membership change.
 The failure timeout and the failover time (unless the output goes to /dev/null) are printed on standard error, as are
 warnings, such as a quarantined node.
@@ -189,8 +191,8 @@ example:
     nodes = commands.add(
         "nodes",
         "cli.commands_ring:nodes",
-        "list the members by name",
-        "List the members of the ring by name, in the layout of `corosync-quorumtool -l`.",
+        "`cluster nodes` without removed nodes",
+        "Alias of `totemctl cluster nodes`: list the members by name, in the layout of `corosync-quorumtool -l`.",
         """\
 --all (implied by --json) includes non-members and shows each node's state: member, dead, leaving, or never
 (listed in the configuration but not seen since this daemon started).""",
@@ -230,8 +232,9 @@ one object per line unless --once is given, or {time, error} while the daemon do
     expected = commands.add(
         "expected",
         "cli.commands_ring:expected",
-        "set the expected votes of the whole cluster",
-        "Set how many votes the cluster expects, on all members, until the next reconfiguration.",
+        "`cluster expected` without confirmation or time limit",
+        "Alias of `totemctl cluster expected` that needs no confirmation and has no time limit: set the expected\n"
+        "votes on all members, until the next reconfiguration.",
         """\
 Quorum is more than half of the expected votes. Lowering them lets a partition continue alone: make sure that the other
 nodes are really down, or both sides may have quorum (split brain).
@@ -478,7 +481,7 @@ def _add_cluster_commands(commands: Commands, common: argparse.ArgumentParser, *
     cluster = commands.add(
         "cluster",
         None,
-        "create, extend, configure and check a cluster",
+        "show status and nodes; create, extend, configure and check a cluster",
         "Create a cluster, add and remove nodes, change the configuration on all nodes at once, and check its health.",
         CLUSTER_EPILOG,
     )

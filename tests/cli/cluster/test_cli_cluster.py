@@ -486,7 +486,7 @@ def test_separate_needs_confirmation(node: tuple[str, ...], tmp_path: Path, caps
     out = capsys.readouterr().out
     assert "To leave sea" in out
     # With the files of another node it would take that one out.
-    assert f"Nothing was changed. To proceed: totemctl cluster {' '.join(node[3:])} --i-know" in out
+    assert f"Nothing was changed. To proceed: totemctl cluster {' '.join(node[3:])} --yes" in out
     assert files_below(tmp_path) == before
 
 
@@ -513,8 +513,8 @@ def test_separate_finds_the_key_that_the_daemon_was_given(node, tmp_path, capsys
     assert ctl.main([*node, "--keyfile", str(own)]) == 0
     out = capsys.readouterr().out
     assert "There is no key" not in out
-    assert f"--keyfile '{own}' --i-know" in out
-    assert ctl.main([*node, "--keyfile", str(own), "--i-know"]) == 0
+    assert f"--keyfile '{own}' --yes" in out
+    assert ctl.main([*node, "--keyfile", str(own), "--yes"]) == 0
     assert not own.exists()
     assert list(tmp_path.glob("state/separated-*/own key"))
 

@@ -185,7 +185,7 @@ def _edited(copy: Path, now: ConfigurationVersion, arguments: Namespace) -> str 
                 new_warnings(client, text, str(copy))
             if arguments.yes or asked("Apply this to the whole cluster? [y/N] ", default=False):
                 return text
-            raise CommandError("not applied")
+            raise CommandError("not applied" if sys.stdin.isatty() else "not applied: without a terminal, use --yes")
         print(f"totemctl: {problem}", file=sys.stderr)
         if not asked("Edit it again? [Y/n] ", default=True):
             raise CommandError("not applied")

@@ -171,10 +171,10 @@ Use this only if neither `totemctl cluster leave` on this node nor `remove` on a
 
 example:
   systemctl stop totemd
-  totemctl cluster separate --i-know""",
+  totemctl cluster separate --yes""",
     )
     separate.add_argument(
-        "--i-know", "--yes", action="store_true", help="move the files (default: only show what would be done)"
+        "--yes", "--i-know", action="store_true", help="move the files (default: only show what would be done)"
     )
     separate.add_argument("--keyfile", metavar="FILE", help=_KEYFILE)
     add_file_options(separate)

@@ -32,13 +32,13 @@ def separate(arguments: Namespace) -> int:
         raise CommandError(f"there is nothing to move aside: no {configuration}, nothing in {state_dir}")
     _check_stopped(arguments.socket)
     files = NodeFiles(configuration, state_dir, str(keyfile))
-    if not arguments.i_know:
+    if not arguments.yes:
         listed = "\n".join(f"  {path}" for path in (*found, *kept))
         text = (
             f"To leave {name}, these files would be moved to {files.aside}:\n{listed}\n{_about_key(document, keyfile)}"
         )
         text += f"{_elsewhere()}\n"
-        text += f"Nothing was changed. To proceed: totemctl cluster separate{_options(arguments)} --i-know"
+        text += f"Nothing was changed. To proceed: totemctl cluster separate{_options(arguments)} --yes"
         say(arguments, text, done=False, aside=str(files.aside), files=[str(path) for path in (*found, *kept)])
         return 0
     files.put_aside()
