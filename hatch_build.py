@@ -75,7 +75,7 @@ def documents(root: Path, into: Path) -> dict[str, str]:
     """Man pages, which are made in `into`, and the examples: where they are, and where they go in an environment."""
     # The commands' parsers need nothing but Python. No bytecode: the source may be another user's.
     environment = {**os.environ, "PYTHONPATH": str(root / SOURCE), "PYTHONDONTWRITEBYTECODE": "1"}
-    command = [sys.executable, str(root / "packaging" / "manuals.py"), str(into)]
+    command = [sys.executable, str(root / "packaging" / "manuals.py"), str(into), "man"]
     subprocess.run(command, env=environment, stdout=subprocess.DEVNULL, check=True)
     found = {str(into / "man"): "share/man/man8"}
     if (root / "examples").is_dir():

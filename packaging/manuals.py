@@ -194,197 +194,35 @@ def man_pages() -> dict[str, str]:
 
 # --- completion
 
-
-def _is_file(action: argparse.Action) -> bool:
-    return _value(action) in ("FILE", "DIR", "PATH", "PCAP-or-HEX")
-
-
-def _choices(action: argparse.Action) -> list[str]:
-    return [] if action.choices is None else [str(choice) for choice in action.choices]
-
-
-def bash(command: Command) -> str:
-    """Completion for bash: a function that finds the command in the line, and a table of what it takes."""
-    name = command.words[0]
-    children, options, values, first = [], [], [], []
-    for each in command.walk():
-        key = " ".join(each.words[1:])
-        if each.children:
-            children.append(f'        "{key}") echo "{" ".join(child.words[-1] for child in each.children)}" ;;')
-        flags = " ".join(flag for action in each.options() for flag in action.option_strings)
-        options.append(f'        "{key}") echo "{flags}" ;;')
-        for action in each.options():
-            if _takes_value(action):
-                pattern = "|".join(f'"{key} {flag}"' for flag in action.option_strings)
-                kind = "-f" if _is_file(action) else f'-W "{" ".join(_choices(action))}"'
-                values.append(f"        {pattern}) echo '{kind}' ;;")
-        positional = next(iter(each.positionals()), None)
-        if positional is not None and (_is_file(positional) or _choices(positional)):
-            kind = "-f" if _is_file(positional) else f'-W "{" ".join(_choices(positional))}"'
-            first.append(f"        \"{key}\") echo '{kind}' ;;")
-    function = _function_name(command)
-    return f"""\
-# bash completion for {name}, made from its own parser by packaging/manuals.py
-
-{function}_children() {{
-    case "$1" in
-{_lines(children)}
-    esac
-}}
-
-{function}_options() {{
-    case "$1" in
-{_lines(options)}
-    esac
-}}
-
-{function}_value() {{
-    case "$1 $2" in
-{_lines(values)}
-    esac
-}}
-
-{function}_first() {{
-    case "$1" in
-{_lines(first)}
-    esac
-}}
-
-{function}() {{
-    local current=${{COMP_WORDS[COMP_CWORD]}} path="" word kind i skip=""
-    COMPREPLY=()
-    for ((i = 1; i < COMP_CWORD; i++)); do
-        word=${{COMP_WORDS[i]}}
-        if [[ -n $skip ]]; then
-            skip=""
-        elif [[ $word == -* ]]; then
-            [[ -n $({function}_value "$path" "$word") ]] && skip=$word
-        elif [[ " $({function}_children "$path") " == *" $word "* ]]; then
-            path="${{path:+$path }}$word"
-        fi
-    done
-    if [[ -n $skip ]]; then
-        kind=$({function}_value "$path" "$skip")
-    elif [[ $current == -* ]]; then
-        kind="-W \\"$({function}_options "$path")\\""
-    elif [[ -n $({function}_children "$path") ]]; then
-        kind="-W \\"$({function}_children "$path")\\""
-    else
-        kind=$({function}_first "$path")
-    fi
-    [[ $kind == -f ]] && compopt -o filenames 2>/dev/null
-    [[ -n $kind ]] && eval "mapfile -t COMPREPLY < <(compgen $kind -- \\"\\$current\\")"
-    return 0
-}}
-
-complete -F {function} {name}
-"""
-
-
-def _lines(cases: list[str]) -> str:
-    return "\n".join(cases) if cases else "        *) : ;;"
-
-
-def _zsh_text(text: str) -> str:
-    return re.sub(r"\s+", " ", text).replace("'", "'\\''").replace(":", "\\:").replace("[", "(").replace("]", ")")
-
-
-def _zsh_action(action: argparse.Action) -> str:
-    if _is_file(action):
-        return "_files"
-    choices = _choices(action)
-    return f"({' '.join(choices)})" if choices else " "
-
-
-def zsh(command: Command) -> str:
-    """Completion for zsh: one function for each command, by _arguments."""
-    name = command.words[0]
-    functions = []
-    for each in command.walk():
-        specs = []
-        for action in each.options():
-            flags = action.option_strings
-            text = f"[{_zsh_text(_help(action, each.parser))}]"
-            value = f":{_zsh_text(_value(action))}:{_zsh_action(action)}" if _takes_value(action) else ""
-            head = f"'({' '.join(flags)})'{{{','.join(flags)}}}" if len(flags) > 1 else f"'{flags[0]}'"
-            specs.append(f"{head}'{text}{value}'")
-        if each.children:
-            specs += ["'1:command:->command'", "'*::argument:->argument'"]
-        for action in each.positionals():
-            many = "*" if action.nargs in ("*", argparse.REMAINDER) else ""
-            specs.append(f"'{many}:{_zsh_text(_value(action))}:{_zsh_action(action)}'")
-        body = " \\\n        ".join(specs)
-        lines = [f"{_function_name(each)}() {{"]
-        if each.children:
-            lines.append('    local curcontext="$curcontext" context state state_descr line\n    typeset -A opt_args')
-        lines.append(f"    _arguments {'-C ' * bool(each.children)}-S \\\n        {body}")
-        if each.children:
-            listed = "\n".join(f"            '{child.words[-1]}:{_zsh_text(child.brief)}'" for child in each.children)
-            cases = "\n".join(f"        {child.words[-1]}) {_function_name(child)} ;;" for child in each.children)
-            lines.append(
-                f"    case $state in\n    command)\n        local -a found\n        found=(\n{listed}\n        )\n"
-                "        _describe command found ;;\n    argument)\n        case $line[1] in\n"
-                f"{cases}\n        esac ;;\n    esac"
-            )
-        functions.append("\n".join([*lines, "}"]))
-    head = f"#compdef {name}\n# zsh completion for {name}, made from its own parser by packaging/manuals.py\n"
-    return "\n\n".join([head, *functions, f'{_function_name(command)} "$@"']) + "\n"
-
-
-def _function_name(command: Command) -> str:
-    return "_" + "_".join(word.replace("-", "_") for word in command.words)
-
-
-def _fish_text(text: str) -> str:
-    return re.sub(r"\s+", " ", text).replace("\\", "\\\\").replace("'", "\\'")
-
-
-def fish(command: Command) -> str:
-    """Completion for fish: a condition by the words that are there, for each thing that can follow."""
-    name = command.words[0]
-    lines = [
-        f"# fish completion for {name}, made from its own parser by packaging/manuals.py",
-        f"complete -c {name} -f",
-    ]
-    for each in command.walk():
-        words = each.words[1:]
-        seen = [f"__fish_seen_subcommand_from {word}" for word in words]
-        below = " ".join(child.words[-1] for child in each.children)
-        deepest = [*seen, f"not __fish_seen_subcommand_from {below}"] if below else seen
-        condition = f"-n '{'; and '.join(deepest)}' " if deepest else ""
-        for child in each.children:
-            lines.append(f"complete -c {name} {condition}-a {child.words[-1]} -d '{_fish_text(child.brief)}'")
-        for action in each.options():
-            flags = " ".join(
-                f"-l {flag[2:]}" if flag.startswith("--") else f"-s {flag[1:]}" for flag in action.option_strings
-            )
-            value = ""
-            if _takes_value(action):
-                value = " -r -F" if _is_file(action) else f" -x -a '{' '.join(_choices(action))}'"
-            text = _fish_text(_help(action, each.parser))
-            lines.append(f"complete -c {name} {condition}{flags}{value} -d '{text}'")
-        if any(_is_file(action) for action in each.positionals()):
-            lines.append(f"complete -c {name} {condition}-F")
-    return "\n".join(lines) + "\n"
+_PATH_PLACEHOLDERS: Final = ("FILE", "DIR", "PATH", "PCAP-or-HEX")
 
 
 def completions() -> dict[str, str]:
-    """All scripts by file name."""
-    found: dict[str, str] = {}
-    for name, command in programs().items():
-        found |= {f"{name}.bash": bash(command), f"_{name}": zsh(command), f"{name}.fish": fish(command)}
-    return found
+    """Return the completion scripts for bash, zsh and fish, by file name."""
+    # Imported here because the wheel's build needs only the man pages, and does not install shtab.
+    import shtab
+
+    scripts = {}
+    for name, program in programs().items():
+        for command in program.walk():
+            for action in (*command.options(), *command.positionals()):
+                if _value(action) in _PATH_PLACEHOLDERS:
+                    action.complete = shtab.FILE  # type: ignore[attr-defined]
+        for shell, file in (("bash", f"{name}.bash"), ("zsh", f"_{name}"), ("fish", f"{name}.fish")):
+            scripts[file] = shtab.complete(program.parser, shell) + "\n"
+    return scripts
 
 
-def main(directory: str) -> None:
-    """Write everything below `directory`: man/ and completion/."""
-    for folder, files in (("man", man_pages()), ("completion", completions())):
-        place = Path(directory) / folder
-        place.mkdir(parents=True, exist_ok=True)
-        for name, text in files.items():
-            (place / name).write_text(text)
-            print(place / name)
+def main(directory: str = "build", *folders: str) -> None:
+    """Write the subdirectories man/ and completion/ of `directory`, or only those named in `folders`."""
+    generators = {"man": man_pages, "completion": completions}
+    for folder in folders or generators:
+        target = Path(directory) / folder
+        target.mkdir(parents=True, exist_ok=True)
+        for name, text in generators[folder]().items():
+            (target / name).write_text(text)
+            print(target / name)
 
 
 if __name__ == "__main__":
-    main(sys.argv[1] if len(sys.argv) > 1 else "build")
+    main(*sys.argv[1:])

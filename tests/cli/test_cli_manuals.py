@@ -83,7 +83,7 @@ def test_completion_scripts_are_valid_shell(made: Path, shell: str, suffix: str)
 )
 def test_bash_completes(made: Path, line: str, expected: str) -> None:
     program, *_ = words = line.split(" ")
-    function = "_" + program.replace("-", "_")
+    function = "_shtab_" + program.replace("-", "_")
     script = (
         f"source {made}/completion/{program}.bash; COMP_WORDS=({' '.join(word or repr('') for word in words)});"
         f"COMP_CWORD={len(words) - 1}; {function}; echo ${{COMPREPLY[*]}}"
@@ -98,7 +98,7 @@ def test_bash_completes_files(made: Path, tmp_path: Path) -> None:
     (tmp_path / "new.conf").touch()
     script = (
         f"source {made}/completion/totemctl.bash; COMP_WORDS=(totemctl cluster config apply {tmp_path}/n);"
-        "COMP_CWORD=4; _totemctl; echo ${COMPREPLY[*]}"
+        "COMP_CWORD=4; _shtab_totemctl; echo ${COMPREPLY[*]}"
     )
     done = subprocess.run(["bash", "-c", script], capture_output=True, text=True, check=True)
     assert done.stdout.strip() == str(tmp_path / "new.conf")
@@ -108,10 +108,10 @@ def test_subcommand_options_appear_in_the_man_page() -> None:
     assert manuals.escaped("--socket") in manuals.man_pages()["totemd-files.8"]
 
 
-def test_generation_needs_no_third_party_library(tmp_path):
+def test_man_pages_need_no_third_party_library(tmp_path):
     root = Path(__file__).parents[2]
     # pip builds the package where there is nothing but Python.
-    argv = [sys.executable, "-S", root / "packaging/manuals.py", tmp_path]
+    argv = [sys.executable, "-S", root / "packaging/manuals.py", tmp_path, "man"]
     environment = {"PYTHONPATH": f"{root}/src:{root}/protocol"}
     done = subprocess.run(argv, env=environment, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
