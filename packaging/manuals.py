@@ -205,6 +205,8 @@ def completions() -> dict[str, str]:
     scripts = {}
     for name, program in programs().items():
         for command in program.walk():
+            # shtab shows the description in menus, where only the one-line summary fits.
+            command.parser.description = command.brief
             for action in (*command.options(), *command.positionals()):
                 if _value(action) in _PATH_PLACEHOLDERS:
                     action.complete = shtab.FILE  # type: ignore[attr-defined]
