@@ -183,13 +183,13 @@ def test_links_of_each_node() -> None:
 
 def test_link_summary_counts_reachable_nodes() -> None:
     assert list(render.link_lines(status(members=LINKED).members)) == [
-        "0, 10.78.0.1: up to 2 of 2 other members, 0.2 to 12.3 ms, MTU 1500, up to 12 % lost",
-        "2, 10.78.2.1: up to 1 of 2 other members, 3.0 ms, MTU 1500, up to 3 % lost",
+        "0, 10.78.0.1: reaches 2 of 2 other members, 0.2 to 12.3 ms, MTU 1500, up to 12 % lost",
+        "2, 10.78.2.1: reaches 1 of 2 other members, 3.0 ms, MTU 1500, up to 3 % lost",
     ]
     unmeasured = [{**node, "links": [{**way, "mtu_bytes": None} for way in node["links"]]} for node in LINKED]
     assert list(render.link_lines(status(members=unmeasured).members)) == [
-        "0, 10.78.0.1: up to 2 of 2 other members, 0.2 to 12.3 ms, up to 12 % lost",
-        "2, 10.78.2.1: up to 1 of 2 other members, 3.0 ms, up to 3 % lost",
+        "0, 10.78.0.1: reaches 2 of 2 other members, 0.2 to 12.3 ms, up to 12 % lost",
+        "2, 10.78.2.1: reaches 1 of 2 other members, 3.0 ms, up to 3 % lost",
     ]
     alone = {**LINKED[0], "links": [link(0, 1)]}
     assert list(render.link_lines(status(members=[alone]).members)) == []

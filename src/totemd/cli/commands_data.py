@@ -69,12 +69,13 @@ def cpg_send(arguments: Namespace) -> int:
             group = client.join(os.fsencode(arguments.group), timeout_s=arguments.timeout)
             group.multicast(data, safe=arguments.safe, timeout_s=max(0.0, deadline - time.monotonic()))
         except TryAgain as error:
-            raise CommandError(f"not sent within {arguments.timeout:g} s: {error}") from None
+            raise CommandError(f"message not sent within {arguments.timeout:g} s: {error}") from None
         receivers = _wait_for_own(group, client.welcome.nodeid, data, deadline)
         group.close()
     if receivers is None:
         raise CommandError(
-            f"sent, but not delivered back within {arguments.timeout:g} s: the ring may be changing (totemctl watch)"
+            f"message sent, but not delivered back within {arguments.timeout:g} s: the ring may be changing "
+            "(see totemctl watch)"
         )
     others = receivers - 1
     text = f"Sent to {arguments.group!r}: {counted(others, 'other member')}."

@@ -244,7 +244,7 @@ A value below the configured one has no time limit: the command warns, and `stat
 example:
   totemctl expected 1        let the last surviving node continue""",
     )
-    expected.add_argument("votes", metavar="N", type=number(1, "number of votes"), help="votes, at least 1")
+    expected.add_argument("votes", metavar="N", type=number(1, "number of votes"), help="expected votes")
     votes = commands.add("votes", "cli.commands_ring:votes", "set the votes of one node")
     votes.add_argument("node", metavar="NODE", help="node id or name")
     votes.add_argument("votes", metavar="N", type=number(0, "number of votes"), help="votes, 0 or more")
@@ -387,7 +387,7 @@ example:
     list_.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
     track = actions.add("track", "cli.commands_data:cmap_track", "follow changes until Ctrl-C")
     track.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
-    track.add_argument("--exact", action="store_true", help="PREFIX is one whole key")
+    track.add_argument("--exact", action="store_true", help="track only the key whose full name is PREFIX")
     for reading in (get, list_, track):
         reading.add_argument(
             "--map", choices=("icmap", "stats"), default="icmap", help="the configuration map or the statistics map"
@@ -410,7 +410,7 @@ example:
     )
     form = stats.add_mutually_exclusive_group()
     form.add_argument("--prometheus", action="store_true", help="print in the Prometheus text format")
-    form.add_argument("--textfile", metavar="FILE", help="write that format to FILE, replacing it atomically")
+    form.add_argument("--textfile", metavar="FILE", help="atomically write Prometheus metrics to FILE")
     kill = commands.add(
         "kill",
         "cli.commands_ring:kill",
@@ -473,7 +473,7 @@ examples:
   totemctl replace-corosync --undo         switch back to corosync""",
     )
     replace.add_argument("--undo", action="store_true", help="restore corosync.service and unmask totemd.service")
-    replace.add_argument("--now", action="store_true", help="stop this node, replace, and start it again")
+    replace.add_argument("--now", action="store_true", help="stop this node, switch daemons and start it again")
     replace.add_argument("--force", action="store_true", help="with --now: proceed even if it disrupts the cluster")
 
 
@@ -635,21 +635,21 @@ examples:
   totemctl simulate --seed 17 --nodes 2-9 --trace -
   totemctl simulate --schedule simulate-17.txt --trace trace.txt""",
     )
-    simulate.add_argument("--seeds", metavar="N", type=number(1, "count"), help="how many seeds (default: 100)")
+    simulate.add_argument("--seeds", metavar="N", type=number(1, "count"), help="number of runs (default: 100)")
     simulate.add_argument(
-        "--seed", metavar="S", type=number(0, "seed"), help="the first seed; without --seeds, the only one"
+        "--seed", metavar="S", type=number(0, "seed"), help="first random seed; without --seeds, run only this one"
     )
     simulate.add_argument("--nodes", metavar="A-B", default="2-5", help="cluster sizes, up to 64 (default: 2-5)")
     simulate.add_argument("--faults", metavar="FAULTS", default="all", help="fault sets to inject (default: all)")
-    simulate.add_argument("--schedule", metavar="FILE", help="replay this schedule instead of generating one")
+    simulate.add_argument("--schedule", metavar="FILE", help="replay a saved fault schedule")
     simulate.add_argument("--trace", metavar="FILE", help="write every packet, timer, effect and event (-: to stdout)")
     simulate.add_argument("--jobs", metavar="J", type=number(1, "count"), help="processes (default: one per CPU)")
     simulate.add_argument("--keep-going", action="store_true", help="do not stop at the first violation")
-    simulate.add_argument("--no-shrink", action="store_true", help="do not minimize the schedule after a violation")
+    simulate.add_argument("--no-shrink", action="store_true", help="do not minimize a failing fault schedule")
     simulate.add_argument(
         "--save",
         metavar="FILE",
-        help="file for the schedule (default: ./simulate-SEED.txt); a single run is saved even without a violation",
+        help="where to save the fault schedule (default: ./simulate-SEED.txt); also saves a single run that passes",
     )
 
 

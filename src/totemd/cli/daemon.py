@@ -286,7 +286,9 @@ def _parser() -> argparse.ArgumentParser:
         epilog=_EPILOG,
         formatter_class=Help,
     )
-    parser.add_argument("-c", "--config", default=DEFAULT_FILE, metavar="FILE", help=f"default: {DEFAULT_FILE}")
+    parser.add_argument(
+        "-c", "--config", default=DEFAULT_FILE, metavar="FILE", help=f"configuration file (default: {DEFAULT_FILE})"
+    )
     parser.add_argument("-f", action="store_true", help="ignored: totemd always runs in the foreground")
     parser.add_argument("-t", "--test", action="store_true", help="check the configuration and exit")
     parser.add_argument("--json", action="store_true", help="with -t: print the result as a JSON object")

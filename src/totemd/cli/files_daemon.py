@@ -95,7 +95,9 @@ def _parser() -> argparse.ArgumentParser:
     )
     serve.add_argument("--run-dir", metavar="DIR", default=RUN, type=Path, help=f"socket directory (default: {RUN})")
     serve.add_argument(
-        "--init", action="store_true", help="create an empty store if no member has one, even while nodes are offline"
+        "--init",
+        action="store_true",
+        help="start with empty shared files if no member has a replica, even while nodes are offline",
     )
     mount = commands.add_parser(
         "mount",
@@ -106,25 +108,35 @@ def _parser() -> argparse.ArgumentParser:
         allow_abbrev=False,
     )
     mount.add_argument(
-        "directory", metavar="DIR", nargs="?", default=MOUNTPOINT, type=Path, help=f"where (default: {MOUNTPOINT})"
+        "directory",
+        metavar="DIR",
+        nargs="?",
+        default=MOUNTPOINT,
+        type=Path,
+        help=f"mount point (default: {MOUNTPOINT})",
     )
     mount.add_argument(
         "--socket", metavar="PATH", help=f"the store's socket (default: $TOTEMD_FILES_SOCKET or {RUN}/files.sock)"
     )
     guard = commands.add_parser(
         "guard",
-        help="make the bare mount point refuse writes",
+        help="block writes to the mount point while nothing is mounted",
         description=GUARD,
         epilog=GUARD_EXAMPLES,
         formatter_class=Help,
         allow_abbrev=False,
     )
     guard.add_argument(
-        "directory", metavar="DIR", nargs="?", default=MOUNTPOINT, type=Path, help=f"default: {MOUNTPOINT}"
+        "directory",
+        metavar="DIR",
+        nargs="?",
+        default=MOUNTPOINT,
+        type=Path,
+        help=f"mount point (default: {MOUNTPOINT})",
     )
     mode = guard.add_mutually_exclusive_group()
     mode.add_argument("--move-aside", action="store_true", help="move local files in DIR to DIR.local-TIME")
-    mode.add_argument("--undo", action="store_true", help="remove the guard")
+    mode.add_argument("--undo", action="store_true", help="make the mount point writable again")
     return parser
 
 

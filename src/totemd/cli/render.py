@@ -123,7 +123,7 @@ def link_lines(members: Iterable[Member]) -> Iterable[str]:
         how += f", MTU {_range(sizes)}" if sizes else ""
         lost = max((link.loss_percent or 0.0 for link in up), default=0.0)
         how += f", up to {loss_text(lost)} lost" if lost >= 1 else ""
-        yield f"{end.number}, {end.address}: up to {len(up)} of {len(others)} other members{how}"
+        yield f"{end.number}, {end.address}: reaches {len(up)} of {len(others)} other members{how}"
 
 
 def latency_text(*latencies_ms: float) -> str:

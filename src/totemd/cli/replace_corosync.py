@@ -50,8 +50,8 @@ def replace_corosync(arguments: Namespace) -> int:
 def _replace_now(arguments: Namespace, change: Callable[[], dict[str, Any]]) -> None:
     """Switch a running node between corosync and totemd: stop the cluster services, call `change`, and start them."""
     if arguments.undo != replaces_corosync():
-        place = "not totemd here" if arguments.undo else "already totemd"
-        raise CommandError(f"{REPLACING_UNIT} is {place}: there is nothing to do")
+        place = "does not run totemd" if arguments.undo else "already runs totemd"
+        raise CommandError(f"{REPLACING_UNIT} {place}: there is nothing to do")
     running = [unit for unit in (REPLACING_UNIT, OWN_UNIT, *REQUIRING) if _runs(unit)]
     before = votes() if running else None
     is_stuck = before is None and arguments.undo and bool(running)
@@ -88,7 +88,7 @@ def _replace_now(arguments: Namespace, change: Callable[[], dict[str, Any]]) -> 
     _await_return(before, pacemaker)
     away_s = time.monotonic() - begun
     kind = "corosync" if arguments.undo else "totemd"
-    text = f"{REPLACING_UNIT} is {kind}, and this node rejoined after {away_s:.0f} s. Continue with the next node."
+    text = f"{REPLACING_UNIT} runs {kind}, and this node rejoined after {away_s:.0f} s. Continue with the next node."
     say(arguments, text, unit=REPLACING_UNIT, enabled=enabled, away_s=round(away_s, 1))
 
 
@@ -187,16 +187,16 @@ def _take_place() -> dict[str, Any]:
     _read_units()
     enabled = is_enabled(REPLACING_UNIT)
     if _runs(REPLACING_UNIT):
-        text = f"{REPLACING_UNIT} is totemd and is still running. To apply an update: systemctl restart corosync"
+        text = f"{REPLACING_UNIT} runs totemd and was not restarted. To apply an update: systemctl restart corosync"
     else:
         next_step = f"systemctl {'start' if enabled else 'enable --now'} corosync"
-        text = f"{REPLACING_UNIT} is totemd now. Next, unless pcs or crmsh do it: {next_step}"
+        text = f"{REPLACING_UNIT} will run totemd. Next, unless pcs or crmsh do it: {next_step}"
     return {"text": text, "unit": REPLACING_UNIT, "enabled": enabled}
 
 
 def _give_back() -> dict[str, Any]:
     if not replaces_corosync():
-        raise CommandError(f"{REPLACING_UNIT} is not totemd here, so there is nothing to undo")
+        raise CommandError(f"{REPLACING_UNIT} does not run totemd, so there is nothing to undo")
     _check_stopped()
     # Otherwise the next boot would start corosync's daemon, which the user has not asked for.
     _systemctl("disable", REPLACING_UNIT)
@@ -204,7 +204,7 @@ def _give_back() -> dict[str, Any]:
     REPLACING_FILE.unlink()
     _read_units()
     text = f"""\
-{REPLACING_UNIT} is corosync again. Neither corosync nor totemd starts at boot until you enable one:
+{REPLACING_UNIT} will run corosync again. Neither corosync nor totemd starts at boot until you enable one:
   systemctl enable --now totemd
   systemctl enable --now corosync"""
     return {"text": text, "unit": OWN_UNIT, "enabled": False}

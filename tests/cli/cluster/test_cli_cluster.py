@@ -285,13 +285,13 @@ def test_raising_expected_votes_also_needs_yes(run, daemon, capsys):
 
 def test_expected_votes_that_would_cost_quorum_are_refused(run, daemon, capsys):
     assert run("expected", "9") == 1
-    assert "3 votes present: with 9 expected 5 would be needed, and quorum would be lost" in capsys.readouterr().err
+    assert "to 9: quorum would need 5 votes and be lost, with only 3 votes present" in capsys.readouterr().err
     assert "force_expected" not in [name for name, _ in daemon.seen]
 
 
 def test_expected_below_the_votes_present_is_refused(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
     assert run("expected", "2", "--yes") == 1
-    assert "3 votes present: fewer cannot be expected" in capsys.readouterr().err
+    assert ", below the 3 votes present" in capsys.readouterr().err
 
 
 def test_expected_is_compared_with_what_is_configured(

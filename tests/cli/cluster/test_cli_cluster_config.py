@@ -108,7 +108,7 @@ def test_show_of_a_version_whose_text_is_gone(run: Run, daemon: FakeDaemon, caps
     daemon.on("config_show", {**SHOWN, "version": 3, "text": None})
     assert run("config", "show", "3") == 1
     assert asked(daemon, "config_show") == [{"version": 3}]
-    assert capsys.readouterr().err == "totemctl: the text of version 3 is no longer kept\n"
+    assert capsys.readouterr().err == "totemctl: the text of configuration version 3 is no longer kept\n"
 
 
 def test_a_manually_configured_cluster(run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
@@ -134,7 +134,7 @@ def test_diff(run: Run, file: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert json.loads(capsys.readouterr().out)["different"] is False
     Path(file).write_text(TEXT)
     assert run("config", "diff", file) == 0
-    assert capsys.readouterr().out == f"{file} is version 7.\n"
+    assert capsys.readouterr().out == f"{file} is identical to configuration version 7.\n"
 
 
 def test_misspelt_keys_are_reported_before_any_change(run, daemon, file, capsys):
@@ -557,7 +557,7 @@ def test_an_unanswered_prompt_means_no(
     (kept,) = tmp_path.glob("totemctl-*/corosync.conf")
     told = capsys.readouterr().err
     assert f"your edits are saved in {kept}" in told
-    assert "totemctl: not applied; " in told
+    assert "totemctl: not applied: without a terminal, use --yes; " in told
     assert asked(daemon, "config_propose") == []
 
 
@@ -708,7 +708,10 @@ def test_history_limit_and_pruned_texts_in_json(
     capsys.readouterr()
     daemon.on("config_show", {**SHOWN, "version": 3, "text": None})
     assert run("--json", "config", "show", "3") == 1
-    assert json.loads(capsys.readouterr().out) == {"error": "the text of version 3 is no longer kept", "code": 1}
+    assert json.loads(capsys.readouterr().out) == {
+        "error": "the text of configuration version 3 is no longer kept",
+        "code": 1,
+    }
 
 
 @pytest.mark.parametrize("call", ["write", "fsync"])

@@ -47,7 +47,7 @@ def adopt(arguments: Namespace) -> int:
     if arguments.undo:
         return _undo(arguments, files)
     if arguments.finish and not files.prepared:
-        raise CommandError("this node has no prepared adoption: there is nothing to finish")
+        raise CommandError("nothing to finish: no conversion to a managed cluster was interrupted on this node")
     if files.agreed or arguments.finish:
         check_pacemaker()
         progress(arguments, "this node was prepared for adoption; switching over now")
@@ -167,7 +167,7 @@ def _restart(arguments: Namespace) -> None:
 def _undo(arguments: Namespace, files: AdoptionFiles) -> int:
     before = files.before
     if before is None:
-        raise CommandError(f"{files.state_dir} has no backup of a previous ring: there is nothing to undo")
+        raise CommandError(f"{files.state_dir} has no backup from totemctl cluster adopt: there is nothing to undo")
     committed = committed_change(files.state_dir)
     if committed is not None:
         old, now = (read_configuration(arguments.config, files.nodeid, text=text) for text in (before, committed.text))
@@ -180,7 +180,7 @@ def _undo(arguments: Namespace, files: AdoptionFiles) -> int:
     check_pacemaker()
     question = "This node will leave the managed cluster and return to its previous ring. Continue? [y/N] "
     if not arguments.yes and not asked(question):
-        raise CommandError("nothing was changed; without a terminal, use --yes")
+        raise CommandError("--undo was not confirmed, so nothing was changed; without a terminal, use --yes")
     files.restore()
     _restart(arguments)
     found = _await(arguments, None, lambda status: True)

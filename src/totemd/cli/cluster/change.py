@@ -75,7 +75,7 @@ def edit(arguments: Namespace) -> int:
     with connect(arguments) as client:
         now = client.config_show()
     if now.text is None:
-        raise CommandError("the daemon did not return the text of the current version")
+        raise CommandError("the daemon did not return the text of the current configuration")
     directory = Path(tempfile.mkdtemp(prefix="totemctl-"))
     copy = directory / "corosync.conf"
     copy.write_text(now.text, encoding="utf-8")
@@ -154,7 +154,7 @@ def _tell_dry_run(
     else:
         sys.stdout.write(shown(lines))
         if outcome.accepted:
-            print("Every node that is present would accept this. Nothing was changed.")
+            print("Every node that is present would accept this configuration. Nothing was changed.")
             tell_restart(outcome)
         else:
             print_refusal("this would be refused", outcome)

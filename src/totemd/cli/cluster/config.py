@@ -39,7 +39,7 @@ def show(arguments: Namespace) -> int:
     with connect(arguments) as client:
         found = client.config_show(arguments.version)
     if found.text is None:
-        raise CommandError(f"the text of version {found.version} is no longer kept")
+        raise CommandError(f"the text of configuration version {found.version} is no longer kept")
     if arguments.json:
         print_json(found)
     else:
@@ -54,7 +54,7 @@ def diff(arguments: Namespace) -> int:
     with connect(arguments) as client:
         found = client.config_show(arguments.version)
     if found.text is None:
-        raise CommandError(f"the text of version {found.version} is no longer kept")
+        raise CommandError(f"the text of configuration version {found.version} is no longer kept")
     path = arguments.file or found.file
     text = read_text(path)
     lines = difference(found.text, text, f"version {found.version}", path)
@@ -67,7 +67,7 @@ def diff(arguments: Namespace) -> int:
         if not different:
             print("The two are equivalent.")
     else:
-        print(f"{path} is version {found.version}.")
+        print(f"{path} is identical to configuration version {found.version}.")
     return DIFFERENT if different else SAME
 
 

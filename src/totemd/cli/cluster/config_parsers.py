@@ -51,7 +51,13 @@ example:
   totemctl cluster config show > /etc/corosync/corosync.conf
                               discard manual edits""",
     )
-    show.add_argument("version", metavar="VERSION", nargs="?", type=number(0, "version"), help="default: current")
+    show.add_argument(
+        "version",
+        metavar="VERSION",
+        nargs="?",
+        type=number(0, "version"),
+        help="configuration version to print (default: current)",
+    )
     diff = actions.add(
         "diff",
         "cli.cluster.config:diff",
@@ -83,7 +89,7 @@ are reported with file and line before any node is asked. (`totemd -t -c FILE` c
 Outcomes: committed, rejected (a node refused it), aborted (not decided in time), reverted (this node went back on its
 own because there was no quorum), rolled-back (the cluster agreed to go back).""",
     )
-    history.add_argument("--limit", metavar="N", type=number(1, "count"), help="show only the last N")
+    history.add_argument("--limit", metavar="N", type=number(1, "count"), help="show only the last N changes")
 
 
 def _add_changes(actions: Commands) -> None:
@@ -124,7 +130,7 @@ examples:
     apply.add_argument("file", metavar="FILE", nargs="?", help=_FILE_HELP)
     _add_change_options(apply)
     apply.add_argument("--dry-run", action="store_true", help="only show the diff and whether the nodes accept it")
-    apply.add_argument("--force", action="store_true", help="accept a file based on an older version")
+    apply.add_argument("--force", action="store_true", help="accept a file with an outdated config_version")
     rollback = actions.add(
         "rollback",
         "cli.cluster.change:rollback",
@@ -137,7 +143,11 @@ Removed nodes stay removed and keys do not change. A version from before a node'
 {_EXIT}""",
     )
     rollback.add_argument(
-        "version", metavar="VERSION", nargs="?", type=number(0, "version"), help="default: the previous version"
+        "version",
+        metavar="VERSION",
+        nargs="?",
+        type=number(0, "version"),
+        help="configuration version to restore (default: the previous one)",
     )
 
 

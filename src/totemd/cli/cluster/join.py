@@ -253,9 +253,9 @@ class _Attempt:
                 try:
                     actions = joiner.receive(_receive(connection))
                 except BadPacket as error:
-                    raise JoinFailed(f"the member sent an invalid message: {error}") from None
+                    raise JoinFailed(f"the inviting node sent an invalid message: {error}") from None
                 except OSError as error:
-                    text = f"the connection to the member was lost: {error.strerror or error}"
+                    text = f"the connection to the inviting node was lost: {error.strerror or error}"
                     raise JoinFailed(text, again=True) from None
 
     def _perform(
@@ -272,7 +272,7 @@ class _Attempt:
                 connection.sendall(encode(action.message))
             except OSError as error:
                 raise JoinFailed(
-                    f"the connection to the member was lost: {error.strerror or error}", again=True
+                    f"the connection to the inviting node was lost: {error.strerror or error}", again=True
                 ) from None
         elif isinstance(action, Probe):
             more += joiner.probed(*self._probe(action.order, address))
@@ -298,7 +298,7 @@ class _Attempt:
         progress(self._arguments, "probing the members at their ring addresses")
         problems, proofs = cluster_probing.probe(order, address)
         for further, (number, own) in zip(order.further, links, strict=True):
-            progress(self._arguments, f"probing them on link {number}, from {own}")
+            progress(self._arguments, f"probing the members on link {number}, from {own}")
             more, proven = cluster_probing.probe(further, own)
             problems, proofs = problems + more, proofs + proven
         return problems[:TEXTS_MAX], proofs, links
@@ -308,7 +308,7 @@ class _Attempt:
         try:
             text = Change.decode(reservation.record).text
         except BadPacket as error:
-            raise JoinFailed(f"the member sent an invalid configuration: {error}") from None
+            raise JoinFailed(f"the inviting node sent an invalid configuration: {error}") from None
         self.reported = True
         keys = b""
         if reservation.keys:
@@ -317,7 +317,7 @@ class _Attempt:
             try:
                 keys = KeyRing.parse(reservation.keys).for_newcomer().to_bytes()
             except OperatorError as error:
-                raise JoinFailed(f"the member sent invalid keys: {error}") from None
+                raise JoinFailed(f"the inviting node sent invalid keys: {error}") from None
         configuration = self.files.check_text(text, str(reservation.nodeid))
         self.files.check_paths(configuration, state_dir_given=self._arguments.state_dir is not None)
         self.files.write_joined(reservation.record, text, keys)
@@ -378,7 +378,7 @@ def _connect(ticket: Ticket, tell: Callable[[str], None]) -> ssl.SSLSocket:
 def _receive(connection: ssl.SSLSocket) -> Message:
     size = int.from_bytes(_exactly(connection, LENGTH_SIZE), "big")
     if size > FROM_MEMBER_MAX:
-        raise BadPacket("bad join message", f"{size} bytes")
+        raise BadPacket("bad join message", f"{size} bytes, expected at most {FROM_MEMBER_MAX}")
     return decode(_exactly(connection, size))
 
 

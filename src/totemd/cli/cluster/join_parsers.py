@@ -38,18 +38,22 @@ examples:
     )
     create.add_argument("name", metavar="NAME", help="the cluster's name, 1 to 15 characters")
     create.add_argument("--node-name", metavar="N", help="this node's name (default: the host name)")
-    create.add_argument("--node-id", metavar="I", type=number(1, "node id"), default=1, help="default: 1")
-    create.add_argument("--votes", metavar="V", type=number(1, "number of votes"), default=1, help="default: 1")
+    create.add_argument(
+        "--node-id", metavar="I", type=number(1, "node id"), default=1, help="this node's id (default: 1)"
+    )
+    create.add_argument(
+        "--votes", metavar="V", type=number(1, "number of votes"), default=1, help="this node's votes (default: 1)"
+    )
     _add_address(create)
-    create.add_argument("--mcast-addr", metavar="A", help="the ring's multicast address (default: from the name)")
+    create.add_argument("--mcast-addr", metavar="A", help="the ring's multicast address (default: derived from NAME)")
     create.add_argument(
         "--mcast-port", metavar="P", type=number(2, "port", 65535), help="the ring's UDP port (default: 5405)"
     )
     create.add_argument(
         "--token-ms",
         metavar="M",
-        type=number(100, "time-out"),
-        help="totem.token in ms, which then also sets the failure timeout (default: 1 s, 5 s in guests)",
+        type=number(100, "timeout"),
+        help="totem.token in ms, which then also sets the failure timeout (default: 1 s, 5 s in VMs)",
     )
     create.add_argument("--transport", choices=("udp", "udpu"), default="udp", help="multicast (udp) or unicast (udpu)")
     create.add_argument("--dry-run", action="store_true", help="print the configuration and write nothing")
@@ -85,7 +89,7 @@ examples:
         default=600.0,
         help="how long the ticket is valid (default: 600)",
     )
-    invite.add_argument("--node-name", metavar="N", help="only a node of this name may use it")
+    invite.add_argument("--node-name", metavar="N", help="only a node of this name may use the ticket")
     invite.add_argument(
         "--votes",
         metavar="V",
@@ -120,8 +124,15 @@ examples:
     )
     join.add_argument("ticket", metavar="TICKET", nargs="?", help="the ticket that invite printed (default: prompt)")
     join.add_argument("--node-name", metavar="N", help="this node's name (default: the host name)")
-    join.add_argument("--node-id", metavar="I", type=number(1, "node id"), help="default: the lowest never used")
-    join.add_argument("--votes", metavar="V", type=number(0, "number of votes"), help="default: what the ticket allows")
+    join.add_argument(
+        "--node-id", metavar="I", type=number(1, "node id"), help="this node's id (default: lowest never used)"
+    )
+    join.add_argument(
+        "--votes",
+        metavar="V",
+        type=number(0, "number of votes"),
+        help="this node's votes (default: the most that the ticket allows)",
+    )
     _add_address(join)
     start = join.add_mutually_exclusive_group()
     start.add_argument("--start", metavar="COMMAND", help="how to start the daemon (default: systemctl, if available)")
@@ -153,7 +164,7 @@ confirm on the first one. Then all daemons restart at once, and messages pause f
 with the daemon, so put it in maintenance mode first. The old and new rings expect the same votes, so they can never
 both have quorum. An interrupted node can catch up (--finish), and all nodes can go back (--undo). If the file sets
 neither `token` nor `silence`, the failure timeout changes from the token timeout to the default of a managed cluster:
-1 s, 5 s in guests.
+1 s, 5 s in VMs.
 
 Exit status: 0 done, 1 refused or error, 2 no quorum, 64 usage error, 130 interrupted.
 
@@ -167,7 +178,7 @@ examples:
     adopt.add_argument(
         "--transport",
         choices=("udp", "udpu"),
-        help="default: unchanged, except that knet becomes udpu",
+        help="the managed cluster's transport (default: unchanged, except that knet becomes udpu)",
     )
     adopt.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     way = adopt.add_mutually_exclusive_group()
@@ -196,7 +207,7 @@ def _add_leave(commands: Commands) -> None:
 To leave temporarily, just stop the daemon. If the other nodes are unreachable, use totemctl cluster separate.
 {_QUORUM_EXIT}""",
     )
-    leave.add_argument("--timeout", metavar="SECONDS", type=seconds, default=60.0, help="default: 60")
+    leave.add_argument("--timeout", metavar="SECONDS", type=seconds, default=60.0, help="time limit (default: 60)")
 
 
 def _add_remove(commands: Commands) -> None:
@@ -216,7 +227,7 @@ example:
     )
     remove.add_argument("node", metavar="NODE", help="node id or name")
     remove.add_argument("--force", action="store_true", help="stop the node's daemon first if it is running")
-    remove.add_argument("--timeout", metavar="SECONDS", type=seconds, default=60.0, help="default: 60")
+    remove.add_argument("--timeout", metavar="SECONDS", type=seconds, default=60.0, help="time limit (default: 60)")
 
 
 def _add_address(parser: argparse.ArgumentParser) -> None:

@@ -87,7 +87,7 @@ def _by_node(given: list[str]) -> dict[str, str]:
         if not (node and equals and address):
             raise WrongUsage(f'"{words}" is not NODE=ADDRESS, as in ling=198.51.100.2')
         if node in found:
-            raise WrongUsage(f"{node} is named twice")
+            raise WrongUsage(f"{node} is named twice: give one NODE=ADDRESS per node")
         found[node] = address
     return found
 

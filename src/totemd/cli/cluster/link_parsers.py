@@ -60,7 +60,7 @@ example:
     )
     add_one.add_argument("addresses", metavar="NODE=ADDRESS", nargs="+", help="a node's name or id, and its address")
     add_one.add_argument("--force", action="store_true", help="add the link even if it does not work everywhere")
-    add_one.add_argument("--timeout", metavar="SECONDS", type=seconds, default=60.0, help="default: 60")
+    add_one.add_argument("--timeout", metavar="SECONDS", type=seconds, default=60.0, help="time limit (default: 60)")
     remove = actions.add(
         "remove",
         "cli.cluster.link:remove",
@@ -76,7 +76,10 @@ example:
   totemctl cluster link remove 1""",
     )
     remove.add_argument(
-        "number", metavar="NUMBER", type=number(0, "link number", LINKS_MAX - 1), help="as shown by `link`"
+        "number",
+        metavar="NUMBER",
+        type=number(0, "link number", LINKS_MAX - 1),
+        help="the link's number, as shown by `totemctl cluster link`",
     )
     remove.add_argument("--force", action="store_true", help="remove the link even if a node becomes unreachable")
-    remove.add_argument("--timeout", metavar="SECONDS", type=seconds, default=60.0, help="default: 60")
+    remove.add_argument("--timeout", metavar="SECONDS", type=seconds, default=60.0, help="time limit (default: 60)")

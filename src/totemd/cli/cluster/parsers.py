@@ -82,7 +82,7 @@ example:
         metavar="SECONDS",
         type=time_up_to(86400, 1),
         default=600.0,
-        help="revert after this time (default: 600)",
+        help="restore the configured expected votes after this time (default: 600)",
     )
     wait = commands.add(
         "wait-quorum",
@@ -159,7 +159,7 @@ Exit status: 0 the wait was ended, 1 the node is unknown or not quarantined, or 
 example:
   totemctl cluster readmit pike    after its cable was replaced""",
     )
-    readmit.add_argument("node", metavar="NODE", help="its name or id")
+    readmit.add_argument("node", metavar="NODE", help="name or id of the quarantined node")
     separate = commands.add(
         "separate",
         "cli.cluster.separate:separate",
@@ -174,7 +174,7 @@ example:
   totemctl cluster separate --yes""",
     )
     separate.add_argument(
-        "--yes", "--i-know", action="store_true", help="move the files (default: only show what would be done)"
+        "--yes", "--i-know", action="store_true", help="detach this node (default: only show what would be done)"
     )
     separate.add_argument("--keyfile", metavar="FILE", help=_KEYFILE)
     add_file_options(separate)

@@ -21,12 +21,12 @@ def expected(arguments: Namespace) -> int:
             raise CommandError("votes are not counted: the configuration has no quorum.provider")
         present = status.votes.total
         if votes < max(present, 1):
-            raise CommandError(f"{counted(present, 'vote')} present: fewer cannot be expected, not {votes}")
+            raise CommandError(f"cannot set expected votes to {votes}, below the {counted(present, 'vote')} present")
         if status.quorate and votes // 2 + 1 > present and "2Node" not in status.flags:
             # The daemon would reject this, so report it even without --yes.
             raise CommandError(
-                f"{counted(present, 'vote')} present: with {votes} expected {votes // 2 + 1} would be needed, and "
-                "quorum would be lost"
+                f"cannot set expected votes to {votes}: quorum would need {votes // 2 + 1} votes and be lost, "
+                f"with only {counted(present, 'vote')} present"
             )
         configured = configured_votes(status)
         risky = votes < configured

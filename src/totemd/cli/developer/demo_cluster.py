@@ -118,7 +118,7 @@ class Cluster:
             (self._directory / "corosync.conf").write_text(configuration(self.daemons, group, port))
         except OSError as error:
             self.clean_up()
-            raise DemoFailed(f"cannot prepare: {error}") from None
+            raise DemoFailed(f"cannot prepare the demo's temporary directory: {error}") from None
         except BaseException:
             self.clean_up()
             raise

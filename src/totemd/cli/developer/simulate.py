@@ -314,7 +314,10 @@ def _report(job: Job, schedule: Schedule, violations: list[Violation], arguments
     small, runs = shrink(schedule, lambda candidate: _breaks(candidate, violations[0].property, job))
     path = Path(arguments.save or f"simulate-{schedule.seed}.txt")
     text = f"# {violations[0].property} [{violations[0].anchor}]\n{encode_schedule(small)}"
-    print(f"after {runs} runs {len(small.actions)} of {len(schedule.actions)} actions are left:", file=out)
+    print(
+        f"minimized the fault schedule from {len(schedule.actions)} to {len(small.actions)} actions in {runs} runs:",
+        file=out,
+    )
     print("\n".join(f"  {line}" for line in text.splitlines()), file=out)
     _save(path, text, out)
 

@@ -179,7 +179,7 @@ def check_timeouts(configuration: Configuration, status: Status | None = None) -
     timeout = running or configured(configuration)
     text = "; ".join(timeout_lines(timeout))
     if status is not None and running is None:
-        yield advice("time-outs", f"{text}; the running daemon is an older totemd with other rules", "restart it")
+        yield advice("time-outs", f"{text}; the running daemon is an older totemd with other timeouts", "restart it")
     elif timeout.ring_seconds is None:
         yield advice("time-outs", text, "run this version of totemd on all nodes, without silence: 0")
     elif timeout.failover_seconds > FAILOVER_LONG_S:
@@ -285,7 +285,7 @@ def check_key(configuration: Configuration) -> Iterator[Finding]:
         yield unknown("key", f"{path} cannot be accessed: {error.strerror}", "run as root")
         return
     except OSError as error:
-        yield problem("key", f"{path}: {error.strerror}", "copy it from another node, or join again")
+        yield problem("key", f"{path}: {error.strerror}", "copy the key file from another node, or join again")
         return
     if stat.S_IMODE(status.st_mode) & 0o077:
         yield problem("key", f"{path} is accessible to users other than its owner", f"chmod 600 {path}")
@@ -309,7 +309,7 @@ def _check_key_content(path: Path, configuration: Configuration, how: str) -> Fi
             which = f", key {keys.sending.ident.hex()}"
             which += f", and {len(keys.accepted)} more are accepted" if keys.accepted else ""
     except TotemdError as error:
-        return problem("key", str(error), "copy it from another node, or join again")
+        return problem("key", str(error), "copy the key file from another node, or join again")
     return ok("key", f"{path}: {how}{which}; only its owner can read it")
 
 
@@ -322,7 +322,7 @@ def check_disk(directory: Path) -> Iterator[Finding]:
             os.fsync(file.fileno())
             found = os.fstatvfs(file.fileno())
     except FileNotFoundError:
-        yield unknown("disk", f"{directory} does not exist: no daemon has been started with it")
+        yield unknown("disk", f"{directory} does not exist: no daemon has used it as its state directory")
         return
     except PermissionError as error:
         yield unknown("disk", f"{directory} cannot be written by this user: {error.strerror}", "run as root")

@@ -86,14 +86,14 @@ def examine(
     except (OperatorError, MachineError) as error:
         in_force = _in_force(arguments)
         if in_force is None:
-            yield problem("configuration", str(error), "check it with totemd -t; checks that depend on it were skipped")
+            yield problem("configuration", str(error), "run totemd -t; checks that need the file were skipped")
             yield from check_clock()
             yield from check_links(networks)
             return
         yield problem(
             "configuration",
             str(error),
-            "check it with totemd -t; the checks below use the active configuration instead",
+            "check the file with totemd -t; the checks below use the active configuration instead",
         )
         configuration = in_force
     links = list(each_link(configuration, status))
@@ -176,7 +176,9 @@ def check_network(
         lasted_s = time.monotonic() - began
     except (MachineError, OSError) as error:
         yield unknown(
-            "network", f"no probes: {error}", "if another doctor is running here, use the same --port P on all nodes"
+            "network",
+            f"cannot send probes: {error}",
+            "if another doctor is running here, use the same --port P on all nodes",
         )
         return
     for text in refused:

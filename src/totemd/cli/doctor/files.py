@@ -29,7 +29,7 @@ def check_files() -> Iterator[Finding]:
     try:
         yield from examine(status)
     except (KeyError, TypeError, ValueError):
-        yield unknown("files", "the store replied in an unknown format", "restart it to run this version")
+        yield unknown("files", "totemd-files replied in an unknown format", "systemctl restart totemd-files")
 
 
 def examine(status: Mapping[str, Any]) -> Iterator[Finding]:

@@ -174,7 +174,7 @@ def _cut(text: str, width: int) -> str:
 def _traffic(found: Mapping[str, float] | None) -> Iterator[Line]:
     if found is None:
         return
-    yield [("A SECOND, AT THIS NODE", Colour.HEADING)]
+    yield [("PER SECOND, ON THIS NODE", Colour.HEADING)]
     for names in (("messages_delivered", "messages_sent", "rotations"), ("packets_asked_again", "datagrams_dropped")):
         yield [(f"{name.replace('_', ' ')} {found[name]:,.0f}   ".replace(",", " "), Colour.PLAIN) for name in names]
 
